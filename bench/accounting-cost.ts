@@ -48,7 +48,7 @@ function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
   const putAll = (count: number): void => {
     for (let i = 0; i < count; i++) {
       const key = keys[(i * 7919) % KEYS]!;
-      writers?.note(origin, "", WriteKind.Put, 300, i);
+      writers?.record(origin, "", WriteKind.Put, 300, i);
       mvcc.begin();
       mvcc.put(key, 0, key.length, value, 0, value.length, 0n);
       mvcc.end();

@@ -10,14 +10,14 @@ import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { Audience, Health } from "../server/health/health.ts";
 import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts";
-import { copyBytesOf } from "../server/maintenance/policy.ts";
+import { estimateDefragmentedBytes } from "../server/maintenance/policy.ts";
 import {
   findPatterns,
   type KeySurvey,
   type PrefixRow,
-  reachedInMs,
+  prefixRows,
   type SurveyedKey,
-  usageOf,
+  timeToLimitMs,
 } from "../server/usage/usage.ts";
 import type { UsageMonitor } from "../server/usage/usage-monitor.ts";
 import { Column } from "../state/accounting/prefix-tree.ts";
@@ -99,7 +99,7 @@ function sendUsage(
 ): void {
   const { mvcc, backend, usage } = member;
   const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
-  const rows = usageOf(mvcc.space, prefix, maxDepth, survey);
+  const rows = prefixRows(mvcc.space, prefix, maxDepth, survey);
   if (rows === undefined) {
     const trackedPrefix = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
     const text =
@@ -142,7 +142,7 @@ function prefixUsage(row: PrefixRow): PrefixUsageInit {
     writtenBytes: total(Column.WrittenBytes),
     largestBytes: row.largestBytes,
     largestKey: latin1Bytes(row.largestKey),
-    truncated: row.isCoarse,
+    truncated: row.isTruncated,
   };
 }
 
@@ -179,7 +179,15 @@ function sendWriters(
       uptimeMs: Math.round(usage.uptimeMs),
       writers: rows.map((row): WriterInit => {
         const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
-        const { user, certificateName, address, agent, bytes, refused, uncertain } = row;
+        const {
+          user,
+          certificateName,
+          address,
+          agent,
+          bytes,
+          rejected: refused,
+          maxUncountedWrites: uncertain,
+        } = row;
         const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
         return {
           user,
@@ -214,10 +222,10 @@ function sendWriters(
 function sendForecast(member: AdminBackend, call: UnaryCall): void {
   const { usage, state } = member;
   const now = usage.now();
-  const rates = usage.history.rates(now);
+  const rates = usage.timeSeries.rates(now);
   const { quotaBytes } = state.quota;
-  const figures = member.autoMaintenance.figures();
-  const liveFileBytes = copyBytesOf({
+  const figures = member.autoMaintenance.inputs();
+  const liveFileBytes = estimateDefragmentedBytes({
     ...figures,
     historyBytes: 0,
     recordCount: state.mvcc.index.liveCount,
@@ -239,8 +247,8 @@ function sendForecast(member: AdminBackend, call: UnaryCall): void {
       liveBytesPerHour: perHour(rates.liveBytesPerMs),
       historyBytesPerHour: perHour(rates.historyBytesPerMs),
       revisionsPerHour: perHour(rates.revisionsPerMs),
-      exhaustedInMs: reachedInMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
-      liveExhaustedInMs: reachedInMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
+      exhaustedInMs: timeToLimitMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
+      liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
       autoMaintenance: member.autoMaintenance.mode,
       nextAction: nextText,
     }),

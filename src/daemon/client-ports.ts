@@ -222,7 +222,7 @@ export class ClientPorts {
       longestStepMs: 1000 * stallMeter.longestSeconds,
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
-      connectionsMax: this.#limits().connectionsMax,
+      maxConnections: this.#limits().connectionsMax,
       disks: this.#disks.look(),
       certificates: this.#parts.security.expiry.inUse(),
       requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),

@@ -73,7 +73,7 @@ export interface TestOptions {
   /** Keys per slice of a large request. If left out: as many as fit into half a millisecond. */
   readonly sliceKeys?: number | undefined;
   /** Time between two comparisons of fingerprints; 0 disables them. If left out: 10 s. */
-  readonly agreementCheckMs?: number | undefined;
+  readonly consistencyCheckMs?: number | undefined;
 }
 
 export interface MemberOptions extends TestOptions {

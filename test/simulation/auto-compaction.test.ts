@@ -59,8 +59,8 @@ class Bench {
       state: { mvcc } as State,
       backend: {} as Backend,
       memberId: 1n,
-      figures: () => assert.fail("retention must not depend on the size of the store"),
-      askPeers: () => assert.fail("retention must not wait for other members"),
+      inputs: () => assert.fail("retention must not depend on the size of the store"),
+      queryPeers: () => assert.fail("retention must not wait for other members"),
     });
     this.#maintenance.start();
   }

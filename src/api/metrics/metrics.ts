@@ -8,7 +8,7 @@ import type { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member/member.ts";
-import { usageOf } from "../../server/usage/usage.ts";
+import { prefixRows } from "../../server/usage/usage.ts";
 import { COLUMNS, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
@@ -50,7 +50,7 @@ function integrityMetrics(member: Member): Metric[] {
       ],
       quorate_diverged_members: [
         "Members outside the majority in the last consistency check; all if there is no majority.",
-        () => member.members.all().filter(({ id }) => member.agreement.hasDiverged(id)).length,
+        () => member.members.all().filter(({ id }) => member.consistency.hasDiverged(id)).length,
       ],
       quorate_scrub_progress_ratio: [
         "Progress of the current database scrub, from 0 to 1.",
@@ -497,7 +497,7 @@ export function usageMetrics(member: Member): Metric[] {
       ],
       quorate_auto_maintenance_reclaimed_bytes_total: [
         "Total bytes reclaimed by auto-maintenance.",
-        maintenance.auto.bytesWon,
+        maintenance.auto.reclaimedBytes,
       ],
     }),
   ];
@@ -598,7 +598,7 @@ function backupMetrics(backups: Backups): Metric[] {
 }
 
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
-  const rows = usageOf(mvcc.space, "", DEPTH, undefined)!;
+  const rows = prefixRows(mvcc.space, "", DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
   // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
   const parts = rows

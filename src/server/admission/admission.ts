@@ -279,10 +279,10 @@ export class Admission {
   /** Counts a write for its client, whether or not it is admitted. */
   recordWrite(call: Caller, kind: WriteKind, requestBytes: number): void {
     const { auth, time, writers } = this.#deps;
-    writers.note(call.origin, auth.whoIs(call).username, kind, requestBytes, time.nowMs);
+    writers.record(call.origin, auth.whoIs(call).username, kind, requestBytes, time.nowMs);
   }
 
   recordRejection(call: Caller): void {
-    this.#deps.writers.refused(call.origin);
+    this.#deps.writers.rejected(call.origin);
   }
 }

@@ -78,9 +78,9 @@ test("short of memory: changes are refused when their revisions are not compacte
   const bench = new Bench();
   // This much memory has room for 100 older revisions.
   bench.measure({ usedBytes: 1000, limitBytes: 80_000 });
-  assert.equal(bench.room.historyRecordsMax, Number.POSITIVE_INFINITY);
+  assert.equal(bench.room.maxHistoryRecords, Number.POSITIVE_INFINITY);
   bench.measure({ usedBytes: 59_000 });
-  assert.equal(bench.room.historyRecordsMax, 100);
+  assert.equal(bench.room.maxHistoryRecords, 100);
   assert.ok(!bench.room.awaitsCompaction);
   for (let n = 0; n < 200; n++) bench.applied.put("old", "1");
   bench.room.check();

@@ -121,7 +121,7 @@ export class MemoryRoom {
   /** True while new keys and leases are refused. */
   isShort = false;
   /** How many older revisions of keys auto-maintenance should keep. */
-  historyRecordsMax: number = Number.POSITIVE_INFINITY;
+  maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
   emptyLeasesMax: number = Number.POSITIVE_INFINITY;
   /** From this many on, all puts are refused while memory is short. */
@@ -227,7 +227,7 @@ export class MemoryRoom {
     this.#isWarned = isAbove(WARNED_SHARE, wasWarned);
     if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
     const allowed = Math.floor((HISTORY_SHARE * use.limitBytes) / HISTORY_RECORD_BYTES);
-    this.historyRecordsMax = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
+    this.maxHistoryRecords = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
     const leaseBytes = EMPTY_LEASE_SHARE * Math.min(usableOf(use.limitBytes), use.heapLimitBytes);
     this.emptyLeasesMax = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
     const wasShort = this.isShort;
@@ -242,7 +242,7 @@ export class MemoryRoom {
 
   /** True if puts will soon be refused unless a compaction hurries. */
   get awaitsCompaction(): boolean {
-    return this.isShort && this.#historyRecords > this.historyRecordsMax;
+    return this.isShort && this.#historyRecords > this.maxHistoryRecords;
   }
 
   /** Returns why a request cannot be proposed, or null. */

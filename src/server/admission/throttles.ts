@@ -24,7 +24,7 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import type { Proposer } from "../replication/proposals.ts";
-import { hostOf, shortText } from "../usage/writers.ts";
+import { hostOf, truncateName } from "../usage/writers.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 import {
   decodeLimit,
@@ -102,7 +102,9 @@ export class Throttles {
     const selector = decodeSelector(setting.name);
     const limit = decodeLimit(setting.value);
     if (selector === undefined || limit === undefined) {
-      log.warn("ignoring a malformed throttle", { key: THROTTLE_PREFIX + shortText(setting.name) });
+      log.warn("ignoring a malformed throttle", {
+        key: THROTTLE_PREFIX + truncateName(setting.name),
+      });
       return [];
     }
     if (limit.expiresUnixMs > clock.wallMs()) {
@@ -165,5 +167,5 @@ export class Throttles {
 
 /** `etcdctl writers` truncates long values, so a truncated value matches too. */
 function matches(wanted: string, actual: string): boolean {
-  return wanted === "" || wanted === actual || wanted === shortText(actual);
+  return wanted === "" || wanted === actual || wanted === truncateName(actual);
 }

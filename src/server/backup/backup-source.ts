@@ -8,8 +8,8 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { Agreement } from "../health/agreement.ts";
-import { compareMarks, type Mark } from "../health/marks.ts";
+import { type ChecksumSample, compareChecksums } from "../health/checksum-history.ts";
+import type { ConsistencyCheck } from "../health/consistency-check.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 
 /** How often to check for a leader, or to retry a failed ReadIndex request. */
@@ -24,7 +24,10 @@ interface BackupSourceDeps {
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
-  readonly agreement: Pick<Agreement, "askOthers" | "heard" | "isSuspect" | "own">;
+  readonly consistency: Pick<
+    ConsistencyCheck,
+    "probePeers" | "lastResponses" | "isSuspect" | "own"
+  >;
 }
 
 export class BackupSource {
@@ -81,21 +84,21 @@ export class BackupSource {
    */
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;
-    const agreement = this.#deps.agreement;
+    const consistency = this.#deps.consistency;
     const askedMs = clock.monotonicMs();
-    agreement.askOthers(PEER_TIMEOUT_MS, () => {
-      const marks = new Map<bigint, readonly Mark[]>();
-      for (const [id, { atMs, response }] of agreement.heard) {
-        if (atMs >= askedMs && response !== "unaware") marks.set(id, response.marks);
+    consistency.probePeers(PEER_TIMEOUT_MS, () => {
+      const marks = new Map<bigint, readonly ChecksumSample[]>();
+      for (const [id, { atMs, response }] of consistency.lastResponses) {
+        if (atMs >= askedMs && response !== "unsupported") marks.set(id, response.marks);
       }
-      marks.set(memberId, agreement.own([...marks.values()].flat().map(({ index }) => index)));
-      const compared = compareMarks(marks);
+      marks.set(memberId, consistency.own([...marks.values()].flat().map(({ index }) => index)));
+      const compared = compareChecksums(marks);
       const own = compared.get(memberId);
       // Member ID 0 means that the check could not tell which member is wrong.
       const hasAlarm = state.alarms
         .list(AlarmType.CORRUPT)
         .some(({ memberID }) => memberID === memberId || memberID === 0n);
-      if (own?.differs || agreement.isSuspect)
+      if (own?.differs || consistency.isSuspect)
         done(new Error("this member's data does not match a majority of its peers"));
       else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
       else done(own === undefined ? 0 : compared.size - 1);

@@ -63,7 +63,7 @@ class Harness {
         backend: member.backend,
         raft: { lead: member.id },
         confirmRead: (waiter) => member.reads.confirm(waiter),
-        agreement: member.agreement,
+        consistency: member.consistency,
       }),
       testRestore: (path, done) => {
         const restored = testRestoreInProcess(disk, path);
@@ -155,7 +155,7 @@ test("a member without a quorum reports that, and takes the backup when the quor
 
 test("a member that has diverged from its peers takes no backup, and they do", () => {
   // Without the periodic check, no alarm is raised: the backup must notice by itself.
-  const options = { backup: { ...backup, intervalMs: 5000 }, agreementCheckMs: 0 };
+  const options = { backup: { ...backup, intervalMs: 5000 }, consistencyCheckMs: 0 };
   const cluster = SmallCluster.started(1, 3, options);
   cluster.putMany(cluster.leader!, 5);
   cluster.world.runFor(7000);

@@ -55,8 +55,8 @@ import { QUOTA_KEYS } from "../admission/quota-keys.ts";
 import { reclaimableBytes } from "../admission/store-room.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
-import { FORMAT, type Mark } from "../health/marks.ts";
-import { setAsideCorrupted } from "../health/quarantine.ts";
+import { CHECKSUM_FORMAT, type ChecksumSample } from "../health/checksum-history.ts";
+import { quarantineDataDir } from "../health/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { uncommittedBytesMax } from "../replication/proposals.ts";
 import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
@@ -126,7 +126,7 @@ export interface Booted {
   /** The size of the records that were read, because no saved index had them. */
   readonly readBytes: number;
   /** The state to which a backup has restored this member, if one has. */
-  readonly restored: Mark | undefined;
+  readonly restored: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
 }
@@ -225,7 +225,7 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
     const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
     if (!isCorrupted || snapshot === undefined) throw error;
     if (!hasPeers(world.disk, dataDir, snapshot, options.maxLearners)) throw error;
-    setAsideCorrupted(
+    quarantineDataDir(
       dataDir,
       log,
       error instanceof UnusableDataError ? new Error(error.problem) : error,
@@ -643,13 +643,17 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
  * Returns the state that a backup has restored, or undefined if the member began without one. Pass
  * `state` if it is that state, to record it.
  */
-function restoredMark(disk: Disk, dataDir: DataDir, state: State | undefined): Mark | undefined {
+function restoredMark(
+  disk: Disk,
+  dataDir: DataDir,
+  state: State | undefined,
+): ChecksumSample | undefined {
   const directory = dirname(dataDir.snapDirectory);
   const path = `${directory}/${NAME}`;
   if (state !== undefined) {
     const { currentRevision: revision } = state.mvcc;
     const mark = {
-      format: FORMAT,
+      format: CHECKSUM_FORMAT,
       index: state.appliedIndex,
       revision,
       fingerprint: hashOf(state),
@@ -673,10 +677,10 @@ function hashOf({ mvcc, records }: State): number {
   return hash;
 }
 
-function parse(text: string): Mark | undefined {
+function parse(text: string): ChecksumSample | undefined {
   try {
-    const mark = JSON.parse(text) as Mark & { readonly format: number };
-    return mark.format === FORMAT ? mark : undefined;
+    const mark = JSON.parse(text) as ChecksumSample & { readonly format: number };
+    return mark.format === CHECKSUM_FORMAT ? mark : undefined;
   } catch {
     // A damaged note only means that nothing is known.
     return undefined;

@@ -33,7 +33,7 @@ import { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import { Membership } from "../cluster/membership.ts";
 import { Publisher } from "../cluster/publisher.ts";
 import { ReconfigCheck } from "../cluster/reconfig-check.ts";
-import { Agreement } from "../health/agreement.ts";
+import { ConsistencyCheck } from "../health/consistency-check.ts";
 import { CorruptionCheck } from "../health/corruption-check.ts";
 import { Health } from "../health/health.ts";
 import { Quarantine } from "../health/quarantine.ts";
@@ -72,7 +72,7 @@ import { adviceFor } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 
 /** Interval at which the leader compares the members' revisions and checksums. */
-const AGREEMENT_CHECK_MS = 10_000;
+const CONSISTENCY_CHECK_MS = 10_000;
 
 export interface MemberDeps extends MemberOwner {
   /** Without a network, the member runs alone. */
@@ -127,7 +127,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     isJustRestored: booted.restored?.index === raft.lastIndex,
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
-  const room = new StoreRoom({ options, state, backend });
+  const quotaAdmission = new StoreRoom({ options, state, backend });
   const proposals: Proposals = new Proposals({
     ...env,
     raft,
@@ -137,7 +137,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     admission: {
       check: (field, bytes, start, end, entryBytes, mustWait) =>
         admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
-      hasRoom: (bytes, waitedMs) => room.has(bytes, waitedMs),
+      hasRoom: (bytes, waitedMs) => quotaAdmission.has(bytes, waitedMs),
       raiseNoSpace: (then) => spaceAlarm.refuse(then),
     },
   });
@@ -169,7 +169,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     term: () => raft.term,
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
     onWork: () => watchScheduler.wake(),
-    onUnsyncedRemoved: (nextRevision) => maintenance.noteRead(nextRevision),
+    onUnsyncedRemoved: (nextRevision) => maintenance.recordRead(nextRevision),
   });
   const watchScheduler: WatchScheduler = new WatchScheduler({
     clock,
@@ -272,7 +272,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     watch,
     snapshots,
     replaced: (index) => {
-      agreement.marks.forget();
+      consistency.marks.clear();
       scrubber.start();
       indexSaver.replaced();
       snapshots.replaced(index);
@@ -306,7 +306,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     isLeader,
     onPublished: deps.onReady,
   });
-  const isQuarantined = (id: bigint): boolean => agreement.isQuarantined(id);
+  const isQuarantined = (id: bigint): boolean => consistency.isQuarantined(id);
   const leadership = new Leadership({ ...env, network, raft, members, isQuarantined, wake });
   const check = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members })
@@ -331,7 +331,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     backend,
     indexSaver,
     sleepMs: options.compactionSleepMs,
-    isAwaited: () => proposals.areWaitingForRoom || memory.awaitsCompaction,
+    hasWaitingWrites: () => proposals.areWaitingForRoom || memory.awaitsCompaction,
   });
   const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
     ...env,
@@ -342,7 +342,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     watch,
     proposals,
     usage,
-    room,
+    quotaAdmission,
     memory,
     onPeriodicCheck: () => {
       const stats = deps.program?.();
@@ -361,14 +361,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     confirmRead,
     isLeader,
   });
-  const agreement: Agreement = new Agreement({
+  const consistency: ConsistencyCheck = new ConsistencyCheck({
     ...env,
     network,
     state,
     quarantine,
     corruption,
     restored: booted.restored,
-    everyMs: options.agreementCheckMs ?? AGREEMENT_CHECK_MS,
+    intervalMs: options.consistencyCheckMs ?? CONSISTENCY_CHECK_MS,
     lastIndex: () => raft.lastIndex,
     healthReport: () => health.encodedLocalReport(),
   });
@@ -394,7 +394,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       disk,
       options: options.backup,
       events,
-      source: new BackupSource({ ...env, raft, state, backend, agreement, confirmRead }),
+      source: new BackupSource({ ...env, raft, state, backend, consistency, confirmRead }),
       testRestore: deps.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
       whenReachable: deps.whenReachable ?? ((_, done) => done()),
     });
@@ -411,8 +411,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     backups,
     quarantine,
     repair,
-    agreement,
-    program: deps.program,
+    consistency,
+    processStats: deps.program,
   });
 
   const diagnostics = new Diagnostics({
@@ -437,7 +437,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     confirmRead,
     leaseClock,
     promotion,
-    agreement,
+    consistency,
     maintenance,
     sender,
     diagnostics,
@@ -507,7 +507,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         proposals.leaderKnown();
         if (!status.isQuarantined) publisher.leaderKnown();
       },
-      entryApplied: () => agreement.applied(),
+      entryApplied: () => consistency.onApplied(),
       batchApplied: () => {
         reads.answerApplied();
         applied.answerApplied();
@@ -557,7 +557,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     compactor,
     indexSaver,
     corruption,
-    agreement,
+    consistency,
     usage,
     maintenance,
     ...(backups === undefined ? [] : [backups]),
@@ -584,7 +584,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     peers,
     leadership,
     indexSaver,
-    agreement,
+    consistency,
     quarantine,
     repair,
   });
@@ -642,7 +642,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     maintenance,
     backups,
     health,
-    agreement,
+    consistency,
     corruption,
     scrubber,
     repair,

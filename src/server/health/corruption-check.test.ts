@@ -11,7 +11,7 @@ import { ServerMetrics } from "../server-metrics.ts";
 import { CorruptionCheck } from "./corruption-check.ts";
 import type { Digests } from "./divergence.ts";
 
-const OWN = 0x11n;
+const LOCAL = 0x11n;
 const TWO = 0x12n;
 const THREE = 0x13n;
 
@@ -30,14 +30,14 @@ class Fixture {
   readonly alarms: bigint[] = [];
   /** The peers' responses by URL: a hash, or an HTTP status and body. */
   readonly peers: Map<string, PeerHash | [number, string]> = new Map();
-  readonly asked: number[] = [];
+  readonly requested: number[] = [];
   /** Peers that cannot catch up with the leader. */
-  readonly unsettled: Set<string> = new Set();
+  readonly lagging: Set<string> = new Set();
 
   constructor(members = 3) {
     const { clock, applied } = this;
     for (let at = 0; at < members; at++) {
-      const id = OWN + BigInt(at);
+      const id = LOCAL + BigInt(at);
       const context = Buffer.from(`{"id":${id},"peerURLs":["http://${at + 1}"]}`);
       const index = applied.state.appliedIndex + 1;
       const change = { type: 0, nodeId: id, context, id: 1n } as const;
@@ -52,18 +52,24 @@ class Fixture {
     const write = (text: string): void => void this.lines.push(text);
     const log: Logger = { debug() {}, info: write, warn: write, error: write, named: () => log };
     this.check = new CorruptionCheck({
-      ...{ clock, log, memberId: OWN, clusterId: 0xccn, state: applied.state },
+      clock,
+      log,
+      memberId: LOCAL,
+      clusterId: 0xccn,
+      state: applied.state,
       metrics: new ServerMetrics(),
       network: {
         ask: (url, request, done) => {
           if (request.path === "/downgrade/enabled") {
-            const status = this.unsettled.has(url) ? 500 : 200;
+            const status = this.lagging.has(url) ? 500 : 200;
             done({ status, headers: {}, body: Buffer.from("false") });
             return;
           }
-          const asked = JSON.parse(Buffer.from(request.body!).toString()) as { revision?: number };
-          this.asked.push(asked.revision ?? 0);
-          done(this.#answer(url, asked.revision ?? 0));
+          const requested = JSON.parse(Buffer.from(request.body!).toString()) as {
+            revision?: number;
+          };
+          this.requested.push(requested.revision ?? 0);
+          done(this.#respond(url, requested.revision ?? 0));
         },
       },
       proposals: {
@@ -103,7 +109,7 @@ class Fixture {
     assert.ok(isDone);
   }
 
-  #answer(url: string, revision: number): PeerResponse | Error {
+  #respond(url: string, revision: number): PeerResponse | Error {
     const hash = this.peers.get(url);
     if (hash === undefined) return new Error("connection refused");
     if (Array.isArray(hash)) {
@@ -185,9 +191,9 @@ test("a caught-up peer is reported as behind or ahead if its revision differs", 
   fixture.agree();
   assert.equal(new Set(collect(fixture)!.values()).size, 1);
   fixture.peers.set("http://3", [400, "mvcc: required revision is a future revision"]);
-  fixture.unsettled.add("http://3");
-  assert.deepEqual([...collect(fixture)!.keys()], [OWN, TWO]);
-  fixture.unsettled.clear();
+  fixture.lagging.add("http://3");
+  assert.deepEqual([...collect(fixture)!.keys()], [LOCAL, TWO]);
+  fixture.lagging.clear();
   fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
   assert.deepEqual([collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)], ["ahead", "behind"]);
 });
@@ -199,9 +205,9 @@ test("after a compaction to revision 0, hashes are still requested for an explic
   fixture.applied.put("k", "v");
   // The peer has restarted, and has forgotten the compaction.
   fixture.agree({ hash: fixture.own(2).hash, compactRevision: -1, revision: 2 });
-  assert.deepEqual([...collect(fixture)!.values()], Array(3).fill(collect(fixture)!.get(OWN)));
+  assert.deepEqual([...collect(fixture)!.values()], Array(3).fill(collect(fixture)!.get(LOCAL)));
   fixture.checkNow();
-  assert.deepEqual(new Set(fixture.asked), new Set([2]));
+  assert.deepEqual(new Set(fixture.requested), new Set([2]));
   assert.deepEqual(fixture.alarms, []);
 });
 
@@ -241,14 +247,14 @@ test("compact hash check: compares the newest hash that all members have, once",
   fixture.agree(older);
   fixture.clock.pass(30_000);
   assert.ok(fixture.lines.includes("Skipped peer's hash"));
-  assert.deepEqual(fixture.asked, [3, 3, 2, 2]);
+  assert.deepEqual(fixture.requested, [3, 3, 2, 2]);
   fixture.agree(newer);
   fixture.clock.pass(30_000);
   assert.ok(fixture.lines.includes("successfully checked hash on whole cluster"));
-  const count = fixture.asked.filter((revision) => revision > 0).length;
+  const count = fixture.requested.filter((revision) => revision > 0).length;
   fixture.agree();
   fixture.clock.pass(29_000);
-  assert.equal(fixture.asked.filter((revision) => revision === 2).length, 2);
+  assert.equal(fixture.requested.filter((revision) => revision === 2).length, 2);
   assert.ok(count >= 6);
   assert.deepEqual(fixture.alarms, []);
 });
@@ -263,7 +269,7 @@ test("compact hash check: raises the alarm for the minority with a different has
   // The leader itself can be the corrupt member.
   fixture.agree({ ...newer, hash: 1 });
   fixture.clock.pass(30_000);
-  assert.ok(fixture.alarms.includes(OWN));
+  assert.ok(fixture.alarms.includes(LOCAL));
 });
 
 test("compact hash check: raises a cluster-wide alarm if there is no majority", () => {

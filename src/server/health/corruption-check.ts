@@ -40,7 +40,7 @@ import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { Digests } from "./divergence.ts";
 
-interface CorruptionCheckParts {
+interface CorruptionCheckDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
@@ -62,26 +62,26 @@ interface CorruptionCheckParts {
 type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
 
 export class CorruptionCheck {
-  readonly #parts: CorruptionCheckParts;
+  readonly #deps: CorruptionCheckDeps;
   readonly #compactHashes: CompactHashCheck;
   readonly #timers: (Timer | undefined)[] = [];
   #isStopped = false;
 
-  constructor(parts: CorruptionCheckParts) {
-    this.#parts = parts;
+  constructor(deps: CorruptionCheckDeps) {
+    this.#deps = deps;
     this.#compactHashes = new CompactHashCheck({
-      log: parts.log,
-      memberId: parts.memberId,
-      timeoutMs: requestTimeoutMs(parts.options),
-      hashes: () => parts.state.hashes.all(),
-      askHashes: (revision, done) => this.#askHashes(revision, undefined, done),
+      log: deps.log,
+      memberId: deps.memberId,
+      timeoutMs: requestTimeoutMs(deps.options),
+      hashes: () => deps.state.hashes.all(),
+      fetchHashes: (revision, done) => this.#fetchHashes(revision, undefined, done),
       raise: (id) => this.raise(id),
     });
   }
 
   /** Starts the periodic checks. */
   start(): void {
-    const { options, log, memberId } = this.#parts;
+    const { options, log, memberId } = this.#deps;
     if (options.corruptCheckMs > 0) {
       log.info("enabled corruption checking", {
         "local-member-id": idText(memberId),
@@ -104,28 +104,28 @@ export class CorruptionCheck {
    * not start. If `subset` is given, only those members are compared, and they must have reached
    * this member's revision.
    */
-  checkAtStart(done: (error: Error | null) => void, some?: readonly MemberRecord[]): void {
-    const { log, memberId, options } = this.#parts;
-    const local = { "local-member-id": idText(memberId) };
+  checkAtStart(done: (error: Error | null) => void, subset?: readonly MemberRecord[]): void {
+    const { log, memberId, options } = this.#deps;
+    const fields = { "local-member-id": idText(memberId) };
     const timeout = `${requestTimeoutMs(options) / 1000}s`;
-    log.info("starting initial corruption check", { ...local, timeout });
-    this.#hash((own) => {
-      if (own instanceof RpcError) {
-        done(new Error(`${idText(memberId)} failed to fetch hash (${own.message})`));
+    log.info("starting initial corruption check", { ...fields, timeout });
+    this.#hash((local) => {
+      if (local instanceof RpcError) {
+        done(new Error(`${idText(memberId)} failed to fetch hash (${local.message})`));
         return;
       }
       const isStable = this.#isHashStable;
-      this.#askHashes(own.revision, some, (peers) => {
+      this.#fetchHashes(local.revision, subset, (peers) => {
         const isBehind = ({ response }: PeerHash): boolean => response === Errors.FutureRev;
         const mismatches = peers.filter(
           (peer) =>
-            (isStable && this.#isMismatch(own, peer)) || (some !== undefined && isBehind(peer)),
+            (isStable && this.#isMismatch(local, peer)) || (subset !== undefined && isBehind(peer)),
         ).length;
         if (mismatches > 0) {
           done(new Error(`${idText(memberId)} found data inconsistency with peers`));
           return;
         }
-        log.info("initial corruption checking passed; no corruption", local);
+        log.info("initial corruption checking passed; no corruption", fields);
         done(null);
       });
     });
@@ -133,7 +133,7 @@ export class CorruptionCheck {
 
   /** Compares the other members with this leader, and raises the alarm for those that differ. */
   checkNow(done: () => void): void {
-    const { log, state, confirmRead } = this.#parts;
+    const { log, state, confirmRead } = this.#deps;
     if (!this.#canCompare) {
       done();
       return;
@@ -158,7 +158,7 @@ export class CorruptionCheck {
         failed(first);
         return;
       }
-      this.#askHashes(first.revision, undefined, (peers) => {
+      this.#fetchHashes(first.revision, undefined, (peers) => {
         const ready = (): void => compare(first, peers);
         if (confirmRead({ ready, fail: failed })) ready();
       });
@@ -170,13 +170,13 @@ export class CorruptionCheck {
    * comparable. Passes undefined if no comparison is possible right now.
    */
   collectHashes(done: (digests: Digests | undefined) => void): void {
-    const { state, memberId, confirmRead } = this.#parts;
+    const { state, memberId, confirmRead } = this.#deps;
     if (!this.#canCompare) {
       done(undefined);
       return;
     }
-    const collect = (own: KeyValueHash, peers: readonly PeerHash[]): void => {
-      const digests = new Map([[memberId, checksumText(own.hash)]]);
+    const collect = (local: KeyValueHash, peers: readonly PeerHash[]): void => {
+      const digests = new Map([[memberId, checksumText(local.hash)]]);
       for (const { id, response } of peers) {
         // The peer has applied every entry that this member had, and this member has since caught
         // up with the peer, so a different revision is itself a mismatch.
@@ -184,21 +184,21 @@ export class CorruptionCheck {
         else if (response instanceof RpcError || response instanceof Error) continue;
         else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
         // After a compaction to revision 0, a member that has restarted reports -1.
-        else if (Math.max(0, response.compactRevision) === Math.max(0, own.compactRevision)) {
+        else if (Math.max(0, response.compactRevision) === Math.max(0, local.compactRevision)) {
           digests.set(id, checksumText(response.hash));
         }
       }
       done(digests);
     };
-    this.#hash((own) => {
-      if (own instanceof RpcError) {
+    this.#hash((local) => {
+      if (local instanceof RpcError) {
         done(undefined);
         return;
       }
       const others = state.members.all().filter(({ id }) => id !== memberId);
-      this.#settle(others, (settled) => {
-        this.#askHashes(own.revision, settled, (peers) => {
-          const ready = (): void => collect(own, peers);
+      this.#awaitCaughtUp(others, (caughtUp) => {
+        this.#fetchHashes(local.revision, caughtUp, (peers) => {
+          const ready = (): void => collect(local, peers);
           if (confirmRead({ ready, fail: () => done(undefined) })) ready();
         });
       });
@@ -209,12 +209,12 @@ export class CorruptionCheck {
 
   /** True if the hash of the current revision does not depend on the progress of a compaction. */
   get #isHashStable(): boolean {
-    const { index, compactRevision } = this.#parts.state.mvcc;
+    const { index, compactRevision } = this.#deps.state.mvcc;
     return index.liveCount > 0 || compactRevision <= 0;
   }
 
   get #canCompare(): boolean {
-    const { mvcc, compaction } = this.#parts.state;
+    const { mvcc, compaction } = this.#deps.state;
     // The live count of a half-applied transaction does not belong to any revision.
     return !mvcc.isPaused && compaction.current === undefined && this.#isHashStable;
   }
@@ -224,75 +224,75 @@ export class CorruptionCheck {
    * handler of /downgrade/enabled performs a linearizable read, in etcd too, so it acts as a
    * barrier.
    */
-  #settle(
+  #awaitCaughtUp(
     members: readonly MemberRecord[],
-    done: (settled: readonly MemberRecord[]) => void,
+    done: (caughtUp: readonly MemberRecord[]) => void,
   ): void {
-    const { network, options } = this.#parts;
+    const { network, options } = this.#deps;
     const timeoutMs = requestTimeoutMs(options);
     const request = { method: "GET", path: "/downgrade/enabled", timeoutMs } as const;
     const read = ({ status }: PeerResponse): object => {
       if (status !== 200) throw new Error(`status ${status}`);
       return {};
     };
-    const askOne = (member: MemberRecord, onResult: (settled: MemberRecord[]) => void): void =>
+    const requestOne = (member: MemberRecord, onResult: (caughtUp: MemberRecord[]) => void): void =>
       askPeer({ network, urls: member.peerUrls, request, read }, (result) =>
         onResult(result instanceof Error ? [] : [member]),
       );
-    askAll(members, askOne, (settled) => {
-      if (!this.#isStopped) done(settled.flat());
+    askAll(members, requestOne, (caughtUp) => {
+      if (!this.#isStopped) done(caughtUp.flat());
     });
   }
 
   /** Repeats a check while this member is the leader. Runs never overlap. */
-  #repeat(at: number, everyMs: number, check: (done: () => void) => void): void {
-    this.#timers[at] = this.#parts.clock.after(everyMs, () => {
-      const again = (): void => {
-        if (!this.#isStopped) this.#repeat(at, everyMs, check);
+  #repeat(at: number, intervalMs: number, check: (done: () => void) => void): void {
+    this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
+      const scheduleNext = (): void => {
+        if (!this.#isStopped) this.#repeat(at, intervalMs, check);
       };
-      if (this.#parts.isLeader()) check(again);
-      else again();
+      if (this.#deps.isLeader()) check(scheduleNext);
+      else scheduleNext();
     });
   }
 
   #hash(done: (hash: KeyValueHash | RpcError) => void): void {
-    hashKv(this.#parts, this.#parts.state.mvcc.currentRevision, done, () => this.#isStopped);
+    hashKv(this.#deps, this.#deps.state.mvcc.currentRevision, done, () => this.#isStopped);
   }
 
-  #askHashes(
+  #fetchHashes(
     revision: number,
-    some: readonly MemberRecord[] | undefined,
+    subset: readonly MemberRecord[] | undefined,
     done: (hashes: PeerHash[]) => void,
   ): void {
-    const { network, log, memberId, clusterId, state, options } = this.#parts;
-    const members = some ?? state.members.all();
+    const { network, log, memberId, clusterId, state, options } = this.#deps;
+    const members = subset ?? state.members.all();
     const timeoutMs = requestTimeoutMs(options);
-    const question = { network, log, memberId, clusterId, members, revision, timeoutMs };
-    askHashes(question, (hashes) => {
+    const query = { network, log, memberId, clusterId, members, revision, timeoutMs };
+    fetchHashes(query, (hashes) => {
       if (!this.#isStopped) done(hashes);
     });
   }
 
-  #isMismatch(own: KeyValueHash, { id, urls, response }: PeerHash): boolean {
-    const { log, memberId } = this.#parts;
-    const local = {
+  #isMismatch(local: KeyValueHash, { id, urls, response }: PeerHash): boolean {
+    const { log, memberId } = this.#deps;
+    const fields = {
       "local-member-id": idText(memberId),
-      "local-member-revision": own.revision,
-      "local-member-compact-revision": own.compactRevision,
-      "local-member-hash": own.hash,
+      "local-member-revision": local.revision,
+      "local-member-compact-revision": local.compactRevision,
+      "local-member-hash": local.hash,
       "remote-peer-id": idText(id),
       "remote-peer-endpoints": urls,
     };
     if (response instanceof RpcError) {
-      const text = INITIAL_REFUSALS.get(response);
-      if (text !== undefined) log.warn(text, { ...local, error: response.message });
+      const text = INITIAL_CHECK_WARNINGS.get(response);
+      if (text !== undefined) log.warn(text, { ...fields, error: response.message });
       return false;
     }
-    if (response instanceof Error || response.hash === own.hash) return false;
-    const isComparable = response.compactRevision === own.compactRevision;
+    if (response instanceof Error || response.hash === local.hash) return false;
+    const isComparable = response.compactRevision === local.compactRevision;
     const what = isComparable ? "hash" : "compact revision";
     log.warn(`found different ${what} values from remote peer`, {
-      ...local,
+      ...fields,
       "remote-peer-revision": response.currentRevision,
       "remote-peer-compact-revision": response.compactRevision,
       "remote-peer-hash": response.hash,
@@ -301,8 +301,8 @@ export class CorruptionCheck {
   }
 
   #compare(first: KeyValueHash, second: KeyValueHash, leader: Revisions, peers: PeerHash[]): void {
-    const { log, memberId } = this.#parts;
-    let wrong: bigint | undefined;
+    const { log, memberId } = this.#deps;
+    let corruptedId: bigint | undefined;
     if (
       first.hash !== second.hash &&
       first.revision === second.revision &&
@@ -316,15 +316,15 @@ export class CorruptionCheck {
         "compact-revision-2": second.compactRevision,
         "hash-2": second.hash,
       });
-      wrong = memberId;
+      corruptedId = memberId;
     }
     let checked = 0;
     for (const { id, response } of peers) {
       if (response instanceof RpcError || response instanceof Error) continue;
       checked++;
-      if (this.#isWrong(id, response, first, leader)) wrong ??= id;
+      if (this.#isCorrupted(id, response, first, leader)) corruptedId ??= id;
     }
-    if (wrong !== undefined) this.raise(wrong);
+    if (corruptedId !== undefined) this.raise(corruptedId);
     log.info("finished peer corruption check", { "number-of-peers-checked": checked });
   }
 
@@ -332,15 +332,15 @@ export class CorruptionCheck {
    * Reports whether a follower is corrupted: it is ahead of its leader, or has a different hash at
    * the same compact revision.
    */
-  #isWrong(
+  #isCorrupted(
     id: bigint,
     follower: HashResponse,
     first: KeyValueHash,
     { currentRevision: revision, compactRevision }: Revisions,
   ): boolean {
-    const { log } = this.#parts;
+    const { log } = this.#deps;
     const peer = { "follower-peer-id": idText(id) };
-    let isWrong = false;
+    let isCorrupted = false;
     if (follower.currentRevision > revision) {
       const fields = {
         "leader-revision": revision,
@@ -348,7 +348,7 @@ export class CorruptionCheck {
       };
       const text = "revision from follower must be less than or equal to leader's";
       log.warn(text, { ...fields, ...peer });
-      isWrong = true;
+      isCorrupted = true;
     }
     const compactions = {
       "leader-compact-revision": compactRevision,
@@ -357,7 +357,7 @@ export class CorruptionCheck {
     if (follower.compactRevision > compactRevision) {
       const text = "compact revision from follower must be less than or equal to leader's";
       log.warn(text, { ...compactions, ...peer });
-      isWrong = true;
+      isCorrupted = true;
     }
     if (follower.compactRevision === first.compactRevision && follower.hash !== first.hash) {
       log.warn("same compact revision then hashes must match", {
@@ -366,14 +366,14 @@ export class CorruptionCheck {
         "follower-hash": follower.hash,
         ...peer,
       });
-      isWrong = true;
+      isCorrupted = true;
     }
-    return isWrong;
+    return isCorrupted;
   }
 
   /** Raises the alarm for a member; 0 if it is unknown which one is corrupt. */
   raise(memberID: bigint): void {
-    const { proposals } = this.#parts;
+    const { proposals } = this.#deps;
     const alarm = AlarmType.CORRUPT;
     const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
     const ignore = (): void => {};
@@ -382,7 +382,7 @@ export class CorruptionCheck {
   }
 }
 
-const INITIAL_REFUSALS: ReadonlyMap<RpcError, string> = new Map([
+const INITIAL_CHECK_WARNINGS: ReadonlyMap<RpcError, string> = new Map([
   [Errors.FutureRev, "cannot fetch hash from slow remote peer"],
   [Errors.Compacted, "cannot fetch hash from remote peer; local member is behind"],
   [Errors.ClusterIDMismatch, "cluster ID mismatch"],
@@ -393,27 +393,27 @@ const INITIAL_REFUSALS: ReadonlyMap<RpcError, string> = new Map([
 // members are corrupted. Otherwise the corrupted members cannot be identified, and the alarm is
 // raised for the whole cluster.
 
-interface CompactHashCheckParts {
+interface CompactHashCheckDeps {
   readonly log: Logger;
   readonly memberId: bigint;
   readonly timeoutMs: number;
   /** Returns the hashes of this member's last compactions, in ascending order of revision. */
   readonly hashes: () => readonly KeyValueHash[];
-  readonly askHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
+  readonly fetchHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
   /** Raises the CORRUPT alarm for a member; 0 if it is unknown which one is corrupt. */
   readonly raise: (id: bigint) => void;
 }
 
 class CompactHashCheck {
-  readonly #parts: CompactHashCheckParts;
+  readonly #deps: CompactHashCheckDeps;
   #lastCheckedRevision = 0;
 
-  constructor(parts: CompactHashCheckParts) {
-    this.#parts = parts;
+  constructor(deps: CompactHashCheckDeps) {
+    this.#deps = deps;
   }
 
   check(done: () => void): void {
-    const { log, memberId, timeoutMs, hashes } = this.#parts;
+    const { log, memberId, timeoutMs, hashes } = this.#deps;
     log.info("starting compact hash check", {
       "local-member-id": idText(memberId),
       timeout: `${timeoutMs / 1000}s`,
@@ -425,18 +425,18 @@ class CompactHashCheck {
   }
 
   #checkNext(hashes: readonly KeyValueHash[], at: number, done: () => void): void {
-    const { log, askHashes } = this.#parts;
+    const { log, fetchHashes } = this.#deps;
     const finish = (count: number): void => {
       log.info("finished compaction hash check", { "number-of-hashes-checked": count });
       done();
     };
-    const own = hashes[at];
-    if (own === undefined) {
+    const local = hashes[at];
+    if (local === undefined) {
       finish(hashes.length);
       return;
     }
-    askHashes(own.revision, (peers) => {
-      if (peers.length > 0 && this.#isDecided(own, peers)) finish(at + 1);
+    fetchHashes(local.revision, (peers) => {
+      if (peers.length > 0 && this.#isConclusive(local, peers)) finish(at + 1);
       else this.#checkNext(hashes, at + 1, done);
     });
   }
@@ -445,42 +445,42 @@ class CompactHashCheck {
    * Compares one hash with the peers' hashes. Returns false if the result is inconclusive because
    * some peers do not have it, in which case the caller tries an older one.
    */
-  #isDecided(own: KeyValueHash, peers: readonly PeerHash[]): boolean {
-    const { memberId } = this.#parts;
-    const byHash = new Map<number, bigint[]>([[own.hash, [memberId]]]);
+  #isConclusive(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
+    const { memberId } = this.#deps;
+    const byHash = new Map<number, bigint[]>([[local.hash, [memberId]]]);
     let checked = 0;
     for (const peer of peers) {
-      const hash = this.#comparableHash(own, peer, peers.length);
+      const hash = this.#comparableHash(local, peer, peers.length);
       if (hash === undefined) continue;
       checked++;
       const members = byHash.get(hash) ?? [];
       members.push(peer.id);
       byHash.set(hash, members);
     }
-    if (byHash.size === 1) return this.#isComplete(own, checked, peers.length);
-    this.#logMismatch(own, byHash, peers.length + 1);
+    if (byHash.size === 1) return this.#isComplete(local, checked, peers.length);
+    this.#logMismatch(local, byHash, peers.length + 1);
     return true;
   }
 
-  #comparableHash(own: KeyValueHash, peer: PeerHash, peers: number): number | undefined {
+  #comparableHash(local: KeyValueHash, peer: PeerHash, peers: number): number | undefined {
     const { response } = peer;
     const isMissing = response instanceof Error || response instanceof RpcError;
-    if (!isMissing && response.compactRevision === own.compactRevision) return response.hash;
-    this.#parts.log.warn("Skipped peer's hash", {
+    if (!isMissing && response.compactRevision === local.compactRevision) return response.hash;
+    this.#deps.log.warn("Skipped peer's hash", {
       "number-of-peers": peers,
-      "leader-id": idText(this.#parts.memberId),
+      "leader-id": idText(this.#deps.memberId),
       "peer-id": idText(peer.id),
       reason: isMissing
         ? "no response"
         : `the peer's CompactRevision ${response.compactRevision} doesn't match leader's ` +
-          `CompactRevision ${own.compactRevision}`,
+          `CompactRevision ${local.compactRevision}`,
     });
     return undefined;
   }
 
-  #isComplete(own: KeyValueHash, checked: number, peers: number): boolean {
-    const { log } = this.#parts;
-    const revisions = { revision: own.revision, compactRevision: own.compactRevision };
+  #isComplete(local: KeyValueHash, checked: number, peers: number): boolean {
+    const { log } = this.#deps;
+    const revisions = { revision: local.revision, compactRevision: local.compactRevision };
     if (checked < peers) {
       const text = "skipped revision in compaction hash check; was not able to check all peers";
       const counts = { "number-of-peers-checked": checked, "number-of-peers": peers };
@@ -489,20 +489,20 @@ class CompactHashCheck {
     }
     const text = "successfully checked hash on whole cluster";
     log.info(text, { "number-of-peers-checked": checked, ...revisions });
-    this.#lastCheckedRevision = Math.max(this.#lastCheckedRevision, own.revision);
+    this.#lastCheckedRevision = Math.max(this.#lastCheckedRevision, local.revision);
     return true;
   }
 
-  #logMismatch(own: KeyValueHash, byHash: Map<number, bigint[]>, members: number): void {
-    const { log, memberId, raise } = this.#parts;
+  #logMismatch(local: KeyValueHash, byHash: Map<number, bigint[]>, members: number): void {
+    const { log, memberId, raise } = this.#deps;
     const leader = {
       "leader-id": idText(memberId),
-      "leader-revision": own.revision,
-      "leader-compact-revision": own.compactRevision,
-      "leader-hash": own.hash,
+      "leader-revision": local.revision,
+      "leader-compact-revision": local.compactRevision,
+      "leader-hash": local.hash,
     };
-    const right = [...byHash].find(([, ids]) => ids.length >= quorumOf(members));
-    if (right !== undefined) byHash.delete(right[0]);
+    const majority = [...byHash].find(([, ids]) => ids.length >= quorumOf(members));
+    if (majority !== undefined) byHash.delete(majority[0]);
     else {
       log.error(
         "Detected compaction hash mismatch but cannot identify the corrupted members, " +
@@ -512,12 +512,12 @@ class CompactHashCheck {
       raise(0n);
     }
     for (const [hash, ids] of byHash) {
-      if (right !== undefined) for (const id of ids) raise(id);
+      if (majority !== undefined) for (const id of ids) raise(id);
       log.error("Detected compaction hash mismatch", {
         ...leader,
         "peer-hash": hash,
         "peer-ids": ids.map(idText).join(","),
-        "quorum-exist": right !== undefined,
+        "quorum-exist": majority !== undefined,
       });
     }
   }
@@ -541,7 +541,7 @@ interface HashResponse {
   readonly currentRevision: number;
 }
 
-interface HashQuestion {
+interface HashQuery {
   readonly network: Pick<Network, "ask">;
   readonly log: Logger;
   readonly members: readonly MemberRecord[];
@@ -552,8 +552,8 @@ interface HashQuestion {
 }
 
 /** Requests the hash from every member except this one. */
-function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): void {
-  const { members, memberId, clusterId, revision, timeoutMs, log, network } = question;
+function fetchHashes(query: HashQuery, done: (hashes: PeerHash[]) => void): void {
+  const { members, memberId, clusterId, revision, timeoutMs, log, network } = query;
   const request = {
     method: "GET",
     path: "/members/hashkv",
@@ -561,11 +561,14 @@ function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): 
     body: Buffer.from(JSON.stringify(revision === 0 ? {} : { revision })),
     timeoutMs,
   } as const;
-  const askOne = ({ id, peerUrls: urls }: MemberRecord, onHash: (hash: PeerHash) => void): void => {
-    let refusal: RpcError | undefined;
+  const requestOne = (
+    { id, peerUrls: urls }: MemberRecord,
+    onHash: (hash: PeerHash) => void,
+  ): void => {
+    let rejection: RpcError | undefined;
     const read = (response: PeerResponse): HashResponse => {
-      refusal = refusalOf(response);
-      if (refusal !== undefined) throw new Error(refusal.message);
+      rejection = rejectionOf(response);
+      if (rejection !== undefined) throw new Error(rejection.message);
       return readHash(response);
     };
     const onFailure = (url: string, error: Error): void =>
@@ -576,15 +579,19 @@ function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): 
         error,
       });
     askPeer({ network, urls, request, read, onFailure }, (response) => {
-      onHash({ id, urls, response: response instanceof Error ? (refusal ?? response) : response });
+      onHash({
+        id,
+        urls,
+        response: response instanceof Error ? (rejection ?? response) : response,
+      });
     });
   };
   const others = members.filter(({ id, peerUrls }) => id !== memberId && peerUrls.length > 0);
-  askAll(others, askOne, done);
+  askAll(others, requestOne, done);
 }
 
 /** Returns the error with which a healthy member rejected the request, if any. */
-function refusalOf({ status, body }: PeerResponse): RpcError | undefined {
+function rejectionOf({ status, body }: PeerResponse): RpcError | undefined {
   const text = Buffer.from(body).toString("utf8");
   if (status === 400) {
     return [Errors.Compacted, Errors.FutureRev].find(({ message }) =>
@@ -612,9 +619,9 @@ function readHash({ status, body }: PeerResponse): HashResponse {
 }
 
 /** Keys or records per step: half a millisecond of work. */
-const STEP = 500;
+const HASH_STEP_SIZE = 500;
 
-interface Parts {
+interface HashDeps {
   readonly clock: Clock;
   readonly state: State;
   readonly metrics: ServerMetrics;
@@ -626,7 +633,7 @@ interface Parts {
  * not called once `isCanceled` returns true. Compaction waits for all running hash jobs.
  */
 export function hashKv(
-  { clock, state, metrics, log }: Parts,
+  { clock, state, metrics, log }: HashDeps,
   revision: number,
   done: (result: KeyValueHash | RpcError) => void,
   isCancelled: () => boolean = () => false,
@@ -637,12 +644,12 @@ export function hashKv(
     return;
   }
   const beganMs = clock.monotonicMs();
-  let fault: RpcError | undefined;
+  let failure: RpcError | undefined;
   const step = (): boolean => {
     try {
-      return isCancelled() || job.step(STEP);
+      return isCancelled() || job.step(HASH_STEP_SIZE);
     } catch (error) {
-      fault = faultOf(log, error);
+      failure = faultOf(log, error);
       return true;
     }
   };
@@ -651,6 +658,6 @@ export function hashKv(
     job.close();
     if (isCancelled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
-    done(fault ?? job.result());
+    done(failure ?? job.result());
   });
 }

@@ -66,11 +66,11 @@ export class DivergenceDetector {
     const { log, memberId, members, quarantine, raiseAlarm } = this.#deps;
     const finding = evaluate(digests, members.confState().voters, quarantined);
     const isRepeated = finding !== undefined && keyOf(finding) === keyOf(this.#finding);
-    const isNews = isRepeated && !this.#isConfirmed;
+    const isNewlyConfirmed = isRepeated && !this.#isConfirmed;
     this.#finding = finding;
     this.#isConfirmed = isRepeated;
     if (!isRepeated) return;
-    if (isNews) {
+    if (isNewlyConfirmed) {
       log.error("members have diverged", {
         "local-member-id": idText(memberId),
         finding: finding.kind,
@@ -102,8 +102,8 @@ function evaluate(
     return { kind: "minority", suspects: compared.filter((id) => digests.get(id) !== majority) };
   }
   const absent = voters.filter((id) => !digests.has(id) && !quarantined.includes(id)).length;
-  const isOpen = distinct.some((digest) => votesFor(digest) + absent >= quorum);
-  return { kind: isOpen ? "undecided" : "no-majority", suspects: compared };
+  const isUndecided = distinct.some((digest) => votesFor(digest) + absent >= quorum);
+  return { kind: isUndecided ? "undecided" : "no-majority", suspects: compared };
 }
 
 function keyOf(finding: Finding | undefined): string {

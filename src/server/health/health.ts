@@ -38,11 +38,11 @@ import type { MemoryRoom } from "../admission/memory-room.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import { askVersions } from "../cluster/version-monitor.ts";
-import { copyBytesOf } from "../maintenance/policy.ts";
+import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
-import type { Agreement, Heard } from "./agreement.ts";
-import { compareMarks, type Mark } from "./marks.ts";
+import { type ChecksumSample, compareChecksums } from "./checksum-history.ts";
+import type { ConsistencyCheck, PeerChecksumReport } from "./consistency-check.ts";
 import { evaluateCluster } from "./problems.ts";
 import type { Quarantine } from "./quarantine.ts";
 import type { Repair } from "./repair.ts";
@@ -57,13 +57,13 @@ const PROBE_CACHE_MS = 1000;
 const REPORT_CACHE_MS = 100;
 /** A backup is overdue after two intervals, plus the time that a large one may take. */
 const BACKUP_OVERDUE_INTERVALS = 2;
-const BACKUP_DURATION_MAX_MS: number = 60 * 60_000;
+const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 /** Latencies are the median over this window, so that a single spike is not reported. */
 const LATENCY_WINDOW_MINUTES = 10;
 /** Five minutes of samples. */
-const LATENCY_SAMPLES_MIN = 30;
+const MIN_LATENCY_SAMPLES = 30;
 /** Growth over a shorter window does not predict the next few days. */
-const FORECAST_WINDOW_MIN_MS: number = 10 * 60_000;
+const MIN_FORECAST_WINDOW_MS: number = 10 * 60_000;
 
 /** The state of automatic backups; see `Backups`. */
 interface BackupStatus {
@@ -81,18 +81,18 @@ interface HealthDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
-  readonly usage: Pick<UsageMonitor, "history" | "now" | "uptimeMs">;
+  readonly usage: Pick<UsageMonitor, "timeSeries" | "now" | "uptimeMs">;
   readonly throttles: Pick<Throttles, "active">;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
   readonly backups: BackupStatus | undefined;
   readonly quarantine: Pick<Quarantine, "phase">;
-  readonly repair: Pick<Repair, "obstacle"> | undefined;
-  readonly agreement: Pick<
-    Agreement,
-    "askOthers" | "hasDiverged" | "heard" | "own" | "probeErrors"
+  readonly repair: Pick<Repair, "lastError"> | undefined;
+  readonly consistency: Pick<
+    ConsistencyCheck,
+    "probePeers" | "hasDiverged" | "lastResponses" | "own" | "probeErrors"
   >;
   readonly memory: Pick<MemoryRoom, "stats">;
-  readonly program: (() => ProcessStats) | undefined;
+  readonly processStats: (() => ProcessStats) | undefined;
 }
 
 /**
@@ -122,7 +122,7 @@ export class Health {
 
   /** Probes all members and calls `done` with the report, whose header is left unset. */
   report(audience: Audience, done: (report: HealthReport) => void): void {
-    const { clock, agreement } = this.#deps;
+    const { clock, consistency } = this.#deps;
     const nowMs = clock.monotonicMs();
     const respond = (): void => done(this.#cachedReport(audience));
     if (this.#waiting.length === 0 && nowMs - this.#probeStartedMs < PROBE_CACHE_MS) {
@@ -133,7 +133,7 @@ export class Health {
     if (this.#waiting.length > 1) return;
     this.#probeStartedMs = nowMs;
     this.#cache.clear();
-    agreement.askOthers(PROBE_TIMEOUT_MS, () => {
+    consistency.probePeers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
         clock.jobs.own.run(job, { what: "health reports", peer: null }, () => {});
@@ -143,8 +143,8 @@ export class Health {
 
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
-    const { raft, backend, clock, program, quarantine, repair } = this.#deps;
-    const stats = program?.();
+    const { raft, backend, clock, processStats, quarantine, repair } = this.#deps;
+    const stats = processStats?.();
     return {
       version: PRODUCT_VERSION,
       etcdVersion: ETCD_VERSION,
@@ -161,7 +161,7 @@ export class Health {
       backup: this.backup(),
       throttles: this.#deps.throttles.active,
       quarantined: quarantine.phase !== undefined,
-      repairError: repair?.obstacle ?? "",
+      repairError: repair?.lastError ?? "",
     };
   }
 
@@ -172,7 +172,7 @@ export class Health {
 
   /** Returns the resources of this member. Prefix quotas reveal key names, so they are optional. */
   resources(includePrefixQuotas: boolean): Resource[] {
-    const own = this.#resources(this.#deps.program?.());
+    const own = this.#resources(this.#deps.processStats?.());
     return includePrefixQuotas ? [...own, ...this.#prefixQuotas()] : own;
   }
 
@@ -182,7 +182,7 @@ export class Health {
     if (backups === undefined || options.backup === undefined) return undefined;
     const { ageSeconds, lastFailure, latest } = backups;
     const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
-    const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + BACKUP_DURATION_MAX_MS;
+    const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + MAX_BACKUP_DURATION_MS;
     const isOverdue = (ageMs < 0 ? usage.uptimeMs : ageMs) > overdueMs;
     return {
       ageMs,
@@ -207,7 +207,10 @@ export class Health {
     const { state, usage, clock, raft, memberId } = this.#deps;
     const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
     const unixMs = Math.round(clock.wallMs());
-    const changes = usage.history.recent("leader_changes", THRESHOLDS.leaderChangesWindowMinutes);
+    const changes = usage.timeSeries.recent(
+      "leader_changes",
+      THRESHOLDS.leaderChangesWindowMinutes,
+    );
     // Redact the facts before they are evaluated, so that no message can leak them.
     const evaluation = evaluateCluster({
       reporterId: memberId,
@@ -234,7 +237,7 @@ export class Health {
   #fetchGoVersions(done: () => void): void {
     const { state } = this.#deps;
     const { clusterVersion } = state.members;
-    const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unaware");
+    const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unsupported");
     askVersions({ ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS }, (all) => {
       for (const { id, versions } of all) {
         if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
@@ -244,22 +247,24 @@ export class Health {
   }
 
   /** Returns a member's response to the latest round of probes, or undefined if it failed. */
-  #responseOf(id: bigint): Heard["response"] | undefined {
-    const heard = this.#deps.agreement.heard.get(id);
-    return heard !== undefined && heard.atMs >= this.#probeStartedMs ? heard.response : undefined;
+  #responseOf(id: bigint): PeerChecksumReport["response"] | undefined {
+    const latest = this.#deps.consistency.lastResponses.get(id);
+    return latest !== undefined && latest.atMs >= this.#probeStartedMs
+      ? latest.response
+      : undefined;
   }
 
   #members(): MemberHealth[] {
-    const { state, memberId, clock, agreement, raft, network } = this.#deps;
+    const { state, memberId, clock, consistency, raft, network } = this.#deps;
     const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
-    const { heard, probeErrors } = agreement;
+    const { lastResponses, probeErrors } = consistency;
     const comparisons = this.#compareChecksums(records);
     const local = this.localReport();
     const newestIndex = Math.max(raft.commit, local.appliedIndex);
     return records.map((record): MemberHealth => {
       const { id, isLearner } = record;
       const isLocal = id === memberId;
-      const last = heard.get(id);
+      const last = lastResponses.get(id);
       const reachable = isLocal || this.#responseOf(id) !== undefined;
       const report = isLocal ? local : decodeReport(last);
       const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
@@ -281,21 +286,21 @@ export class Health {
         revision: compared?.revision ?? 0,
         checksum: compared?.fingerprint ?? "",
         comparedIndex: compared?.comparedIndex ?? 0,
-        diverged: compared?.differs === true || agreement.hasDiverged(id),
+        diverged: compared?.differs === true || consistency.hasDiverged(id),
         report,
       };
     });
   }
 
-  #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareMarks> {
-    const marks = new Map<bigint, readonly Mark[]>();
+  #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareChecksums> {
+    const marks = new Map<bigint, readonly ChecksumSample[]>();
     for (const { id } of records) {
       const response = this.#responseOf(id);
       if (typeof response === "object") marks.set(id, response.marks);
     }
     const indexes = [...marks.values()].flat().map(({ index }) => index);
-    marks.set(this.#deps.memberId, this.#deps.agreement.own(indexes));
-    return compareMarks(marks);
+    marks.set(this.#deps.memberId, this.#deps.consistency.own(indexes));
+    return compareChecksums(marks);
   }
 
   /** Returns the lag of a member that sends no report. Only the leader knows it. */
@@ -307,26 +312,26 @@ export class Health {
 
   /** Returns 0 if there are too few samples. */
   #medianMs(series: "wal_fsync_p99_us" | "longest_stall_us"): number {
-    const values = this.#deps.usage.history.recent(series, LATENCY_WINDOW_MINUTES);
-    if (values.length < LATENCY_SAMPLES_MIN) return 0;
+    const values = this.#deps.usage.timeSeries.recent(series, LATENCY_WINDOW_MINUTES);
+    if (values.length < MIN_LATENCY_SAMPLES) return 0;
     return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);
   }
 
   #resources(stats: ProcessStats | undefined): Resource[] {
-    const { history } = this.#deps.usage;
+    const { timeSeries } = this.#deps.usage;
     const resources = [this.#backendQuota()];
     if (stats === undefined) return resources;
     for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
       // Only the data directory's file system has a history.
-      const growthPerMs = at === 0 ? history.trend("disk_used_bytes") : 0;
+      const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
       resources.push(evaluateResource({ kind: "disk", scope: path, used, limit, growthPerMs }));
     }
     const memory = this.#deps.memory.stats();
     if (memory !== undefined) {
       // The key index grows steadily, whereas RSS rises and falls with garbage collection.
-      resources.push(evaluateMemory(stats.rssBytes, memory, history.trend("index_bytes")));
+      resources.push(evaluateMemory(stats.rssBytes, memory, timeSeries.trend("index_bytes")));
     }
-    const { connections: used, connectionsMax: limit } = stats;
+    const { connections: used, maxConnections: limit } = stats;
     resources.push(evaluateResource({ kind: "connections", unit: "count", used, limit }));
     return resources;
   }
@@ -337,17 +342,21 @@ export class Health {
   #backendQuota(): Resource {
     const { usage, state, options } = this.#deps;
     const now = usage.now();
-    const rates = usage.history.rates(now);
+    const rates = usage.timeSeries.rates(now);
     const isMaintained = options.autoMaintenance === "on" && options.autoCompaction === undefined;
     const isCompacted = isMaintained || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
     const recordCount = state.mvcc.index.liveCount;
-    const compactedBytes = copyBytesOf({ liveBytes: now.liveBytes, historyBytes: 0, recordCount });
+    const compactedBytes = estimateDefragmentedBytes({
+      liveBytes: now.liveBytes,
+      historyBytes: 0,
+      recordCount,
+    });
     return evaluateResource({
       kind: "backend-quota",
       used: isMaintained ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
       limit: state.quota.quotaBytes,
-      growthPerMs: rates.windowMs < FORECAST_WINDOW_MIN_MS ? 0 : growthPerMs,
+      growthPerMs: rates.windowMs < MIN_FORECAST_WINDOW_MS ? 0 : growthPerMs,
     });
   }
 
@@ -363,7 +372,7 @@ export class Health {
         if (!Number.isFinite(limit)) return [];
         const used = now[level];
         const growthPerMs =
-          windowMs < FORECAST_WINDOW_MIN_MS ? 0 : (used - earlier[level]) / windowMs;
+          windowMs < MIN_FORECAST_WINDOW_MS ? 0 : (used - earlier[level]) / windowMs;
         const unit = level === "bytes" ? "bytes" : "count";
         return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
       };
@@ -387,10 +396,11 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
 /**
  * Returns undefined for a Go member, and for a malformed report, which must not crash this member.
  */
-function decodeReport(heard: Heard | undefined): MemberReport | undefined {
-  if (typeof heard?.response !== "object" || heard.response.report === undefined) return undefined;
+function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | undefined {
+  if (typeof latest?.response !== "object" || latest.response.report === undefined)
+    return undefined;
   try {
-    return decodeMemberReport(Buffer.from(heard.response.report, "base64"));
+    return decodeMemberReport(Buffer.from(latest.response.report, "base64"));
   } catch {
     return undefined;
   }

@@ -74,7 +74,7 @@ export class Quarantine {
     raft.resign();
     wake();
     try {
-      setAsideCorrupted(dataDir, log, error);
+      quarantineDataDir(dataDir, log, error);
     } catch (failure) {
       fatal(failure as Error);
       return;
@@ -95,7 +95,7 @@ export class Quarantine {
 /**
  * Logs the corruption and marks the data directory as quarantined. @throws Error on an I/O error
  */
-export function setAsideCorrupted(dataDir: DataDir, log: Logger, error: Error): void {
+export function quarantineDataDir(dataDir: DataDir, log: Logger, error: Error): void {
   log.error("database is corrupted; quarantining this member", {
     path: dataDir.databasePath,
     "moved-to": dataDir.corruptedPath,

@@ -35,8 +35,8 @@ export const REPAIR_PATH = "/quorate/repair";
 
 const POLL_MS = 200;
 /** Exponential backoff between attempts, because each one makes a peer read its whole database. */
-const RETRY_MS_MIN = 200;
-const RETRY_MS_MAX = 30_000;
+const MIN_RETRY_MS = 200;
+const MAX_RETRY_MS = 30_000;
 
 interface RepairDeps {
   readonly clock: Clock;
@@ -56,7 +56,7 @@ interface RepairDeps {
 
 export class Repair {
   /** Why the last attempt failed, and what to do about it; empty if none has. */
-  obstacle = "";
+  lastError = "";
   readonly #deps: RepairDeps;
   #timer: Timer | undefined;
   #attempts = 0;
@@ -69,7 +69,7 @@ export class Repair {
   }
 
   start(): void {
-    this.#after(RETRY_MS_MIN, () => this.#attempt());
+    this.#after(MIN_RETRY_MS, () => this.#attempt());
   }
 
   stop(): void {
@@ -107,7 +107,7 @@ export class Repair {
       this.#retry(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
       return;
     }
-    this.#ask("POST", peer, (error) => {
+    this.#send("POST", peer, (error) => {
       if (error !== null) {
         this.#request(rest, [...failures, `${peer.name || idText(peer.id)}: ${error.message}`]);
         return;
@@ -119,14 +119,14 @@ export class Repair {
 
   #poll(peer: MemberRecord): void {
     this.#after(POLL_MS, () =>
-      this.#ask("GET", peer, (error) => {
+      this.#send("GET", peer, (error) => {
         if (error === null) this.#poll(peer);
         else this.#retry(`the snapshot transfer from ${peer.name || idText(peer.id)} failed`);
       }),
     );
   }
 
-  #ask(method: string, peer: MemberRecord, done: (error: Error | null) => void): void {
+  #send(method: string, peer: MemberRecord, done: (error: Error | null) => void): void {
     const { network, memberId } = this.#deps;
     const request = { method, path: `${REPAIR_PATH}?member=${idText(memberId)}` };
     const read = (response: PeerResponse): PeerResponse => {
@@ -140,11 +140,12 @@ export class Repair {
     });
   }
 
-  #retry(obstacle: string): void {
+  #retry(lastError: string): void {
     const { log, snapshots } = this.#deps;
-    const delayMs = Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** this.#attempts++);
-    if (obstacle !== this.obstacle) log.warn("failed to repair this member", { error: obstacle });
-    this.obstacle = obstacle;
+    const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** this.#attempts++);
+    if (lastError !== this.lastError)
+      log.warn("failed to repair this member", { error: lastError });
+    this.lastError = lastError;
     // Otherwise the log of a member that cannot be repaired would fill the disk.
     snapshots.isSuspended = false;
     this.#after(delayMs, () => this.#attempt());
@@ -176,7 +177,7 @@ export class Repair {
 }
 
 /** Handles a quarantined member's request on a healthy one. */
-export function answerRepair(
+export function handleRepairRequest(
   { method, path }: PeerRequest,
   deps: {
     readonly members: Members;
@@ -188,8 +189,8 @@ export function answerRepair(
 ): PeerResponse {
   const { members, memberId, sender, isSuspect } = deps;
   if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
-  const wanted = new URLSearchParams(path.split("?", 2)[1]).get("member");
-  const to = members.all().find(({ id }) => id !== memberId && idText(id) === wanted)?.id;
+  const requestedId = new URLSearchParams(path.split("?", 2)[1]).get("member");
+  const to = members.all().find(({ id }) => id !== memberId && idText(id) === requestedId)?.id;
   if (to === undefined) return plainText(400, "unknown member");
   if (sender.isSendingTo(to)) return plainText(200, "sending");
   if (method === "GET") return plainText(410, "no transfer in progress");

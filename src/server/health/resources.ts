@@ -5,7 +5,7 @@ import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
 import type { MemoryStats } from "../admission/memory-room.ts";
-import { reachedInMs } from "../usage/usage.ts";
+import { timeToLimitMs } from "../usage/usage.ts";
 import type { RequestTotals } from "./request-window.ts";
 
 /** Measurements of the process and its host. Absent in the simulator unless a test injects them. */
@@ -16,7 +16,7 @@ export interface ProcessStats {
   readonly longestStepMs: number;
   readonly rssBytes: number;
   readonly connections: number;
-  readonly connectionsMax: number;
+  readonly maxConnections: number;
   /** Each file system that the member writes to, starting with the data directory's. */
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];
@@ -43,7 +43,7 @@ interface CertificateInUse {
 }
 
 /** A usage measurement. See `Resource` for the meaning of `kind`, `scope` and `limit`. */
-interface Level {
+interface Measurement {
   readonly kind: "backend-quota" | "disk" | "memory" | "connections" | "prefix-quota";
   readonly scope?: string;
   readonly unit?: "bytes" | "count";
@@ -55,14 +55,14 @@ interface Level {
 }
 
 /** Trends are measured over at most a day, so projections beyond a year are noise. */
-const PROJECTION_MAX_MS: number = 365 * 24 * 3600_000;
+const MAX_PROJECTION_MS: number = 365 * 24 * 3600_000;
 
 function project(used: number, growthPerMs: number, limit: number): number {
-  const leftMs = reachedInMs(used, growthPerMs, limit);
-  return leftMs > PROJECTION_MAX_MS ? -1 : leftMs;
+  const leftMs = timeToLimitMs(used, growthPerMs, limit);
+  return leftMs > MAX_PROJECTION_MS ? -1 : leftMs;
 }
 
-function severityOf({ kind, used, limit }: Level, exhaustedInMs: number): string {
+function severityOf({ kind, used, limit }: Measurement, exhaustedInMs: number): string {
   const isWithin = (seconds: number): boolean =>
     exhaustedInMs >= 0 && exhaustedInMs < 1000 * seconds;
   const isCritical =
@@ -77,10 +77,14 @@ function severityOf({ kind, used, limit }: Level, exhaustedInMs: number): string
 
 /** Evaluates a measurement against the thresholds. */
 export function evaluateResource(
-  level: Level,
-  exhaustedInMs: number = project(level.used, level.growthPerMs ?? 0, level.limit),
+  measurement: Measurement,
+  exhaustedInMs: number = project(
+    measurement.used,
+    measurement.growthPerMs ?? 0,
+    measurement.limit,
+  ),
 ): Resource {
-  const { kind, scope = "", unit = "bytes", used, limit } = level;
+  const { kind, scope = "", unit = "bytes", used, limit } = measurement;
   return {
     kind,
     scope,
@@ -88,7 +92,7 @@ export function evaluateResource(
     used: Math.round(used),
     limit: Number.isFinite(limit) ? Math.round(limit) : 0,
     exhaustedInMs,
-    severity: severityOf(level, exhaustedInMs),
+    severity: severityOf(measurement, exhaustedInMs),
   };
 }
 
@@ -105,8 +109,8 @@ export function evaluateMemory(
   const { limitBytes, headroomBytes, pressure } = stats;
   // Negative headroom without pressure is garbage that has not been collected yet.
   const exhaustedInMs = headroomBytes > 0 ? project(0, growthPerMs, headroomBytes) : -1;
-  const level = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
-  const resource = evaluateResource(level, pressure === "exhausted" ? 0 : exhaustedInMs);
+  const measurement = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
+  const resource = evaluateResource(measurement, pressure === "exhausted" ? 0 : exhaustedInMs);
   if (pressure === "exhausted") resource.severity = "CRITICAL";
   if (pressure === "high") resource.severity ||= "WARNING";
   return resource;

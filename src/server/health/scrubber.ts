@@ -18,7 +18,7 @@ import type { Backend } from "../../storage/backend.ts";
 import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
 
 /** About a tenth of one core with 256-byte values. A 2 GiB database takes under a minute. */
-const BYTES_PER_SECOND_MAX = 64 << 20;
+const MAX_BYTES_PER_SECOND = 64 << 20;
 /** Between two passes, wait at least this many times as long as the last one took. */
 const IDLE_FACTOR = 10;
 /** Delay before retrying a pass that was canceled by a defragmentation. */
@@ -98,7 +98,7 @@ export class Scrubber {
     job.whenReady(() => {
       if (this.#pass !== pass) return;
       // A step that ended at a disk read has already waited.
-      this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / BYTES_PER_SECOND_MAX);
+      this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
     });
   }
 

@@ -34,13 +34,13 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
 import type { Proposer, Waiter } from "../replication/proposals.ts";
-import { type Decision, decide, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
+import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 import { Retention } from "./retention.ts";
 
 /** Maximum number of events to keep. */
-const EVENTS_MAX = 200;
+const MAX_EVENTS = 200;
 /** Minimum time before the same warning or observation is logged again. */
-const REPEAT_MS = 3600_000;
+const LOG_REPEAT_MS = 3600_000;
 /** Timeouts for querying peers. A member that is down must not delay an urgent compaction. */
 const TIMEOUT_MS = 2000;
 const URGENT_TIMEOUT_MS = 100;
@@ -49,12 +49,12 @@ const RETRY_FIRST_MS = 30_000;
  * Short, because writes may be waiting for an urgent compaction that a leader change has failed.
  */
 const URGENT_RETRY_FIRST_MS = 200;
-const RETRY_MAX_MS = 3600_000;
+const MAX_RETRY_MS = 3600_000;
 
 /** The backoff key for urgent compactions. */
 const URGENT = "compact urgently";
 
-interface CareEvent {
+interface MaintenanceEvent {
   readonly unixMs: number;
   readonly action: Exclude<Decision["action"], "none">;
   readonly reason: string;
@@ -72,8 +72,8 @@ interface Failure {
 }
 
 /** The policy inputs that `AutoMaintenance` tracks itself. */
-export type OwnFigures = Pick<
-  Figures,
+export type TrackedInputs = Pick<
+  PolicyInputs,
   | "compactionMs"
   | "retainedRevision"
   | "isCompactionBlocked"
@@ -81,7 +81,7 @@ export type OwnFigures = Pick<
   | "isDefragmentationBlocked"
 >;
 
-interface AutoMaintenanceParts {
+interface AutoMaintenanceDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: State;
@@ -93,42 +93,42 @@ interface AutoMaintenanceParts {
   readonly autoCompaction: AutoCompaction | undefined;
   readonly isLeader: () => boolean;
   /** Adds the store's measurements to the policy inputs. */
-  readonly figures: (own: OwnFigures) => Figures;
+  readonly inputs: (tracked: TrackedInputs) => PolicyInputs;
   /** Queries the peers for the history that their clients need. */
-  readonly askPeers: (timeoutMs: number, done: (needs: PeerNeeds) => void) => void;
+  readonly queryPeers: (timeoutMs: number, done: (needs: PeerRetentionNeeds) => void) => void;
 }
 
 export class AutoMaintenance {
-  readonly events: CareEvent[] = [];
+  readonly events: MaintenanceEvent[] = [];
   readonly actions: Family<Counter> = new Family(["action", "result"], () => new Counter());
-  readonly bytesWon: Counter = new Counter();
-  readonly #parts: AutoMaintenanceParts;
+  readonly reclaimedBytes: Counter = new Counter();
+  readonly #deps: AutoMaintenanceDeps;
   readonly #loggedAtMs = new Map<string, number>();
-  readonly #acting = new Set<Decision["action"]>();
+  readonly #running = new Set<Decision["action"]>();
   #isStopped = false;
   /** Backoff state per failed action: when it may be retried, and the current delay. */
-  readonly #blocked = new Map<string, { untilMs: number; retryMs: number }>();
+  readonly #backoff = new Map<string, { untilMs: number; retryMs: number }>();
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
   #retentionTimer: Timer | undefined;
 
-  constructor(parts: AutoMaintenanceParts) {
-    const { autoCompaction, clock } = parts;
-    this.#parts = parts;
+  constructor(deps: AutoMaintenanceDeps) {
+    const { autoCompaction, clock } = deps;
+    this.#deps = deps;
     this.#retention = autoCompaction && new Retention(autoCompaction, clock.monotonicMs());
   }
 
   get mode(): AutoMaintenanceMode {
-    return this.#parts.mode;
+    return this.#deps.mode;
   }
 
-  get isActing(): boolean {
-    return this.#acting.size > 0;
+  get isRunning(): boolean {
+    return this.#running.size > 0;
   }
 
   start(): void {
     if (this.#retention === undefined) return;
-    this.#retention.sample(this.#parts.state.mvcc.currentRevision);
+    this.#retention.sample(this.#deps.state.mvcc.currentRevision);
     this.#scheduleRetention(this.#retention);
   }
 
@@ -139,12 +139,12 @@ export class AutoMaintenance {
 
   /** Returns what auto-maintenance would do now, for status requests. */
   next(): Decision {
-    return decide(this.figures());
+    return decide(this.inputs());
   }
 
-  figures(): Figures {
-    const { currentRevision } = this.#parts.state.mvcc;
-    return this.#parts.figures({
+  inputs(): PolicyInputs {
+    const { currentRevision } = this.#deps.state.mvcc;
+    return this.#deps.inputs({
       retainedRevision:
         this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
       compactionMs: this.#compactionMs,
@@ -156,20 +156,20 @@ export class AutoMaintenance {
 
   /** Evaluates the policy and starts the resulting action, unless a conflicting one is running. */
   check(): void {
-    const { mode } = this.#parts;
+    const { mode } = this.#deps;
     if (mode === "off" || this.#isStopped) return;
-    const isDefragmenting = this.#acting.has("defragment");
-    if (this.#acting.size > (isDefragmenting ? 1 : 0)) return;
-    const figures = isDefragmenting ? { ...this.figures(), isDefragmenting } : this.figures();
-    const decision = decide(figures);
-    if (decision.action === "none" || this.#isBlocked(nameOf(decision))) return;
+    const isDefragmenting = this.#running.has("defragment");
+    if (this.#running.size > (isDefragmenting ? 1 : 0)) return;
+    const inputs = isDefragmenting ? { ...this.inputs(), isDefragmenting } : this.inputs();
+    const decision = decide(inputs);
+    if (decision.action === "none" || this.#isBlocked(backoffKeyOf(decision))) return;
     if (decision.action === "warn") this.#logOnce(decision, "logged");
     else if (mode === "observe") this.#logOnce(decision, "observed");
-    else this.#act(decision, figures);
+    else this.#execute(decision, inputs);
   }
 
   #scheduleRetention(retention: Retention): void {
-    const { clock, state, isLeader } = this.#parts;
+    const { clock, state, isLeader } = this.#deps;
     this.#retentionTimer = clock.after(retention.intervalMs, () => {
       retention.sample(state.mvcc.currentRevision);
       const revision = isLeader() ? retention.due(clock.monotonicMs()) : undefined;
@@ -179,7 +179,7 @@ export class AutoMaintenance {
   }
 
   #compactForRetention(retention: Retention, revision: number): void {
-    const { clock, log } = this.#parts;
+    const { clock, log } = this.#deps;
     const beganMs = clock.monotonicMs();
     const what = `auto ${retention.setting.mode} compaction`;
     const fields = { revision, ...retention.logFields };
@@ -198,26 +198,26 @@ export class AutoMaintenance {
     });
   }
 
-  #act(decision: Exclude<Decision, { action: "none" | "warn" }>, figures: Figures): void {
-    const { clock, backend } = this.#parts;
-    this.#acting.add(decision.action);
+  #execute(decision: Exclude<Decision, { action: "none" | "warn" }>, inputs: PolicyInputs): void {
+    const { clock, backend } = this.#deps;
+    this.#running.add(decision.action);
     const beganMs = clock.monotonicMs();
     const isCompaction = decision.action === "compact";
     const size = (): number => (isCompaction ? backend.sizeInUseBytes : backend.sizeBytes);
-    const bytesBefore = isCompaction ? figures.inUseBytes : figures.fileBytes;
+    const bytesBefore = isCompaction ? inputs.inUseBytes : inputs.fileBytes;
     this.#perform(decision, (failure) => {
-      this.#acting.delete(decision.action);
+      this.#running.delete(decision.action);
       if (this.#isStopped) return;
       const tookMs = clock.monotonicMs() - beganMs;
       const result = failure === null ? "done" : `failed: ${failure}`;
       this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter: size(), tookMs });
       // A snapshot that is being sent can pin the end of the file. Back off if a defragmentation
       // reclaimed less than half of the free space.
-      const isWon =
+      const isEffective =
         decision.action !== "defragment" ||
-        2 * (bytesBefore - size()) >= figures.fileBytes - figures.inUseBytes;
-      if (failure === null && isWon) this.#blocked.delete(nameOf(decision));
-      else this.#block(nameOf(decision));
+        2 * (bytesBefore - size()) >= inputs.fileBytes - inputs.inUseBytes;
+      if (failure === null && isEffective) this.#backoff.delete(backoffKeyOf(decision));
+      else this.#backOff(backoffKeyOf(decision));
       // Let the estimate decay slowly, because the host may become busy again.
       if (isCompaction && failure === null) {
         this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
@@ -226,35 +226,35 @@ export class AutoMaintenance {
     });
   }
 
-  #block(action: string): void {
-    const last = this.#blocked.get(action);
+  #backOff(action: string): void {
+    const last = this.#backoff.get(action);
     const firstMs = action === URGENT ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
-    const retryMs = last === undefined ? firstMs : Math.min(2 * last.retryMs, RETRY_MAX_MS);
-    this.#blocked.set(action, { untilMs: this.#parts.clock.monotonicMs() + retryMs, retryMs });
+    const retryMs = last === undefined ? firstMs : Math.min(2 * last.retryMs, MAX_RETRY_MS);
+    this.#backoff.set(action, { untilMs: this.#deps.clock.monotonicMs() + retryMs, retryMs });
   }
 
   #isBlocked(action: string): boolean {
-    const blocked = this.#blocked.get(action);
-    return blocked !== undefined && this.#parts.clock.monotonicMs() < blocked.untilMs;
+    const backoff = this.#backoff.get(action);
+    return backoff !== undefined && this.#deps.clock.monotonicMs() < backoff.untilMs;
   }
 
   #perform(
     decision: Exclude<Decision, { action: "none" | "warn" }>,
     done: (failure: string | null) => void,
   ): void {
-    const { backend, memberId, proposals } = this.#parts;
-    const ended = (error: Failure | null): void => done(error === null ? null : error.message);
+    const { backend, memberId, proposals } = this.#deps;
+    const finish = (error: Failure | null): void => done(error === null ? null : error.message);
     switch (decision.action) {
       case "compact":
-        this.#compact(decision, ended);
+        this.#compact(decision, finish);
         return;
       case "defragment":
-        backend.defragment(ended);
+        backend.defragment(finish);
         return;
       case "disarm": {
         const alarm = { action: AlarmAction.DEACTIVATE, alarm: AlarmType.NOSPACE };
         const body = encodeAlarmRequest({ ...alarm, memberID: memberId });
-        const waiter: Waiter = { settle: ({ error }) => ended(error), fail: ended };
+        const waiter: Waiter = { settle: ({ error }) => finish(error), fail: finish };
         proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
       }
     }
@@ -265,24 +265,24 @@ export class AutoMaintenance {
    * space is not known before that.
    */
   #compact(
-    { revision: wanted, leastRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
+    { revision: target, minRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
     done: (error: Failure | null) => void,
   ): void {
-    this.#parts.askPeers(isUrgent ? URGENT_TIMEOUT_MS : TIMEOUT_MS, (needs) => {
+    this.#deps.queryPeers(isUrgent ? URGENT_TIMEOUT_MS : TIMEOUT_MS, (needs) => {
       if (needs.unknown !== null && !isUrgent) {
         done(new Error(needs.unknown));
         return;
       }
-      const watched = needs.watched < leastRevision ? wanted : needs.watched;
+      const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
-      const revision = Math.min(wanted, needed);
-      if (revision <= this.#parts.state.mvcc.compactRevision) {
+      const revision = Math.min(target, needed);
+      if (revision <= this.#deps.state.mvcc.compactRevision) {
         done(new Error(`clients of another member need history from revision ${needed} on`));
         return;
       }
       this.#proposeCompaction({ revision, autoMaintenance: true }, (error, job) => {
         if (error !== null || job === null) done(error);
-        else job.whenDone(() => this.#parts.backend.commit(() => done(null)));
+        else job.whenDone(() => this.#deps.backend.commit(() => done(null)));
       });
     });
   }
@@ -293,7 +293,7 @@ export class AutoMaintenance {
     done: (error: Failure | null, job: CompactionJob | null) => void,
   ): void {
     const body = encodeCompactionEntry(entry);
-    this.#parts.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+    this.#deps.proposals.propose(RequestField.Compaction, body, 0, body.length, {
       // A revision that a client has already compacted counts as success.
       settle: ({ error, compaction }) =>
         done(error === Errors.Compacted ? null : error, compaction),
@@ -303,30 +303,32 @@ export class AutoMaintenance {
 
   /** Logs a decision, unless the same one was logged recently. */
   #logOnce(decision: Exclude<Decision, { action: "none" }>, result: "logged" | "observed"): void {
-    const { clock, backend } = this.#parts;
+    const { clock, backend } = this.#deps;
     const nowMs = clock.monotonicMs();
     const last = this.#loggedAtMs.get(decision.action);
-    if (last !== undefined && nowMs - last < REPEAT_MS) return;
+    if (last !== undefined && nowMs - last < LOG_REPEAT_MS) return;
     this.#loggedAtMs.set(decision.action, nowMs);
     const bytes = backend.sizeBytes;
     const sizes = { bytesBefore: bytes, bytesAfter: bytes, tookMs: 0 };
     this.#record({ ...eventOf(decision), result, ...sizes });
   }
 
-  #record(event: Omit<CareEvent, "unixMs">): void {
-    const { clock, log } = this.#parts;
+  #record(event: Omit<MaintenanceEvent, "unixMs">): void {
+    const { clock, log } = this.#deps;
     const { action, reason, result, bytesBefore, bytesAfter, tookMs } = event;
-    const won = Math.max(0, bytesBefore - bytesAfter);
+    const reclaimed = Math.max(0, bytesBefore - bytesAfter);
     this.events.push({ unixMs: clock.wallMs(), ...event });
-    if (this.events.length > EVENTS_MAX) this.events.shift();
+    if (this.events.length > MAX_EVENTS) this.events.shift();
     this.actions.with(action, result.startsWith("failed") ? "failed" : result).add();
-    this.bytesWon.add(won);
+    this.reclaimedBytes.add(reclaimed);
     const fields = {
       action,
       reason,
       result,
       ...(event.revision === 0 ? {} : { revision: event.revision }),
-      ...(result === "done" ? { "reclaimed-bytes": won, reclaimed: humanSize(won) } : {}),
+      ...(result === "done"
+        ? { "reclaimed-bytes": reclaimed, reclaimed: humanSize(reclaimed) }
+        : {}),
       took: `${Math.round(tookMs)}ms`,
     };
     if (result === "done") log.info("auto-maintenance", fields);
@@ -338,7 +340,7 @@ export class AutoMaintenance {
  * Returns the backoff key of a decision. Urgent compactions have their own, so that the failure of
  * a normal compaction does not delay them.
  */
-function nameOf(decision: Exclude<Decision, { action: "none" }>): string {
+function backoffKeyOf(decision: Exclude<Decision, { action: "none" }>): string {
   return decision.action === "compact" && decision.isUrgent ? URGENT : decision.action;
 }
 
@@ -364,7 +366,7 @@ export class WriteRate {
   }
 
   /** Records the cumulative bytes written and returns the rate in bytes per millisecond. */
-  note(bytes: number, atMs: number): number {
+  record(bytes: number, atMs: number): number {
     const samples = this.#samples;
     // Keep one sample from before the window, because sampling pauses during a compaction while
     // clients keep writing.
@@ -391,10 +393,10 @@ export class WriteRate {
 // need. After five minutes, an unreachable peer's clients have moved to other members. If the peer
 // was only paused, its watchers still receive every event, because it applies the compaction later.
 
-export const NEEDED_REVISION_PATH = "/quorate/retention";
+export const RETENTION_PATH = "/quorate/retention";
 
 /** The oldest revisions that a member's clients need; Infinity if they need none. */
-interface Needs {
+interface RetentionNeeds {
   /** The oldest revision that an unsynced watcher needs or that a recent response has carried. */
   readonly revision: number;
   /** The oldest revision that an unsynced watcher has not received yet. */
@@ -402,74 +404,78 @@ interface Needs {
 }
 
 /** The combined needs of all peers that reported them. */
-export interface PeerNeeds extends Needs {
+export interface PeerRetentionNeeds extends RetentionNeeds {
   /** Why the result may be incomplete; null if every peer is accounted for. */
   readonly unknown: string | null;
 }
 
-interface NeedsQuestion {
+interface RetentionQuery {
   readonly network: Pick<Network, "ask">;
   readonly members: readonly MemberRecord[];
   readonly memberId: bigint;
   readonly timeoutMs: number;
   readonly clock: Pick<Clock, "monotonicMs">;
   /** When each unreachable peer first failed to respond. The caller keeps it between queries. */
-  readonly silentSinceMs: Map<bigint, number>;
+  readonly unreachableSinceMs: Map<bigint, number>;
 }
 
-export function answerNeeds({ revision, watched }: Needs): PeerResponse {
+export function retentionResponse({ revision, watched }: RetentionNeeds): PeerResponse {
   const known = (value: number): number | undefined => (Number.isFinite(value) ? value : undefined);
   const body = JSON.stringify({ revision: known(revision), watched: known(watched) });
   return jsonResponse(200, body);
 }
 
 /** Queries all peers and calls `done` with the oldest revisions that any of them needs. */
-export function askNeeds(question: NeedsQuestion, done: (needs: PeerNeeds) => void): void {
-  const { network, members, memberId, timeoutMs } = question;
-  const request: PeerRequest = { method: "GET", path: NEEDED_REVISION_PATH, timeoutMs };
+export function queryRetention(
+  query: RetentionQuery,
+  done: (needs: PeerRetentionNeeds) => void,
+): void {
+  const { network, members, memberId, timeoutMs } = query;
+  const request: PeerRequest = { method: "GET", path: RETENTION_PATH, timeoutMs };
   const others = members.filter(({ id }) => id !== memberId);
   const read = (response: PeerResponse): PeerResponse => response;
-  const askOne = ({ id, peerUrls: urls }: MemberRecord, onNeeds: (needs: PeerNeeds) => void) =>
-    askPeer({ network, urls, request, read }, (response) =>
-      onNeeds(needsOf(question, id, response)),
-    );
-  askAll(others, askOne, (all) => done(all.reduce(bothOf, NOTHING)));
+  const queryOne = (
+    { id, peerUrls: urls }: MemberRecord,
+    onNeeds: (needs: PeerRetentionNeeds) => void,
+  ) =>
+    askPeer({ network, urls, request, read }, (response) => onNeeds(needsOf(query, id, response)));
+  askAll(others, queryOne, (all) => done(all.reduce(mergeNeeds, NO_NEEDS)));
 }
 
-function bothOf(one: PeerNeeds, other: PeerNeeds): PeerNeeds {
+function mergeNeeds(left: PeerRetentionNeeds, right: PeerRetentionNeeds): PeerRetentionNeeds {
   return {
-    revision: Math.min(one.revision, other.revision),
-    watched: Math.min(one.watched, other.watched),
-    unknown: one.unknown ?? other.unknown,
+    revision: Math.min(left.revision, right.revision),
+    watched: Math.min(left.watched, right.watched),
+    unknown: left.unknown ?? right.unknown,
   };
 }
 
-const NOTHING: PeerNeeds = {
+const NO_NEEDS: PeerRetentionNeeds = {
   revision: Number.POSITIVE_INFINITY,
   watched: Number.POSITIVE_INFINITY,
   unknown: null,
 };
 
 function needsOf(
-  { clock, silentSinceMs }: NeedsQuestion,
+  { clock, unreachableSinceMs }: RetentionQuery,
   id: bigint,
   response: PeerResponse | Error,
-): PeerNeeds {
+): PeerRetentionNeeds {
   if (!(response instanceof Error)) {
-    silentSinceMs.delete(id);
+    unreachableSinceMs.delete(id);
     const unknown = `member ${idText(id)} cannot report which history its watchers need`;
-    return readNeeds(response) ?? { ...NOTHING, unknown };
+    return parseNeeds(response) ?? { ...NO_NEEDS, unknown };
   }
   const nowMs = clock.monotonicMs();
-  const sinceMs = silentSinceMs.get(id) ?? nowMs;
-  silentSinceMs.set(id, sinceMs);
-  if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NOTHING;
+  const sinceMs = unreachableSinceMs.get(id) ?? nowMs;
+  unreachableSinceMs.set(id, sinceMs);
+  if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NO_NEEDS;
   const unknown = `member ${idText(id)} is not responding, and its watchers may need all history`;
-  return { ...NOTHING, unknown };
+  return { ...NO_NEEDS, unknown };
 }
 
 /** Returns undefined if the peer does not support the request. */
-function readNeeds({ status, body }: PeerResponse): PeerNeeds | undefined {
+function parseNeeds({ status, body }: PeerResponse): PeerRetentionNeeds | undefined {
   if (status !== 200) return undefined;
   try {
     const needs = JSON.parse(Buffer.from(body).toString()) as Record<string, unknown>;

@@ -33,8 +33,8 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
   const indexSaver = { mayChangeKeys: () => true, mayDelete: () => true } as unknown as IndexSaver;
-  const parts = { clock, state, backend, indexSaver, log: silentLogger };
-  new Compactor({ ...parts, sleepMs: 0, isAwaited: () => false }).wake();
+  const deps = { clock, state, backend, indexSaver, log: silentLogger };
+  new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).wake();
   tasks.shift()!();
   backend.writtenBytes = shares.written * quotaBytes;
   pausesMs.length = 0;

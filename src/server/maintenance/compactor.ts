@@ -16,7 +16,7 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
 import type { IndexSaver } from "../snapshots/index-saver.ts";
-import { FIRST_WATERMARK } from "./policy.ts";
+import { LOW_WATERMARK } from "./policy.ts";
 
 /**
  * The pause after a slice, as a multiple of the slice's duration. This limits a compaction to 11%
@@ -27,17 +27,17 @@ const PAUSE_FACTOR = 8;
  * A compaction gets 50% of the main thread while writes or another compaction are waiting for it,
  * or when it cannot keep up with the write rate.
  */
-const AWAITED_PAUSE_FACTOR = 1;
+const URGENT_PAUSE_FACTOR = 1;
 /**
  * A compaction is falling behind if clients add this fraction of the quota to a half-full store.
  */
-const OUTRUN_SHARE = 1 / 32;
+const FALLING_BEHIND_RATIO = 1 / 32;
 /** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
-const PAUSE_MS_MAX = 50;
+const MAX_PAUSE_MS = 50;
 /** Retry delay while readers or the index checkpoint still need the revisions. */
 const BLOCKED_RETRY_MS = 10;
 /** Limits the bytes that one commit deletes, because it holds the affected pages in memory. */
-const COMMIT_BYTES = 4 << 20;
+const MAX_COMMIT_BYTES = 4 << 20;
 
 class CompactionMetrics {
   readonly keys: Counter = new Counter();
@@ -54,7 +54,7 @@ export class Compactor {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #sleepMs: number;
-  readonly #isAwaited: () => boolean;
+  readonly #hasWaitingWrites: () => boolean;
   readonly #indexSaver: IndexSaver;
   #timer: Timer | undefined;
   #isRunning = false;
@@ -66,23 +66,23 @@ export class Compactor {
   /** `Compaction.deletedBytes` when the compactor last requested a commit. */
   #committedBytes = 0;
 
-  constructor(parts: {
+  constructor(deps: {
     clock: Clock;
     log: Logger;
     state: State;
     backend: Backend;
     sleepMs: number;
     /** Reports whether writes are waiting for the space that compaction frees. */
-    isAwaited: () => boolean;
+    hasWaitingWrites: () => boolean;
     indexSaver: IndexSaver;
   }) {
-    this.#clock = parts.clock;
-    this.#log = parts.log;
-    this.#state = parts.state;
-    this.#backend = parts.backend;
-    this.#sleepMs = parts.sleepMs;
-    this.#isAwaited = parts.isAwaited;
-    this.#indexSaver = parts.indexSaver;
+    this.#clock = deps.clock;
+    this.#log = deps.log;
+    this.#state = deps.state;
+    this.#backend = deps.backend;
+    this.#sleepMs = deps.sleepMs;
+    this.#hasWaitingWrites = deps.hasWaitingWrites;
+    this.#indexSaver = deps.indexSaver;
   }
 
   /** Called when a compaction was scheduled, or when a restart has interrupted one. */
@@ -108,7 +108,7 @@ export class Compactor {
     const job = compaction.current;
     if (job !== this.#job) this.#begin(job);
     if (job !== undefined) {
-      const isUrgent = this.#isAwaited();
+      const isUrgent = this.#hasWaitingWrites();
       if (job.fromKey !== undefined && !this.#indexSaver.mayChangeKeys(job, isUrgent)) {
         this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
         return;
@@ -120,7 +120,7 @@ export class Compactor {
     // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
     for (
       let left = SLICE_STEPS - 1;
-      left > 0 && result === "records" && this.#isAwaited();
+      left > 0 && result === "records" && this.#hasWaitingWrites();
       left--
     ) {
       if (this.#clock.monotonicMs() - beganMs < SLICE_MS) result = compaction.step();
@@ -157,8 +157,9 @@ export class Compactor {
       if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);
     };
     const { deletedBytes } = this.#state.compaction;
-    const mayGoOn = deletedBytes - this.#committedBytes < COMMIT_BYTES || this.#isAwaited();
-    if (mayGoOn && !this.#backend.isOverloaded) {
+    const canContinue =
+      deletedBytes - this.#committedBytes < MAX_COMMIT_BYTES || this.#hasWaitingWrites();
+    if (canContinue && !this.#backend.isOverloaded) {
       this.#backend.afterPrefetch(pause);
       return;
     }
@@ -166,18 +167,18 @@ export class Compactor {
     this.#backend.commit(pause);
   }
 
-  #pauseMs(tookMs: number, leastMs: number): number {
-    if (this.#isAwaited()) return Math.min(tookMs * AWAITED_PAUSE_FACTOR, PAUSE_MS_MAX);
+  #pauseMs(tookMs: number, minMs: number): number {
+    if (this.#hasWaitingWrites()) return Math.min(tookMs * URGENT_PAUSE_FACTOR, MAX_PAUSE_MS);
     const { current, last } = this.#state.compaction;
-    const factor = current === last && !this.#isOutrun ? PAUSE_FACTOR : AWAITED_PAUSE_FACTOR;
-    return Math.max(leastMs, Math.min(tookMs * factor, PAUSE_MS_MAX));
+    const factor = current === last && !this.#isFallingBehind ? PAUSE_FACTOR : URGENT_PAUSE_FACTOR;
+    return Math.max(minMs, Math.min(tookMs * factor, MAX_PAUSE_MS));
   }
 
-  get #isOutrun(): boolean {
+  get #isFallingBehind(): boolean {
     const { quotaBytes } = this.#state.quota;
     const { sizeInUseBytes, writtenBytes } = this.#backend;
-    const isHalfFull = sizeInUseBytes >= FIRST_WATERMARK * quotaBytes;
-    return isHalfFull && writtenBytes - this.#writtenBefore >= OUTRUN_SHARE * quotaBytes;
+    const isHalfFull = sizeInUseBytes >= LOW_WATERMARK * quotaBytes;
+    return isHalfFull && writtenBytes - this.#writtenBefore >= FALLING_BEHIND_RATIO * quotaBytes;
   }
 
   #begin(job: CompactionJob | undefined): void {

@@ -1,61 +1,77 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { type Decision, decide, type Figures, LAST_WATERMARK } from "./policy.ts";
+import { CRITICAL_WATERMARK, type Decision, decide, type PolicyInputs } from "./policy.ts";
 
 const MB = 1 << 20;
-const quiet: Figures = {
+const idle: PolicyInputs = {
   fileBytes: 11 * MB,
   inUseBytes: 10.7 * MB,
   writtenBytesPerMs: 0,
-  minuteBytes: 0,
+  lastMinuteBytes: 0,
   quotaBytes: 100 * MB,
   liveBytes: 5 * MB,
   historyBytes: 5 * MB,
   recordCount: 10_000,
   historyRecords: 8_000,
-  historyRecordsMax: Number.POSITIVE_INFINITY,
+  maxHistoryRecords: Number.POSITIVE_INFINITY,
   compactionMs: 0,
   currentRevision: 10_000,
   compactRevision: -1,
   windowRevision: 9_000,
   watchedRevision: Number.POSITIVE_INFINITY,
   readRevision: Number.POSITIVE_INFINITY,
-  fullest: () => "/a/ (9 MB)",
+  largestPrefixes: () => "/a/ (9 MB)",
   retainedRevision: Number.POSITIVE_INFINITY,
   isLeader: true,
   isNoSpace: false,
-  isNoSpaceMine: false,
+  isNoSpaceLocal: false,
   isCompactionBlocked: false,
   isUrgentCompactionBlocked: false,
   isDefragmentationBlocked: false,
   isCompacting: false,
   isDefragmenting: false,
 };
-const at55: Partial<Figures> = { fileBytes: 56 * MB, inUseBytes: 55 * MB, historyBytes: 48 * MB };
-const at80: Partial<Figures> = { fileBytes: 81 * MB, inUseBytes: 80 * MB, historyBytes: 73 * MB };
-const at96: Partial<Figures> = { fileBytes: 97 * MB, inUseBytes: 96 * MB, historyBytes: 84 * MB };
-const bloated: Partial<Figures> = { fileBytes: 40 * MB, inUseBytes: 11 * MB };
-const full = { isNoSpace: true, isNoSpaceMine: true };
-const tight = { historyRecordsMax: 4_000 };
-const waits = { watchedRevision: 300 };
+const at55: Partial<PolicyInputs> = {
+  fileBytes: 56 * MB,
+  inUseBytes: 55 * MB,
+  historyBytes: 48 * MB,
+};
+const at80: Partial<PolicyInputs> = {
+  fileBytes: 81 * MB,
+  inUseBytes: 80 * MB,
+  historyBytes: 73 * MB,
+};
+const at96: Partial<PolicyInputs> = {
+  fileBytes: 97 * MB,
+  inUseBytes: 96 * MB,
+  historyBytes: 84 * MB,
+};
+const bloated: Partial<PolicyInputs> = { fileBytes: 40 * MB, inUseBytes: 11 * MB };
+const full = { isNoSpace: true, isNoSpaceLocal: true };
+const lowMemory = { maxHistoryRecords: 4_000 };
+const slowWatcher = { watchedRevision: 300 };
 
-const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] = [
+const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>])[] = [
   ["low usage: no action", {}, { action: "none" }],
   ["low usage: history is kept", { historyBytes: 4 * MB }, { action: "none" }],
-  ["low memory: compacts to half of what fits", tight, { revision: 7_500, isUrgent: true }],
+  ["low memory: compacts to half of what fits", lowMemory, { revision: 7_500, isUrgent: true }],
   [
     "low memory: spares a watcher if enough is still reclaimed",
-    { ...tight, watchedRevision: 5_000 },
+    { ...lowMemory, watchedRevision: 5_000 },
     { revision: 5_000 },
   ],
-  ["low memory: overrides a watcher otherwise", { ...tight, ...waits }, { revision: 7_500 }],
+  [
+    "low memory: overrides a watcher otherwise",
+    { ...lowMemory, ...slowWatcher },
+    { revision: 7_500 },
+  ],
   [
     "low memory: respects the retention flag",
-    { ...tight, retainedRevision: 0 },
+    { ...lowMemory, retainedRevision: 0 },
     { action: "none" },
   ],
-  ["low memory: no action while history fits", { historyRecordsMax: 8_000 }, { action: "none" }],
+  ["low memory: no action while history fits", { maxHistoryRecords: 8_000 }, { action: "none" }],
   ["low watermark: compacts up to the window", at55, { action: "compact", revision: 9_000 }],
   ["low watermark: followers do not compact", { ...at55, isLeader: false }, { action: "none" }],
   [
@@ -71,7 +87,7 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
   ],
   [
     "low watermark: no action if a watcher leaves little to reclaim",
-    { ...at55, ...waits },
+    { ...at55, ...slowWatcher },
     { action: "none" },
   ],
   [
@@ -125,13 +141,12 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
   [
     "urgent compaction starts earlier in a large store, where it takes longer",
     {
-      ...{
-        quotaBytes: 2000 * MB,
-        fileBytes: 1500 * MB,
-        inUseBytes: 1500 * MB,
-        historyBytes: 1300 * MB,
-      },
-      ...{ windowRevision: 0, writtenBytesPerMs: MB / 50 },
+      quotaBytes: 2000 * MB,
+      fileBytes: 1500 * MB,
+      inUseBytes: 1500 * MB,
+      historyBytes: 1300 * MB,
+      windowRevision: 0,
+      writtenBytesPerMs: MB / 50,
     },
     { action: "compact", isUrgent: true },
   ],
@@ -162,10 +177,10 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
   ],
   [
     "critical watermark: overrides a watcher as a last resort",
-    { ...at96, windowRevision: 0, ...waits },
+    { ...at96, windowRevision: 0, ...slowWatcher },
     { revision: 2_500 },
   ],
-  ["warns if a watcher prevents compaction", { ...at80, ...waits }, { action: "warn" }],
+  ["warns if a watcher prevents compaction", { ...at80, ...slowWatcher }, { action: "warn" }],
   [
     "warns if live data fills the quota",
     { ...at80, liveBytes: 79 * MB, historyBytes: 0 },
@@ -252,9 +267,9 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
   ],
 ];
 
-for (const [name, figures, expected] of rows) {
+for (const [name, inputs, expected] of rows) {
   test(name, () => {
-    const decision = decide({ ...quiet, ...figures });
+    const decision = decide({ ...idle, ...inputs });
     const picked = Object.fromEntries(
       Object.keys(expected).map((field) => [field, decision[field as keyof Decision]]),
     );
@@ -264,28 +279,28 @@ for (const [name, figures, expected] of rows) {
 
 const size = fc.integer({ min: 0, max: 200 * MB });
 const revision = fc.integer({ min: 1, max: 10_000 });
-const figures: fc.Arbitrary<Figures> = fc.record({
+const inputs: fc.Arbitrary<PolicyInputs> = fc.record({
   fileBytes: size,
   inUseBytes: size,
   writtenBytesPerMs: fc.constantFrom(0, 1000, 100_000),
-  minuteBytes: fc.constantFrom(0, 100_000, 6_000_000),
+  lastMinuteBytes: fc.constantFrom(0, 100_000, 6_000_000),
   quotaBytes: fc.constantFrom(16 * MB, 100 * MB, Number.POSITIVE_INFINITY),
   liveBytes: size,
   historyBytes: size,
   recordCount: fc.integer({ min: 0, max: 100_000 }),
   historyRecords: fc.integer({ min: 0, max: 100_000 }),
-  historyRecordsMax: fc.constantFrom(Number.POSITIVE_INFINITY, 80_000),
+  maxHistoryRecords: fc.constantFrom(Number.POSITIVE_INFINITY, 80_000),
   compactionMs: fc.constantFrom(0, 100, 5000),
   currentRevision: fc.constant(10_000),
   compactRevision: fc.oneof(fc.constant(-1), revision),
   windowRevision: revision,
   watchedRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
   readRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
-  fullest: fc.constant(() => ""),
+  largestPrefixes: fc.constant(() => ""),
   retainedRevision: fc.constantFrom(0, 300, 5000, Number.POSITIVE_INFINITY),
   isLeader: fc.boolean(),
   isNoSpace: fc.boolean(),
-  isNoSpaceMine: fc.boolean(),
+  isNoSpaceLocal: fc.boolean(),
   isCompactionBlocked: fc.boolean(),
   isUrgentCompactionBlocked: fc.boolean(),
   isDefragmentationBlocked: fc.boolean(),
@@ -295,20 +310,20 @@ const figures: fc.Arbitrary<Figures> = fc.record({
 
 test("for any input, protected history is kept and every action reclaims space", () => {
   fc.assert(
-    fc.property(figures, (given) => {
+    fc.property(inputs, (given) => {
       const decision = decide(given);
       if (decision.action === "compact") {
-        const { isUrgent, leastRevision } = decision;
+        const { isUrgent, minRevision } = decision;
         const quota = Math.min(given.quotaBytes, 2048 * MB);
         assert.ok(given.isLeader && !given.isCompacting);
         assert.ok(decision.revision <= given.retainedRevision);
         const isWatcherSpared = decision.revision <= given.watchedRevision;
-        assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < leastRevision));
-        const latest = given.writtenBytesPerMs === 0 ? LAST_WATERMARK : 0.5;
-        const isShort = given.isNoSpace || given.historyRecords > given.historyRecordsMax;
+        assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < minRevision));
+        const latest = given.writtenBytesPerMs === 0 ? CRITICAL_WATERMARK : 0.5;
+        const isShort = given.isNoSpace || given.historyRecords > given.maxHistoryRecords;
         const isNearlyFull = given.inUseBytes >= latest * quota || isShort;
-        const kept = Math.min(given.windowRevision, given.readRevision);
-        assert.ok(decision.revision <= kept || (isUrgent && isNearlyFull));
+        const protectedRevision = Math.min(given.windowRevision, given.readRevision);
+        assert.ok(decision.revision <= protectedRevision || (isUrgent && isNearlyFull));
         assert.ok(decision.revision > given.compactRevision);
         assert.ok(decision.revision <= given.currentRevision);
         assert.ok(isShort || given.inUseBytes >= quota / 2);
@@ -317,7 +332,7 @@ test("for any input, protected history is kept and every action reclaims space",
         assert.ok(given.inUseBytes < given.fileBytes);
         assert.ok(!given.isCompacting && !given.isDefragmenting);
       }
-      if (decision.action === "disarm") assert.ok(given.isNoSpaceMine);
+      if (decision.action === "disarm") assert.ok(given.isNoSpaceLocal);
     }),
     { numRuns: 2000 },
   );

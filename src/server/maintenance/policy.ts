@@ -21,13 +21,13 @@
 import { percent } from "../../base/human-size.ts";
 
 /** Old history is compacted when this fraction of the quota is in use. */
-export const FIRST_WATERMARK = 0.5;
+export const LOW_WATERMARK = 0.5;
 /** Operators are warned when this fraction of the quota is in use. */
-const SECOND_WATERMARK = 0.75;
+const HIGH_WATERMARK = 0.75;
 /** Recent history is compacted at this fraction of the quota, or earlier at high write rates. */
-export const LAST_WATERMARK = 0.95;
+export const CRITICAL_WATERMARK = 0.95;
 /** The fraction of the quota that an urgent compaction frees; more at high write rates. */
-const URGENT_WIN = 0.2;
+const URGENT_RECLAIM_RATIO = 0.2;
 /**
  * The initial estimate of a compaction's duration, used until one has been measured. It covers the
  * 100 ms between decisions, the query to the peers, and the scan of the key index.
@@ -43,21 +43,21 @@ const RESERVE_FACTOR = 2;
  */
 export const HISTORY_WINDOW_MS: number = 5 * 60_000;
 /** A high write rate counts as a flood only after this long, which excludes bursts. */
-const FLOOD_MS_MIN = 60_000;
+const MIN_FLOOD_MS = 60_000;
 /** The fraction of the quota that the history window may occupy during a flood. */
-const FLOOD_WINDOW_SHARE = 0.25;
+const FLOOD_WINDOW_RATIO = 0.25;
 /** A compaction is worthwhile only if it reclaims this fraction of the quota. */
-const COMPACTION_WIN_MIN = 0.05;
+const MIN_COMPACTION_GAIN = 0.05;
 /**
  * Defragment when the file is this many times the bytes in use. Allowing for partially filled
  * pages, this keeps the file below twice the size of its records.
  */
-const BLOAT_MAX = 1.5;
+const MAX_BLOAT = 1.5;
 /** A defragmentation is worthwhile only if it reclaims this fraction of the quota. */
-const DEFRAGMENTATION_WIN_MIN = 1 / 256;
+const MIN_DEFRAGMENTATION_GAIN = 1 / 256;
 /** A file above this fraction of the quota is defragmented even if it is below `MAX_BLOAT`. */
 const FILE_WATERMARK = 0.85;
-const NEAR_QUOTA_WIN_MIN = 0.05;
+const MIN_NEAR_QUOTA_GAIN = 0.05;
 /** Disarm NOSPACE when less than this fraction of the quota is in use. */
 const DISARM_BELOW = 0.9;
 /** The quota to assume for the watermarks when none is set: etcd's default. */
@@ -71,14 +71,14 @@ const RECORD_OVERHEAD_BYTES = 16;
 const COPY_OVERHEAD = 1.05;
 const COPY_BASE_BYTES: number = 32 * 1024;
 
-export interface Figures {
+export interface PolicyInputs {
   readonly fileBytes: number;
   /** The size of the database without free pages, plus pending writes. */
   readonly inUseBytes: number;
   /** The write rate over the last two seconds. */
   readonly writtenBytesPerMs: number;
   /** Bytes written in the last minute. */
-  readonly minuteBytes: number;
+  readonly lastMinuteBytes: number;
   /** How long recent compactions took to free their pages; 0 if none has run. */
   readonly compactionMs: number;
   /** Infinity if there is no quota. */
@@ -88,7 +88,7 @@ export interface Figures {
   readonly recordCount: number;
   /** The number of superseded revisions, and the maximum that fits in memory. */
   readonly historyRecords: number;
-  readonly historyRecordsMax: number;
+  readonly maxHistoryRecords: number;
   readonly currentRevision: number;
   readonly compactRevision: number;
   /** The revision that was current one history window ago. */
@@ -98,13 +98,13 @@ export interface Figures {
   /** The oldest revision that a client has read within the window; Infinity if there is none. */
   readonly readRevision: number;
   /** Lists the prefixes with the most live data, for a warning. */
-  readonly fullest: () => string;
+  readonly largestPrefixes: () => string;
   /** The oldest revision that --auto-compaction-retention keeps; Infinity without the flag. */
   readonly retainedRevision: number;
   readonly isLeader: boolean;
   /** `isNoSpace` is true if any member has raised NOSPACE, `isNoSpaceLocal` if this member has. */
   readonly isNoSpace: boolean;
-  readonly isNoSpaceMine: boolean;
+  readonly isNoSpaceLocal: boolean;
   /** True during the backoff after a failed compaction. Other actions are still considered. */
   readonly isCompactionBlocked: boolean;
   readonly isUrgentCompactionBlocked: boolean;
@@ -124,127 +124,134 @@ export type Decision =
       readonly reason: string;
       readonly revision: number;
       /** Compacting to an earlier revision than this would not reclaim enough. */
-      readonly leastRevision: number;
+      readonly minRevision: number;
       /** True if the compaction removes revisions that clients may still need. */
       readonly isUrgent: boolean;
     }
   | { readonly action: "defragment"; readonly reason: string }
   | { readonly action: "disarm"; readonly reason: string };
 
-const NOTHING: Decision = { action: "none" };
+const NO_ACTION: Decision = { action: "none" };
 
-export function decide(figures: Figures): Decision {
-  if (figures.isCompacting) return NOTHING;
-  const disarm = decideDisarm(figures);
+export function decide(inputs: PolicyInputs): Decision {
+  if (inputs.isCompacting) return NO_ACTION;
+  const disarm = decideDisarm(inputs);
   if (disarm.action !== "none") return disarm;
-  const compaction = decideCompaction(figures);
-  if (compaction.action === "compact" || figures.isDefragmenting) return compaction;
-  const defragmentation = decideDefragmentation(figures);
+  const compaction = decideCompaction(inputs);
+  if (compaction.action === "compact" || inputs.isDefragmenting) return compaction;
+  const defragmentation = decideDefragmentation(inputs);
   return defragmentation.action === "none" ? compaction : defragmentation;
 }
 
 /** Estimates the size of a fresh copy of the file. */
-export function copyBytesOf(
-  figures: Pick<Figures, "liveBytes" | "historyBytes" | "recordCount">,
+export function estimateDefragmentedBytes(
+  inputs: Pick<PolicyInputs, "liveBytes" | "historyBytes" | "recordCount">,
 ): number {
-  const { liveBytes, historyBytes, recordCount } = figures;
+  const { liveBytes, historyBytes, recordCount } = inputs;
   const recordBytes = liveBytes + historyBytes + RECORD_OVERHEAD_BYTES * recordCount;
   return Math.ceil(COPY_OVERHEAD * recordBytes + COPY_BASE_BYTES);
 }
 
-function quotaOf({ quotaBytes }: Pick<Figures, "quotaBytes">): number {
+function quotaOf({ quotaBytes }: Pick<PolicyInputs, "quotaBytes">): number {
   return Number.isFinite(quotaBytes) ? quotaBytes : QUOTA_ASSUMED_BYTES;
 }
 
-function decideDisarm(figures: Figures): Decision {
-  const { inUseBytes, isNoSpaceMine } = figures;
-  const limit = DISARM_BELOW * quotaOf(figures);
-  if (!isNoSpaceMine || inUseBytes >= limit) return NOTHING;
+function decideDisarm(inputs: PolicyInputs): Decision {
+  const { inUseBytes, isNoSpaceLocal } = inputs;
+  const limit = DISARM_BELOW * quotaOf(inputs);
+  if (!isNoSpaceLocal || inUseBytes >= limit) return NO_ACTION;
   const reason = `less than ${percent(DISARM_BELOW)} of the quota is in use again`;
   return { action: "disarm", reason };
 }
 
-function decideCompaction(figures: Figures): Decision {
-  const forQuota = decideForQuota(figures);
-  return forQuota.action === "compact" ? forQuota : (decideForMemory(figures) ?? forQuota);
+function decideCompaction(inputs: PolicyInputs): Decision {
+  const forQuota = decideForQuota(inputs);
+  return forQuota.action === "compact" ? forQuota : (decideForMemory(inputs) ?? forQuota);
 }
 
 /** Under memory pressure, compacts history down to half of what fits in memory. */
-function decideForMemory(figures: Figures): Decision | undefined {
-  const { historyRecords, historyRecordsMax, historyBytes, isLeader, retainedRevision } = figures;
-  const mayCompact = isLeader && !figures.isUrgentCompactionBlocked;
-  if (!mayCompact || historyRecords <= historyRecordsMax) return undefined;
-  const winBytes = historyBytes * (1 - historyRecordsMax / 2 / historyRecords);
-  const wanted = Math.min(retainedRevision, revisionToWin(figures, winBytes));
-  const leastRevision = revisionToWin(figures, winBytes / 2);
-  if (wanted < leastRevision) return undefined;
-  const decision = urgentCompaction(figures, "memory is nearly full", wanted, leastRevision);
-  return decision.revision > figures.compactRevision ? decision : undefined;
+function decideForMemory(inputs: PolicyInputs): Decision | undefined {
+  const { historyRecords, maxHistoryRecords, historyBytes, isLeader, retainedRevision } = inputs;
+  const mayCompact = isLeader && !inputs.isUrgentCompactionBlocked;
+  if (!mayCompact || historyRecords <= maxHistoryRecords) return undefined;
+  const reclaimBytes = historyBytes * (1 - maxHistoryRecords / 2 / historyRecords);
+  const target = Math.min(retainedRevision, revisionToReclaim(inputs, reclaimBytes));
+  const minRevision = revisionToReclaim(inputs, reclaimBytes / 2);
+  if (target < minRevision) return undefined;
+  const decision = urgentCompaction(inputs, "memory is nearly full", target, minRevision);
+  return decision.revision > inputs.compactRevision ? decision : undefined;
 }
 
 /** Keeps the history that a watcher has not received, unless that would reclaim too little. */
 function urgentCompaction(
-  { watchedRevision }: Figures,
+  { watchedRevision }: PolicyInputs,
   cause: string,
-  wanted: number,
-  leastRevision: number,
+  target: number,
+  minRevision: number,
 ): Extract<Decision, { action: "compact" }> {
-  const isWatcherSpared = watchedRevision >= leastRevision;
-  const revision = isWatcherSpared ? Math.min(wanted, watchedRevision) : wanted;
+  const isWatcherSpared = watchedRevision >= minRevision;
+  const revision = isWatcherSpared ? Math.min(target, watchedRevision) : target;
   const what = isWatcherSpared ? "recent history" : "history that a watcher has not received";
   const reason = `${cause}; compacting ${what}`;
-  return { action: "compact", reason, revision, leastRevision, isUrgent: true };
+  return { action: "compact", reason, revision, minRevision, isUrgent: true };
 }
 
-function decideForQuota(figures: Figures): Decision {
-  const { inUseBytes, historyBytes, watchedRevision, retainedRevision, isNoSpace } = figures;
-  const quota = quotaOf(figures);
+function decideForQuota(inputs: PolicyInputs): Decision {
+  const { inUseBytes, historyBytes, watchedRevision, retainedRevision, isNoSpace } = inputs;
+  const quota = quotaOf(inputs);
   const usage = inUseBytes / quota;
-  if (!figures.isLeader || (usage < FIRST_WATERMARK && !isNoSpace)) return NOTHING;
-  const isHigh = isNoSpace || usage >= SECOND_WATERMARK;
+  if (!inputs.isLeader || (usage < LOW_WATERMARK && !isNoSpace)) return NO_ACTION;
+  const isHigh = isNoSpace || usage >= HIGH_WATERMARK;
   const used = isNoSpace ? "NOSPACE is raised" : `${percent(usage)} of the quota is in use`;
-  const winMin = COMPACTION_WIN_MIN * quota;
-  const old = Math.min(figures.windowRevision, figures.readRevision, retainedRevision);
-  const reserve = reserveOf(figures);
-  const isUrgent = usage >= (isNoSpace ? SECOND_WATERMARK : 1 - reserve);
-  const goal = Math.max(winMin, inUseBytes - (1 - reserve - Math.max(URGENT_WIN, reserve)) * quota);
-  const needed = Math.min(retainedRevision, revisionToWin(figures, goal));
-  const wanted = isUrgent ? Math.max(old, needed) : old;
+  const minGainBytes = MIN_COMPACTION_GAIN * quota;
+  const old = Math.min(inputs.windowRevision, inputs.readRevision, retainedRevision);
+  const reserve = reserveOf(inputs);
+  const isUrgent = usage >= (isNoSpace ? HIGH_WATERMARK : 1 - reserve);
+  const goal = Math.max(
+    minGainBytes,
+    inUseBytes - (1 - reserve - Math.max(URGENT_RECLAIM_RATIO, reserve)) * quota,
+  );
+  const needed = Math.min(retainedRevision, revisionToReclaim(inputs, goal));
+  const target = isUrgent ? Math.max(old, needed) : old;
   // The gain is only an estimate, so just before writes are rejected, compact all the flag allows.
-  const isLastResort = usage >= LAST_WATERMARK;
-  const leastRevision = Math.min(
-    revisionToWin(figures, winMin),
+  const isLastResort = usage >= CRITICAL_WATERMARK;
+  const minRevision = Math.min(
+    revisionToReclaim(inputs, minGainBytes),
     isLastResort ? retainedRevision : Infinity,
   );
   const isWorthIt = (revision: number): boolean =>
-    historyBytes >= winMin &&
-    revision >= leastRevision &&
-    revision > Math.max(0, figures.compactRevision);
-  if (isUrgent && !figures.isUrgentCompactionBlocked && isWorthIt(wanted)) {
-    return urgentCompaction(figures, used, wanted, leastRevision);
+    historyBytes >= minGainBytes &&
+    revision >= minRevision &&
+    revision > Math.max(0, inputs.compactRevision);
+  if (isUrgent && !inputs.isUrgentCompactionBlocked && isWorthIt(target)) {
+    return urgentCompaction(inputs, used, target, minRevision);
   }
   const revision = Math.min(old, watchedRevision);
-  if (!figures.isCompactionBlocked && isWorthIt(revision)) {
-    return { action: "compact", reason: used, revision, leastRevision, isUrgent: false };
+  if (!inputs.isCompactionBlocked && isWorthIt(revision)) {
+    return { action: "compact", reason: used, revision, minRevision, isUrgent: false };
   }
-  if (isHigh && historyBytes >= winMin && retainedRevision < revisionToWin(figures, winMin)) {
+  if (
+    isHigh &&
+    historyBytes >= minGainBytes &&
+    retainedRevision < revisionToReclaim(inputs, minGainBytes)
+  ) {
     return warning(`${used}; history is kept by --auto-compaction-retention`);
   }
-  if (isHigh && historyBytes >= winMin && watchedRevision < wanted) {
+  if (isHigh && historyBytes >= minGainBytes && watchedRevision < target) {
     return warning(`${used}; a watcher still needs history from revision ${watchedRevision}`);
   }
-  return isHigh && figures.liveBytes >= SECOND_WATERMARK * quota
-    ? warning(`${used} by live data, which compaction cannot reclaim: ${figures.fullest()}`)
-    : NOTHING;
+  return isHigh && inputs.liveBytes >= HIGH_WATERMARK * quota
+    ? warning(`${used} by live data, which compaction cannot reclaim: ${inputs.largestPrefixes()}`)
+    : NO_ACTION;
 }
 
 /** Returns the fraction of the quota that must still be free when an urgent compaction starts. */
-function reserveOf(figures: Figures): number {
-  const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = figures;
+function reserveOf(inputs: PolicyInputs): number {
+  const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = inputs;
   const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
   const expectedMs = compactionMs || COMPACTION_MS + readMs;
-  const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(figures);
-  return Math.min(1 - FIRST_WATERMARK, Math.max(1 - LAST_WATERMARK, share));
+  const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(inputs);
+  return Math.min(1 - LOW_WATERMARK, Math.max(1 - CRITICAL_WATERMARK, share));
 }
 
 /**
@@ -252,25 +259,27 @@ function reserveOf(figures: Figures): number {
  * spread evenly over the revisions. Returns the current revision if there is less history than
  * that.
  */
-function revisionToWin(figures: Figures, bytes: number): number {
-  const { historyBytes, currentRevision, compactRevision } = figures;
+function revisionToReclaim(inputs: PolicyInputs, bytes: number): number {
+  const { historyBytes, currentRevision, compactRevision } = inputs;
   if (bytes >= historyBytes) return currentRevision;
   const from = Math.max(0, compactRevision);
   return from + Math.ceil(((currentRevision - from) * bytes) / historyBytes);
 }
 
-function decideDefragmentation(figures: Figures): Decision {
-  const { fileBytes, inUseBytes } = figures;
-  if (figures.isDefragmentationBlocked) return NOTHING;
-  const quota = quotaOf(figures);
+function decideDefragmentation(inputs: PolicyInputs): Decision {
+  const { fileBytes, inUseBytes } = inputs;
+  if (inputs.isDefragmentationBlocked) return NO_ACTION;
+  const quota = quotaOf(inputs);
   // At a high write rate, the file would soon grow back.
-  const isGrowing = figures.minuteBytes > (1 - LAST_WATERMARK) * quota;
-  if ((isGrowing || reserveOf(figures) > 1 - LAST_WATERMARK) && fileBytes < quota) return NOTHING;
-  const win = fileBytes - inUseBytes;
-  const isBloated = fileBytes >= BLOAT_MAX * inUseBytes && win >= DEFRAGMENTATION_WIN_MIN * quota;
-  const isNear = fileBytes >= FILE_WATERMARK * quota && win >= NEAR_QUOTA_WIN_MIN * quota;
-  if (!isBloated && !isNear) return NOTHING;
-  const free = `${percent(win / fileBytes)} of the file is reclaimable`;
+  const isGrowing = inputs.lastMinuteBytes > (1 - CRITICAL_WATERMARK) * quota;
+  if ((isGrowing || reserveOf(inputs) > 1 - CRITICAL_WATERMARK) && fileBytes < quota)
+    return NO_ACTION;
+  const freeBytes = fileBytes - inUseBytes;
+  const isBloated =
+    fileBytes >= MAX_BLOAT * inUseBytes && freeBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
+  const isNear = fileBytes >= FILE_WATERMARK * quota && freeBytes >= MIN_NEAR_QUOTA_GAIN * quota;
+  if (!isBloated && !isNear) return NO_ACTION;
+  const free = `${percent(freeBytes / fileBytes)} of the file is reclaimable`;
   const near = `and the file is at ${percent(fileBytes / quota)} of the quota`;
   return { action: "defragment", reason: isBloated ? free : `${free} ${near}` };
 }
@@ -299,18 +308,18 @@ export class HistoryWindow {
    */
   readonly #samples: Sample[] = [];
   /** The sample at which the write rate became too high; the latest sample if it is not. */
-  #fastSince: Sample | undefined;
+  #floodStart: Sample | undefined;
 
   constructor(quotaBytes: number) {
     this.#quotaBytes = quotaOf({ quotaBytes });
   }
 
   /** Takes a sample. Call it every few seconds. */
-  note(now: Sample): void {
+  record(now: Sample): void {
     const samples = this.#samples;
     const last = samples.at(-1) ?? now;
     const fittingBytes = (this.#quotaBytes * (now.atMs - last.atMs)) / HISTORY_WINDOW_MS;
-    if (now.writtenBytes - last.writtenBytes <= fittingBytes) this.#fastSince = now;
+    if (now.writtenBytes - last.writtenBytes <= fittingBytes) this.#floodStart = now;
     samples.push(now);
     while (samples.length > 1 && now.atMs - samples[1]!.atMs >= HISTORY_WINDOW_MS) samples.shift();
   }
@@ -321,12 +330,12 @@ export class HistoryWindow {
    */
   revision(nowMs: number): number | undefined {
     const last = this.#samples.at(-1);
-    const since = this.#fastSince;
+    const since = this.#floodStart;
     if (last === undefined || since === undefined) return undefined;
     const isFlood =
-      last.atMs - since.atMs >= FLOOD_MS_MIN &&
-      last.writtenBytes - since.writtenBytes >= FIRST_WATERMARK * this.#quotaBytes;
-    const keptBytes = isFlood ? FLOOD_WINDOW_SHARE * this.#quotaBytes : Number.POSITIVE_INFINITY;
+      last.atMs - since.atMs >= MIN_FLOOD_MS &&
+      last.writtenBytes - since.writtenBytes >= LOW_WATERMARK * this.#quotaBytes;
+    const keptBytes = isFlood ? FLOOD_WINDOW_RATIO * this.#quotaBytes : Number.POSITIVE_INFINITY;
     const isOlder = ({ atMs, writtenBytes }: Sample): boolean =>
       nowMs - atMs >= HISTORY_WINDOW_MS || last.writtenBytes - writtenBytes >= keptBytes;
     return this.#samples.findLast(isOlder)?.revision;

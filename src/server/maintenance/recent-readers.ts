@@ -13,15 +13,15 @@ export class RecentReaders {
   #minute = 0;
 
   /** Records a read at an explicit revision, or a revision that a client may continue from. */
-  note(revision: number, nowMs: number): void {
-    this.#turn(nowMs);
+  record(revision: number, nowMs: number): void {
+    this.#rotate(nowMs);
     const at = this.#minute % BUCKETS;
     if (revision < this.#oldest[at]!) this.#oldest[at] = revision;
   }
 
   /** Returns the oldest revision that is not compacted, or Infinity if there is none. */
   oldest(nowMs: number, compactRevision: number): number {
-    this.#turn(nowMs);
+    this.#rotate(nowMs);
     let oldest = Number.POSITIVE_INFINITY;
     for (const revision of this.#oldest) {
       if (revision >= compactRevision && revision < oldest) oldest = revision;
@@ -30,10 +30,10 @@ export class RecentReaders {
   }
 
   /** Clears the buckets of minutes that have left the window. */
-  #turn(nowMs: number): void {
+  #rotate(nowMs: number): void {
     const minute = Math.floor(nowMs / BUCKET_MS);
-    const passed = Math.min(BUCKETS, minute - this.#minute);
-    for (let i = 0; i < passed; i++) {
+    const elapsed = Math.min(BUCKETS, minute - this.#minute);
+    for (let i = 0; i < elapsed; i++) {
       this.#oldest[(minute - i) % BUCKETS] = Number.POSITIVE_INFINITY;
     }
     this.#minute = minute;

@@ -28,7 +28,7 @@ export class Retention {
   readonly #cycleMs: number = 0;
   /** Sampled revisions, oldest first. When the list is full, the first is one period old. */
   readonly #samples: number[] = [];
-  readonly #samplesMax: number = 1;
+  readonly #maxSamples: number = 1;
   /** Minimum time until the next compaction: a full period before the first, then one cycle. */
   #waitMs = 0;
   #lastSuccessMs: number;
@@ -45,20 +45,20 @@ export class Retention {
     this.logFields = { "compact-period": durationText(periodMs) };
     this.#cycleMs = Math.min(periodMs, HOUR_MS);
     this.intervalMs = Math.max(1, this.#cycleMs / SAMPLES_PER_CYCLE);
-    this.#samplesMax = Math.floor(periodMs / this.intervalMs) + 1;
+    this.#maxSamples = Math.floor(periodMs / this.intervalMs) + 1;
     this.#waitMs = periodMs;
   }
 
   sample(currentRevision: number): void {
     this.#samples.push(currentRevision);
-    if (this.#samples.length > this.#samplesMax) this.#samples.shift();
+    if (this.#samples.length > this.#maxSamples) this.#samples.shift();
   }
 
   /** Returns the oldest revision that must stay readable, or 0 if all must. */
   oldestRetained(currentRevision: number): number {
     const { setting } = this;
     if (setting.mode === "revision") return Math.max(0, currentRevision - setting.retention);
-    return this.#samples.length === this.#samplesMax ? this.#samples[0]! : 0;
+    return this.#samples.length === this.#maxSamples ? this.#samples[0]! : 0;
   }
 
   /** Returns the revision to compact now, or undefined if no compaction is due. */

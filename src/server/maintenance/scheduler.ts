@@ -17,23 +17,23 @@ import type { MemoryRoom } from "../admission/memory-room.ts";
 import type { StoreRoom } from "../admission/store-room.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposer } from "../replication/proposals.ts";
-import { fullestText } from "../usage/usage.ts";
+import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import {
   AutoMaintenance,
-  answerNeeds,
-  askNeeds,
-  type OwnFigures,
+  queryRetention,
+  retentionResponse,
+  type TrackedInputs,
   WriteRate,
 } from "./auto-maintenance.ts";
-import { FIRST_WATERMARK, type Figures, HistoryWindow } from "./policy.ts";
+import { HistoryWindow, LOW_WATERMARK, type PolicyInputs } from "./policy.ts";
 import { RecentReaders } from "./recent-readers.ts";
 
 const CHECK_INTERVAL_MS = 10_000;
 /** The interval between checks while the NOSPACE alarm is active. */
-const FULL_INTERVAL_MS = 1000;
+const NOSPACE_INTERVAL_MS = 1000;
 /** Minimum time between two decisions under pressure. */
-const CHECK_INTERVAL_MIN_MS = 100;
+const MIN_CHECK_INTERVAL_MS = 100;
 
 interface SchedulerDeps {
   readonly memberId: bigint;
@@ -47,8 +47,8 @@ interface SchedulerDeps {
   readonly watch: Pick<WatchableStore, "oldestNeeded">;
   readonly proposals: Proposer;
   readonly usage: Pick<UsageMonitor, "now">;
-  readonly room: Pick<StoreRoom, "usedBytes">;
-  readonly memory: Pick<MemoryRoom, "historyRecordsMax">;
+  readonly quotaAdmission: Pick<StoreRoom, "usedBytes">;
+  readonly memory: Pick<MemoryRoom, "maxHistoryRecords">;
   /** Called before each periodic check, for housekeeping that shares this timer. */
   readonly onPeriodicCheck: () => void;
 }
@@ -58,28 +58,31 @@ export class MaintenanceScheduler {
   readonly #deps: SchedulerDeps;
   readonly #readers = new RecentReaders();
   readonly #writeRate = new WriteRate(2000);
-  readonly #writtenLately = new WriteRate(60_000);
+  readonly #lastMinuteWrites = new WriteRate(60_000);
   readonly #window: HistoryWindow;
   readonly #pressureBytes: number;
   #timer: Timer | undefined;
   /** The next check under pressure. */
-  #soon: Timer | undefined;
+  #pressureTimer: Timer | undefined;
   #lastCheckMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: SchedulerDeps) {
     const { state, options, raft } = deps;
     this.#deps = deps;
-    this.#pressureBytes = FIRST_WATERMARK * state.quota.quotaBytes;
+    this.#pressureBytes = LOW_WATERMARK * state.quota.quotaBytes;
     this.#window = new HistoryWindow(state.quota.quotaBytes);
-    const silentSinceMs = new Map<bigint, number>();
+    const unreachableSinceMs = new Map<bigint, number>();
     this.auto = new AutoMaintenance({
       ...deps,
       mode: options.autoMaintenance ?? "off",
       autoCompaction: options.autoCompaction,
       isLeader: () => raft.isLeader,
-      figures: (own) => this.#figures(own),
-      askPeers: (timeoutMs, done) =>
-        askNeeds({ ...deps, members: state.members.all(), timeoutMs, silentSinceMs }, done),
+      inputs: (tracked) => this.#policyInputs(tracked),
+      queryPeers: (timeoutMs, done) =>
+        queryRetention(
+          { ...deps, members: state.members.all(), timeoutMs, unreachableSinceMs },
+          done,
+        ),
     });
   }
 
@@ -90,7 +93,7 @@ export class MaintenanceScheduler {
 
   stop(): void {
     this.#timer?.cancel();
-    this.#soon?.cancel();
+    this.#pressureTimer?.cancel();
     this.auto.stop();
   }
 
@@ -98,17 +101,17 @@ export class MaintenanceScheduler {
   checkAfterApply(): void {
     if (this.auto.mode === "off") return;
     const { backend, clock, state } = this.#deps;
-    const isCalm = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
-    if (isCalm && !state.alarms.isActive(AlarmType.NOSPACE)) return;
-    const leftMs = this.#lastCheckMs + CHECK_INTERVAL_MIN_MS - clock.monotonicMs();
+    const isBelowWatermark = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
+    if (isBelowWatermark && !state.alarms.isActive(AlarmType.NOSPACE)) return;
+    const leftMs = this.#lastCheckMs + MIN_CHECK_INTERVAL_MS - clock.monotonicMs();
     // The last entry may be an alarm, after which nothing is applied.
-    if (leftMs > 0) this.#soon ??= clock.after(leftMs, this.#check);
+    if (leftMs > 0) this.#pressureTimer ??= clock.after(leftMs, this.#check);
     else this.#check();
   }
 
   readonly #check = (): void => {
-    this.#soon?.cancel();
-    this.#soon = undefined;
+    this.#pressureTimer?.cancel();
+    this.#pressureTimer = undefined;
     this.#lastCheckMs = this.#deps.clock.monotonicMs();
     this.auto.check();
   };
@@ -117,58 +120,61 @@ export class MaintenanceScheduler {
     const { clock, state, backend } = this.#deps;
     const nowMs = clock.monotonicMs();
     const { writtenBytes } = backend;
-    this.#window.note({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
+    this.#window.record({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
     this.#deps.onPeriodicCheck();
     this.#check();
     const isFull = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
-    const delayMs = isFull ? FULL_INTERVAL_MS : CHECK_INTERVAL_MS;
+    const delayMs = isFull ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS;
     this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
   }
 
   /** Handles a peer's query for the history that this member's clients still need. */
-  answerPeer(): PeerResponse {
+  handleRetentionRequest(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
     const watched = this.#deps.watch.oldestNeeded();
     const window = this.#window.revision(nowMs) ?? Number.POSITIVE_INFINITY;
-    return answerNeeds({ revision: Math.min(watched, window, this.#oldestRead(nowMs)), watched });
+    return retentionResponse({
+      revision: Math.min(watched, window, this.#oldestRead(nowMs)),
+      watched,
+    });
   }
 
   /** Protects a revision that a client has read from being compacted within the history window. */
-  noteRead(revision: number): void {
+  recordRead(revision: number): void {
     const { clock, state } = this.#deps;
-    if (revision >= state.mvcc.compactRevision) this.#readers.note(revision, clock.monotonicMs());
+    if (revision >= state.mvcc.compactRevision) this.#readers.record(revision, clock.monotonicMs());
   }
 
   #oldestRead(nowMs: number): number {
     return this.#readers.oldest(nowMs, this.#deps.state.mvcc.compactRevision);
   }
 
-  #figures(own: OwnFigures): Figures {
-    const { state, backend, room, watch, raft, memberId } = this.#deps;
+  #policyInputs(tracked: TrackedInputs): PolicyInputs {
+    const { state, backend, quotaAdmission, watch, raft, memberId } = this.#deps;
     const { mvcc, alarms } = state;
     const now = this.#deps.usage.now();
-    this.#writtenLately.note(backend.writtenBytes, now.atMs);
+    this.#lastMinuteWrites.record(backend.writtenBytes, now.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
     const historyRecords = mvcc.space.total(Column.HistoryRecords);
     return {
       ...now,
-      ...own,
-      inUseBytes: room.usedBytes,
-      writtenBytesPerMs: this.#writeRate.note(backend.writtenBytes, now.atMs),
-      minuteBytes: this.#writtenLately.writtenBytes,
+      ...tracked,
+      inUseBytes: quotaAdmission.usedBytes,
+      writtenBytesPerMs: this.#writeRate.record(backend.writtenBytes, now.atMs),
+      lastMinuteBytes: this.#lastMinuteWrites.writtenBytes,
       quotaBytes: state.quota.quotaBytes,
       recordCount: mvcc.space.total(Column.Keys) + historyRecords,
       historyRecords,
-      historyRecordsMax: this.#deps.memory.historyRecordsMax,
+      maxHistoryRecords: this.#deps.memory.maxHistoryRecords,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
       windowRevision: this.#window.revision(now.atMs) ?? 0,
       watchedRevision: watch.oldestNeeded(),
       readRevision: this.#oldestRead(now.atMs),
-      fullest: () => fullestText(mvcc.space),
+      largestPrefixes: () => largestPrefixesText(mvcc.space),
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,
-      isNoSpaceMine: noSpace.some((alarm) => alarm.memberID === memberId),
+      isNoSpaceLocal: noSpace.some((alarm) => alarm.memberID === memberId),
       isCompacting: state.compaction.current !== undefined,
       isDefragmenting: backend.metrics.defragInflight.value === 1,
     };

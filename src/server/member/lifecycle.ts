@@ -14,7 +14,7 @@ import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Leadership } from "../cluster/leadership.ts";
-import type { Agreement } from "../health/agreement.ts";
+import type { ConsistencyCheck } from "../health/consistency-check.ts";
 import type { Quarantine } from "../health/quarantine.ts";
 import type { Repair } from "../health/repair.ts";
 import type { Loop } from "../replication/loop.ts";
@@ -65,7 +65,7 @@ interface LifecycleDeps {
   readonly peers: Peers;
   readonly leadership: Leadership;
   readonly indexSaver: IndexSaver;
-  readonly agreement: Agreement;
+  readonly consistency: ConsistencyCheck;
   readonly quarantine: Quarantine;
   readonly repair: Repair | undefined;
 }
@@ -87,12 +87,12 @@ export class Lifecycle {
    * first compares its data with its peers'. Until then it responds to them but does not vote.
    */
   start(): void {
-    const { peers, initialPeers, bootCorruption, agreement } = this.#deps;
+    const { peers, initialPeers, bootCorruption, consistency } = this.#deps;
     peers.isHearing = false;
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.corrupted(corruption);
-    agreement.compareRestored((refusal) => {
+    consistency.compareRestored((refusal) => {
       if (this.#isStopping) return;
       if (refusal === null) this.#joinConsensus();
       else this.fatal(Object.assign(new Error(refusal), { stack: undefined }));

@@ -18,7 +18,7 @@ import type { Backups } from "../backup/backups.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import type { Membership } from "../cluster/membership.ts";
-import type { Agreement } from "../health/agreement.ts";
+import type { ConsistencyCheck } from "../health/consistency-check.ts";
 import type { CorruptionCheck } from "../health/corruption-check.ts";
 import type { Health } from "../health/health.ts";
 import type { Repair } from "../health/repair.ts";
@@ -97,7 +97,7 @@ export interface Member {
   /** Undefined if automatic backups are off. */
   readonly backups: Backups | undefined;
   readonly health: Health;
-  readonly agreement: Agreement;
+  readonly consistency: ConsistencyCheck;
   readonly corruption: CorruptionCheck;
   readonly scrubber: Scrubber;
   /** Defined while the member runs on a placeholder database. */

@@ -68,14 +68,14 @@ class Peer {
       leaseClock: this.leaseClock,
       confirmRead,
       status: { isQuarantined: false },
-      maintenance: { answerPeer: () => assert.fail("unexpected request") },
+      maintenance: { handleRetentionRequest: () => assert.fail("unexpected request") },
       sender: undefined as never,
       diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
       auth: { refuseNonAdminCall: () => this.refusal },
-      agreement: {
+      consistency: {
         isSuspect: false,
-        answer: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
+        handleRequest: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
       },
     });
     state.setStorageVersion("3.7.0");

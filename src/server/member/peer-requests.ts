@@ -4,7 +4,7 @@
 //
 //   GET  /version              GET /members            POST /members/promote/<id in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
-//   GET  /quorate/checksums    ours: see health/agreement.ts
+//   GET  /quorate/checksums    ours: see health/consistency-check.ts
 //   POST /quorate/leases       ours: see leases/renewal-batch.ts
 // The other paths under /quorate/ belong to health/repair.ts and maintenance/auto-maintenance.ts.
 //
@@ -20,13 +20,13 @@ import { RpcError } from "../../wire/status.ts";
 import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "../ask-peer.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import { type LearnerPromotion, NOT_LEARNER_TEXT } from "../cluster/learner-promotion.ts";
-import { type Agreement, MARKS_PATH } from "../health/agreement.ts";
+import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
 import { hashKv } from "../health/corruption-check.ts";
-import { answerRepair, REPAIR_PATH } from "../health/repair.ts";
+import { handleRepairRequest, REPAIR_PATH } from "../health/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { answerLeaseRenewal, answerRenewalBatch, answerTimeToLive } from "../leases/requests.ts";
-import { NEEDED_REVISION_PATH } from "../maintenance/auto-maintenance.ts";
+import { RETENTION_PATH } from "../maintenance/auto-maintenance.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
@@ -43,12 +43,12 @@ interface PeerRequestsParts {
   readonly metrics: ServerMetrics;
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
-  readonly agreement: Pick<Agreement, "answer" | "isSuspect">;
+  readonly consistency: Pick<ConsistencyCheck, "handleRequest" | "isSuspect">;
   readonly auth: Pick<Authentication, "refuseNonAdminCall">;
   readonly applied: AppliedWait;
   readonly memberId: bigint;
   readonly status: { readonly isQuarantined: boolean };
-  readonly maintenance: Pick<MaintenanceScheduler, "answerPeer">;
+  readonly maintenance: Pick<MaintenanceScheduler, "handleRetentionRequest">;
   readonly sender: SnapshotSender;
   readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
@@ -59,7 +59,7 @@ type Respond = (response: PeerResponse) => void;
 const CLUSTER_ID = "x-etcd-cluster-id";
 const PROMOTE_PREFIX = "/members/promote/";
 /** The paths that a quarantined member serves, because they need no state. */
-const QUARANTINE_PATHS: readonly string[] = ["/version", MARKS_PATH];
+const QUARANTINE_PATHS: readonly string[] = ["/version", CHECKSUMS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
 export class PeerRequests {
@@ -100,18 +100,25 @@ export class PeerRequests {
       case "/downgrade/enabled":
         this.#only("GET", request, respond, () => this.#downgradeEnabled(respond));
         break;
-      case MARKS_PATH:
-        this.#only("GET", request, respond, () => respond(this.#parts.agreement.answer(request)));
+      case CHECKSUMS_PATH:
+        this.#only("GET", request, respond, () =>
+          respond(this.#parts.consistency.handleRequest(request)),
+        );
         break;
       case REPAIR_PATH: {
-        const { members, memberId, sender, agreement } = this.#parts;
+        const { members, memberId, sender, consistency } = this.#parts;
         respond(
-          answerRepair(request, { members, memberId, sender, isSuspect: agreement.isSuspect }),
+          handleRepairRequest(request, {
+            members,
+            memberId,
+            sender,
+            isSuspect: consistency.isSuspect,
+          }),
         );
         break;
       }
-      case NEEDED_REVISION_PATH:
-        respond(this.#parts.maintenance.answerPeer());
+      case RETENTION_PATH:
+        respond(this.#parts.maintenance.handleRetentionRequest());
         break;
       case RENEWAL_BATCH_PATH:
         this.#only("POST", request, respond, () =>

@@ -21,7 +21,7 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { hostOf, lastWriteUser, shortText } from "./writers.ts";
+import { hostOf, lastWriteUser, truncateName } from "./writers.ts";
 
 export const MAX_CLIENTS = 256;
 export const MAX_COSTLY_REQUESTS = 100;
@@ -204,9 +204,9 @@ export class ClientActivity {
 function identify({ commonName, remoteAddress, agent }: ClientInfo, user: string): ClientSelector {
   return {
     user,
-    certificateName: shortText(commonName),
+    certificateName: truncateName(commonName),
     address: hostOf(remoteAddress),
-    agent: shortText(agent),
+    agent: truncateName(agent),
   };
 }
 

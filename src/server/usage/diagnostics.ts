@@ -116,7 +116,7 @@ export class Diagnostics {
     if (report === "activity") this.#encodeActivity(done);
     else if (report === "events") done(encodeEventsResponse({ events: this.#events() }));
     else {
-      const ring = usage.history[report];
+      const ring = usage.timeSeries[report];
       const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - ring.lastMs));
       done(encodeTimeSeriesResponse({ endUnixMs, stepMs: ring.stepMs, series: ring.series() }));
     }
@@ -144,7 +144,7 @@ export class Diagnostics {
       const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
         const { user, certificateName, address, agent, writes, bytes } = row;
         const client = { user, certificateName, address, agent };
-        return { client, writes, bytes, rejected: row.refused };
+        return { client, writes, bytes, rejected: row.rejected };
       });
       done(
         encodeActivityResponse({

@@ -14,20 +14,20 @@ import { NO_REQUESTS, type RequestTotals } from "../health/request-window.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
-import { History, type Note } from "./history.ts";
+import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { KeySurvey } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
 /** How often to check which prefixes have gained keys. */
 const COUNT_INTERVAL_MS = 60_000;
 /** Minimum time to cache a key survey, because `etcdctl top` polls every second. */
-const SURVEY_MS = 5000;
+const MIN_SURVEY_CACHE_MS = 5000;
 /**
  * Larger stores cache the survey for longer (a minute per million keys), so that open consoles
  * cannot keep the member busy. Totals per prefix are not cached.
  */
-const SURVEY_MS_PER_KEY = 0.06;
-const SURVEY_MS_MAX = 300_000;
+const SURVEY_CACHE_MS_PER_KEY = 0.06;
+const MAX_SURVEY_CACHE_MS = 300_000;
 /** Keys to scan per step. This takes about 0.5 ms with a cold CPU cache. */
 const SURVEY_STEP_KEYS = 5000;
 
@@ -54,7 +54,7 @@ interface UsageMonitorDeps {
 
 export class UsageMonitor {
   readonly writers: Writers = new Writers();
-  readonly history: History = new History();
+  readonly timeSeries: TimeSeries = new TimeSeries();
   readonly activity: ClientActivity;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
@@ -62,7 +62,7 @@ export class UsageMonitor {
   readonly #intervals = new Uint16Array(MAX_PREFIX_NODES);
   #countedMs = Number.NEGATIVE_INFINITY;
   #survey: { readonly result: KeySurvey; readonly atMs: number } | undefined;
-  #surveyed: ((survey: KeySurvey) => void)[] = [];
+  #surveyWaiters: ((survey: KeySurvey) => void)[] = [];
   #isStopped = false;
 
   constructor(deps: UsageMonitorDeps) {
@@ -80,7 +80,7 @@ export class UsageMonitor {
   }
 
   /** Returns the current sizes for the forecast. */
-  now(): Note {
+  now(): SizeSample {
     const { state, backend, clock } = this.#deps;
     const { space } = state.mvcc;
     return {
@@ -100,22 +100,27 @@ export class UsageMonitor {
 
   /** Calls `done` with a recent key survey. */
   survey(done: (survey: KeySurvey) => void): void {
-    const known = this.#survey;
+    const cached = this.#survey;
     const { liveCount } = this.#deps.state.mvcc.index;
-    const reuseMs = Math.min(SURVEY_MS_MAX, Math.max(SURVEY_MS, SURVEY_MS_PER_KEY * liveCount));
-    if (known !== undefined && this.#deps.clock.monotonicMs() - known.atMs < reuseMs) {
-      done(known.result);
+    const reuseMs = Math.min(
+      MAX_SURVEY_CACHE_MS,
+      Math.max(MIN_SURVEY_CACHE_MS, SURVEY_CACHE_MS_PER_KEY * liveCount),
+    );
+    if (cached !== undefined && this.#deps.clock.monotonicMs() - cached.atMs < reuseMs) {
+      done(cached.result);
       return;
     }
-    this.#surveyed.push(done);
-    if (this.#surveyed.length > 1) return;
+    this.#surveyWaiters.push(done);
+    if (this.#surveyWaiters.length > 1) return;
     const survey = new KeySurvey(this.#deps.state.mvcc);
     const { clock } = this.#deps;
     const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
     clock.jobs.own.run(job, { what: "survey of all keys", peer: null }, () => {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
-      const responses = Job.of(this.#surveyed.splice(0).map((task) => () => void task(survey)));
+      const responses = Job.of(
+        this.#surveyWaiters.splice(0).map((task) => () => void task(survey)),
+      );
       clock.jobs.own.run(responses, { what: "key survey responses", peer: null }, () => {});
     });
   }
@@ -130,12 +135,12 @@ export class UsageMonitor {
     const writes = [...metrics.requestSeconds.family.children()].filter(
       ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
     );
-    this.history.note({
+    this.timeSeries.record({
       atMs,
       puts: puts.value,
       reads: ranges.value,
       watch_events: watch.eventsSent,
-      rejected: this.writers.refusedCount,
+      rejected: this.writers.rejectedCount,
       revision,
       connections,
       db_size_bytes: fileBytes,
@@ -150,7 +155,7 @@ export class UsageMonitor {
       leader_changes: metrics.leaderChangesSeen.value,
       requests: requests.reads + requests.writes,
       failed_requests: requests.failedReads + requests.failedWrites,
-      times: {
+      latencies: {
         range_p99_us: [metrics.rangeSeconds],
         peer_rtt_p99_us: stats?.peerRoundTripSeconds ?? [],
         put_p99_us: writes.map(({ metric }) => metric),

@@ -8,7 +8,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 
 /** Number of prefixes to list in a warning. */
-const FULLEST_COUNT = 3;
+const LARGEST_PREFIX_COUNT = 3;
 
 export interface PrefixRow {
   readonly node: number;
@@ -19,29 +19,29 @@ export interface PrefixRow {
   readonly sums: Float64Array;
   largestBytes: number;
   largestKey: string;
-  isCoarse: boolean;
+  isTruncated: boolean;
 }
 
 /**
  * Returns the rows of `prefix` and up to `maxDepth` levels under it, in preorder. Deeper subtrees
  * are included in their parents' sums. Returns undefined if the prefix is not tracked.
  */
-export function usageOf(
+export function prefixRows(
   space: SpaceUsage,
   prefix: string,
-  depthMax: number,
+  maxDepth: number,
   survey: KeySurvey | undefined,
 ): PrefixRow[] | undefined {
   const node = prefix === "" ? ROOT : space.tree.at(prefix);
   if (node === undefined) return undefined;
   const rows: PrefixRow[] = [];
   const visit = (row: PrefixRow): void => {
-    if (row.depth <= depthMax) rows.push(row);
+    if (row.depth <= maxDepth) rows.push(row);
     for (const child of space.tree.childrenOf(row.node)) {
       const path = row.prefix + space.tree.nameOf(child);
-      const below = newRow(space, child, path, row.depth + 1, survey);
-      visit(below);
-      addTo(row, below);
+      const childRow = newRow(space, child, path, row.depth + 1, survey);
+      visit(childRow);
+      addTo(row, childRow);
     }
   };
   visit(newRow(space, node, prefix, 0, survey));
@@ -64,29 +64,29 @@ function newRow(
     sums: tree.counters.slice(node * COLUMNS, (node + 1) * COLUMNS),
     largestBytes: survey?.largestBytes[node] ?? 0,
     largestKey: survey?.largestKeyOf(node) ?? "",
-    isCoarse: tree.isClosed(node),
+    isTruncated: tree.isClosed(node),
   };
 }
 
-function addTo(row: PrefixRow, below: PrefixRow): void {
-  for (let i = 0; i < COLUMNS; i++) row.sums[i]! += below.sums[i]!;
-  row.isCoarse ||= below.isCoarse;
-  if (below.largestBytes <= row.largestBytes) return;
-  row.largestBytes = below.largestBytes;
-  row.largestKey = below.largestKey;
+function addTo(row: PrefixRow, childRow: PrefixRow): void {
+  for (let i = 0; i < COLUMNS; i++) row.sums[i]! += childRow.sums[i]!;
+  row.isTruncated ||= childRow.isTruncated;
+  if (childRow.largestBytes <= row.largestBytes) return;
+  row.largestBytes = childRow.largestBytes;
+  row.largestKey = childRow.largestKey;
 }
 
 /**
  * Lists the prefixes with the most live data, largest first, for example "/registry/pods/ (120 MB),
  * /jobs/ (3.0 MB)".
  */
-export function fullestText(space: SpaceUsage): string {
+export function largestPrefixesText(space: SpaceUsage): string {
   const { tree } = space;
   const liveOf = ({ node }: PrefixRow): number => tree.counters[node * COLUMNS + Column.LiveBytes]!;
-  const rows = usageOf(space, "", Number.POSITIVE_INFINITY, undefined)!;
+  const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;
   return rows
     .sort((a, b) => liveOf(b) - liveOf(a))
-    .slice(0, FULLEST_COUNT)
+    .slice(0, LARGEST_PREFIX_COUNT)
     .filter((row) => liveOf(row) > 0)
     .map((row) => `${row.prefix || "(no prefix)"} (${humanSize(liveOf(row))})`)
     .join(", ");
@@ -97,7 +97,7 @@ export function fullestText(space: SpaceUsage): string {
 // scan of a million keys takes a few milliseconds, is time-sliced, and runs only on request.
 
 /** Length of the lists of largest and most frequently written keys. */
-const TOP_MAX = 20;
+const TOP_KEY_COUNT = 20;
 
 export interface SurveyedKey {
   readonly key: string;
@@ -163,7 +163,7 @@ export class KeySurvey {
   #resolve(heap: Heap<Candidate>): SurveyedKey[] {
     const { space, index } = this.#mvcc;
     const result: SurveyedKey[] = [];
-    for (const candidate of drain(heap)) {
+    for (const candidate of sortedCandidates(heap)) {
       const { slot } = candidate;
       // The key may have been deleted after the scan passed it.
       if (space.sizeOf(slot) === 0 || !index.history.findNewest(slot)) continue;
@@ -181,7 +181,7 @@ export class KeySurvey {
 }
 
 function offer(heap: Heap<Candidate>, slot: number, weight: number): void {
-  if (heap.size === TOP_MAX) {
+  if (heap.size === TOP_KEY_COUNT) {
     if (weight <= heap.peek()!.weight) return;
     heap.pop();
   }
@@ -189,17 +189,18 @@ function offer(heap: Heap<Candidate>, slot: number, weight: number): void {
 }
 
 /** Returns the candidates by descending weight, leaving the heap's contents unchanged. */
-function drain(heap: Heap<Candidate>): Candidate[] {
+function sortedCandidates(heap: Heap<Candidate>): Candidate[] {
   const result: Candidate[] = [];
-  for (let one = heap.pop(); one !== undefined; one = heap.pop()) result.push(one);
-  for (const one of result) heap.push(one);
+  for (let candidate = heap.pop(); candidate !== undefined; candidate = heap.pop())
+    result.push(candidate);
+  for (const candidate of result) heap.push(candidate);
   return result.reverse();
 }
 
 // Detects common usage patterns that fill a store:
 //
 //   rewritten-key      one key is rewritten constantly, and its history fills the store (Patroni)
-//   polled-lock        `prefix/leaseid` keys are created and immediately deleted (TryLock in a loop)
+//   polled-lock        `prefix/leaseid` keys are created and deleted rapidly (TryLock in a loop)
 //   empty-leases       many leases have no keys
 //   unexpired-events   keys are created without a lease and are never updated or deleted
 
@@ -211,22 +212,22 @@ interface Finding {
 }
 
 /** Minimum number of writes to report a rewritten key. */
-const REWRITES_MIN = 1000;
+const MIN_REWRITES = 1000;
 /** A key is reported only if it was written within this fraction of the most recent revisions. */
-const STILL_WRITTEN_SHARE = 0.05;
-const REWRITTEN_KEYS_MAX = 5;
-const LOCK_ROUNDS_MIN = 100;
+const RECENT_REVISIONS_RATIO = 0.05;
+const MAX_REWRITTEN_KEYS = 5;
+const MIN_LOCK_ROUNDS = 100;
 /** A prefix is a polled lock only if at most this fraction of its created keys still exists. */
-const LOCK_STAYING_SHARE = 0.1;
-const EMPTY_LEASES_MIN = 100;
-const EVENTS_MIN = 1000;
+const MAX_REMAINING_LOCKS_RATIO = 0.1;
+const MIN_EMPTY_LEASES = 100;
+const MIN_EVENTS = 1000;
 /**
  * A prefix is an event stream only if at most this fraction of its keys is updated, deleted or
  * leased.
  */
-const EVENTS_OTHER_SHARE = 0.05;
+const MAX_MODIFIED_EVENTS_RATIO = 0.05;
 /** Minimum number of consecutive intervals with new keys, which excludes one-time imports. */
-const EVENTS_INTERVALS_MIN = 30;
+const MIN_EVENTS_INTERVALS = 30;
 
 interface PatternInput {
   readonly space: SpaceUsage;
@@ -249,19 +250,19 @@ export function findPatterns(input: PatternInput): Finding[] {
 
 function rewrittenKeys(input: PatternInput): Finding[] {
   const { mostWritten, currentRevision, compactRevision } = input;
-  const still = currentRevision - Math.max(100, currentRevision * STILL_WRITTEN_SHARE);
+  const minRevision = currentRevision - Math.max(100, currentRevision * RECENT_REVISIONS_RATIO);
   return mostWritten
-    .filter(({ version, modRevision }) => version >= REWRITES_MIN && modRevision >= still)
-    .slice(0, REWRITTEN_KEYS_MAX)
+    .filter(({ version, modRevision }) => version >= MIN_REWRITES && modRevision >= minRevision)
+    .slice(0, MAX_REWRITTEN_KEYS)
     .map(({ key, version, createRevision, modRevision }) => {
-      const kept = Math.max(createRevision, compactRevision);
+      const oldestRevision = Math.max(createRevision, compactRevision);
       const share = Math.min(1, version / Math.max(1, modRevision - createRevision + 1));
       return {
         pattern: "rewritten-key" as const,
         subject: key,
         text:
           `written ${count(version)} times since revision ${createRevision}, ` +
-          `${percent(share)} of all revisions since; history is kept from revision ${kept}`,
+          `${percent(share)} of all revisions since; history is kept from revision ${oldestRevision}`,
         advice: "write it less often, or let history be compacted (--auto-compaction-retention)",
       };
     });
@@ -284,7 +285,7 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
           "a client is polling for a lock",
         advice: "wait with Lock instead of TryLock in a loop, or poll by reading the key",
       });
-    } else if (isEvents(of) && intervalsOf(node) >= EVENTS_INTERVALS_MIN) {
+    } else if (isEventStream(of) && intervalsOf(node) >= MIN_EVENTS_INTERVALS) {
       findings.push({
         pattern: "unexpired-events",
         subject: prefix,
@@ -304,21 +305,21 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
 function isPolledLock(of: (column: number) => number): boolean {
   const rounds = of(Column.LockCreates);
   return (
-    rounds >= LOCK_ROUNDS_MIN &&
+    rounds >= MIN_LOCK_ROUNDS &&
     rounds >= 0.5 * of(Column.Creates) &&
-    of(Column.Deletes) >= (1 - LOCK_STAYING_SHARE) * of(Column.Creates) &&
-    of(Column.Keys) <= LOCK_STAYING_SHARE * rounds
+    of(Column.Deletes) >= (1 - MAX_REMAINING_LOCKS_RATIO) * of(Column.Creates) &&
+    of(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * rounds
   );
 }
 
-function isEvents(of: (column: number) => number): boolean {
+function isEventStream(of: (column: number) => number): boolean {
   const created = of(Column.Creates);
   const others = of(Column.Updates) + of(Column.Deletes) + of(Column.LeasedCreates);
-  return created >= EVENTS_MIN && others <= EVENTS_OTHER_SHARE * created;
+  return created >= MIN_EVENTS && others <= MAX_MODIFIED_EVENTS_RATIO * created;
 }
 
 function emptyLeases(leaseCount: number, emptyCount: number): Finding[] {
-  if (emptyCount < EMPTY_LEASES_MIN || emptyCount < leaseCount / 2) return [];
+  if (emptyCount < MIN_EMPTY_LEASES || emptyCount < leaseCount / 2) return [];
   return [
     {
       pattern: "empty-leases",
@@ -334,7 +335,7 @@ function count(value: number): string {
 }
 
 /** Returns the milliseconds until `bytes` reaches `limit`: -1 for never, 0 if it already has. */
-export function reachedInMs(bytes: number, bytesPerMs: number, limit: number): number {
+export function timeToLimitMs(bytes: number, bytesPerMs: number, limit: number): number {
   if (!Number.isFinite(limit)) return -1;
   if (bytes >= limit) return 0;
   return bytesPerMs > 0 ? Math.ceil((limit - bytes) / bytesPerMs) : -1;

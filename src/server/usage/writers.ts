@@ -10,11 +10,11 @@
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 
-const WRITERS_MAX = 256;
+const MAX_WRITERS = 256;
 /**
  * Certificate names and user agents are chosen by clients, so they are truncated to this length.
  */
-const TEXT_MAX = 128;
+const MAX_NAME_LENGTH = 128;
 
 export const WriteKind = { Put: 0, Txn: 1, Delete: 2, Lease: 3 } as const;
 export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
@@ -30,20 +30,20 @@ class WriterRow {
   /** Number of writes, indexed by WriteKind. */
   readonly counts: number[] = [0, 0, 0, 0];
   bytes = 0;
-  refused = 0;
+  rejected = 0;
   /** The error bound: the write count inherited from the evicted row. */
-  readonly uncertain: number;
+  readonly maxUncountedWrites: number;
   lastMs = 0;
   /** True after eviction. Connections that have cached the row must look it up again. */
-  isGone = false;
+  isEvicted = false;
 
-  constructor(key: string, origin: ClientInfo, user: string, uncertain: number) {
+  constructor(key: string, client: ClientInfo, user: string, maxUncountedWrites: number) {
     this.key = key;
     this.user = user;
-    this.certificateName = shortText(origin.commonName);
-    this.address = hostOf(origin.remoteAddress);
-    this.agent = shortText(origin.agent);
-    this.uncertain = uncertain;
+    this.certificateName = truncateName(client.commonName);
+    this.address = hostOf(client.remoteAddress);
+    this.agent = truncateName(client.agent);
+    this.maxUncountedWrites = maxUncountedWrites;
   }
 
   get writes(): number {
@@ -53,7 +53,7 @@ class WriterRow {
 
   /** The row with the lowest weight is evicted first. */
   get weight(): number {
-    return this.writes + this.uncertain;
+    return this.writes + this.maxUncountedWrites;
   }
 }
 
@@ -61,16 +61,16 @@ export class Writers {
   /** Writes by all clients, including evicted ones. */
   writes = 0;
   bytes = 0;
-  refusedCount = 0;
+  rejectedCount = 0;
   readonly #rows = new Map<string, WriterRow>();
-  readonly #rowsMax: number;
+  readonly #maxRows: number;
 
-  constructor(rowsMax: number = WRITERS_MAX) {
-    this.#rowsMax = rowsMax;
+  constructor(maxRows: number = MAX_WRITERS) {
+    this.#maxRows = maxRows;
   }
 
-  note(origin: ClientInfo, user: string, kind: WriteKind, bytes: number, nowMs: number): void {
-    const row = this.#cachedRow(origin, user);
+  record(client: ClientInfo, user: string, kind: WriteKind, bytes: number, nowMs: number): void {
+    const row = this.#cachedRow(client, user);
     row.counts[kind]!++;
     row.bytes += bytes;
     row.lastMs = nowMs;
@@ -79,16 +79,16 @@ export class Writers {
   }
 
   /** Counts the client's last write as rejected by a quota or a limit. */
-  refused(origin: ClientInfo): void {
-    this.refusedCount++;
-    const row = origin.memo as WriterRow | null;
-    if (row !== null) row.refused++;
+  rejected(client: ClientInfo): void {
+    this.rejectedCount++;
+    const row = client.memo as WriterRow | null;
+    if (row !== null) row.rejected++;
   }
 
   /** Counts a write that was rejected before `record`, so that a blocked client is still listed. */
-  throttled(origin: ClientInfo, user: string): void {
-    this.#cachedRow(origin, user);
-    this.refused(origin);
+  throttled(client: ClientInfo, user: string): void {
+    this.#cachedRow(client, user);
+    this.rejected(client);
   }
 
   /** Returns the clients with the most writes, busiest first. */
@@ -98,44 +98,44 @@ export class Writers {
     return rows.slice(0, limit);
   }
 
-  #cachedRow(origin: ClientInfo, user: string): WriterRow {
-    const cached = origin.memo as WriterRow | null;
+  #cachedRow(client: ClientInfo, user: string): WriterRow {
+    const cached = client.memo as WriterRow | null;
     // Credentials belong to a request, so one connection can carry several users.
-    if (cached !== null && !cached.isGone && cached.user === user) return cached;
-    const row = this.#rowOf(origin, user);
-    origin.memo = row;
+    if (cached !== null && !cached.isEvicted && cached.user === user) return cached;
+    const row = this.#rowOf(client, user);
+    client.memo = row;
     return row;
   }
 
-  #rowOf(origin: ClientInfo, user: string): WriterRow {
-    const { commonName, agent } = origin;
-    const key = `${user}\n${commonName}\n${hostOf(origin.remoteAddress)}\n${agent}`;
-    const known = this.#rows.get(key);
-    if (known !== undefined) return known;
-    let uncertain = 0;
-    if (this.#rows.size >= this.#rowsMax) {
-      const least = this.#least();
-      uncertain = least.weight;
-      least.isGone = true;
-      this.#rows.delete(least.key);
+  #rowOf(client: ClientInfo, user: string): WriterRow {
+    const { commonName, agent } = client;
+    const key = `${user}\n${commonName}\n${hostOf(client.remoteAddress)}\n${agent}`;
+    const existing = this.#rows.get(key);
+    if (existing !== undefined) return existing;
+    let maxUncountedWrites = 0;
+    if (this.#rows.size >= this.#maxRows) {
+      const lightest = this.#lightestRow();
+      maxUncountedWrites = lightest.weight;
+      lightest.isEvicted = true;
+      this.#rows.delete(lightest.key);
     }
-    const row = new WriterRow(key, origin, user, uncertain);
+    const row = new WriterRow(key, client, user, maxUncountedWrites);
     this.#rows.set(key, row);
     return row;
   }
 
-  #least(): WriterRow {
-    let least: WriterRow | undefined;
+  #lightestRow(): WriterRow {
+    let lightest: WriterRow | undefined;
     for (const row of this.#rows.values()) {
-      if (least === undefined || row.weight < least.weight) least = row;
+      if (lightest === undefined || row.weight < lightest.weight) lightest = row;
     }
-    return least!;
+    return lightest!;
   }
 }
 
 /** Truncates a certificate name or user agent to the length that is reported. */
-export function shortText(text: string): string {
-  return text.slice(0, TEXT_MAX);
+export function truncateName(text: string): string {
+  return text.slice(0, MAX_NAME_LENGTH);
 }
 
 /** Returns an address without its port. */
@@ -145,6 +145,6 @@ export function hostOf(remoteAddress: string): string {
 }
 
 /** Returns the user of the latest write on a connection, or "" if there was none. */
-export function lastWriteUser(origin: ClientInfo): string {
-  return (origin.memo as WriterRow | null)?.user ?? "";
+export function lastWriteUser(client: ClientInfo): string {
+  return (client.memo as WriterRow | null)?.user ?? "";
 }

@@ -21,7 +21,7 @@ function fill(
   values: Map<string, string>,
   at: number,
 ): void {
-  for (let i = 0; !member.maintenance.auto.isActing; i++) {
+  for (let i = 0; !member.maintenance.auto.isRunning; i++) {
     assert.ok(i < 10_000, "pressure makes it act");
     const key = `k${i % 40}`;
     const value = `${at}.${i} `.padEnd(600, "v");

@@ -57,8 +57,8 @@ test("if the leader fails during an action, the next leader continues auto-maint
   let caught = 0;
   for (let round = 0; round < 6; round++) {
     const leader = awaitLeader(cluster);
-    for (let i = 0; !leader.maintenance.auto.isActing && i < 5000; i++) fill(cluster, leader, 1);
-    if (leader.maintenance.auto.isActing) caught++;
+    for (let i = 0; !leader.maintenance.auto.isRunning && i < 5000; i++) fill(cluster, leader, 1);
+    if (leader.maintenance.auto.isRunning) caught++;
     const at = cluster.numberOf(leader);
     cluster.crash(at);
     const next = awaitLeader(cluster);
@@ -170,7 +170,7 @@ test("a watcher that blocks compaction for days is reported, and gets all its ev
   }
   cluster.world.runFor(3 * DAY_MS);
   const warnings = member.maintenance.auto.events.filter(({ action }) => action === "warn");
-  const wanted = new RegExp(`a watcher holds history from revision ${watcher.heldFrom} on`);
+  const wanted = new RegExp(`a watcher still needs history from revision ${watcher.heldFrom}`);
   assert.ok(
     warnings.length >= 3 && warnings.every(({ reason }) => wanted.test(reason)),
     `${warnings}`,
@@ -219,6 +219,9 @@ test("if live data exceed the quota, puts are refused and a warning names the la
   const warnings = again.maintenance.auto.events.filter(({ action }) => action === "warn");
   assert.ok(warnings.length > 0);
   for (const { reason } of warnings) {
-    assert.match(reason, /by live data, which no compaction helps: \/big\/ \(.*, \/small\/ \(/);
+    assert.match(
+      reason,
+      /by live data, which compaction cannot reclaim: \/big\/ \(.*, \/small\/ \(/,
+    );
   }
 });

@@ -278,8 +278,8 @@ test("a single member that finds corruption stays quarantined and says what to d
   cluster.stop(1);
   flipBitIn(diskOf(cluster, 1), TARGET, 1001);
   cluster.start(1);
-  assert.ok(cluster.until(() => (cluster.member(1).repair?.obstacle ?? "") !== ""));
-  assert.match(cluster.member(1).repair!.obstacle, /no other members.*restore the newest backup/);
+  assert.ok(cluster.until(() => (cluster.member(1).repair?.lastError ?? "") !== ""));
+  assert.match(cluster.member(1).repair!.lastError, /no other members.*restore the newest backup/);
   assert.equal(cluster.leader, undefined);
 });
 

@@ -174,10 +174,10 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   const { checksums } = member.mvcc;
   const right = checksums.at(0);
   checksums.set(0, right + 1);
-  assert.ok(cluster.until(() => member.agreement.isSuspect));
+  assert.ok(cluster.until(() => member.consistency.isSuspect));
   checksums.set(0, right);
   cluster.world.runFor(60_000);
-  assert.ok(!member.status.isQuarantined && !member.agreement.isSuspect);
+  assert.ok(!member.status.isQuarantined && !member.consistency.isSuspect);
   assertHealed(cluster);
 });
 
@@ -212,8 +212,10 @@ test("a member of another cluster at the address of one that is down raises no a
   const [stranger] = other.running as [Member];
   damage(stranger);
   const follower = cluster.running.find((one) => one !== cluster.leader)!;
-  const { agreement } = stranger;
-  Object.assign(follower.agreement, { answer: agreement.answer.bind(agreement) });
+  const { consistency } = stranger;
+  Object.assign(follower.consistency, {
+    handleRequest: consistency.handleRequest.bind(consistency),
+  });
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
 });
@@ -225,15 +227,15 @@ test("with a Go member as the tiebreaker, ours is repaired and a diverged Go mem
       const go = cluster.running.find((one) => (one === cluster.leader) === isLeaderGo)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // A Go member compares nothing by itself.
-      go.agreement.stop();
-      Object.assign(go.agreement, { answer: () => notFound });
+      go.consistency.stop();
+      Object.assign(go.consistency, { answer: () => notFound });
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "no false alarm");
       damage(isGoWrong ? go : cluster.running.findLast((one) => one !== go)!);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
       for (const member of cluster.running.filter((one) => one !== go)) {
-        assert.equal(member.agreement.hasDiverged(go.id), isGoWrong);
+        assert.equal(member.consistency.hasDiverged(go.id), isGoWrong);
         assert.equal(cluster.read(member, "a"), "1");
       }
     }

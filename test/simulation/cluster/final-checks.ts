@@ -76,7 +76,7 @@ function awaitRepair(cluster: SimCluster): void {
     return member.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
   };
   require(cluster.runUntil(isHealthy, RECOVERY_LIMIT_MS), "a corrupted member is repaired", () => {
-    return `m${node.number}: ${node.member?.repair?.obstacle}`;
+    return `m${node.number}: ${node.member?.repair?.lastError}`;
   });
 }
 

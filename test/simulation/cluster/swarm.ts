@@ -162,7 +162,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
       strictReconfigCheck: operations.includes("members") || !operations.includes("odd"),
       sliceKeys: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
-      agreementCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
+      consistencyCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
       scrubIntervalMs: root.fork("scrub").pick([100, 2000, 3_600_000]),
       ...changes.options,
     },

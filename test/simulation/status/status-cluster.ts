@@ -118,7 +118,7 @@ export class StatusCluster extends SmallCluster {
       longestStepMs: 5,
       rssBytes: 120e6,
       connections: 30,
-      connectionsMax: 1000,
+      maxConnections: 1000,
       disks: [{ path: "/var/lib/etcd", usedBytes: 2e9, totalBytes: 20e9 }],
       certificates: [],
       requests: NO_REQUESTS,

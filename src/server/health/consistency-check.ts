@@ -20,12 +20,18 @@ import { compareMinor, idText, type MemberRecord } from "../../state/members.ts"
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
+import {
+  CHECKSUM_FORMAT,
+  ChecksumHistory,
+  type ChecksumSample,
+  compareChecksums,
+  isEqual,
+} from "./checksum-history.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
 import { type Digests, DivergenceDetector } from "./divergence.ts";
-import { compareMarks, FORMAT, isEqual, type Mark, Marks } from "./marks.ts";
 import type { Quarantine } from "./quarantine.ts";
 
-export const MARKS_PATH = "/quorate/checksums";
+export const CHECKSUMS_PATH = "/quorate/checksums";
 /**
  * HashKV reads the whole store, which takes about 10 ms per megabyte. These pauses limit it to 0.1%
  * of one core.
@@ -38,7 +44,7 @@ const CONFIRM_MS = 1000;
 const FIRST_CONTACT_MS = 1000;
 const FIRST_CONTACT_RETRY_MS = 200;
 
-interface AgreementParts {
+interface ConsistencyCheckDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: State;
@@ -49,9 +55,9 @@ interface AgreementParts {
   /** Returns the index of the last entry in this member's log. */
   readonly lastIndex: () => number;
   /** The state that this member was restored to; undefined if it was not restored from a backup. */
-  readonly restored: Mark | undefined;
+  readonly restored: ChecksumSample | undefined;
   /** Time between two comparisons; 0 disables them. */
-  readonly everyMs: number;
+  readonly intervalMs: number;
   /** Compares HashKV, and raises the CORRUPT alarm. */
   readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "collectHashes" | "raise">;
   /** Returns this member's encoded health report, which is opaque here (health/health.ts). */
@@ -61,50 +67,50 @@ interface AgreementParts {
 /**
  * The JSON body of a response to `CHECKSUMS_PATH`. The field names are part of the peer protocol.
  */
-interface Marked {
+interface ChecksumResponse {
   /** The cluster ID, because a failed member's address may have been reused by another cluster. */
   readonly cluster: string;
-  readonly restored?: Mark | undefined;
+  readonly restored?: ChecksumSample | undefined;
   readonly isQuarantined: boolean;
-  readonly marks: readonly Mark[];
+  readonly marks: readonly ChecksumSample[];
   readonly report?: string;
 }
 
 /** The latest response from a peer. */
-export interface Heard {
+export interface PeerChecksumReport {
   readonly atMs: number;
-  readonly response: Marked | "unaware";
+  readonly response: ChecksumResponse | "unsupported";
 }
 
-interface Asked {
+interface ProbeResult {
   readonly member: MemberRecord;
   /** "unsupported" means that the peer runs etcd or uses a different checksum format. */
-  readonly response: Marked | "unaware" | "unreachable";
+  readonly response: ChecksumResponse | "unsupported" | "unreachable";
 }
 
-export class Agreement {
-  readonly marks: Marks = new Marks();
+export class ConsistencyCheck {
+  readonly marks: ChecksumHistory = new ChecksumHistory();
   /** The latest response from each peer, by member ID. */
-  readonly heard: Map<bigint, Heard> = new Map();
+  readonly lastResponses: Map<bigint, PeerChecksumReport> = new Map();
   /**
    * Why the last request to each member failed. Only meaningful while the member is unreachable.
    */
   readonly probeErrors: Map<bigint, string> = new Map();
-  readonly #parts: AgreementParts;
+  readonly #deps: ConsistencyCheckDeps;
   #timer: Timer | undefined;
   /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueMs = 0;
   #isWaiting = false;
   /** Addresses at which a member of another cluster has responded. */
-  readonly #strangers = new Set<string>();
+  readonly #foreignUrls = new Set<string>();
   readonly #checksums: DivergenceDetector;
   readonly #hashes: DivergenceDetector;
   #isStopped = false;
 
-  constructor(parts: AgreementParts) {
-    this.#parts = parts;
-    const { log, memberId, state, quarantine, corruption } = parts;
-    const deps = {
+  constructor(deps: ConsistencyCheckDeps) {
+    this.#deps = deps;
+    const { log, memberId, state, quarantine, corruption } = deps;
+    const detectorDeps = {
       log,
       memberId,
       members: state.members,
@@ -113,13 +119,13 @@ export class Agreement {
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raise(0n);
       },
     };
-    this.#checksums = new DivergenceDetector(deps, "checksum");
-    this.#hashes = new DivergenceDetector(deps, "HashKV");
+    this.#checksums = new DivergenceDetector(detectorDeps, "checksum");
+    this.#hashes = new DivergenceDetector(detectorDeps, "HashKV");
   }
 
   /** True while the latest comparison suggests that this member may have diverged. */
   get isSuspect(): boolean {
-    const { memberId } = this.#parts;
+    const { memberId } = this.#deps;
     return this.#checksums.suspects(memberId) || this.#hashes.suspects(memberId);
   }
 
@@ -130,15 +136,15 @@ export class Agreement {
 
   /** Reports whether a peer was quarantined according to its latest response. */
   isQuarantined(id: bigint): boolean {
-    const response = this.heard.get(id)?.response;
+    const response = this.lastResponses.get(id)?.response;
     return typeof response === "object" && response.isQuarantined;
   }
 
   start(): void {
-    const { clock, everyMs } = this.#parts;
-    if (everyMs === 0 || this.#isStopped) return;
+    const { clock, intervalMs } = this.#deps;
+    if (intervalMs === 0 || this.#isStopped) return;
     const isUrgent = this.#checksums.needsConfirmation || this.#hashes.needsConfirmation;
-    const delayMs = isUrgent ? Math.min(everyMs, CONFIRM_MS) : everyMs;
+    const delayMs = isUrgent ? Math.min(intervalMs, CONFIRM_MS) : intervalMs;
     this.#timer = clock.after(delayMs, () => this.#compare(() => this.start()));
   }
 
@@ -148,34 +154,38 @@ export class Agreement {
   }
 
   /** Called after each applied entry. */
-  applied(): void {
-    const { appliedIndex, mvcc } = this.#parts.state;
-    this.marks.passed(appliedIndex, mvcc);
+  onApplied(): void {
+    const { appliedIndex, mvcc } = this.#deps.state;
+    this.marks.record(appliedIndex, mvcc);
   }
 
-  answer({ path }: PeerRequest): PeerResponse {
+  handleRequest({ path }: PeerRequest): PeerResponse {
     const index = Number(new URLSearchParams(path.split("?", 2)[1]).get("index") ?? 0);
-    const { restored, clusterId } = this.#parts;
-    const marked: Marked = {
+    const { restored, clusterId } = this.#deps;
+    const body: ChecksumResponse = {
       cluster: idText(clusterId),
       restored,
-      isQuarantined: this.#parts.quarantine.phase !== undefined,
+      isQuarantined: this.#deps.quarantine.phase !== undefined,
       marks: this.own([index]),
-      report: this.#parts.healthReport(),
+      report: this.#deps.healthReport(),
     };
-    return jsonResponse(200, JSON.stringify({ format: FORMAT, ...marked }));
+    return jsonResponse(200, JSON.stringify({ format: CHECKSUM_FORMAT, ...body }));
   }
 
   /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
-  own(indexes: readonly number[]): Mark[] {
-    if (this.#parts.quarantine.phase !== undefined) return [];
-    const marks = [this.#now(), this.marks.newest, ...indexes.map((index) => this.marks.at(index))];
+  own(indexes: readonly number[]): ChecksumSample[] {
+    if (this.#deps.quarantine.phase !== undefined) return [];
+    const marks = [
+      this.#currentChecksum(),
+      this.marks.newest,
+      ...indexes.map((index) => this.marks.at(index)),
+    ];
     return marks.filter((mark) => mark !== undefined);
   }
 
   /** Probes all peers now. When `done` is called, `lastResponses` contains the results. */
-  askOthers(timeoutMs: number, done: () => void): void {
-    this.#ask(this.#others(), timeoutMs, done);
+  probePeers(timeoutMs: number, done: () => void): void {
+    this.#probe(this.#peers(), timeoutMs, done);
   }
 
   /**
@@ -183,32 +193,32 @@ export class Agreement {
    * with null once a majority has the same data, or with the reason why this member must not start.
    * Any two majorities overlap, so all members that join have the same data.
    */
-  compareRestored(done: (refusal: string | null) => void): void {
-    const { restored, lastIndex, memberId, corruption, clock, log } = this.#parts;
+  compareRestored(done: (reason: string | null) => void): void {
+    const { restored, lastIndex, memberId, corruption, clock, log } = this.#deps;
     // Later entries came from a leader, or from --force-new-cluster, which needs no peers.
     if (restored === undefined || lastIndex() > restored.index) {
       done(null);
       return;
     }
-    this.#ask(this.#others(), FIRST_CONTACT_MS, (all) => {
-      const different = findDifferent(all, restored);
+    this.#probe(this.#peers(), FIRST_CONTACT_MS, (results) => {
+      const different = findDifferent(results, restored);
       if (different !== undefined) {
-        done(refusalText(memberId, different.member));
+        done(restoreMismatchText(memberId, different.member));
         return;
       }
-      const reached = all.filter(({ response }) => response !== "unreachable");
-      if (reached.length + 1 < quorumOf(all.length + 1)) {
+      const reached = results.filter(({ response }) => response !== "unreachable");
+      if (reached.length + 1 < quorumOf(results.length + 1)) {
         if (!this.#isWaiting) log.info("waiting for other members, to compare the restored data");
         this.#isWaiting = true;
         this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareRestored(done));
         return;
       }
-      const unaware = unawareOf(all);
-      if (unaware.length === 0) done(null);
+      const unsupported = unsupportedPeers(results);
+      if (unsupported.length === 0) done(null);
       else {
         const compared = (error: Error | null): void =>
-          done(error === null ? null : refusalText(memberId, unaware[0]!));
-        corruption.checkAtStart(compared, unaware);
+          done(error === null ? null : restoreMismatchText(memberId, unsupported[0]!));
+        corruption.checkAtStart(compared, unsupported);
       }
     });
   }
@@ -216,52 +226,57 @@ export class Agreement {
   // ---
 
   /** Returns the current checksum, or undefined while an entry is partially applied. */
-  #now(): Mark | undefined {
-    const { readableIndex, mvcc } = this.#parts.state;
+  #currentChecksum(): ChecksumSample | undefined {
+    const { readableIndex, mvcc } = this.#deps.state;
     if (readableIndex < 0) return undefined;
     const { currentRevision, checksums } = mvcc;
     return { index: readableIndex, revision: currentRevision, fingerprint: checksums.sum };
   }
 
-  #others(): MemberRecord[] {
-    const { state, memberId } = this.#parts;
+  #peers(): MemberRecord[] {
+    const { state, memberId } = this.#deps;
     return state.members.all().filter(({ id }) => id !== memberId);
   }
 
-  #ask(members: readonly MemberRecord[], timeoutMs: number, done: (all: Asked[]) => void): void {
-    const { network, clock, clusterId } = this.#parts;
-    const read = (response: PeerResponse): { marked?: Marked } => readMarks(response, clusterId);
-    const onFailure = (url: string, error: Error): void => this.#noteStranger(url, error);
-    const path = `${MARKS_PATH}?index=${this.marks.settled?.index ?? 0}`;
+  #probe(
+    members: readonly MemberRecord[],
+    timeoutMs: number,
+    done: (results: ProbeResult[]) => void,
+  ): void {
+    const { network, clock, clusterId } = this.#deps;
+    const read = (response: PeerResponse): { body?: ChecksumResponse } =>
+      parseChecksumResponse(response, clusterId);
+    const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
+    const path = `${CHECKSUMS_PATH}?index=${this.marks.settled?.index ?? 0}`;
     const request = { method: "GET", path, timeoutMs } as const;
-    const askOne = (member: MemberRecord, onResponse: (asked: Asked) => void): void =>
+    const probeOne = (member: MemberRecord, onResponse: (result: ProbeResult) => void): void =>
       askPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {
-        const response = result instanceof Error ? "unreachable" : (result.marked ?? "unaware");
+        const response = result instanceof Error ? "unreachable" : (result.body ?? "unsupported");
         if (result instanceof Error) this.probeErrors.set(member.id, result.message);
         if (response !== "unreachable") {
-          this.heard.set(member.id, { atMs: clock.monotonicMs(), response });
+          this.lastResponses.set(member.id, { atMs: clock.monotonicMs(), response });
         }
         onResponse({ member, response });
       });
-    askAll(members, askOne, (all) => {
-      if (!this.#isStopped) done(all);
+    askAll(members, probeOne, (results) => {
+      if (!this.#isStopped) done(results);
     });
   }
 
-  #noteStranger(url: string, error: Error): void {
-    if (error.message !== OTHER_CLUSTER || this.#strangers.has(url)) return;
-    this.#strangers.add(url);
-    this.#parts.log.warn("a member's address belongs to another cluster", { url });
+  #logForeignCluster(url: string, error: Error): void {
+    if (error.message !== CLUSTER_ID_MISMATCH || this.#foreignUrls.has(url)) return;
+    this.#foreignUrls.add(url);
+    this.#deps.log.warn("a member's address belongs to another cluster", { url });
   }
 
   #compare(done: () => void): void {
-    const before = this.#now();
-    this.#ask(this.#others(), this.#parts.everyMs, (all) => {
-      const quarantined = all
+    const before = this.#currentChecksum();
+    this.#probe(this.#peers(), this.#deps.intervalMs, (results) => {
+      const quarantined = results
         .filter(({ response }) => typeof response === "object" && response.isQuarantined)
         .map(({ member }) => member.id);
-      this.#checksums.observe(this.#checksumsOf(all, before), quarantined);
-      if (unawareOf(all).length > 0) this.#compareHashes(quarantined, done);
+      this.#checksums.observe(this.#checksumsOf(results, before), quarantined);
+      if (unsupportedPeers(results).length > 0) this.#compareHashes(quarantined, done);
       else {
         // HashKV is no longer compared, so clear any earlier mismatch.
         this.#hashes.observe(new Map(), quarantined);
@@ -271,21 +286,21 @@ export class Agreement {
   }
 
   /** Returns the revisions and checksums at the log index that most members know. */
-  #checksumsOf(all: readonly Asked[], before: Mark | undefined): Digests {
-    const marks = new Map<bigint, readonly Mark[]>();
-    for (const { member, response } of all) {
+  #checksumsOf(results: readonly ProbeResult[], before: ChecksumSample | undefined): Digests {
+    const marks = new Map<bigint, readonly ChecksumSample[]>();
+    for (const { member, response } of results) {
       if (typeof response === "object") marks.set(member.id, response.marks);
     }
     const own = this.own([...marks.values()].flat().map(({ index }) => index));
-    marks.set(this.#parts.memberId, before === undefined ? own : [before, ...own]);
-    const compared = [...compareMarks(marks)];
+    marks.set(this.#deps.memberId, before === undefined ? own : [before, ...own]);
+    const compared = [...compareChecksums(marks)];
     return new Map(
-      compared.map(([id, one]) => [id, `${one.fingerprint} at revision ${one.revision}`]),
+      compared.map(([id, sample]) => [id, `${sample.fingerprint} at revision ${sample.revision}`]),
     );
   }
 
   #compareHashes(quarantined: readonly bigint[], done: () => void): void {
-    const { clock, corruption, state } = this.#parts;
+    const { clock, corruption, state } = this.#deps;
     // etcd before 3.6 can compute different hashes after a compaction.
     const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
     const isDue =
@@ -312,23 +327,26 @@ export class Agreement {
  * at that index, returns a peer that has advanced past it, because that means that only this member
  * was restored.
  */
-function findDifferent(all: readonly Asked[], restored: Mark): Asked | undefined {
-  const isKnown = ({ response }: Asked): boolean =>
+function findDifferent(
+  results: readonly ProbeResult[],
+  restored: ChecksumSample,
+): ProbeResult | undefined {
+  const isKnown = ({ response }: ProbeResult): boolean =>
     typeof response === "object" && response.restored?.index === restored.index;
-  const isEqualTo = ({ response }: Asked): boolean =>
+  const isEqualTo = ({ response }: ProbeResult): boolean =>
     typeof response === "object" && isEqual(response.restored!, restored);
-  const known = all.filter(isKnown);
-  if (known.length > 0) return known.find((asked) => !isEqualTo(asked));
-  const hasGoneOn = ({ response }: Asked): boolean =>
+  const known = results.filter(isKnown);
+  if (known.length > 0) return known.find((result) => !isEqualTo(result));
+  const hasAdvanced = ({ response }: ProbeResult): boolean =>
     typeof response === "object" && response.marks.some(({ index }) => index > restored.index);
-  return all.find(hasGoneOn);
+  return results.find(hasAdvanced);
 }
 
-function unawareOf(all: readonly Asked[]): MemberRecord[] {
-  return all.filter(({ response }) => response === "unaware").map(({ member }) => member);
+function unsupportedPeers(results: readonly ProbeResult[]): MemberRecord[] {
+  return results.filter(({ response }) => response === "unsupported").map(({ member }) => member);
 }
 
-function refusalText(memberId: bigint, { id, name }: MemberRecord): string {
+function restoreMismatchText(memberId: bigint, { id, name }: MemberRecord): string {
   return (
     `this member was restored from different data than member ${idText(id)} (${name}). ` +
     'Restore the same backup on every host, with the same flags ("etcdutl snapshot ' +
@@ -337,22 +355,24 @@ function refusalText(memberId: bigint, { id, name }: MemberRecord): string {
   );
 }
 
-const OTHER_CLUSTER = "cluster ID mismatch";
+const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
 
 /**
  * Returns an empty object if the peer does not support the request.
  *
  * @throws Error if the response is invalid or comes from another cluster
  */
-function readMarks(
+function parseChecksumResponse(
   { status, body }: PeerResponse,
   clusterId: bigint,
-): { readonly marked?: Marked } {
+): { readonly body?: ChecksumResponse } {
   if (status === 404) return {};
   if (status !== 200) throw new Error(`unexpected status ${status}`);
-  const parsed = JSON.parse(Buffer.from(body).toString()) as Marked & { readonly format: number };
-  if (parsed.format !== FORMAT) return {};
-  if (parsed.cluster !== idText(clusterId)) throw new Error(OTHER_CLUSTER);
+  const parsed = JSON.parse(Buffer.from(body).toString()) as ChecksumResponse & {
+    readonly format: number;
+  };
+  if (parsed.format !== CHECKSUM_FORMAT) return {};
+  if (parsed.cluster !== idText(clusterId)) throw new Error(CLUSTER_ID_MISMATCH);
   if (!Array.isArray(parsed.marks)) throw new Error("the response contains no checksums");
-  return { marked: parsed };
+  return { body: parsed };
 }

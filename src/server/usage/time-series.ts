@@ -8,18 +8,18 @@ import type { Histogram } from "../../base/metrics.ts";
  * How a value is derived from a reading: as is (a gauge), as the increase of a counter, or as a
  * percentage of the elapsed time.
  */
-type Kind = "level" | "added" | "percent";
+type SeriesKind = "level" | "added" | "percent";
 
 type Percentile = "put_p99_us" | "wal_fsync_p99_us" | "range_p99_us" | "peer_rtt_p99_us";
 
-type Name =
+type SeriesName =
   | ("puts" | "reads" | "watch_events" | "rejected" | "revision" | "put_p99_us" | "connections")
   | ("db_size_bytes" | "db_in_use_bytes" | "live_bytes" | "history_bytes" | "index_bytes")
   | ("rss_bytes" | "cpu_percent" | "disk_used_bytes")
   | ("wal_fsync_p99_us" | "longest_stall_us" | "leader_changes")
   | ("requests" | "failed_requests" | "range_p99_us" | "peer_rtt_p99_us");
 
-const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
+const SERIES: readonly (readonly [name: SeriesName, unit: string, kind: SeriesKind])[] = [
   ["puts", "count", "added"],
   ["reads", "count", "added"],
   ["watch_events", "count", "added"],
@@ -47,10 +47,10 @@ const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
 /**
  * One reading: cumulative counters, current gauge values, and milliseconds for "percent" series.
  */
-export interface Sample extends Readonly<Record<Exclude<Name, Percentile>, number>> {
+export interface Sample extends Readonly<Record<Exclude<SeriesName, Percentile>, number>> {
   readonly atMs: number;
   /** Cumulative latencies in seconds. All histograms of one series have the same bounds. */
-  readonly times: Readonly<Record<Percentile, readonly Histogram[]>>;
+  readonly latencies: Readonly<Record<Percentile, readonly Histogram[]>>;
 }
 
 interface Series {
@@ -64,9 +64,9 @@ const HOUR_MS = 3600_000;
 const UNKNOWN = -1;
 const PERCENTILE = 0.99;
 /** Tolerance for timers that fire early. */
-const EARLY_MS = 50;
+const TIMER_SLACK_MS = 50;
 
-export class Ring {
+export class SampleRing {
   readonly stepMs: number;
   /** When the newest values were read. */
   lastMs: number = Number.NaN;
@@ -86,11 +86,11 @@ export class Ring {
   /**
    * Records a sample if a full step has elapsed. Missed steps (after a pause) are marked unknown.
    */
-  note(sample: Sample): void {
-    const passedMs = sample.atMs - this.lastMs;
-    if (passedMs < this.stepMs - EARLY_MS) return;
-    const isFirst = Number.isNaN(passedMs);
-    const missed = isFirst ? 0 : Math.min(this.#length, Math.round(passedMs / this.stepMs) - 1);
+  record(sample: Sample): void {
+    const elapsedMs = sample.atMs - this.lastMs;
+    if (elapsedMs < this.stepMs - TIMER_SLACK_MS) return;
+    const isFirst = Number.isNaN(elapsedMs);
+    const missed = isFirst ? 0 : Math.min(this.#length, Math.round(elapsedMs / this.stepMs) - 1);
     for (let i = 0; i < missed; i++) this.#next().fill(UNKNOWN);
     this.lastMs = sample.atMs;
     const values = this.#next();
@@ -100,22 +100,22 @@ export class Ring {
       range_p99_us: this.#percentile("range_p99_us", sample),
       peer_rtt_p99_us: this.#percentile("peer_rtt_p99_us", sample),
     };
-    const figures = { ...sample, ...percentiles };
+    const readings = { ...sample, ...percentiles };
     SERIES.forEach(([name, , kind], at) => {
-      const figure = figures[name];
-      const added = figure - this.#before[at]!;
-      this.#before[at] = figure;
-      if (kind === "level") values[at] = figure;
+      const reading = readings[name];
+      const added = reading - this.#before[at]!;
+      this.#before[at] = reading;
+      if (kind === "level") values[at] = reading;
       else if (isFirst || missed > 0) values[at] = UNKNOWN;
-      else values[at] = kind === "added" ? added : (100 * added) / passedMs;
+      else values[at] = kind === "added" ? added : (100 * added) / elapsedMs;
     });
   }
 
   /** Returns the last values of one series, by default all, oldest first; -1 where unknown. */
-  values(name: Name, countMax?: number): number[] {
+  values(name: SeriesName, maxCount?: number): number[] {
     return this.#last(
       SERIES.findIndex(([one]) => one === name),
-      countMax,
+      maxCount,
     );
   }
 
@@ -128,17 +128,17 @@ export class Ring {
     return this.#values.subarray(start, start + SERIES.length);
   }
 
-  #last(column: number, countMax: number = this.#length): number[] {
+  #last(column: number, maxCount: number = this.#length): number[] {
     const values: number[] = [];
-    for (let at = Math.max(0, this.#count - countMax); at < this.#count; at++) {
+    for (let at = Math.max(0, this.#count - maxCount); at < this.#count; at++) {
       values.push(Math.round(this.#values[(at % this.#length) * SERIES.length + column]!));
     }
     return values;
   }
 
   /** Returns the 99th percentile of the latencies since the last sample, in microseconds. */
-  #percentile(name: Percentile, { times }: Sample): number {
-    const histograms = times[name];
+  #percentile(name: Percentile, { latencies }: Sample): number {
+    const histograms = latencies[name];
     const bounds = histograms[0]?.bounds ?? [];
     const counts = new Float64Array(bounds.length + 1);
     for (const one of histograms) one.counts.forEach((count, at) => void (counts[at]! += count));
@@ -177,9 +177,9 @@ function quantile(
 
 const GROWTH_STEP_MS = 60_000;
 /** Shorter trends are misleading, because a new process is still filling its caches and WAL. */
-const TREND_MIN_MS: number = 6 * HOUR_MS;
+const MIN_TREND_MS: number = 6 * HOUR_MS;
 
-export interface Note {
+export interface SizeSample {
   readonly atMs: number;
   readonly fileBytes: number;
   readonly inUseBytes: number;
@@ -188,7 +188,7 @@ export interface Note {
   readonly revision: number;
 }
 
-interface Rates {
+interface GrowthRates {
   readonly windowMs: number;
   readonly inUseBytesPerMs: number;
   readonly liveBytesPerMs: number;
@@ -196,35 +196,35 @@ interface Rates {
   readonly revisionsPerMs: number;
 }
 
-export class History {
-  readonly hour: Ring = new Ring(10_000, HOUR_MS);
-  readonly day: Ring = new Ring(300_000, 24 * HOUR_MS);
+export class TimeSeries {
+  readonly hour: SampleRing = new SampleRing(10_000, HOUR_MS);
+  readonly day: SampleRing = new SampleRing(300_000, 24 * HOUR_MS);
 
-  note(sample: Sample): void {
-    this.hour.note(sample);
-    this.day.note(sample);
+  record(sample: Sample): void {
+    this.hour.record(sample);
+    this.day.record(sample);
   }
 
   /**
    * Returns a gauge's increase per millisecond over the last day, or 0 if there is too little data.
    */
-  trend(name: Name): number {
+  trend(name: SeriesName): number {
     const values = this.day.values(name).filter((value) => value >= 0);
     const windowMs = (values.length - 1) * this.day.stepMs;
-    return windowMs < TREND_MIN_MS ? 0 : Math.max(0, values.at(-1)! - values[0]!) / windowMs;
+    return windowMs < MIN_TREND_MS ? 0 : Math.max(0, values.at(-1)! - values[0]!) / windowMs;
   }
 
   /** Returns the known values of the last `minutes` minutes, oldest first. */
-  recent(name: Name, minutes: number): number[] {
+  recent(name: SeriesName, minutes: number): number[] {
     const count = (minutes * 60_000) / this.hour.stepMs;
     return this.hour.values(name, count).filter((value) => value >= 0);
   }
 
   /** Returns the growth rates of the last hour, up to `now`. */
-  rates(now: Note): Rates {
+  rates(now: SizeSample): GrowthRates {
     const { hour } = this;
     const stride = GROWTH_STEP_MS / hour.stepMs;
-    const levels = (name: Name, last: number): number[] => {
+    const levels = (name: SeriesName, last: number): number[] => {
       const values = hour.values(name).filter((value, at) => at % stride === 0 && value >= 0);
       return [...values, last];
     };
@@ -235,16 +235,16 @@ export class History {
     const revisions = levels("revision", now.revision);
     return {
       windowMs,
-      inUseBytesPerMs: perMs(risen(levels("db_in_use_bytes", now.inUseBytes))),
+      inUseBytesPerMs: perMs(sumOfIncreases(levels("db_in_use_bytes", now.inUseBytes))),
       // Live data can shrink and grow again, so use the net change over the window.
       liveBytesPerMs: perMs(now.liveBytes - live[0]!),
-      historyBytesPerMs: perMs(risen(levels("history_bytes", now.historyBytes))),
+      historyBytesPerMs: perMs(sumOfIncreases(levels("history_bytes", now.historyBytes))),
       revisionsPerMs: perMs(now.revision - revisions[0]!),
     };
   }
 }
 
-function risen(levels: readonly number[]): number {
+function sumOfIncreases(levels: readonly number[]): number {
   let sum = 0;
   for (let i = 1; i < levels.length; i++) sum += Math.max(0, levels[i]! - levels[i - 1]!);
   return sum;
