@@ -1,6 +1,6 @@
 # Prometheus alert rules for Quorate. The scrape job's name must contain "etcd".
 #
-# docs/operate/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
+# docs/guides/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
 # `etcdctl runbook NAME` prints the same page. Prefix the paths with the URL of your own copy.
 #
 # For contributors: a number followed by "# threshold: NAME" is generated from

@@ -25,15 +25,7 @@ import { buildDebianPackage } from "./release/debian.ts";
 import { baseLibraries, ImageBuilder } from "./release/image.ts";
 
 /** Copied into each archive under the same path. */
-const DOCUMENTS = [
-  "CHANGELOG.md",
-  "LICENSE",
-  "NOTICE",
-  "deploy",
-  "docs/COMPATIBILITY.md",
-  "docs/operate",
-  "docs/runbooks",
-];
+const DOCUMENTS = ["CHANGELOG.md", "LICENSE", "NOTICE", "deploy", "docs"];
 
 const { programs } = parseArgs({ options: { programs: { type: "string" } } }).values;
 const bundleDir = join(ROOT, "dist", "standalone");

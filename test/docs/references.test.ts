@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkFileNames, checkPage, checkSteps } from "./references.ts";
+import { checkFileNames, checkLinks, checkPage } from "./references.ts";
 
 test("checkPage reports missing files and symbols", () => {
   const tree = { paths: new Set(["src/raft", "src/raft/log.ts"]), words: new Set(["newRaft"]) };
@@ -19,13 +19,15 @@ test("checkFileNames reports missing files in comments", () => {
   assert.deepEqual(check("// See a.ts"), ["src/a.ts:1: a.ts is this file"]);
 });
 
-test("checkSteps reports functions that the named file does not define", () => {
-  const text =
-    "class Log {\n  readonly #cut = () => 1;\n  append(): void {}\n}\nfunction step() {}";
-  const textOf = (name: string) => (name === "raft/log.ts" ? text : undefined);
-  const count = (functions: string, file = "raft/log.ts") =>
-    checkSteps({ path: "a.md", text: `| 1 | what | ${functions} | \`${file}\` |` }, textOf).length;
-  assert.equal(count("`Log.append`, `Log.#cut`, `step`"), 0);
-  assert.equal(count("`Log.gone`, `Wal.append`, `walk`"), 3);
-  assert.equal(count("`Log.gone`", "docs/b.md"), 0);
+test("checkLinks reports missing files and headings", () => {
+  const target = { path: "b.md", text: "## etcd's `own` tests\n```sh\n# comment\n```\n" };
+  const paths = new Set(["b.md", "docs", "docs/a.md"]);
+  const check = (text: string) => {
+    const page = { path: "docs/a.md", text };
+    return checkLinks(page, paths, [page, target]);
+  };
+  assert.deepEqual(check("# Top\n[a](#top) [b](../b.md#etcds-own-tests) [c](../docs/)"), []);
+  assert.deepEqual(check("[a](https://example.com/gone)\n```\n[b](gone.md)\n```\n"), []);
+  assert.deepEqual(check("![a](b.md)"), ["docs/a.md:1: docs/b.md does not exist"]);
+  assert.deepEqual(check("[a](../b.md#comment)"), ["docs/a.md:1: b.md has no heading #comment"]);
 });

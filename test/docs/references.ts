@@ -1,6 +1,7 @@
 // Finds references in documentation and comments to files or symbols that do not exist. Each check
 // returns one "path:line: message" string per broken reference.
 
+import { posix } from "node:path";
 import type { TextFile } from "../support/repository.ts";
 
 interface Tree {
@@ -11,6 +12,8 @@ interface Tree {
 }
 
 const CODE = /`([^`\n]+)`/g;
+/** A link or image without a URL scheme. */
+const LINK = /\]\((?!\w+:)([^)#\s]*)(?:#([^)\s]+))?\)/g;
 const PATH = /^(?:\.\/)?[\w.-]+(?:\/[\w.*-]+)+\/?$/;
 /** Only camelCase names count as symbols, because other words may be prose or commands. */
 const SYMBOL = /^[A-Za-z]\w*[a-z][A-Z]\w*(?:\.\w+)*(?:\(\))?$/;
@@ -32,8 +35,7 @@ export function report(
 
 /** Checks the inline code of a Markdown page. Fenced code blocks are ignored. */
 export function checkPage({ path, text }: TextFile, tree: Tree): string[] {
-  const prose = text.replace(/^```.*?^```/gms, (block) => block.replace(/[^\n]/g, " "));
-  return report({ path, text: prose }, CODE, ([, code = ""]) =>
+  return report({ path, text: withoutBlocks(text) }, CODE, ([, code = ""]) =>
     PATH.test(code) ? checkPath(code, tree) : checkSymbol(code, tree),
   );
 }
@@ -53,33 +55,44 @@ function checkSymbol(code: string, { words }: Tree): string | undefined {
   return missing === undefined ? undefined : `${missing} is not in the sources`;
 }
 
-/**
- * Checks tables whose last two columns name functions and files: each function must be defined in
- * one of its row's files. `textOf` returns the text of a file in src/, if it exists.
- */
-export function checkSteps(
+/** Returns the repository paths that a page links to, each with its anchor or "". */
+export function linksOf({ path, text }: TextFile): { target: string; anchor: string }[] {
+  return [...withoutBlocks(text).matchAll(LINK)].map((match) => resolveLink(path, match));
+}
+
+/** Checks that the relative links and images of a page exist, including their anchors. */
+export function checkLinks(
   { path, text }: TextFile,
-  textOf: (name: string) => string | undefined,
+  paths: ReadonlySet<string>,
+  pages: readonly TextFile[],
 ): string[] {
-  return text.split("\n").flatMap((row, index) => {
-    const [files = [], names = []] = row
-      .split("|")
-      .slice(1, -1)
-      .reverse()
-      .map((cell) => [...cell.matchAll(CODE)].map((match) => match[1]!));
-    const texts = files.map(textOf).filter((source) => source !== undefined);
-    if (texts.length === 0 || texts.length !== files.length) return [];
-    return names
-      .filter((name) => !texts.some((source) => defines(source, name)))
-      .map((name) => `${path}:${index + 1}: ${name} is not in ${files.join(" or ")}`);
+  return report({ path, text: withoutBlocks(text) }, LINK, (match) => {
+    const { target, anchor } = resolveLink(path, match);
+    if (!paths.has(target)) return `${target} does not exist`;
+    const page = pages.find((one) => one.path === target);
+    if (anchor === "" || page === undefined || anchorsOf(page).includes(anchor)) return undefined;
+    return `${target} has no heading #${anchor}`;
   });
 }
 
-function defines(text: string, name: string): boolean {
-  const [owner, method] = name.split(".");
-  if (method === undefined) return new RegExp(`function\\*? ${name}\\b`).test(text);
-  const hasClass = new RegExp(`class ${owner}\\b`).test(text);
-  return hasClass && new RegExp(`^  (?:[a-z]+ )*${method}(?:\\(|\\b.* =)`, "m").test(text);
+function resolveLink(from: string, [, file = "", anchor = ""]: RegExpMatchArray) {
+  const target = file === "" ? from : posix.join(posix.dirname(from), file).replace(/\/$/, "");
+  return { target, anchor };
+}
+
+/** Returns the anchors that GitHub generates for the headings of a page. */
+function anchorsOf({ text }: TextFile): string[] {
+  return [...withoutBlocks(text).matchAll(/^#+ (.*)/gm)].map(([, heading = ""]) =>
+    heading
+      .toLowerCase()
+      .replace(/[^\w -]/g, "")
+      .replaceAll(" ", "-"),
+  );
+}
+
+/** Replaces fenced code blocks with spaces, which preserves line numbers. */
+function withoutBlocks(text: string): string {
+  return text.replace(/^ *```.*?^ *```/gms, (block) => block.replace(/[^\n]/g, " "));
 }
 
 /**

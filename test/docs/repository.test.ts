@@ -7,15 +7,21 @@ import { PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { FLAGS } from "../../src/daemon/config/flags.ts";
 import { FLAG_CASES } from "../compat/flags/table.ts";
 import { listFiles, readTextFile, type TextFile } from "../support/repository.ts";
-import { checkFileNames, checkPage, checkSteps, report } from "./references.ts";
+import { checkFileNames, checkLinks, checkPage, linksOf, report } from "./references.ts";
 
 const GENERATED = "src/wire/generated/";
 
 const paths = listFiles();
+const pathsAndFolders = new Set(
+  paths.flatMap((path) =>
+    path.split("/").map((_, index, parts) => parts.slice(0, index + 1).join("/")),
+  ),
+);
 const files = paths
   .filter((path) => /\.(?:tsx?|[cm]?js|sh|css|html|proto|md|json|ya?ml|mod)$/.test(path))
   .map(readTextFile);
 const sources = files.filter(({ path }) => path.endsWith(".ts"));
+const markdown = files.filter(({ path }) => path.endsWith(".md"));
 const lockFiles = files.filter(({ path }) => path.endsWith("package-lock.json"));
 
 function assertNone(problems: readonly string[]): void {
@@ -30,15 +36,12 @@ function assertAbsent(targets: readonly TextFile[], pattern: RegExp, examples: s
 }
 
 test("files and symbols in the documentation exist", () => {
-  const folders = paths.flatMap((path) =>
-    path.split("/").map((_, index, parts) => parts.slice(0, index).join("/")),
-  );
   const configs = ["package.json", "biome.json", "deploy/alerts.yml"].map(readTextFile);
   const tree = {
-    paths: new Set([...paths, ...folders]),
+    paths: pathsAndFolders,
     words: new Set([...sources, ...configs].flatMap(({ text }) => text.match(/\w+/g) ?? [])),
   };
-  const pages = files.filter(({ path }) => path.endsWith(".md") && !path.startsWith("bench/"));
+  const pages = markdown.filter(({ path }) => !path.startsWith("bench/"));
   assert.notEqual(pages.length, 0);
   assertNone(pages.flatMap((page) => checkPage(page, tree)));
 });
@@ -48,9 +51,16 @@ test("files in comments exist", () => {
   assertNone(targets.flatMap((file) => checkFileNames(file, paths)));
 });
 
-test("the functions in the tables of ARCHITECTURE.md are in the named files", () => {
-  const textOf = (name: string) => sources.find(({ path }) => path === `src/${name}`)?.text;
-  assertNone(checkSteps(readTextFile("docs/ARCHITECTURE.md"), textOf));
+test("links in the documentation point to existing files and headings", () => {
+  assertNone(markdown.flatMap((page) => checkLinks(page, pathsAndFolders, markdown)));
+});
+
+test("every page in docs/ is listed in an index", () => {
+  const indexes = ["docs/README.md", "docs/ARCHITECTURE.md", "docs/runbooks/README.md"];
+  const links = indexes.map(readTextFile).flatMap(linksOf);
+  const listed = new Set([...indexes, ...links.map(({ target }) => target)]);
+  const pages = markdown.map(({ path }) => path).filter((path) => path.startsWith("docs/"));
+  assertNone(pages.filter((path) => !listed.has(path)));
 });
 
 test("COMPATIBILITY.md lists the flags that etcd does not have", () => {

@@ -118,7 +118,7 @@ process.once("exit", () => {
 
 /** Returns the commands of a section of the manual. */
 function manual(section: string): string {
-  const page = readFileSync(join(findRoot(), "docs/operate/install.md"), "utf8");
+  const page = readFileSync(join(findRoot(), "docs/guides/install.md"), "utf8");
   const text = page.split("\n## ").find((part) => part.startsWith(section))!;
   return [...text.matchAll(/```sh\n(.*?)```/gs)].map(([, block]) => block).join("");
 }

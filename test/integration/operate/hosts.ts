@@ -179,7 +179,7 @@ export class Hosts {
 
   /** Runs all blocks of a guide in docs/operate and returns their output. */
   runGuide(name: string): Promise<string> {
-    return this.#runBlocks(readDocument("operate", name), (host, block) => this.run(host, block));
+    return this.#runBlocks(readDocument("guides", name), (host, block) => this.run(host, block));
   }
 
   /** Runs the named sections of a runbook, by default "Mitigation", and returns their output. */
@@ -244,7 +244,7 @@ export function addressOf(host: MemberHost): string {
   return `10.0.0.1${host.slice(1)}`;
 }
 
-export function readDocument(directory: "operate" | "runbooks", name: string): string {
+export function readDocument(directory: "guides" | "runbooks", name: string): string {
   return readFileSync(join(findRoot(), "docs", directory, `${name}.md`), "utf8");
 }
 

@@ -1,7 +1,7 @@
 // Runs the commands of the guides in docs/operate.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { findRoot } from "../../support/repository.ts";
@@ -66,7 +66,8 @@ test("what monitoring asks, and the metrics that alerts and pages name", async (
   assert.match(await hosts.runGuide("monitoring"), /etcd_server_has_leader 1/);
   const read = (...path: string[]): string => readFileSync(join(findRoot(), ...path), "utf8");
   const rules = read("deploy", "alerts.yml");
-  const page = read("docs", "operate", "monitoring.md");
+  const page = read("docs", "guides", "monitoring.md");
+  const reference = read("docs", "reference", "metrics.md");
   const metrics = await hosts.run(
     "n1",
     "for at in 1 2 3; do curl -fsS http://10.0.0.1$at:2379/metrics; done",
@@ -80,14 +81,7 @@ test("what monitoring asks, and the metrics that alerts and pages name", async (
   const rows = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metric-rows.ts");
   for (const name of absent) assert.match(rows, RegExp(`${name}:`));
   for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
-    assert.ok(page.includes(`\`${name}\``), `the manual does not explain ${name}`);
+    assert.ok(reference.includes(`\`${name}\``), `the metrics reference lacks ${name}`);
   }
   for (const [, alert] of rules.matchAll(/alert: (\w+)/g)) assert.ok(page.includes(alert!), alert);
-});
-
-test("every page is listed", () => {
-  const folder = join(findRoot(), "docs", "operate");
-  const index = readFileSync(join(folder, "README.md"), "utf8");
-  const pages = readdirSync(folder).filter((name) => name !== "README.md");
-  for (const name of pages) assert.ok(index.includes(`(${name})`), `${name} is not in the index`);
 });

@@ -3,15 +3,11 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { readRunbookFiles } from "../../../src/cmd/etcdctl/commands/runbook.ts";
 import { programPath } from "../../support/programs.ts";
-import { findRoot } from "../../support/repository.ts";
 import { hostsFor, readDocument } from "./hosts.ts";
 
-const DOCS = join(findRoot(), "docs");
 const RUNBOOKS = Object.keys(readRunbookFiles()).filter((name) => name !== "README");
 const LOSE_DISK = "systemctl kill etcd; rm -rf /var/lib/etcd/default";
 const FROM_N3 = "ETCDCTL_ENDPOINTS=10.0.0.13:2379 etcdctl";
@@ -117,27 +113,12 @@ test("every runbook is listed, has the four sections, and is valid bash", () => 
   }
 });
 
-test("links in the guides and runbooks point to existing files and headings", () => {
-  for (const directory of [join(DOCS, "operate"), join(DOCS, "runbooks")]) {
-    for (const file of readdirSync(directory)) {
-      const text = readFileSync(join(directory, file), "utf8");
-      for (const [link, path, anchor] of text.matchAll(/\]\((?!http)([^)#]*)(?:#([^)]+))?\)/g)) {
-        const target = resolve(directory, path || file);
-        assert.ok(existsSync(target), `${file}: ${link}`);
-        if (anchor === undefined) continue;
-        const heading = new RegExp(`^#+ ${anchor.replaceAll("-", "[ -]")}$`, "im");
-        assert.ok(heading.test(readFileSync(target, "utf8")), `${file}: ${link}`);
-      }
-    }
-  }
-});
-
 test("etcdctl runbook prints the runbooks without a cluster", () => {
   const runbook = (...args: string[]) =>
     spawnSync(programPath("etcdctl"), ["runbook", ...args], { encoding: "utf8", cwd: "/" });
   assert.equal(runbook().stdout, readDocument("runbooks", "README"));
   assert.equal(runbook("restore").stdout, readDocument("runbooks", "restore"));
-  const { status, stderr } = runbook("../TESTING");
+  const { status, stderr } = runbook("../README");
   assert.notEqual(status, 0);
   assert.ok(stderr.includes(`choose one of ${RUNBOOKS.join(", ")}`), stderr);
 });

@@ -53,8 +53,8 @@ test("the README's commands add a fourth member to its cluster", async () => {
 
 /** Returns the words of the README's commands, with `port` in the place of the default port. */
 function readCommands(port: number): string[][] {
-  const readme = readFileSync(join(repository, "README.md"), "utf8");
-  const [, text] = /```\n([^`]*member add.*?)```/s.exec(readme)!;
+  const page = readFileSync(join(repository, "docs/getting-started.md"), "utf8");
+  const [, text] = /```sh\n([^`]*member add.*?)```/s.exec(page)!;
   const moved = text!.replace(/127\.0\.0\.1:(\d+)/g, (_, shown) => {
     return `127.0.0.1:${Number(shown) - FIRST_PORT + port}`;
   });

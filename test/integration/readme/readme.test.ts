@@ -22,8 +22,8 @@ after(async () => {
 });
 
 test("the example in the README runs", () => {
-  const readme = readFileSync(join(findRoot(), "README.md"), "utf8");
-  const [, example] = /```js\n(.*?)```/s.exec(readme)!;
+  const page = readFileSync(join(findRoot(), "docs/getting-started.md"), "utf8");
+  const [, example] = /```js\n(.*?)```/s.exec(page)!;
   mkdirSync(join(root, "node_modules"));
   const client = join(findRoot(), "packages", "client");
   symlinkSync(client, join(root, "node_modules", "quorate-client"));

@@ -1,0 +1,51 @@
+// Runs the walkthrough in docs/guides/database-space.md, with and without auto-maintenance.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { findRoot, readTextFile } from "../../support/repository.ts";
+
+const { text } = readTextFile("docs/guides/database-space.md");
+const [start, write, inspect, recover] = [...text.matchAll(/```sh\n(.*?)```/gs)].map(
+  ([, block]) => block!,
+);
+
+/** Starts a member with the guide's quota. Returns a function that runs a script against it. */
+async function startMember(t: TestContext, ...flags: string[]) {
+  const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
+  const quota = /--quota-backend-bytes \d+/.exec(start!)![0].split(" ");
+  const ports = await freePorts();
+  const member = await MemberProcess.start(OUR_ETCD, join(root, "data"), ports, [
+    ...quota,
+    ...flags,
+  ]);
+  t.after(async () => {
+    await member.stop();
+    rmSync(root, { recursive: true, force: true });
+  });
+  const env = { ...process.env, ETCDCTL_ENDPOINTS: member.endpoint, ETCDCTL_COMMAND_TIMEOUT: "1m" };
+  return (script: string): string => {
+    const options = { cwd: findRoot(), env, encoding: "utf8" } as const;
+    const { status, stdout, stderr } = spawnSync("bash", ["-ec", script], options);
+    assert.equal(status, 0, stderr);
+    return stdout + stderr;
+  };
+}
+
+test("with auto-maintenance, all writes succeed", async (t) => {
+  const run = await startMember(t);
+  assert.equal(run(write!), "OK\n".repeat(40));
+  assert.match(run(inspect!), /compact \d+ +done.*\/demo\//s);
+});
+
+test("without it, the writes fail until the manual recovery", async (t) => {
+  const run = await startMember(t, "--auto-maintenance=off");
+  assert.match(run(write!), /^(OK\n){10,25}[^O].*database space exceeded/s);
+  run(recover!);
+  assert.equal(run("bin/etcdctl put /demo/key again"), "OK\n");
+});
