@@ -109,7 +109,9 @@ class StateChecker {
   }
 
   reserve(first: number, count: number, what: string): void {
-    for (let page = first; page < first + count && !this.#isAtLimit; page++) {
+    // A corrupted count may be in the billions, so stop at the first page that does not exist.
+    const end = Math.min(first + count, Math.max(first, this.#pageCount) + 1);
+    for (let page = first; page < end && !this.#isAtLimit; page++) {
       if (page >= this.#pageCount) this.#report(page, `${what} beyond the high-water mark`);
       if (this.#reached.has(page)) this.#report(page, "is referenced more than once");
       if (this.#free.has(page)) this.#report(page, `${what} page is free`);
