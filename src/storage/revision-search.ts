@@ -4,7 +4,7 @@
 
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
-import type { Page } from "./bolt/page.ts";
+import { descend, type Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "./schema.ts";
 
 const WORD = 2 ** 32;
@@ -35,7 +35,7 @@ export function findRevision(
   const high = Math.floor(main / WORD);
   const low = main >>> 0;
   let page = bucket.rootPage();
-  while (!page.isLeaf) {
+  for (let depth = 0; !page.isLeaf; depth = descend(depth)) {
     page = bucket.cache.transientPage(page.child(childIndex(page, main, high, low, sub)));
   }
   const index = lowerBound(page, high, low, sub);

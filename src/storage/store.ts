@@ -10,7 +10,7 @@ import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
-import { DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
+import { DEFAULT_PAGE_SIZE, descend } from "./bolt/page.ts";
 import { hasChecksums } from "./checksum.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
@@ -374,7 +374,9 @@ export function appliedIndexOf(options: StoreOptions): number {
 
 function lastMainOf(store: Store): number {
   let page = store.db.view.bucket(Bucket.key)?.rootPage();
-  while (page !== undefined && !page.isLeaf) page = store.db.cache.page(page.child(page.count - 1));
+  for (let depth = 0; page !== undefined && !page.isLeaf; depth = descend(depth)) {
+    page = store.db.cache.page(page.child(page.count - 1));
+  }
   if (page === undefined || page.count === 0) return 0;
   return readRevision(page.bytes, page.keyStart(page.count - 1)).main;
 }

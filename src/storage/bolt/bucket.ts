@@ -4,6 +4,7 @@
 import {
   BoltError,
   BUCKET_HEADER_BYTES,
+  descend,
   isPageId,
   PAGE_HEADER_BYTES,
   type Page,
@@ -66,7 +67,7 @@ export class BucketView {
   get height(): number {
     if (this.#height >= 0) return this.#height;
     let height = 0;
-    for (let page = this.rootPage(); !page.isLeaf; height++) {
+    for (let page = this.rootPage(); !page.isLeaf; height = descend(height)) {
       page = this.cache.transientPage(page.child(0));
     }
     this.#height = height;
@@ -76,7 +77,9 @@ export class BucketView {
   /** Returns a zero-copy view of the value, which is never overwritten, or undefined. */
   get(key: Uint8Array): Uint8Array | undefined {
     let page = this.rootPage();
-    while (!page.isLeaf) page = this.cache.page(page.child(page.childFor(key)));
+    for (let depth = 0; !page.isLeaf; depth = descend(depth)) {
+      page = this.cache.page(page.child(page.childFor(key)));
+    }
     const index = page.lowerBound(key);
     if (index === page.count || page.compareKey(index, key) !== 0) return undefined;
     const start = page.keyStart(index) + key.length;

@@ -242,3 +242,17 @@ export function viewOf(bytes: Uint8Array): DataView {
 export function pageError(id: number, pageSize: number, problem: string): BoltError {
   return new BoltError(`page ${id} (offset ${id * pageSize}): ${problem}`);
 }
+
+/** Far more levels than any tree has, because a branch page has at least two children. */
+const MAX_TREE_DEPTH = 64;
+
+/**
+ * Returns `depth + 1`. Every walk from a root to a leaf calls this once per level, because a
+ * corrupted child pointer can lead back to an ancestor, and the walk would then never end.
+ *
+ * @throws BoltError if the depth proves that the branch pages form a cycle
+ */
+export function descend(depth: number): number {
+  if (depth >= MAX_TREE_DEPTH) throw new BoltError("branch pages form a cycle");
+  return depth + 1;
+}

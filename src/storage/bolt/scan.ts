@@ -4,6 +4,7 @@
 import { allocUninitialized } from "../../base/alloc.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import {
+  descend,
   elementsProblem,
   headerProblem,
   Page,
@@ -51,7 +52,7 @@ export function scanBucket(
   visit: VisitEntry,
   memory: ScanMemory = freshMemory,
 ): boolean {
-  return scanPage(bucket.rootPage(), from, new ExtentReader(bucket.cache, memory), visit);
+  return scanPage(bucket.rootPage(), from, new ExtentReader(bucket.cache, memory), visit, 0);
 }
 
 function scanPage(
@@ -59,12 +60,13 @@ function scanPage(
   from: Uint8Array | null,
   extents: ExtentReader,
   visit: VisitEntry,
+  depth: number,
 ): boolean {
   if (page.isLeaf) return scanLeaf(page, from, visit);
   const first = from === null ? 0 : page.childFor(from);
   for (let i = first; i < page.count; i++) {
     const child = extents.child(page, i);
-    if (!scanPage(child, i === first ? from : null, extents, visit)) return false;
+    if (!scanPage(child, i === first ? from : null, extents, visit, descend(depth))) return false;
   }
   return true;
 }

@@ -29,7 +29,7 @@ import {
   writeNode,
 } from "./node.ts";
 import type { PageOutput } from "./output.ts";
-import { BoltError, PAGE_HEADER_BYTES, type Page } from "./page.ts";
+import { BoltError, descend, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
 /** Selects the nodes that `Tree.relocate` moves. */
 export interface Relocation {
@@ -178,7 +178,7 @@ export class Tree {
     if (root === undefined || root.isLeaf) return;
     if (root.unbalanced) this.#merger.mergeChildren(root);
     let top = root;
-    while (!top.isLeaf && top.inodes.length === 1) {
+    for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = descend(depth)) {
       freePage(this.#store, top);
       const only = top.inodes[0]!;
       if (only.child === undefined && this.#store.isFresh(only.page)) {
@@ -229,7 +229,7 @@ export class Tree {
     let node = this.#loadRoot();
     this.#fingerPath = [node];
     this.#fingerEnd = undefined;
-    while (!node.isLeaf) {
+    for (let depth = 0; !node.isLeaf; depth = descend(depth)) {
       const index = childIndex(node, bytes, at, keySize);
       this.#fingerEnd = node.inodes[index + 1] ?? this.#fingerEnd;
       node = childOf(this.#store, node, index);
@@ -243,7 +243,7 @@ export class Tree {
     this.#clearCursors();
     let node = this.#loadRoot();
     this.#lastParent = undefined;
-    while (!node.isLeaf) {
+    for (let depth = 0; !node.isLeaf; depth = descend(depth)) {
       this.#lastParent = node;
       node = childOf(this.#store, node, node.inodes.length - 1);
     }
@@ -375,10 +375,12 @@ export class Tree {
     return 0;
   }
 
-  #levelsFrom(id: number): number {
+  #levelsFrom(id: number, depth = 0): number {
     // Only leaves are written before the end of the transaction.
     const page = this.#store.isFresh(id) ? undefined : this.#store.readPage(id);
-    return page === undefined || page.isLeaf ? 1 : 1 + this.#levelsFrom(page.child(0));
+    return page === undefined || page.isLeaf
+      ? depth + 1
+      : this.#levelsFrom(page.child(0), descend(depth));
   }
 
   #childrenAreLeaves(node: Node): boolean {
