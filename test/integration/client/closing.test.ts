@@ -120,9 +120,14 @@ test("closing waits for a leader's cleanup, and then resigns", async () => {
 
 test("a callback that stops on its signal releases the lock during close", async () => {
   const etcd = await connect(cluster.endpoints);
-  const work = etcd.lock("ending", ({ signal }) => sleep(3_600_000, "", { signal }));
+  let isHolding = false;
+  const work = etcd.lock("ending", ({ signal }) => {
+    isHolding = true;
+    return sleep(3_600_000, "", { signal });
+  });
   const rejected = assert.rejects(work, { code: "LockLost" });
-  await until(async () => (await observer.count("ending/")) === 1);
+  await until(() => isHolding);
+  assert.equal(await observer.count("ending/"), 1);
   await Promise.all([etcd.close(), rejected]);
   assert.equal(await observer.count("ending/"), 0);
 });

@@ -50,10 +50,10 @@ test("upgrade and downgrade", async (t) => {
 /** Metrics that a healthy cluster without TLS does not have. */
 const ABSENT = [
   "etcd_debugging_server_alarms",
+  "quorate_auto_maintenance_actions_total",
   "quorate_certificate_expiry_timestamp_seconds",
   "quorate_client_certificate_expiry_timestamp_seconds",
   "quorate_resource_exhaustion_seconds",
-  "quorate_auto_maintenance_actions_total",
 ];
 
 test("what monitoring asks, and the metrics that alerts and pages name", async (t) => {
