@@ -274,7 +274,7 @@ export class CallEngine {
     try {
       this.#token = await this.#options.authenticate!(this);
     } catch (error) {
-      // The cluster has authentication disabled: continue without a token.
+      // The cluster has authentication disabled, so continue without a token.
       if (!isError(error, Errors.AuthNotEnabled)) throw error;
       this.#token = "";
     }

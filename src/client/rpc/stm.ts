@@ -104,7 +104,7 @@ export async function transact<Result>(
         await options.onConflict(key);
       }
     } catch (error) {
-      // The revision of the first read was compacted: start again at a newer one.
+      // The revision of the first read was compacted, so restart at the current revision.
       if (!isError(error, Errors.Compacted) || !attempt.isPinned) throw error;
       known = new Map();
     }

@@ -23,10 +23,10 @@ for (const [name, isPartial] of [
     await OUTAGES.find((outage) => outage.name === name)!.strike(world);
     // If another member is reachable, everything must recover during the fault. Otherwise there is
     // nothing to wait for, and the outage lasts longer than the client's liveness timeouts.
-    if (isPartial) await world.untilAllGoOn();
+    if (isPartial) await world.untilAllProgress();
     else await sleep(3_000);
     world.heal();
-    await world.untilAllGoOn();
+    await world.untilAllProgress();
     assert.deepEqual(
       world.parts.filter(({ end }) => end !== undefined),
       [],

@@ -115,7 +115,7 @@ export class Progress {
     this.#lastMs = performance.now();
   }
 
-  /** The longest time without a result or an error since the last `reset`. */
+  /** The longest time without a result or an error since the last `forget`. */
   get silentMs(): number {
     return Math.max(this.#longestMs, performance.now() - this.#lastMs);
   }
@@ -174,7 +174,7 @@ export class OutageWorld {
   }
 
   /** Resolves when each workload has progressed twice, because the first may predate this call. */
-  async untilAllGoOn(): Promise<void> {
+  async untilAllProgress(): Promise<void> {
     const counts = this.parts.map(({ count }) => count);
     for (const [index, part] of this.parts.entries()) {
       const what = `${part.name} to make progress`;
@@ -218,7 +218,7 @@ export class OutageWorld {
     this.#repeat("transaction", WORK_MS, () =>
       etcd.transaction(async (tx) => tx.put("count", `${Number(await tx.get("count")) + 1}`)),
     );
-    await this.untilAllGoOn();
+    await this.untilAllProgress();
   }
 
   /** Generates changes for the watchers, without waiting for writes that may be lost. */
