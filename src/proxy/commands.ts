@@ -352,7 +352,7 @@ function group(name: string, short: string, start: CommandBody<ProxyDeps>): Comm
   return { name, short, commands: [{ name: "start", short: `Starts the ${name}`, load }] };
 }
 
-const root: Command<ProxyDeps> = {
+export const proxyCommands: Command<ProxyDeps> = {
   name: "etcd",
   short: "Runs a proxy in front of a cluster.",
   commands: [
@@ -368,7 +368,7 @@ export async function runProxy(words: readonly string[], deps: ProxyDeps): Promi
     err: (text: string) => void process.stderr.write(text),
   };
   try {
-    return await execute(root, words, streams, () => deps);
+    return await execute(proxyCommands, words, streams, () => deps);
   } catch (error) {
     streams.err(`${(error as Error).message}\n`);
     return 1;

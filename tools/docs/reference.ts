@@ -4,11 +4,12 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { type CommandPath, leafOf, prepare, visibleCommands } from "../../src/cli/command.ts";
-import type { FlagSet } from "../../src/cli/flag-set.ts";
+import type { Flag } from "../../src/cli/flag-set.ts";
 import { rootCommand as etcdctl } from "../../src/cmd/etcdctl/root.ts";
 import { rootCommand as etcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { FLAG_SECTIONS } from "../../src/daemon/config/flags.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
+import { proxyCommands } from "../../src/proxy/commands.ts";
 import { policyOf } from "../../src/server/admission/method-policy.ts";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { ROOT } from "../paths.ts";
@@ -24,6 +25,7 @@ export async function referencePages(): Promise<Map<string, string>> {
     flags: flagsPage(),
     etcdctl: await commandBlocks([etcdctl().root]),
     etcdutl: await commandBlocks([etcdutl().root]),
+    proxies: await commandBlocks([proxyCommands]),
     metrics: metricsPage(),
     "admin-api": adminApiPage(),
   };
@@ -40,8 +42,8 @@ function flagsPage(): string[] {
   return [
     "# Server flags",
     `Every flag of \`etcd\` can also be set with an environment variable: \`ETCD_MAX_WALS\` for
-\`--max-wals\`. With \`--config-file\`, all other flags and variables are ignored. For the proxies, run
-\`etcd gateway start --help\` or \`etcd grpc-proxy start --help\`.`,
+\`--max-wals\`. With \`--config-file\`, all other flags and variables are ignored. \`etcd gateway\` and
+\`etcd grpc-proxy\` have [their own flags](proxies.md).`,
     ...FLAG_SECTIONS.flatMap(([title, flags]) => [
       `## ${title}`,
       table(
@@ -64,6 +66,11 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
   const children = visibleCommands(path).filter((child) => child.name !== "help");
   const usage = children.length > 0 ? "<command>" : (command.arguments ?? "");
   const details = [body.long ?? command.long, body.example ?? command.example];
+  // etcdctl hides its global flags from the help output, but they belong on this page.
+  const flags =
+    path.length === 1
+      ? (command.persistent?.sorted() ?? [])
+      : own.sorted().filter(({ name, hidden }) => !hidden && name !== "help");
   const blocks = [
     `${"#".repeat(path.length)} ${name}`,
     prose(command.short.replace(/\.?$/, ".")) + (command.needsFullName ? " **Quorate only.**" : ""),
@@ -72,17 +79,16 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
       ["Command", "Description"],
       children.map((child) => [link(child.name, `${name} ${child.name}`), prose(child.short)]),
     ),
-    flagTable(path.length === 1 ? command.persistent! : own),
+    flagTable(flags),
   ];
   for (const child of children) blocks.push(...(await commandBlocks([...path, child])));
   return blocks;
 }
 
-function flagTable(flags: FlagSet): string {
-  const visible = flags.sorted().filter(({ name, hidden }) => !hidden && name !== "help");
+function flagTable(flags: readonly Flag<unknown>[]): string {
   return table(
     ["Flag", "Default", "Description"],
-    visible.map(({ name, short, typeName, defaultText, usage }) => [
+    flags.map(({ name, short, typeName, defaultText, usage }) => [
       code(`${short === "" ? "" : `-${short}, `}--${name} ${typeName}`.trim()),
       code(defaultText),
       prose(usage),
