@@ -1,6 +1,7 @@
-// Administrators who enable and disable authentication, and change users, roles and passwords,
-// while clients go on. All clients show a certificate with the name root, so they are let in
-// whenever that user exists; without authentication it means nothing.
+// The auth workload: enables and disables authentication and changes users, roles and passwords
+// while other clients keep running. Every client presents a certificate with the common name
+// "root", so it is authorized whenever that user exists. Certificates are ignored while
+// authentication is disabled.
 
 import {
   encodeAuthDisableRequest,
@@ -23,7 +24,7 @@ type Request = readonly [string, Uint8Array];
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/** What enables authentication, in this order. */
+/** The requests that enable authentication, in order. */
 export const ENABLING: readonly Request[] = [
   ["UserAdd", encodeAuthUserAddRequest({ name: "root", password: "root" })],
   ["UserGrantRole", encodeAuthUserGrantRoleRequest({ user: "root", role: "root" })],

@@ -1,6 +1,7 @@
-// Users and roles as the log makes them, and the requests that they refuse. This is the real code,
-// on records of its own. It never restarts and receives no snapshot, and the members must agree
-// with it. Their rules are tested elsewhere (`src/state/auth`, `test/compat`).
+// The oracle's auth state: the users and roles that result from the committed log, and the requests
+// that they reject. It runs the production auth code on an in-memory store. Because this copy never
+// restarts or installs a snapshot, comparing members with it finds recovery bugs. The authorization
+// rules themselves are tested in `src/state/auth` and `test/compat`.
 
 import { Job } from "../../../src/base/job.ts";
 import { ShardedMap } from "../../../src/base/sharded-map.ts";
@@ -20,7 +21,7 @@ const changes = new Map(
   ]),
 );
 
-/** The buckets of the database that have users and roles. */
+/** An in-memory replacement for the backend's auth buckets. */
 class Records {
   readonly #values = new Map<string, Uint8Array>();
 
@@ -36,7 +37,7 @@ class Records {
     this.#values.delete(`${bucket} ${key}`);
   }
 
-  /** Only called when there is nothing yet. */
+  /** A no-op, because it is only called while the store is still empty. */
   forEach(): void {}
 }
 
@@ -63,7 +64,7 @@ export class AccountModel {
     return this.#authoriser.check(who, field, request, 0, request.length);
   }
 
-  /** Carries out a request about users or roles; others do nothing. */
+  /** Applies an auth request. Ignores all other request types. */
   perform(field: number, request: Uint8Array, index: number): RpcError | null {
     const result = changes.get(field)?.(this.accounts, request, 0, request.length, index) ?? null;
     if (result === null || result instanceof RpcError) return result;
@@ -77,13 +78,13 @@ export class AccountModel {
     this.#leaseKeys = this.#model.keysOf(id);
     const slots = new ShardedMap<number, true>();
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
-    // A new object each time, so all its keys are checked.
+    // Returning a new object each time defeats the permission cache, so every key is checked.
     const attached = { slots, attachedCount: 0, lastAttached: [] };
     return { id, ttl, remainingTtl: 0, remainingEpoch: 0, ...attached, writes: 0, writtenBytes: 0 };
   }
 }
 
-/** Returns everything about users and roles, to compare members. */
+/** Returns the complete auth state in a form that can be compared between members. */
 export function accountTexts(accounts: AuthStore): unknown {
   const { isEnabled, revision } = accounts;
   const users = accounts.userNames.sort().map((name) => accounts.user(name));

@@ -1,4 +1,5 @@
-// A model of alarms, driven by the log: which are active, and which requests they block.
+// The oracle's alarm state: which alarms the committed log has activated, and which requests they
+// reject.
 
 import { txnCostBytes } from "../../../src/state/txn/txn-plan.ts";
 import { Errors } from "../../../src/wire/errors.ts";
@@ -60,7 +61,7 @@ function needsRoom(field: number, request: Uint8Array): boolean {
   }
 }
 
-/** Returns sorted texts to compare, because the order of alarms is not defined. */
+/** Returns the alarms as sorted strings for comparison, because their order is unspecified. */
 export function alarmTexts(alarms: readonly AlarmMember[]): string[] {
   return alarms.map(({ memberID, alarm }) => `${memberID}/${alarm}`).sort();
 }

@@ -1,5 +1,6 @@
-// Damages a member's files. WAL and .snap files have checksums, so the next start must either
-// report the damage or find all data. A damaged database must be detected and repaired from a peer.
+// Injects silent corruption into a member's files. WAL and .snap files are checksummed, so the next
+// startup must either report the corruption or recover all data. A corrupted database must be
+// detected and repaired from a peer.
 
 import { deepStrictEqual } from "node:assert";
 import type { Disk } from "../../../src/io/io.ts";
@@ -14,14 +15,14 @@ import { Violation } from "./violation.ts";
 const WAL = "/data/member/wal";
 const SNAP = "/data/member/snap";
 
-/** Returns true if the member can continue as if nothing had happened. */
+/** Flips a random bit in a WAL or .snap file. Returns true if the member can still be restarted. */
 export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluster): boolean {
   const { disk } = node.machine;
   const before = logOf(disk);
   if (before instanceof Error) return true;
   const path = random.pick(filesOf(disk));
   const file = disk.open(path, { mode: "read" });
-  // The rest of a segment is mostly preallocated space.
+  // Stay near the start of the file, because the rest of a segment is mostly preallocated space.
   const bytes = Math.min(file.sizeBytes(), 20_000);
   file.close();
   const bit = random.below(Math.max(1, bytes * 8));
@@ -35,14 +36,14 @@ export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluste
     const detail = `bit ${bit} of ${path} of m${node.number}: ${(error as Error).message}`;
     throw new Violation("damage of the log is detected", detail);
   }
-  // `logOf` does not read .snap files: the next start detects that damage.
+  // `logOf` does not read .snap files, so corruption there would only be detected at startup.
   return path.startsWith(WAL);
 }
 
 /**
- * Flips a bit or zeroes a page of the database. A running member serves history and large ranges
- * unverified between two scrubs, so `isLive` limits the damage to page headers, which every read
- * checks. Otherwise the oracle would see the wrong responses that the documentation warns about.
+ * Flips a bit or zeroes a page in the database. Between scrubs, a running member serves history and
+ * large ranges without verifying checksums, which is a documented limitation that the oracle would
+ * report. `isLive` therefore restricts the corruption to page headers, which every read validates.
  */
 export function corruptDatabase(
   node: SimNode,
@@ -51,7 +52,7 @@ export function corruptDatabase(
   isLive: boolean,
 ): void {
   const { disk } = node.machine;
-  // Injected disk faults are meant for the member, not for the nemesis.
+  // The nemesis must not consume a disk fault that was scheduled for the member.
   if (cluster.sickDisks.has(node)) return;
   const bytes = readFile(disk);
   const file = disk.open(DATABASE, { mode: "read" });
@@ -65,7 +66,7 @@ export function corruptDatabase(
     zeroPage(disk, page);
     return;
   }
-  // Most pages are mostly empty, so aim at the part that is in use.
+  // Most pages are nearly empty, so choose a bit in the used part.
   const usedBytes = bytes.subarray(start, start + PAGE_BYTES).findLastIndex((byte) => byte !== 0);
   const bit = 8 * start + random.below(8 * (isLive ? 8 : Math.max(1, usedBytes)));
   cluster.trace.add(`bit ${bit} of the database of m${node.number} changes`);

@@ -1,4 +1,4 @@
-// Simulates whole clusters with a few seeds; `npm run sim` runs any number of them.
+// A smoke test of the cluster simulator with a few seeds. Use `npm run sim` to run more.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,7 +20,7 @@ test("random clusters pass all checks", () => {
     }
     for (const [what, count] of counts) total.set(what, (total.get(what) ?? 0) + count);
   }
-  // Check the coverage: a workload proves nothing about paths that it does not reach.
+  // Guard against a vacuous pass: the runs must have exercised the main operations.
   for (const what of ["answers", "put", "range", "watch", "txn", "fault"]) {
     const isReached = [...total.keys()].some((name) => name.startsWith(what));
     assert.ok(isReached, `${what}: ${JSON.stringify([...total])}`);

@@ -1,5 +1,5 @@
-// Members on machines in one simulated world. Runs the events of the world one by one, and passes
-// what the members do to the checkers.
+// A simulated cluster. Owns the nodes, executes scheduled events one at a time, and reports every
+// message, applied entry and log line to the invariant checkers.
 
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
@@ -29,14 +29,14 @@ export class SimCluster implements NodeObserver {
   onReady: ((node: SimNode) => void) | undefined;
   /** Called when a process has opened its data directory, before it does anything else. */
   onStarted: ((node: SimNode) => void) | undefined;
-  /** Members with planned disk faults, whose processes may therefore exit. */
+  /** Nodes with injected disk faults. Only their processes are allowed to exit. */
   readonly sickDisks: Set<SimNode> = new Set();
-  /** The member whose database has been damaged. No other may ever be quarantined. */
+  /** The node whose database the nemesis has corrupted. No other node may be quarantined. */
   corrupted: SimNode | undefined;
   readonly counts: Map<string, number> = new Map();
-  /** The checksum of the keys after each entry. */
+  /** The key-value checksum after each log index, as reported by the first member to apply it. */
   readonly #checksums = new Map<number, number>();
-  /** An error that fails the current event, even if the product catches it. */
+  /** An error that fails the current event, even if production code catches it. */
   #thrown: Error | undefined;
 
   constructor(plan: Plan, isFull = false) {
@@ -109,7 +109,7 @@ export class SimCluster implements NodeObserver {
     try {
       hasMore = this.world.schedule.step();
     } catch (error) {
-      // As in the process, an error that has led to a quarantine is ignored.
+      // Like the real process, ignore a corruption error that a quarantine has already contained.
       if (!(error instanceof CorruptionError && error.isContained)) this.#thrown ??= error as Error;
     }
     if (this.#thrown === undefined) return hasMore;
@@ -136,7 +136,7 @@ export class SimCluster implements NodeObserver {
     this.runUntil(() => false, durationMs);
   }
 
-  // --- called by members
+  // --- NodeObserver
 
   applying(node: SimNode, entry: Entry): void {
     this.oracle.apply(`m${node.number}`, entry);
@@ -188,7 +188,7 @@ export class SimCluster implements NodeObserver {
       this.trace.add(`m${node.number} ${level}: ${message} ${fieldsText(fields)}`);
     }
     if (node === this.corrupted && message.startsWith("database is corrupted")) return;
-    // Throw it at the end of the event, because the product's code might catch it here.
+    // Defer the throw to the end of the event, because production code might catch it here.
     this.#thrown ??= this.errorLines.judge(level, node, this.sickDisks.has(node), message, fields);
   }
 
@@ -201,7 +201,7 @@ export class SimCluster implements NodeObserver {
     this.trace.add(`m${node.number} ends: ${cause}`);
     node.lastFault = cause as Error;
     require(this.sickDisks.has(node), "a process exits only if its disk failed", () => {
-      // Errors for operators have no stack.
+      // Operator-facing errors have no stack trace.
       return `m${node.number}: ${(cause as Error).stack ?? cause}`;
     });
     node.kill();

@@ -1,28 +1,25 @@
-// Log lines of level "error" that a member may write under the simulated faults. Any other one is a
-// violation, because it would alert an operator. So are a few warnings that only a failing disk
-// explains.
+// An allowlist of error-level log messages. Any other error is a violation, because it would alert
+// an operator about a fault that the cluster is supposed to tolerate. One warning is checked too,
+// because only a failing disk can justify it.
 
 import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
 
 const ALLOWED: readonly RegExp[] = [
-  // An operator asked for a change that the members refuse; etcd logs the same.
+  // The members rejected a configuration change. etcd logs the same messages.
   /^Validation on configuration change failed$/,
   /^rejecting promote learner: learner is not ready$/,
   // A write while an alarm is active.
   /^failed to apply request$/,
-  // The log contains a downgrade that the API would have refused.
+  // The raft log contains a downgrade that the API would have rejected.
   /^Cannot downgrade from (cluster|minimal-server)-version to downgrade-target$/,
   /^Failed to monitor cluster version$/,
 ];
 
-/** Allowed only for members with planned disk faults. */
+/** Allowed only on nodes with injected disk faults. */
 const ALLOWED_OF_SICK: readonly RegExp[] = [/^cannot defragment$/];
 
-/**
- * Only a warning, because disks fail. If the disk works, the received database differs from the
- * sent one.
- */
+/** On a healthy disk, this warning means that the received snapshot differs from what was sent. */
 const WARNING_OF_SICK = "failed to save incoming database snapshot";
 
 export class ErrorLines {

@@ -1,6 +1,6 @@
-// The checks at the end of a run. The faults are over, and a majority of members (or all) is
-// healthy. The cluster must recover, all members must reach the same state, and it must equal the
-// model's.
+// Liveness and convergence checks at the end of a run. Once fault injection has stopped and at
+// least a majority of the members is healthy, the cluster must recover, and every member must reach
+// the same state as the model.
 
 import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
@@ -21,16 +21,14 @@ import type { SimNode } from "./sim-node.ts";
 import { require, Violation } from "./violation.ts";
 import type { Workload } from "./workload.ts";
 
-/** Enough time for elections, requests that have to time out, and snapshots for lagging members. */
+/** Allows for elections, request timeouts, and snapshot transfers to lagging members. */
 const RECOVERY_LIMIT_MS = 120_000;
 const RETRY_MS = 500;
-/** By then a disk of normal speed has reported any planned failure. */
+/** The time within which a disk of normal speed reports a failure that is already in progress. */
 const SICK_MS = 3000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/**
- * Ends all faults and restarts the members. Unless `mayLose` is false, a minority may stay down.
- */
+/** Clears all faults and restarts the members. If `mayLose` is true, a minority may stay down. */
 export function recover(cluster: SimCluster, mayLose = true): void {
   const { world, plan } = cluster;
   const { network } = world;
@@ -46,7 +44,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
     machine.disk.syncMs = plan.syncMs;
     machine.clock.turnMs = 0;
   }
-  // An earlier write may still fail and end its member.
+  // A write that is still in flight may fail and make its member exit.
   const wasSlow = plan.faults.has("slowDisk") || plan.faults.has("slowDisks");
   cluster.runFor(wasSlow ? SLOWEST_WRITE_MS : SICK_MS);
   for (const node of cluster.nodes) if (!node.isLost && !node.isUp) cluster.start(node);
@@ -62,7 +60,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   proveLife(cluster);
 }
 
-/** Waits until a member with a damaged database has passed a scrub, after a repair if necessary. */
+/** Waits until the corrupted member has completed a scrub, after being repaired if necessary. */
 function awaitRepair(cluster: SimCluster): void {
   const node = cluster.corrupted;
   if (node === undefined) return;
@@ -80,12 +78,12 @@ function awaitRepair(cluster: SimCluster): void {
   });
 }
 
-/** The next start may write again. The quota may be full of live data, as after large values. */
+/** Lifts the quota at the next restart, because live data from large values may have filled it. */
 function withoutQuota(node: SimNode): void {
   node.options = { ...node.options, quotaBackendBytes: 0 };
 }
 
-/** Restarts every member: each must be able to start from its data. */
+/** Restarts every member, to verify that each can recover from its data directory. */
 function restartAll(cluster: SimCluster): void {
   const living = cluster.upNodes;
   for (const node of living) node.kill();
@@ -104,7 +102,7 @@ function restartAll(cluster: SimCluster): void {
   require(isQuiet(), "a majority continues", () => "alarms cannot be disarmed");
 }
 
-/** In some runs, takes a minority of the members down for good. */
+/** In about a third of the runs, permanently fails a minority of the members. */
 function loseSome(cluster: SimCluster): void {
   const random = cluster.world.random.fork("recovery");
   const lost = cluster.nodes.filter((node) => node.isLost).length;
@@ -129,7 +127,8 @@ function awaitRemoved(cluster: SimCluster): void {
   require(cluster.runUntil(hasLeader, RECOVERY_LIMIT_MS), "a majority continues", () => {
     return "no member leads";
   });
-  // A member removed before it received anything knows no peers to ask, in etcd as here.
+  // As in etcd, a member that was removed before it received any entries cannot learn of its
+  // removal.
   for (const node of removedNodes()) {
     if (node.member!.status.term > 0) continue;
     node.kill();
@@ -167,7 +166,7 @@ function proveLife(cluster: SimCluster): void {
   awaitEqual(cluster, living);
 }
 
-/** Waits for a moment at which all members are equal; expiring leases keep changing the data. */
+/** Waits until all members have applied the latest index, which lease expiry keeps advancing. */
 function awaitEqual(cluster: SimCluster, living: readonly SimNode[]): void {
   const areEqual = (): boolean => {
     const { index } = cluster.oracle;
@@ -177,7 +176,7 @@ function awaitEqual(cluster: SimCluster, living: readonly SimNode[]): void {
     living.map(({ number, member }) => `m${number} ${member?.status.appliedIndex}`).join(", "));
 }
 
-/** Asks the other members too, because the member itself may not know it yet. */
+/** Uses the leader's view, because the member itself may be lagging. */
 function isLearner(cluster: SimCluster, { memberId }: SimNode): boolean {
   return cluster.leader?.member?.members.find(memberId!)?.isLearner === true;
 }
@@ -196,7 +195,7 @@ export function checkEnd(cluster: SimCluster, workload: Workload): void {
   awaitExpectedFiles(cluster);
 }
 
-/** The files that a member may keep indefinitely, relative to its data directory. */
+/** The files that a member may retain indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
   /^member\/quorate-(restored|incarnation)$/,
   /^member\/snap\/db(\.corrupted)?$/,
@@ -206,7 +205,7 @@ const EXPECTED_FILES: readonly RegExp[] = [
 /** The preallocated next WAL segment, of which there is at most one. */
 const NEXT_SEGMENT = /^member\/wal\/(0|1|reused)\.tmp$/;
 
-/** Files of work in progress must disappear, and nothing else may accumulate. */
+/** Checks for leaks: temporary files must eventually be removed. */
 function awaitExpectedFiles(cluster: SimCluster): void {
   const unexpected = (): string[] => cluster.upNodes.flatMap(unexpectedFiles);
   for (let left = RECOVERY_LIMIT_MS; left > 0 && unexpected().length > 0; left -= RETRY_MS) {
@@ -224,7 +223,7 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
   const files = filesUnder("/data").map((path) => path.slice("/data/".length));
   const savedIndex = `member/quorate-index-${member!.backend.savedIndex.toString(16).padStart(12, "0")}`;
   const nextSegment = files.find((file) => NEXT_SEGMENT.test(file));
-  // As in etcd, a received database that raft ignored stays until the next snapshot.
+  // As in etcd, a received snapshot that raft ignored is retained until the next snapshot.
   const mayBeNeeded = (file: string): boolean => {
     const index = /^member\/snap\/([0-9a-f]{16})\.snap\.db$/.exec(file)?.[1];
     if (index === undefined) return false;
@@ -238,7 +237,7 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
     .map((file) => `m${number}: ${file}`);
 }
 
-/** Reads all keys from all members; `checkAnswer` verifies the responses. */
+/** Reads all keys from all voters. `checkResponse` verifies the results. */
 function readAll(cluster: SimCluster): void {
   let responses = 0;
   const request = encodeRangeRequest({ key: bytes("\0"), rangeEnd: bytes("\0") });
@@ -258,7 +257,7 @@ function readAll(cluster: SimCluster): void {
   require(areRead, "a majority continues", () => "a member cannot be read");
 }
 
-/** Once all requests have their results, none of them may count towards a quota. */
+/** Checks that every prefix quota reservation is released once its request has completed. */
 function awaitFreeQuotas(cluster: SimCluster): void {
   const held = (): string[] =>
     cluster.upNodes.flatMap(({ number, member }) =>
@@ -300,7 +299,7 @@ function equal(actual: unknown, expected: unknown, what: string): void {
   }
 }
 
-/** Compares the hashes after all compactions are done; before, they may depend on the progress. */
+/** Compares HashKV results. Retries because they can differ while a compaction is in progress. */
 function compareHashes(cluster: SimCluster): void {
   const hashes = (): string[] =>
     cluster.upNodes.map(({ member }) => {
@@ -316,10 +315,7 @@ function compareHashes(cluster: SimCluster): void {
   require(known, "hashes are equal at the end", () => hashes().join(" "));
 }
 
-/**
- * Checks the database of a running member between two commits, when its list of free pages is
- * exact.
- */
+/** Runs the bolt consistency check right after a commit, when the freelist is exact. */
 function checkDatabase(cluster: SimCluster, node: SimNode): void {
   const { backend } = node.member!;
   let problems: string[] | undefined;
@@ -332,7 +328,7 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
   });
 }
 
-/** A member starts from the newest snapshot record, so no older one may follow it in the log. */
+/** Recovery uses the last snapshot record in the WAL, so the records must be in index order. */
 function checkLog({ number, machine }: SimNode): void {
   const { snapshots } = Job.finish(snapshotRecordsSteps(machine.disk, "/data/member/wal"));
   const indexes = snapshots.map(({ index }) => index);

@@ -1,6 +1,6 @@
-// `npm run sim`: runs seeds, and prints what is needed to understand and replay a failure.
+// Entry point of `npm run sim`. Runs seeds, and prints the trace and replay command of a failure.
 //
-//   npm run sim                        20 fresh seeds
+//   npm run sim                        20 random seeds
 //   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
 //   npm run sim -- --seeds 1000 --from 1 [--quiet]
 //   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]
@@ -19,7 +19,7 @@ import { Tally } from "./tally.ts";
 const FRESH_SEEDS = 20;
 /** Limits random seeds to numbers that are easy to type. */
 const SEED_BOUND = 1_000_000_000;
-/** How many seeds a long run completes between two progress lines. */
+/** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
 
 const { values, positionals } = parseArgs({
@@ -99,7 +99,7 @@ function many(from: number, count: number): void {
   if (tally.failures.size > 0) process.exitCode = 1;
 }
 
-/** Prints how many seeds it takes to find each planted bug. */
+/** Prints the first seed that detects each mutant. */
 function hunts(from: number, seeds: number): void {
   for (const mutant of mutants.filter(({ name }) => name.includes(values.only ?? ""))) {
     const found = hunt(mutant, from, seeds);

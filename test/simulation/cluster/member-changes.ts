@@ -1,8 +1,8 @@
-// Changes the membership: adds and starts a learner, promotes it when it has caught up, and removes
-// it again. Sometimes one of the first members is removed, too. Like an operator, it makes one
-// change at a time.
+// The membership workload: adds and starts a learner, promotes it once it has caught up, and
+// removes members, sometimes including an initial member. Like an operator, it makes one change at
+// a time.
 //
-// A removed member stays on the network for a while: it must stop by itself.
+// Removed members are left running, to verify that they shut down on their own.
 
 import type { JoinedCluster } from "../../../src/server/options.ts";
 import {
@@ -56,7 +56,7 @@ export class MemberChanges {
     const node = cluster.addNode(memberOptions({ ...cluster.plan.options, name: `m${number}` }));
     node.isLost = true;
     const url = urlOf(node.machine.id);
-    // A voter that is added but never starts may cost the quorum; a learner cannot.
+    // Adding a voter that never starts can cause quorum loss. Adding a learner cannot.
     const isSafe = cluster.nodes.every(({ isLost, isUp }) => isLost || isUp);
     const isLearner = !isSafe || !client.random.oneIn(4);
     const request = encodeMemberAddRequest({ peerURLs: [url], isLearner });
@@ -94,15 +94,15 @@ export class MemberChanges {
   }
 }
 
-/** Raises an alarm that was on its way when its member was removed: it must not block writes. */
+/** Simulates an alarm that was in flight when its member was removed. It must not block writes. */
 function raiseAlarm(client: SimClient, memberID: bigint): void {
   const request = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: 1 });
   client.ask("late alarm", "/etcdserverpb.Maintenance/Alarm", request, () => {});
 }
 
 /**
- * Starts the members that were added although `member add` got no response. A cluster of one that
- * gets a second voter has no majority until then.
+ * Starts members whose `member add` was committed but whose response was lost. A single-member
+ * cluster that has added a second voter has no quorum until that voter starts.
  */
 export function joinAdded(cluster: SimCluster): void {
   for (const node of cluster.nodes) {

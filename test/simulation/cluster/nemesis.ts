@@ -1,5 +1,5 @@
-// Injects one of the run's faults from time to time. Each fault ends after a while: crashed members
-// restart, and cut connections heal.
+// The fault injector, named after Jepsen's nemesis. At random intervals it injects one of the
+// faults in the run's plan. Most faults are transient: crashed members restart and partitions heal.
 
 import type { Operation } from "../sim-disk.ts";
 import type { SimRandom } from "../sim-random.ts";
@@ -18,17 +18,15 @@ const CUT_MS: readonly (readonly [number, number])[] = [
   [500, 4000],
   [4000, 12_000],
 ];
-/** The longest delay of a slow disk is one of these; the last one outlasts any election. */
+/** Choices for a slow disk's maximum fsync latency. The last exceeds every election timeout. */
 const SLOW_SYNC_MS: readonly number[] = [100, 400, 1500, 15_000];
 const SLOW_TURN_MS: readonly number[] = [1, 10, 60];
-/** Longer than any write or sync that started while its disk was slow. */
+/** An upper bound for any write or fsync that started while its disk was slow. */
 export const SLOWEST_WRITE_MS = 16_000;
-/** A planned disk fault hits one of this many next calls. */
+/** An injected disk error occurs within this number of calls. */
 const CALLS_UNTIL_FAULT = 40;
 const RETRY_START_MS = 500;
-/**
- * All members are up by then. A member that never caught up has no snapshots of its own to save.
- */
+/** Lag starts after startup, because a member must catch up once before it takes snapshots. */
 const LAG_FROM_MS = 1500;
 
 export class Nemesis {
@@ -43,8 +41,8 @@ export class Nemesis {
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
     this.#random = cluster.world.random.fork("nemesis");
-    // These are properties of the network, not events. And losing members for good while the
-    // membership changes may cost the quorum, which would not be a bug.
+    // These faults apply to the whole run and are not injected as events. Bit rot is excluded from
+    // runs with membership changes, where a permanent failure could legitimately cause quorum loss.
     const not: FaultKind[] = ["loss", "double", "reorder", "snapshotCut", "laggard"];
     if (cluster.plan.operations.includes("members")) not.push("bitRot");
     this.#kinds = [...cluster.plan.faults].filter((kind) => !not.includes(kind));
@@ -52,7 +50,7 @@ export class Nemesis {
     if (cluster.plan.faults.has("laggard")) this.#slowDownForGood();
   }
 
-  /** Stops injecting faults; current ones stay. */
+  /** Stops injecting faults. Faults that are already active are not cleared. */
   end(): void {
     this.#isOver = true;
   }
@@ -76,7 +74,7 @@ export class Nemesis {
     const random = this.#random;
     const up = cluster.upNodes;
     if (up.length === 0) return;
-    // The leader is the most interesting victim.
+    // Bias toward the leader, whose failures exercise the most code.
     const leader = cluster.leader;
     const node = leader !== undefined && random.oneIn(2) ? leader : random.pick(up);
     cluster.count(`fault ${kind}`);
@@ -142,7 +140,7 @@ export class Nemesis {
     const cluster = this.#cluster;
     if (node.isUp || node.isLost) return;
     if (cluster.start(node)) return;
-    // The disk has failed once more, and works again from now on.
+    // Startup hit an injected disk error. Clear the remaining faults and retry.
     node.machine.disk.clearFaults();
     this.#later(RETRY_START_MS, () => this.#restart(node));
   }
@@ -156,7 +154,7 @@ export class Nemesis {
     });
   }
 
-  /** Leaves the member little CPU: each turn of its event loop takes long. */
+  /** Simulates CPU starvation by making each event-loop iteration slow. */
   #exhaust({ machine }: SimNode): void {
     const { clock } = machine;
     clock.turnMs = this.#random.pick(SLOW_TURN_MS);
@@ -166,8 +164,8 @@ export class Nemesis {
   }
 
   /**
-   * Slows down one member for the rest of the run. It saves snapshots of its own
-   * all the time, and when it asks again for entries that it lost, the others have truncated them.
+   * Makes one member lag for the rest of the run. It keeps taking local snapshots, and when it
+   * needs entries that were dropped in transit, the leader has already compacted them.
    */
   #slowDownForGood(): void {
     const { nodes, plan, world } = this.#cluster;
@@ -196,7 +194,7 @@ export class Nemesis {
     );
     this.#cluster.sickDisks.add(node);
     const { life } = node;
-    // When the process has exited by itself, an operator frees space or repairs the disk.
+    // Act as the operator: restart the member after the disk error has made it exit.
     const look = (): void => {
       if (node.life === life && node.isUp) this.#later(200, look);
       else if (!node.isUp) this.#restart(node);
@@ -204,7 +202,7 @@ export class Nemesis {
     this.#later(200, look);
   }
 
-  /** Damages a file once, and only if a majority remains, because the member may be lost. */
+  /** Runs at most once, and only with three or more members, because the member may not recover. */
   #rot(node: SimNode): void {
     const cluster = this.#cluster;
     if (this.#hasRotted || cluster.nodes.length < 3) return;
@@ -215,7 +213,7 @@ export class Nemesis {
     else node.isLost = true;
   }
 
-  /** Damages one member's database, any number of times, while the other copies stay intact. */
+  /** Corrupts the database. Always targets the same member, so that intact replicas remain. */
   #corrupt(node: SimNode): void {
     const cluster = this.#cluster;
     const { member } = node;

@@ -1,8 +1,9 @@
-// Well-formed requests that make no sense, of every replicated kind. The members refuse some and
-// replicate others, but none may crash a member, now or at a later start. A few bypass the API's
-// checks and go directly into the log, as Go members or older versions may have written them.
+// The edge-case workload: well-formed but nonsensical requests of every replicated type. Members
+// may reject or replicate them, but must never crash, either when applying them or when replaying
+// them after a restart. Some bypass API validation and are proposed directly, because etcd members
+// or older versions could have written them to the log.
 //
-// An operator cleans up afterwards: alarms that block writes are soon deactivated.
+// Alarms that block writes are disarmed shortly afterward, as an operator would do.
 
 import {
   encodeClusterMemberAttrSetRequest,
@@ -48,7 +49,7 @@ const DISARM_MS = 200;
 const ALARMS = [1, 1, 2, 77, -1, 0] as readonly AlarmType[];
 const IDS: readonly bigint[] = [0n, 1n, 2n ** 64n - 1n];
 const VERSIONS = ["", "abc", "3.7", "3.6.0", "3.7.0", "x".repeat(5000)];
-/** An unreachable URL, an invalid one, and duplicates in different spellings. */
+/** Unreachable, invalid, missing and duplicate peer URLs. */
 const URLS: readonly (readonly string[])[] = [
   ["http://10.0.0.4:238000"],
   ["http://10.0.0.4:"],
@@ -116,7 +117,7 @@ export class OddRequests {
     this.#disarmSoon(client);
   }
 
-  /** Repeats until no alarm blocks writes. */
+  /** Disarms alarms after a delay, and repeats until none of them blocks writes. */
   #disarmSoon(client: SimClient): void {
     if (this.#isDisarming) return;
     this.#isDisarming = true;
@@ -191,14 +192,14 @@ export class OddRequests {
     }
   }
 
-  /** Returns a learner that was added but never gets a machine. */
+  /** Returns the ID of a learner that was added but has no node. */
   #ghost(): bigint | undefined {
     const ids = new Set(this.#cluster.nodes.map(({ memberId }) => memberId));
     const all = this.#cluster.leader?.member?.members.all() ?? [];
     return all.find(({ id, isLearner, name }) => isLearner && name === "" && !ids.has(id))?.id;
   }
 
-  /** Proposes an entry without the API's checks. */
+  /** Proposes an entry directly, bypassing API validation. */
   #raw(client: SimClient, done: Done): void {
     const { random } = client;
     done(NOTHING);
@@ -237,7 +238,7 @@ export function stopsWrites({ alarm }: { readonly alarm: number }): boolean {
   return alarm === 1 || alarm === 2;
 }
 
-/** Deactivates the alarms that block writes, once. */
+/** Sends one disarm request for each alarm that blocks writes. */
 export function disarm(cluster: SimCluster, client: SimClient): void {
   for (const { memberID, alarm } of cluster.oracle.alarms.filter(stopsWrites)) {
     const request = encodeAlarmRequest({ action: AlarmAction.DEACTIVATE, memberID, alarm });

@@ -1,9 +1,13 @@
-// The agreed log, and the responses that follow from it. The simulator sees every entry when the
-// first member applies it; from then on the entry must not change. It goes to the model at once, so
-// the right answer is known before a member returns one:
+// The test oracle: the committed log, and the response that each entry must produce.
 //
-//   member.apply ─► same entry at this index everywhere? ─ new ─► model ─► expected, by request id
-//                                                                     └──► changes, for watchers
+// The oracle records an entry when the first member is about to apply it. Every other member must
+// then apply the same entry at that index (raft's State Machine Safety). A new entry is applied to
+// a reference model immediately, so the expected response is known before any member sends one:
+//
+//   apply ─► first at this index? ─► model ─► expected response, by request ID
+//                                         └─► change history, for checking watchers
+//
+// Because the log gives the serialization order, no linearizability search is needed.
 
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
@@ -42,7 +46,7 @@ import { require } from "./violation.ts";
 /** In seconds. */
 const LEASE_TTL_MAX = 9_000_000_000;
 
-/** The response that the client must get for an entry. */
+/** The expected response to the request in one entry. */
 export interface Expected {
   readonly index: number;
   readonly field: number;
@@ -61,30 +65,29 @@ interface Committed {
   readonly term: number;
   readonly type: number;
   readonly data: Uint8Array;
-  /** The store's revision before this entry is applied. */
+  /** The store's revision after this entry is applied. */
   readonly revision: number;
   readonly atMs: number;
 }
 
 export class Oracle {
   readonly model: Model = new Model();
-  /** True if the members refuse writes that do not fit. */
+  /** True if the run has a small backend quota, so writes may fail with NOSPACE. */
   hasQuota = false;
-  /** Every change in the order of revisions, for watchers. */
+  /** All changes in revision order, for checking watchers. */
   readonly changes: Change[] = [];
-  /** Entry n is at n − 1. */
+  /** The entry with index n is at position n − 1. */
   readonly #committed: Committed[] = [];
   readonly #expected = new Map<string, Expected>();
   readonly #latest = new Map<string, KeyValue>();
   readonly #proposal = new Proposal();
-  /** Knows which requests the active alarms block. */
   readonly #alarms = new AlarmModel();
   readonly #users = new AccountModel(this.model);
-  /** The newest compaction by a client, if auto-maintenance has compacted more. */
+  /** The last revision that a client compacted, if auto-maintenance has since compacted further. */
   #askedRevision: number | undefined;
   readonly #nowMs: () => number;
   readonly #minLeaseTtl: number;
-  /** Called when an entry ends a lease or creates one. */
+  /** Called when an entry revokes or grants a lease. */
   onRevoke: ((lease: bigint) => void) | undefined;
   onGrant: ((lease: bigint) => void) | undefined;
 
@@ -143,8 +146,8 @@ export class Oracle {
   }
 
   /**
-   * Called before the members start, if they were restored from a backup with the result of `puts`,
-   * and their logs begin after `index`.
+   * Initializes the oracle for members that were restored from a backup. `puts` produce the
+   * backup's contents, and the members' logs begin after `index`.
    */
   restored(index: number, puts: readonly PutRequest[]): void {
     for (const put of puts) {
@@ -163,7 +166,7 @@ export class Oracle {
     for (let at = 1; at <= index; at++) this.#committed.push(added);
   }
 
-  /** Returns what a range at `revision` finds, even if that revision is compacted. */
+  /** Returns the result of a range at `revision`, even if that revision has been compacted. */
   range(request: RangeRequest, revision: number): ModelRange {
     const { model } = this;
     const { compactRevision } = model;
@@ -250,7 +253,9 @@ export class Oracle {
     }
   }
 
-  /** What auto-maintenance has compacted, a client may compact once more. */
+  /**
+   * A client's compaction succeeds even if auto-maintenance has already compacted that revision.
+   */
   #compact({
     revision,
     autoMaintenance,

@@ -1,25 +1,25 @@
-// Checks raft messages as they are sent, across restarts. If a crash makes a member forget its term
-// or its vote, its next messages show it.
+// Checks raft's safety properties on every message sent: at most one leader per term, one vote per
+// member and term, and log matching. The history spans restarts, so a member that loses its term or
+// vote in a crash is caught by the messages that it sends afterward.
 
 import { createHash } from "node:crypto";
 import type { Message } from "../../../src/wire/generated/messages/raft.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import { require } from "./violation.ts";
 
-/** More terms than any run reaches. */
+/** An upper bound on terms, used to pack an index and a term into one map key. */
 const TERMS_MAX = 1 << 20;
 
 export class RaftSafety {
   readonly #leaders = new Map<number, bigint>();
   /** The candidate that each member voted for, by member and term. */
   readonly #votes = new Map<string, bigint>();
-  /** The highest term that each member has sent, in total and before its last start. */
+  /** The highest term that each member has sent: overall, and before its latest restart. */
   readonly #terms = new Map<bigint, number>();
   readonly #termsBefore = new Map<bigint, number>();
   /** The content of each entry, by index and term. */
   readonly #entries = new Map<number, string>();
 
-  /** Checks a message when its sender sends it. */
   sent(message: Message): void {
     const { type, from, to, term } = message;
     this.#checkTerm(message);
@@ -27,7 +27,7 @@ export class RaftSafety {
       case MessageType.MsgApp:
       case MessageType.MsgHeartbeat:
       case MessageType.MsgSnap:
-        // Any member may send a snapshot for a repair, which has no term.
+        // A repair snapshot has no term, and any member may send it.
         if (term > 0) this.#checkLeader(term, from);
         if (type === MessageType.MsgApp) this.#checkEntries(message);
         break;
@@ -49,9 +49,9 @@ export class RaftSafety {
     // Pre-votes carry a term that the sender has not entered yet; some messages carry none.
     const isPreVote =
       type === MessageType.MsgPreVote || (type === MessageType.MsgPreVoteResp && !reject);
-    // A response to a heartbeat promises nothing about the disk: see raft/ready-cycle.ts.
+    // A heartbeat response may be sent before the term is durable. See raft/ready-cycle.ts.
     if (isPreVote || term === 0 || type === MessageType.MsgHeartbeatResp) return;
-    // Within one process, messages that waited for the disk may leave after newer ones.
+    // Only compare across restarts: messages that waited for an fsync can be sent after newer ones.
     const before = this.#termsBefore.get(from) ?? 0;
     require(term >= before, "a term survives a crash", () => {
       return `${hex(from)} says ${term} after ${before}`;

@@ -1,4 +1,4 @@
-// Prints the state of a cluster: one line per member, in columns.
+// Formats a run's plan and the state of its members for the failure report.
 
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";

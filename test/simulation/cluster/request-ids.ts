@@ -1,5 +1,5 @@
-// Finds the id under which a client's request goes into the log. The API does not return it, so we
-// observe the id generator while the method runs.
+// Captures the request ID of a client's proposal, which links its response to a log entry. The API
+// does not expose the ID, so this module intercepts the ID generator.
 
 import { RequestIds } from "../../../src/server/replication/request-ids.ts";
 

@@ -1,6 +1,6 @@
-// Checks the responses that clients get. A write is matched with its log entry by request id. A
-// linearizable read must return a revision from between its request and its response; a
-// serializable one may return any revision that has existed.
+// Checks each client response against the oracle. A write is matched to its log entry by request
+// ID. A linearizable read must return a revision that was current at some point between the request
+// and the response. A serializable read may return any committed revision.
 
 import { retryElsewhere } from "../../../src/server/admission/admission.ts";
 import { quarantined } from "../../../src/server/replication/fault.ts";
@@ -31,12 +31,12 @@ import { alarmTexts } from "./alarm-model.ts";
 import type { Expected, Oracle } from "./oracle.ts";
 import { require, Violation } from "./violation.ts";
 
-/** A client's request, and what was known when it was sent. */
+/** A client request, and the oracle's state at the time it was sent. */
 export interface Question {
   readonly name: string;
   readonly path: string;
   readonly request: Uint8Array;
-  /** "" if the client shows no certificate. */
+  /** Empty if the client presents no certificate. */
   readonly username: string;
   readonly askedAtMs: number;
   /** The highest revision that any member had applied when the request was sent. */
@@ -47,9 +47,7 @@ export interface Question {
   requestId: string | undefined;
 }
 
-/**
- * Errors that follow from the log. All others mean that the outcome is unknown or nothing was done.
- */
+/** Errors that are determined by the log, as opposed to the health of the cluster. */
 const DECIDED: ReadonlySet<RpcError> = new Set([
   Errors.LeaseNotFound,
   Errors.LeaseExist,
@@ -58,9 +56,7 @@ const DECIDED: ReadonlySet<RpcError> = new Set([
   Errors.FutureRev,
 ]);
 
-/**
- * Errors that members may return while the cluster is unhealthy. Any other error is a violation.
- */
+/** Errors that are acceptable at any time, because injected faults can cause them. */
 const EXCUSED: ReadonlySet<RpcError> = new Set([
   Errors.Timeout,
   Errors.TimeoutDueToLeaderFail,
@@ -75,16 +71,14 @@ const EXCUSED: ReadonlySet<RpcError> = new Set([
   Errors.NotSupportedForLearner,
 ]);
 
-/**
- * Nothing was proposed: leadership was being transferred, or there was no leader until the timeout.
- */
+/** Acceptable errors for requests that were never proposed: leadership transfer, or no leader. */
 const EXCUSED_TEXTS: ReadonlySet<string> = new Set([
   "raft proposal dropped",
   "context deadline exceeded",
 ]);
 
 const QUOTA_REFUSAL = "etcdserver: quota of prefix ";
-/** The puts that six clients have in their requests, and their size. */
+/** The most puts that can be in flight (six clients with three each), and their maximum size. */
 const PENDING_PUTS_MAX = 18;
 const PUT_BYTES_MAX = 6100;
 
@@ -100,14 +94,14 @@ export function checkResponse(
   response: Uint8Array | RpcError,
 ): void {
   if (response instanceof RpcError && isExcused(response)) return;
-  // Refused before it was proposed; once it is in the log, the model knows the response.
+  // Rejected before being proposed, so the oracle has no expected response.
   const isEarly = question.requestId === undefined && question.username === "";
   if (isEarly && response === Errors.UserEmpty && oracle.accounts.isEnabled) return;
   if (response instanceof RpcError && response.message.startsWith(QUOTA_REFUSAL)) {
     checkQuotaRefusal(question, response);
     return;
   }
-  // A full quota refuses a write before it is proposed, or tells so after it was applied.
+  // NOSPACE depends on each member's file size, and can be returned before or after the write.
   if (response === Errors.NoSpace && oracle.hasQuota) return;
   // Members, users and roles are compared at the end of the run.
   if (/^\/etcdserverpb\.(Cluster|Auth)\//.test(question.path)) return;
@@ -134,7 +128,7 @@ export function checkResponse(
   require(header.memberId === member.id, "a header names its member", () => question.name);
 }
 
-/** A quota may refuse what fits only because of requests that are proposed at that moment. */
+/** A prefix quota may reject a put only if it would be full counting all puts in flight. */
 function checkQuotaRefusal({ name, requestId }: Question, { message }: RpcError): void {
   const [, used, most, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)$/.exec(message) ?? [];
   const pending = PENDING_PUTS_MAX * (unit === "keys" ? 1 : PUT_BYTES_MAX);

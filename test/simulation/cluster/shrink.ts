@@ -1,5 +1,5 @@
-// Shrinks a failing run: removes one kind of fault or operation after the other and halves the
-// duration, as long as the run still breaks the same rule.
+// Minimizes a failing run. Halves the duration and then disables each kind of fault and operation
+// in turn, keeping every change after which the run still violates the same rule.
 
 import { type Run, simulate } from "./simulation.ts";
 import { type Changes, FAULTS, OPERATIONS } from "./swarm.ts";

@@ -1,4 +1,4 @@
-// One unary call of a simulated client: the method's answer is passed on immediately.
+// A unary call that passes its response or error to a callback synchronously.
 
 import type { RpcError } from "../../../src/wire/status.ts";
 import { FakeUnary } from "../watch/fake-call.ts";
@@ -6,7 +6,7 @@ import { FakeUnary } from "../watch/fake-call.ts";
 export class SimCall extends FakeUnary {
   readonly #done: (response: Uint8Array | RpcError) => void;
 
-  /** `commonName` is the user while authentication is enabled. */
+  /** `commonName` identifies the user if authentication is enabled. */
   constructor(done: (response: Uint8Array | RpcError) => void, commonName = "root") {
     super({}, commonName);
     this.#done = done;

@@ -1,6 +1,6 @@
-// A client that sends one request at a time to its current member, and switches to another member
-// if that one does not answer. Messages take time; a response may still arrive after its member has
-// died.
+// A simulated client. It sends requests to its current member and checks each response against the
+// oracle. Requests and responses have network latency, so a response can arrive after the member
+// that sent it has crashed.
 
 import type { RpcError } from "../../../src/wire/status.ts";
 import type { SimRandom } from "../sim-random.ts";
@@ -10,7 +10,7 @@ import { checkResponse, type Question } from "./responses.ts";
 import { SimCall } from "./sim-call.ts";
 import type { SimNode } from "./sim-node.ts";
 
-/** The client's timeout, longer than any member's own. */
+/** Longer than any server-side timeout. */
 const CLIENT_TIMEOUT_MS = 12_000;
 const WAY_MS: readonly [number, number] = [0.1, 1];
 
@@ -22,7 +22,7 @@ export class SimClient {
   readonly cluster: SimCluster;
   readonly random: SimRandom;
   node: SimNode;
-  /** The name in its certificate; "" if it shows none. */
+  /** The common name in the client's certificate. Empty if it has no certificate. */
   username = "root";
 
   constructor(number: number, cluster: SimCluster, random: SimRandom) {

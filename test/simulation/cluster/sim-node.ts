@@ -1,5 +1,6 @@
-// A member on its machine, across restarts, crashes and kills. An observer sees what the member
-// does. The product does not know about the observer: we wrap the methods of this one instance.
+// A simulated node: one machine and the successive member processes that run on it. It reports the
+// member's activity to an observer by wrapping methods of the instance, so production code needs no
+// test hooks.
 
 import { Api } from "../../../src/api/api.ts";
 import type { Logger } from "../../../src/base/log.ts";
@@ -36,13 +37,10 @@ export interface NodeObserver {
   ready(node: SimNode): void;
   /** Called when the member learns that it was removed; its process exits. */
   removed(node: SimNode): void;
-  /** Called when the member enters or leaves quarantine and must be started again. */
+  /** Called when the member enters or leaves quarantine, which requires a restart. */
   restarting(node: SimNode): void;
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
-  /**
-   * Called when the process exits by itself. The error is also thrown, but the product may catch
-   * it.
-   */
+  /** Called on a fatal error. The error is also thrown, but production code may catch it. */
   ended(end: ProcessEnd): void;
 }
 
@@ -51,21 +49,18 @@ export class SimNode {
   readonly machine: SimMachine;
   readonly observer: NodeObserver;
   options: MemberOptions;
-  /** The member id of the last process. */
+  /** The member ID of the most recent process. */
   memberId: bigint | undefined;
   member: Member | undefined;
   methods: MethodTable | undefined;
   isReady = false;
   /** True after SIGTERM, until the process exits. */
   isStopping = false;
-  /** The number of starts. */
+  /** The number of times a process has been started on this node. */
   life = 0;
-  /**
-   * True if the member must not start again: its disk is damaged, it was removed, or the run is
-   * over.
-   */
+  /** True if the node must stay down, for example because it is corrupted or was removed. */
   isLost = false;
-  /** Why the last process exited by itself. */
+  /** The fatal error of the most recent process that exited on its own. */
   lastFault: Error | undefined;
 
   constructor(number: number, machine: SimMachine, options: MemberOptions, observer: NodeObserver) {
@@ -75,7 +70,7 @@ export class SimNode {
     this.observer = observer;
   }
 
-  /** The URL at which its peers reach it. */
+  /** The member's peer URL. */
   get url(): string {
     return urlOf(this.machine.id);
   }
@@ -84,7 +79,7 @@ export class SimNode {
     return this.member !== undefined;
   }
 
-  /** @throws the product's error when the data directory cannot be used */
+  /** Starts a member process. Throws the startup error if the data directory is unusable. */
   start(): void {
     this.life++;
     this.isReady = false;
@@ -131,7 +126,7 @@ export class SimNode {
     this.machine.kill();
   }
 
-  /** Stops the member as SIGTERM does. */
+  /** Shuts the member down gracefully, as on SIGTERM. */
   stop(done: () => void): void {
     const { member, life } = this;
     if (member === undefined || this.isStopping) return;

@@ -1,6 +1,6 @@
-// Watchers on members that crash and restart. When a member dies, its clients reconnect to another
-// one and continue after the last event they have seen. At the end every watch is compared with the
-// agreed history.
+// The watch workload. When a member fails, its clients reconnect to another member and resume after
+// the last event they received. At the end of the run, every watch is checked against the oracle's
+// history.
 
 import {
   FilterType,
@@ -42,7 +42,7 @@ export class SimWatchers {
       .reduce((sum, { client }) => sum + client.live.size, 0);
   }
 
-  /** Performs one random action of a watcher. */
+  /** Performs one random action: connect, watch, request progress, cancel, or read responses. */
   act(): void {
     this.#resume();
     const random = this.#random;
@@ -63,7 +63,7 @@ export class SimWatchers {
     }
   }
 
-  /** Creates a watcher on this member. */
+  /** Opens a new stream to `node` and creates a watcher on it. */
   watchAt(node: SimNode, request: Partial<WatchCreateRequest>): WatchClient {
     const client = new WatchClient(node.member!, node.methods!);
     this.#streams.push({ node, life: node.life, client });
@@ -71,9 +71,7 @@ export class SimWatchers {
     return client;
   }
 
-  /**
-   * Called when all members have applied everything: all clients read, and no event may be missing.
-   */
+  /** Drains all streams and checks that no event is missing. Members must have caught up first. */
   finish(): void {
     const cluster = this.#cluster;
     this.#resume();
@@ -96,7 +94,7 @@ export class SimWatchers {
     this.check();
   }
 
-  /** Checks what must hold at any time. */
+  /** Checks the guarantees that hold even while watchers are lagging. */
   check(): void {
     const known = new KnownChanges(this.#cluster.oracle.changes);
     for (const watch of this.#watches) checkGuarantees(watch, known);
@@ -169,7 +167,7 @@ export class SimWatchers {
   }
 }
 
-/** A member ends streams whose user has lost a right, or that have none. */
+/** A stream also fails if its user is missing or loses a permission. */
 function isAlive({ node, life, client }: Stream): boolean {
   return node.isUp && node.life === life && client.call.error === undefined;
 }

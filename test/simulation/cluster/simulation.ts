@@ -1,4 +1,7 @@
-// One run: a plan drawn from a seed, a cluster, clients, faults, recovery and the final checks.
+// Deterministic simulation testing of a whole cluster, in the style of FoundationDB. A run derives
+// a plan from its seed, runs production members under a random workload and random faults, stops
+// the faults, and checks that the cluster recovers. Time, disks, the network and randomness are all
+// simulated, so the same seed and code always produce the same run.
 
 import { decodePutRequest, encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { backupOf, restoreMember } from "../restoring.ts";
@@ -16,7 +19,7 @@ export interface Run {
   readonly events: number;
   readonly virtualMs: number;
   readonly counts: ReadonlyMap<string, number>;
-  /** The rule that was broken, or the unexpected error. */
+  /** The violated rule, or the unexpected error. */
   readonly failure: { readonly rule: string; readonly error: Error } | undefined;
   readonly table: string;
   readonly trace: readonly string[];
@@ -67,7 +70,7 @@ export function simulate(seed: number, options: RunOptions = {}): Run {
   };
 }
 
-/** Restores all members from one backup, which has another name on each machine. */
+/** Restores all members from the same backup, using a different file name on each node. */
 function restore({ nodes, oracle, plan, world }: SimCluster): void {
   const backup = backupOf(plan.restoredRevisions);
   const bytes = (text: string): Uint8Array => Buffer.from(text);

@@ -1,5 +1,5 @@
-// Makes WAL segments small on simulated disks. In production they have 64 MB, which a simulated run
-// would never fill. The product has no option for it, so this file replaces the size.
+// Overrides the WAL segment size per simulated disk, because a run would never fill a 64 MB
+// production segment. The size is not a member option, so this module patches `Wal`.
 
 import type { Disk } from "../../../src/io/io.ts";
 import { Wal, type WalOptions } from "../../../src/storage/wal/wal.ts";
@@ -12,7 +12,7 @@ const withSize = (options: WalOptions): WalOptions => {
   return segmentBytes === undefined ? options : { ...options, segmentBytes };
 };
 Wal.create = (options, metadata) => create(withSize(options), metadata);
-// Every start goes through this one, `Wal.open` too.
+// `Wal.open` calls `openSteps`, so this covers both.
 Wal.openSteps = (options, from, readOptions) => openSteps(withSize(options), from, readOptions);
 
 export function useSegments(disk: Disk, segmentBytes: number): void {

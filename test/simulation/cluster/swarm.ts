@@ -1,6 +1,6 @@
-// What the seed decides before a run starts: the size of the cluster, its options, and the kinds of
-// faults and operations. This is "swarm testing": a run with fewer kinds tests those more deeply.
-// Limits are small, so that rare situations happen often.
+// Derives a run's plan from its seed: the cluster size, member options, and the kinds of faults and
+// operations. Each run enables only a random subset (swarm testing), which explores those features
+// more deeply than enabling everything. Limits are small, so that rare paths run often.
 
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { CALM, type NetworkFaults, RTT_20_MS } from "../sim-network.ts";
@@ -58,8 +58,8 @@ export const OPERATIONS = [
 export type OperationKind = (typeof OPERATIONS)[number];
 
 /**
- * So little that values of some kilobytes fill it. Members then compact by themselves, shrink their
- * files, and let writes wait or refuse them.
+ * Backend quotas that values of a few kilobytes can fill, which triggers automatic compaction,
+ * defragmentation, backpressure and NOSPACE.
  */
 const QUOTAS_BYTES: readonly number[] = [70_000, 150_000];
 
@@ -87,19 +87,19 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
 };
 
 /**
- * Long enough for the slowest events: requests time out after seven seconds, and members stay down
- * for up to fifteen. Another seed finds more in the same time than a longer run.
+ * The longest duration covers the slowest events: the 7 s request timeout and outages of up to 15
+ * s. Beyond that, more seeds find more bugs per CPU second than longer runs.
  */
 const DURATIONS_MS: readonly number[] = [4000, 8000, 20_000];
 
 export interface Plan {
   readonly seed: number;
   readonly memberCount: number;
-  /** Virtual time with clients and faults; the final checks follow. */
+  /** Virtual time with workload and faults, not counting recovery and the final checks. */
   readonly durationMs: number;
   readonly clientCount: number;
   readonly keyCount: number;
-  /** The longest pause of a client between a response and its next request. */
+  /** A client's maximum think time between a response and its next request. */
   readonly thinkMs: number;
   readonly faults: ReadonlySet<FaultKind>;
   /** The mean time between two faults. */
@@ -109,17 +109,17 @@ export interface Plan {
   readonly lots: readonly OperationKind[];
   /** True if clients write mostly large values. */
   readonly hasLargeValues: boolean;
-  /** If not 0, the members begin with a backup of so many revisions. */
+  /** If not 0, the members are restored from a backup with this number of revisions. */
   readonly restoredRevisions: number;
   readonly options: Partial<MemberOptions>;
   readonly walSegmentBytes: number;
   readonly network: NetworkFaults;
   readonly fates: readonly Fate[];
-  /** True if pages of the database have to come from the disk. */
+  /** True if database reads miss the OS page cache. */
   readonly isCold: boolean;
   readonly writeMs: readonly [number, number];
   readonly syncMs: readonly [number, number];
-  /** How long the lagging member's disk takes to sync, in runs that have one. */
+  /** The range of fsync latencies on the lagging member, if the run has one. */
   readonly laggardSyncMs: readonly [number, number];
 }
 
@@ -157,8 +157,8 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
     restoredRevisions: root.fork("restored").pick([0, 0, 0, 1, 30]),
     options: {
       ...drawOptions(root.fork("options"), faults),
-      // In the other runs only learners join and leave, and the check would refuse the changes
-      // under test.
+      // Runs with only the edge-case workload add learners that never start. The strict check would
+      // reject the changes under test.
       strictReconfigCheck: operations.includes("members") || !operations.includes("odd"),
       sliceKeys: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
@@ -168,7 +168,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
     },
     walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
     network: drawNetwork(root.fork("network"), faults),
-    // No garbled writes: they are damage, after which a member refuses to start.
+    // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     fates: root.fork("fates").pick([["kept", "lost", "torn"], ["lost"], ["torn", "kept"]]),
     isCold: root.fork("cold").pick([false, true]),
     writeMs: root.fork("write").pick([
@@ -204,7 +204,7 @@ function drawOperations(random: SimRandom, without: ReadonlySet<string>): Operat
 
 function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial<MemberOptions> {
   const tickMs = random.pick([10, 100, 100]);
-  // Short logs, so that a lagging member needs snapshots, and the next entries are gone after each.
+  // With a lagging member, retain few entries, so that it repeatedly needs snapshots.
   const isShort = faults.has("laggard");
   return {
     tickMs,

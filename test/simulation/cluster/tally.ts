@@ -1,17 +1,17 @@
-// Statistics over many runs. The speed is virtual time per CPU time of this process, so it does not
-// depend on other programs on the machine.
+// Aggregates statistics over many runs. Speed is reported as virtual time per CPU time, so that it
+// does not depend on other load on the host.
 
 import type { Run } from "./simulation.ts";
 
 export class Tally {
-  /** The failing seeds by the rule that they break. */
+  /** The failing seeds, grouped by violated rule. */
   readonly failures: Map<string, number[]> = new Map();
   #runs = 0;
   #events = 0;
   #virtualMs = 0;
   readonly #before = process.cpuUsage();
 
-  /** Adds a run. Returns true if it is the first to break its rule. */
+  /** Adds a run. Returns true if it is the first run to violate its rule. */
   add({ plan, events, virtualMs, failure }: Run): boolean {
     this.#runs++;
     this.#events += events;

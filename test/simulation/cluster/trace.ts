@@ -2,7 +2,7 @@
 
 import type { Schedule } from "../sim-clock.ts";
 
-/** How many of the last lines to keep unless the full trace is wanted. */
+/** The number of most recent lines to report, unless the full trace was requested. */
 const LINES_KEPT = 80;
 
 export class Trace {

@@ -1,4 +1,4 @@
-/** A broken invariant: the rule, and how it was broken. */
+/** An invariant violation. `rule` states the invariant and is used to group failures. */
 export class Violation extends Error {
   override name = "Violation";
   readonly rule: string;

@@ -1,5 +1,5 @@
-// The clients' loop: each draws an operation, waits for the response, pauses and draws the next.
-// Every value is written only once, so a wrong value shows which write it came from.
+// The client workload. Each client runs a closed loop: pick a random operation, wait for the
+// response, and pause. Every written value is unique, so a wrong value identifies its write.
 
 import { QUOTA_KEYS } from "../../../src/server/admission/quota-keys.ts";
 import {
@@ -43,11 +43,11 @@ const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const NOTHING = new Uint8Array(0);
 /** The prefix of all keys in runs that set a quota for it. */
 const LIMITED = "k/";
-/** How often a client without responses tries another member. */
+/** The maximum backoff after a request that got no response. */
 const RETRY_MS = 200;
 /**
- * After this many requests, clients slow down. By then the run has shown most of what it can, and
- * another seed finds more in the same time. The later requests keep the cluster busy.
+ * Clients slow down after this number of requests. Further requests rarely find new bugs, so they
+ * only need to keep the cluster active.
  */
 const EAGER_QUESTIONS = 600;
 const CALM_MS = 300;
@@ -163,7 +163,7 @@ export class Workload {
 
   #compact(client: SimClient, done: (result: Result) => void): void {
     const { random } = client;
-    // Compact at a deletion, where etcd has had bugs.
+    // Often compact exactly at a tombstone, where etcd has had bugs.
     const deletion = this.cluster.oracle.changes.findLast(({ kv }) => kv === undefined)?.revision;
     const drawn = Math.max(1, this.#pastRevision(random, 1));
     const revision = deletion !== undefined && random.oneIn(2) ? deletion : drawn;
@@ -171,7 +171,7 @@ export class Workload {
     client.ask(`compact ${revision}`, "/etcdserverpb.KV/Compact", request, done);
   }
 
-  /** The results of these operations are checked at the end, on all members. */
+  /** Sends maintenance requests. Their effects are verified by the final checks. */
   #maintain(client: SimClient, kind: OperationKind, done: (result: Result) => void): void {
     const { random } = client;
     if (kind === "members") {
@@ -198,7 +198,7 @@ export class Workload {
     return `${operations.includes("quotas") ? LIMITED : "k"}${random.below(keyCount)}`;
   }
 
-  /** Sets or removes the quota of the prefix that all keys have. */
+  /** Sets or removes the quota on the workload's key prefix. */
   #limit(client: SimClient, done: (result: Result) => void): void {
     const key = bytes(QUOTA_KEYS + LIMITED);
     const limits = client.random.pick(["", ":1", ":5", "500", ":60", "400K", "400K:60"]);
@@ -310,9 +310,9 @@ export class Workload {
   }
 }
 
-// The leases that clients have created: which ones to use, and when each may expire. Unless
-// revoked, a lease must live for its whole TTL after it was granted or last renewed. We count from
-// the time when the answered request was sent, so the check is slightly weaker than the guarantee.
+// Tracks the clients' leases and checks that none expires early. Unless it is revoked, a lease must
+// last for its full TTL after it was granted or last renewed. A renewal is counted from the time
+// its request was sent, so the check is slightly weaker than the guarantee.
 
 /** How many leases the clients use at a time. */
 const LEASES = 6;
@@ -321,7 +321,7 @@ const ROUNDING_MS = 0.001;
 
 class LeaseBook {
   readonly #cluster: SimCluster;
-  /** The last time at which each lease certainly had its full TTL left. */
+  /** The latest time at which each lease is known to have had its full TTL remaining. */
   readonly #aliveAtMs = new Map<bigint, number>();
   readonly #mayBeRevoked = new Set<bigint>();
   readonly #endedMs = new Map<bigint, number>();
@@ -337,7 +337,7 @@ class LeaseBook {
   }
 
   draw(random: SimRandom): Pick<LeaseGrantRequest, "id" | "ttl"> {
-    // Sometimes ask for an id that is already taken.
+    // Occasionally request an ID that is already in use.
     const id = random.oneIn(10) ? this.some(random) : this.#next++;
     return { id, ttl: random.pick([1, 2, 5, 10, 60]) };
   }
@@ -347,7 +347,7 @@ class LeaseBook {
     return newest > 0n ? newest : 1n;
   }
 
-  /** Returns when a lease has ended; undefined if it lives, or never existed. */
+  /** Returns when a lease was revoked or expired. Undefined if it is active or never existed. */
   endedMs(id: bigint): number | undefined {
     return this.#endedMs.get(id);
   }
@@ -391,7 +391,7 @@ class LeaseBook {
     });
   }
 
-  /** Called when the cluster ends a lease. */
+  /** Called when a revocation is applied, whether from a client or from expiry. */
   #revoked(id: bigint): void {
     const cluster = this.#cluster;
     this.#endedMs.set(id, cluster.world.nowMs);
@@ -405,11 +405,11 @@ class LeaseBook {
   }
 }
 
-// Clients that wait for a lock or an election, on members that may be paused meanwhile. When one is
-// told that it has the lock, this must still be true, or have been true an election timeout ago.
+// The lock and election workload. Checks mutual exclusion: when a client is granted the lock, it
+// must hold it now or have held it within the last election timeout, even if its member was paused.
 
 const NAME = Buffer.from("lock");
-/** The longest time for which a client keeps the lock. */
+/** The maximum time for which a client holds the lock. */
 const HELD_MS = 300;
 const QUEUE = { key: Buffer.from("lock/"), rangeEnd: Buffer.from("lock0") };
 
@@ -417,8 +417,8 @@ class LockBook {
   readonly #cluster: SimCluster;
   readonly #leases: LeaseBook;
   /**
-   * When the place of a lease was last given up; Infinity while the request is under way. Several
-   * clients use a lease, and one may release the lock just before another hears that it has it.
+   * When each lease last released the lock, or Infinity while a release is in flight. Clients share
+   * leases, so one client may release the lock just before another receives its grant.
    */
   readonly #releasedMs = new Map<bigint, number>();
 
@@ -427,7 +427,7 @@ class LockBook {
     this.#leases = leases;
   }
 
-  /** Joins the queue. The client does not wait for its turn, and goes on with other requests. */
+  /** Requests the lock asynchronously, so that the client continues with other requests. */
   act(client: SimClient): void {
     const { node, random, number } = client;
     const lease = this.#leases.some(random);

@@ -1,4 +1,4 @@
-// Counts how many seeds it takes to detect a mutant.
+// Runs the simulator with a mutant on consecutive seeds until one of them detects it.
 
 import { type Run, simulate } from "../cluster/simulation.ts";
 import type { Mutant } from "./mutants.ts";

@@ -1,6 +1,6 @@
-// Bugs that etcd has had, and some that it could have, planted into our members to test the
-// simulator: an undetected mutant reveals a gap in the workload or in the checks. They live outside
-// the product: each replaces a method or wraps a member for one run.
+// Mutation testing for the simulator. Each mutant injects a bug that etcd has had or could have,
+// and an undetected mutant reveals a gap in the workload or the checks. Mutants patch production
+// classes for the duration of one run, so production code contains no hooks for them.
 
 import { peerAddress } from "../../../src/net/peer/dial.ts";
 import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
@@ -28,11 +28,11 @@ import { ackBeforeWritten, openForgetting, openWithTornEntry } from "./wal-mutan
 
 export interface Mutant {
   readonly name: string;
-  /** The number of etcd's issue, if there is one. */
+  /** The corresponding etcd issue, if any. */
   readonly issue?: string;
-  /** Overrides for its runs: a bug in replication, for example, needs several members. */
+  /** Plan overrides. A replication bug, for example, needs more than one member. */
   readonly changes?: Changes;
-  /** Plants the bug. Returns a function that removes it. */
+  /** Injects the bug, and returns a function that removes it. */
   readonly plant: (cluster: SimCluster) => () => void;
 }
 
@@ -85,7 +85,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "loses its vote in a crash",
-    // It takes overlapping elections, and crashes during them.
+    // Requires overlapping elections with crashes during them.
     changes: {
       members: 3,
       faults: ["crash", "loss", "isolate", "halves"],
@@ -98,7 +98,8 @@ export const mutants: readonly Mutant[] = [
     name: "sends acknowledgements before the entries are durable",
     changes: { members: 3 },
     plant() {
-      // The loop asks whether this member leads right after it takes a Ready. Only then answer yes.
+      // Followers pose as leaders for the `isLeader` check that directly follows `ready`, so they
+      // send their messages before the WAL write completes.
       let isTaken = false;
       return all(
         replace(Raft.prototype, "ready", (ready) => {
@@ -191,7 +192,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "a defragmentation commits with an older index",
     issue: "#14685",
-    // It takes a crash before the next entry is committed.
+    // Requires a crash before the next entry is committed.
     changes: {
       members: 1,
       faults: ["crash", "slowDisk"],

@@ -1,4 +1,4 @@
-/** Replaces a method with one that can call the original. */
+/** Replaces `owner[name]` with `make(original)`. Returns a function that restores the original. */
 export function replace<Owner extends object, Name extends keyof Owner>(
   owner: Owner,
   name: Name,

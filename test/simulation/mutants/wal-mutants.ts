@@ -1,4 +1,4 @@
-// Bugs of a write-ahead log, as replacements for its methods.
+// Faulty replacements for `Wal` methods, used by mutants.ts.
 
 import type { WalSnapshot } from "../../../src/storage/wal/read-log.ts";
 import type { Wal, WalOptions } from "../../../src/storage/wal/wal.ts";
@@ -6,7 +6,7 @@ import type { Wal, WalOptions } from "../../../src/storage/wal/wal.ts";
 type Append = Wal["append"];
 type Opening = (options: WalOptions, from: WalSnapshot) => ReturnType<typeof Wal.openSteps>;
 
-/** Acknowledges a write when it starts instead of when it is done. */
+/** Acknowledges an append when it starts instead of when it is durable. */
 export function ackBeforeWritten(append: Append): Append {
   const queues = new WeakMap<Wal, (() => void)[]>();
   return function (this: Wal, entries, hardState, mustSync, done) {
@@ -25,7 +25,7 @@ export function ackBeforeWritten(append: Append): Append {
   };
 }
 
-/** Restores the term, but forgets the vote. */
+/** Recovers the term but not the vote. */
 export function openForgetting(opening: Opening): Opening {
   return function* (options, from) {
     const opened = yield* opening(options, from);
@@ -36,7 +36,7 @@ export function openForgetting(opening: Opening): Opening {
   };
 }
 
-/** Turns the rest of a torn record into an entry. */
+/** Recovers a torn record as an empty entry instead of discarding it. */
 export function openWithTornEntry(opening: Opening): Opening {
   return function* (options, from) {
     let isTorn = false;

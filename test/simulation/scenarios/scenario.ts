@@ -1,30 +1,34 @@
-// Scenarios of a cluster as text. A seed means something else after the code changes; a scenario
-// does not. There is one command per line, and its result must come within a minute of virtual
-// time.
+// An interpreter for scripted cluster scenarios. A seed stops reproducing a bug as soon as the code
+// changes, so regression tests are written as scripts instead. Each line is one command, which must
+// complete within a minute of virtual time.
 //
-//   members 3 snapshotCount=5          a cluster; options of its members; all start
-//   lead 1                             makes member 1 the leader
-//   put a=1 [via=2] [expect=TEXT]      `via` defaults to the leader; TEXT: "none", no response
-//   del a · compact 3 · get a=1        within 2 s, or part of an error
-//   lease 1 5                          grants lease 1 for 5 s
-//   learner URL                        adds a member that has no machine
-//   remove 1 [expect=TEXT]             removes a member
-//   raw 4 0a09                         an entry without any checks: the field's number, its bytes
-//   ask put a=x*3000 [via=2]           like `put`, but does not wait for the response; a long value
-//   fill 50                            this many puts of 2 kB to ten keys
-//   cut 1>2 2>1 · isolate 1 · heal     the network
-//   delay MS                           delays each message and each chunk of a snapshot
-//   crash 1 [keep=torn] · kill 1 · pause 1 MS · stop 1 · start 1
-//   tire 1 MS                          little CPU: the duration of a turn of the event loop
-//   slow 1 MS · fail 1 write 2 EIO     the disk: the duration of a sync; the n-th call fails
-//   run MS · elected                   lets time pass; waits for a leader
-//   campaign 1                         starts an election at once, as if the leader had chosen it
-//   watch 1 a [from=5] [progress]      the guarantees of all watchers are checked at the end
-//   defrag 1
-//   mutant NAME                        the planted bug that this scenario detects (mutants/)
-//   expect 1|all get a=1|a=- [revision=5]
+//   members 3 snapshotCount=5       start a cluster with these member options
+//   lead 1                          transfer leadership to member 1
+//   put a=1 [via=2] [expect=TEXT]   send a request, by default to the leader. TEXT is part of the
+//   del a, compact 3, get a=1       expected error, or "none" for no success within 2 s
+//   async put a=x*3000 [via=2]      do not wait for the response. x*3000 repeats x 3000 times
+//   fill 50                         write 50 values of 2 kB to ten keys
+//   lease 1 5                       grant lease 1 with a TTL of 5 s
+//   learner URL                     add a learner that never starts
+//   remove 1 [expect=TEXT]          remove a member
+//   raw 4 0a09                      propose an unvalidated request: field number and hex bytes
+//   cut 1>2 2>1, isolate 1, heal    cut or restore network links
+//   delay MS                        set the latency of messages and snapshot chunks
+//   crash 1 [keep=torn]             cut the power. `keep` is the fate of unsynced writes
+//   kill 1, stop 1, start 1         SIGKILL, SIGTERM, restart
+//   pause 1 MS                      suspend the process
+//   starve 1 MS                     set the duration of each event-loop iteration
+//   slow 1 MS                       set the fsync latency
+//   fail 1 write 2 EIO              fail the second write from now
+//   run MS                          advance virtual time
+//   elected                         wait for a leader
+//   campaign 1                      start an election immediately, as on MsgTimeoutNow
+//   watch 1 a [from=5] [progress]   create a watcher, whose events are checked at the end
+//   defrag 1                        start a defragmentation
+//   mutant NAME                     name the mutant that this scenario must detect (mutants/)
+//   expect 1|all get a=1|a=- [revision=5]    wait for this local state. "-" means absent
 //
-// At the end all connections heal, all members start, and the final checks of a random run follow.
+// Afterward, the network heals, all members restart, and the simulator's final checks run.
 
 import { MessageType, newMessage } from "../../../src/wire/generated/messages/raft.ts";
 import { encodeMemberRemoveRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
@@ -46,11 +50,11 @@ import type { Fate } from "../sim-tree.ts";
 import { commandOf, requestOf, type Words } from "./words.ts";
 
 const LIMIT_MS = 60_000;
-/** No response within this time is "none". */
+/** How long `expect=none` waits. */
 const NO_RESPONSE_MS = 2000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/** Returns a plan without random faults: only the scenario's commands happen. */
+/** Returns a plan without a random workload or random faults. */
 function planOf(members: number, options: Record<string, unknown>): Plan {
   const plan = drawPlan(1);
   return {
@@ -319,7 +323,7 @@ export class Scenario {
     if (args.includes("progress")) client.progress();
   }
 
-  /** Uses serializable reads, which show this member's own data, and retries until they match. */
+  /** Polls each member's local state with serializable reads until it matches. */
   #expect({ args, options }: Words): void {
     const living = this.cluster.nodes.filter(({ isReady }) => isReady);
     const nodes = args[0] === "all" ? living : [this.#node(args[0])];
@@ -335,7 +339,7 @@ export class Scenario {
     }
   }
 
-  /** Returns how the actual value differs from the expected one; empty if it does not. */
+  /** Describes how the member's state differs from the expected state. Empty if they match. */
   #complaintAt(node: SimNode, expected: string, revision: unknown): string {
     const [key, right] = expected.split("=") as [string, string];
     const member = node.member!;

@@ -1,4 +1,4 @@
-// Every scenario passes, and fails with the planted bug that it is about.
+// Every scenario must pass with the real code, and fail with the mutant that it names.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
