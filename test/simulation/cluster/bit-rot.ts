@@ -27,14 +27,14 @@ export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluste
   file.close();
   const bit = random.below(Math.max(1, bytes * 8));
   disk.flipBit(path, bit);
-  cluster.trace.add(`bit ${bit} of ${path} of m${node.number} changes`);
+  cluster.trace.add(`flip bit ${bit} of ${path} on m${node.number}`);
   const after = logOf(disk);
   if (after instanceof Error) return false;
   try {
     deepStrictEqual(after, before);
   } catch (error) {
     const detail = `bit ${bit} of ${path} of m${node.number}: ${(error as Error).message}`;
-    throw new Violation("damage of the log is detected", detail);
+    throw new Violation("WAL corruption is detected", detail);
   }
   // `logOf` does not read .snap files, so corruption there would only be detected at startup.
   return path.startsWith(WAL);
@@ -62,14 +62,14 @@ export function corruptDatabase(
   if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;
   cluster.count("corruptions");
   if (!isLive && random.oneIn(3)) {
-    cluster.trace.add(`page ${page} of the database of m${node.number} is zeroed`);
+    cluster.trace.add(`zero database page ${page} on m${node.number}`);
     zeroPage(disk, page);
     return;
   }
   // Most pages are nearly empty, so choose a bit in the used part.
   const usedBytes = bytes.subarray(start, start + PAGE_BYTES).findLastIndex((byte) => byte !== 0);
   const bit = 8 * start + random.below(8 * (isLive ? 8 : Math.max(1, usedBytes)));
-  cluster.trace.add(`bit ${bit} of the database of m${node.number} changes`);
+  cluster.trace.add(`flip database bit ${bit} on m${node.number}`);
   disk.flipBit(DATABASE, bit);
 }
 

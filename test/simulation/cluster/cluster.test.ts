@@ -21,13 +21,13 @@ test("random clusters pass all checks", () => {
     for (const [what, count] of counts) total.set(what, (total.get(what) ?? 0) + count);
   }
   // Guard against a vacuous pass: the runs must have exercised the main operations.
-  for (const what of ["answers", "put", "range", "watch", "txn", "fault"]) {
+  for (const what of ["responses", "put", "range", "watch", "txn", "fault"]) {
     const isReached = [...total.keys()].some((name) => name.startsWith(what));
     assert.ok(isReached, `${what}: ${JSON.stringify([...total])}`);
   }
 });
 
-test("a seed replays to the last event", () => {
+test("running the same seed twice produces the same events", () => {
   const changes = { durationMs: DURATION_MS, members: 3 };
   const first = simulate(FIRST_SEED, { changes });
   const second = simulate(FIRST_SEED, { changes });
@@ -36,7 +36,7 @@ test("a seed replays to the last event", () => {
   assert.equal(second.table, first.table);
 });
 
-test("a run can be stopped before an event", () => {
+test("untilEvent stops a run after that number of events", () => {
   const run = simulate(FIRST_SEED, { changes: { members: 3 }, untilEvent: 500 });
   assert.equal(run.failure, undefined);
   assert.equal(run.events, 500);

@@ -49,7 +49,7 @@ export class SimCluster implements NodeObserver {
     if (isFull) {
       network.onDelivered = (to, { type, from, term, index, commit, entries, reject }) => {
         const what = `${type} ${term}/${index}+${entries.length} commit ${commit} ${reject}`;
-        this.trace.add(`m${to} hears ${(from & 0xffffn).toString(16)}: ${what}`);
+        this.trace.add(`m${to} receives from ${(from & 0xffffn).toString(16)}: ${what}`);
       };
     }
     const shared = memberOptions(plan.options);
@@ -97,7 +97,7 @@ export class SimCluster implements NodeObserver {
       if (this.#thrown instanceof ProcessEnd) this.#thrown = undefined;
       const reason = error instanceof ProcessEnd ? error.cause : error;
       node.lastFault = reason as Error;
-      this.trace.add(`m${node.number} does not start: ${reason}`);
+      this.trace.add(`m${node.number} failed to start: ${reason}`);
       if (!this.sickDisks.has(node)) throw reason;
       return false;
     }
@@ -146,13 +146,13 @@ export class SimCluster implements NodeObserver {
     const member = node.member!;
     if (entry.type !== EntryType.Normal || member.status.appliedIndex !== entry.index) return;
     const expected = this.oracle.revisionAt(entry.index);
-    require(member.status.revision === expected, "members are equal at an index", () => {
+    require(member.status.revision === expected, "replicas are identical at each index", () => {
       return `m${node.number} has revision ${member.status.revision} at ${entry.index}, not ${expected}`;
     });
     const value = member.mvcc.checksums.sum;
     const first = this.#checksums.get(entry.index) ?? value;
     this.#checksums.set(entry.index, first);
-    require(value === first, "members are equal at an index", () => {
+    require(value === first, "replicas are identical at each index", () => {
       return `m${node.number} has checksum ${value} at ${entry.index}, not ${first}`;
     });
   }
@@ -198,7 +198,7 @@ export class SimCluster implements NodeObserver {
 
   #bury({ node, life, cause }: ProcessEnd): void {
     if (node.life !== life || !node.isUp) return;
-    this.trace.add(`m${node.number} ends: ${cause}`);
+    this.trace.add(`m${node.number} exited: ${cause}`);
     node.lastFault = cause as Error;
     require(this.sickDisks.has(node), "a process exits only if its disk failed", () => {
       // Operator-facing errors have no stack trace.

@@ -36,7 +36,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   network.faults = { ...network.faults, lossOneIn: Infinity, snapshotCutOneIn: Infinity };
   const areStopped = (): boolean => !cluster.nodes.some(({ isStopping }) => isStopping);
   require(cluster.runUntil(areStopped, RECOVERY_LIMIT_MS), "a member stops in time", () => {
-    return `m${cluster.nodes.find(({ isStopping }) => isStopping)?.number} is still there`;
+    return `m${cluster.nodes.find(({ isStopping }) => isStopping)?.number} is still running`;
   });
   if (mayLose && !plan.operations.includes("members")) loseSome(cluster);
   for (const { machine } of cluster.nodes) {
@@ -56,7 +56,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   awaitRepair(cluster);
   const hasQuota = plan.options.autoMaintenance === "on";
   if (hasQuota) for (const node of cluster.nodes) withoutQuota(node);
-  if (hasQuota || plan.operations.includes("odd")) restartAll(cluster);
+  if (hasQuota || plan.operations.includes("edgeCases")) restartAll(cluster);
   proveLife(cluster);
 }
 
@@ -99,7 +99,7 @@ function restartAll(cluster: SimCluster): void {
   for (let left = RECOVERY_LIMIT_MS; left > 0 && !isQuiet(); left -= RETRY_MS) {
     cluster.runFor(RETRY_MS);
   }
-  require(isQuiet(), "a majority continues", () => "alarms cannot be disarmed");
+  require(isQuiet(), "the cluster recovers with a majority", () => "alarms cannot be disarmed");
 }
 
 /** In about a third of the runs, permanently fails a minority of the members. */
@@ -124,8 +124,8 @@ function awaitRemoved(cluster: SimCluster): void {
     return cluster.upNodes.filter(({ memberId }) => members.isRemoved(memberId!));
   };
   const hasLeader = (): boolean => cluster.leader !== undefined;
-  require(cluster.runUntil(hasLeader, RECOVERY_LIMIT_MS), "a majority continues", () => {
-    return "no member leads";
+  require(cluster.runUntil(hasLeader, RECOVERY_LIMIT_MS), "the cluster recovers with a majority", () => {
+    return "there is no leader";
   });
   // As in etcd, a member that was removed before it received any entries cannot learn of its
   // removal.
@@ -135,9 +135,9 @@ function awaitRemoved(cluster: SimCluster): void {
     node.isLost = true;
   }
   const isSettled = (): boolean => hasLeader() && removedNodes().length === 0;
-  require(cluster.runUntil(isSettled, RECOVERY_LIMIT_MS), "removed members stop for good", () =>
+  require(cluster.runUntil(isSettled, RECOVERY_LIMIT_MS), "removed members shut down", () =>
     removedNodes()
-      .map(({ number }) => `m${number} goes on`)
+      .map(({ number }) => `m${number} is still running`)
       .join(", "));
 }
 
@@ -159,8 +159,8 @@ function proveLife(cluster: SimCluster): void {
     attempt();
     // A delayed request may still remove one of the members.
     const isOver = (): boolean => isWritten || node.isLost;
-    require(cluster.runUntil(isOver, RECOVERY_LIMIT_MS), "a majority continues", () => {
-      return `m${node.number} takes no writes`;
+    require(cluster.runUntil(isOver, RECOVERY_LIMIT_MS), "the cluster recovers with a majority", () => {
+      return `m${node.number} does not accept writes`;
     });
   }
   awaitEqual(cluster, living);
@@ -254,7 +254,7 @@ function readAll(cluster: SimCluster): void {
     attempt();
   }
   const areRead = cluster.runUntil(() => responses === living.length, RECOVERY_LIMIT_MS);
-  require(areRead, "a majority continues", () => "a member cannot be read");
+  require(areRead, "the cluster recovers with a majority", () => "a member does not serve reads");
 }
 
 /** Checks that every prefix quota reservation is released once its request has completed. */
@@ -263,10 +263,12 @@ function awaitFreeQuotas(cluster: SimCluster): void {
     cluster.upNodes.flatMap(({ number, member }) =>
       member!.prefixQuotas.states
         .filter(({ room }) => room.pendingCount > 0)
-        .map(({ prefix, room }) => `m${number} counts ${room.pendingCount} puts below ${prefix}`),
+        .map(
+          ({ prefix, room }) => `m${number} has ${room.pendingCount} pending puts under ${prefix}`,
+        ),
     );
   const areFree = cluster.runUntil(() => held().length === 0, RECOVERY_LIMIT_MS);
-  require(areFree, "quotas count only what is written", () => held().join(", "));
+  require(areFree, "quota reservations are released", () => held().join(", "));
 }
 
 function compareStates(cluster: SimCluster): void {
@@ -295,7 +297,7 @@ function equal(actual: unknown, expected: unknown, what: string): void {
   try {
     deepStrictEqual(actual, expected);
   } catch (error) {
-    throw new Violation("members are equal at the end", `${what}: ${(error as Error).message}`);
+    throw new Violation("replicas converge", `${what}: ${(error as Error).message}`);
   }
 }
 
@@ -312,7 +314,7 @@ function compareHashes(cluster: SimCluster): void {
     cluster.runFor(500);
     known = areEqual();
   }
-  require(known, "hashes are equal at the end", () => hashes().join(" "));
+  require(known, "hashes converge", () => hashes().join(" "));
 }
 
 /** Runs the bolt consistency check right after a commit, when the freelist is exact. */
@@ -333,7 +335,7 @@ function checkLog({ number, machine }: SimNode): void {
   const { snapshots } = Job.finish(snapshotRecordsSteps(machine.disk, "/data/member/wal"));
   const indexes = snapshots.map(({ index }) => index);
   const isAscending = indexes.every((index, at) => at === 0 || indexes[at - 1]! <= index);
-  require(isAscending, "snapshot records ascend", () => {
+  require(isAscending, "WAL snapshot records are in index order", () => {
     return `the log of m${number} has ${indexes.join(", ")}`;
   });
 }

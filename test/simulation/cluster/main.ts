@@ -72,7 +72,7 @@ function one(seed: number): void {
   show(run, isFull || run.failure !== undefined);
   if (run.failure === undefined) {
     const counts = [...run.counts].map(([what, count]) => `${what} ${count}`).join(", ");
-    print(`${until === undefined ? "clean" : "stopped"}: ${counts}`);
+    print(`${until === undefined ? "passed" : "stopped"}: ${counts}`);
     return;
   }
   process.exitCode = 1;
@@ -90,7 +90,7 @@ function many(from: number, count: number): void {
       else if (isNew) show(run, true);
     }
     const done = seed - from + 1;
-    if (done % SEEDS_PER_LINE === 0 && done < count) print(`to seed ${seed}: ${tally.text()}`);
+    if (done % SEEDS_PER_LINE === 0 && done < count) print(`up to seed ${seed}: ${tally.text()}`);
   }
   for (const [rule, seeds] of tally.failures) {
     print(`${seeds.length} × ${rule}: ${seeds.slice(0, 10).join(" ")}`);
@@ -107,7 +107,7 @@ function hunts(from: number, seeds: number): void {
     if (found === undefined) process.exitCode = 1;
     const result =
       found === undefined
-        ? `NOT found by ${seeds} seeds`
+        ? `NOT detected in ${seeds} seeds`
         : `seed ${found.seed}: ${firstLine(found.run.failure!.error)}`;
     print(`${title} ${result}`);
   }

@@ -43,7 +43,7 @@ export class Nemesis {
     this.#random = cluster.world.random.fork("nemesis");
     // These faults apply to the whole run and are not injected as events. Bit rot is excluded from
     // runs with membership changes, where a permanent failure could legitimately cause quorum loss.
-    const not: FaultKind[] = ["loss", "double", "reorder", "snapshotCut", "laggard"];
+    const not: FaultKind[] = ["loss", "duplicate", "reorder", "snapshotCut", "laggard"];
     if (cluster.plan.operations.includes("members")) not.push("bitRot");
     this.#kinds = [...cluster.plan.faults].filter((kind) => !not.includes(kind));
     if (this.#kinds.length > 0) this.#plan();

@@ -133,12 +133,12 @@ export class Oracle {
     if (known !== undefined) {
       const isSame = known.term === term && known.type === type && equal(known.data, data);
       require(isSame, "committed entries never change", () => {
-        return `${member} applies ${term}/${index}, others had ${known.term}/${index}`;
+        return `${member} applied ${term}/${index}, but another member applied ${known.term}/${index}`;
       });
       return;
     }
     require(index === this.index + 1, "entries are applied in order", () => {
-      return `${member} applies ${index} before anyone applied ${this.index + 1}`;
+      return `${member} applied ${index} before any member applied ${this.index + 1}`;
     });
     if (type === EntryType.Normal && data.length > 0) this.#learn(index, data);
     const { revision } = this.model;
@@ -187,7 +187,7 @@ export class Oracle {
     const result = this.#attempt(proposal, request, index);
     this.#recordChanges(records);
     const twice = this.#expected.get(requestId);
-    require(twice === undefined, "a request is applied once", () => {
+    require(twice === undefined, "a request is applied at most once", () => {
       return `${requestId} is at ${twice?.index} and ${index}`;
     });
     const { revision } = this.model;

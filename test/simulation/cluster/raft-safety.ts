@@ -54,7 +54,7 @@ export class RaftSafety {
     // Only compare across restarts: messages that waited for an fsync can be sent after newer ones.
     const before = this.#termsBefore.get(from) ?? 0;
     require(term >= before, "a term survives a crash", () => {
-      return `${hex(from)} says ${term} after ${before}`;
+      return `${hex(from)} sent term ${term} after term ${before}`;
     });
     if (term > (this.#terms.get(from) ?? 0)) this.#terms.set(from, term);
   }
@@ -62,7 +62,7 @@ export class RaftSafety {
   #checkLeader(term: number, id: bigint): void {
     const known = this.#leaders.get(term);
     if (known === id) return;
-    require(known === undefined, "one leader in a term", () => {
+    require(known === undefined, "at most one leader per term", () => {
       return `term ${term} has ${hex(known!)} and ${hex(id)}`;
     });
     this.#leaders.set(term, id);
@@ -71,8 +71,8 @@ export class RaftSafety {
   #checkVote(voter: bigint, term: number, candidate: bigint): void {
     const key = `${voter}/${term}`;
     const known = this.#votes.get(key);
-    require(known === undefined || known === candidate, "a member votes once in a term", () => {
-      return `${hex(voter)} in term ${term} to ${hex(known!)} and ${hex(candidate)}`;
+    require(known === undefined || known === candidate, "a member votes once per term", () => {
+      return `${hex(voter)} voted for both ${hex(known!)} and ${hex(candidate)} in term ${term}`;
     });
     this.#votes.set(key, candidate);
   }

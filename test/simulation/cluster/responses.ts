@@ -112,20 +112,20 @@ export function checkResponse(
   }
   const expected = expectedFor(oracle, question, response);
   if (response instanceof RpcError) {
-    require(response === expected.error, "errors equal the model's", () => {
+    require(response === expected.error, "errors match the model", () => {
       return `${question.name} fails with ${response.message}, not ${expected.error?.message}`;
     });
     return;
   }
-  require(expected.error === null, "errors equal the model's", () => {
+  require(expected.error === null, "errors match the model", () => {
     return `${question.name} succeeds instead of ${expected.error?.message}`;
   });
   const header = checkWrite(question, response, expected);
   require(header !== undefined &&
-    header.revision === expected.revision, "revisions are those of the model", () => {
+    header.revision === expected.revision, "revisions match the model", () => {
     return `${question.name} gets revision ${header?.revision}, not ${expected.revision}`;
   });
-  require(header.memberId === member.id, "a header names its member", () => question.name);
+  require(header.memberId === member.id, "the response header has the member's ID", () => question.name);
 }
 
 /** A prefix quota may reject a put only if it would be full counting all puts in flight. */
@@ -133,7 +133,7 @@ function checkQuotaRefusal({ name, requestId }: Question, { message }: RpcError)
   const [, used, most, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)$/.exec(message) ?? [];
   const pending = PENDING_PUTS_MAX * (unit === "keys" ? 1 : PUT_BYTES_MAX);
   const isFull = requestId === undefined && Number(used) + pending >= Number(most);
-  require(isFull, "only full quotas refuse", () => `${name}: ${message}`);
+  require(isFull, "a quota rejects writes only when it is full", () => `${name}: ${message}`);
 }
 
 function expectedFor(
@@ -147,8 +147,8 @@ function expectedFor(
     const text = response instanceof RpcError ? response.message : "ok";
     throw new Violation("a response comes after its entry was applied", `${name}: ${text}`);
   }
-  require(expected.index > question.indexBefore, "a later request has a later entry", () => {
-    return `${name} is at ${expected.index}, ${question.indexBefore} was applied before`;
+  require(expected.index > question.indexBefore, "writes are ordered in real time", () => {
+    return `${name} has index ${expected.index}, but ${question.indexBefore} was applied before it was sent`;
   });
   return expected;
 }
@@ -178,13 +178,13 @@ function checkWrite(
     case RequestField.LeaseGrant: {
       const { header, id, ttl } = decodeLeaseGrantResponse(response);
       const isRight = id === expected.leaseId && ttl === expected.leaseTtl;
-      require(isRight, "answers equal the model's", () => `${question.name}: ${id} ${ttl}`);
+      require(isRight, "responses match the model", () => `${question.name}: ${id} ${ttl}`);
       return header;
     }
     case RequestField.Alarm: {
       const { header, alarms } = decodeAlarmResponse(response);
       const [actual, right] = [alarms, expected.alarms ?? []].map((one) => alarmTexts(one).join());
-      require(actual === right, "answers equal the model's", () => {
+      require(actual === right, "responses match the model", () => {
         return `${question.name}: ${actual} instead of ${right}`;
       });
       return header;
@@ -197,7 +197,7 @@ function checkWrite(
 }
 
 function same(question: Question, response: Uint8Array, expected: Uint8Array): void {
-  require(Buffer.compare(response, expected) === 0, "answers equal the model's", () => {
+  require(Buffer.compare(response, expected) === 0, "responses match the model", () => {
     const [got, right] = [response, expected].map((bytes) => Buffer.from(bytes).toString("latin1"));
     return `${question.name}: ${JSON.stringify(got)} instead of ${JSON.stringify(right)}`;
   });
@@ -216,17 +216,18 @@ function checkRange(
     return;
   }
   const { header } = decodeRangeResponse(response);
-  require(header?.memberId === member.id, "a header names its member", () => name);
+  require(header?.memberId === member.id, "the response header has the member's ID", () => name);
   const at = header.revision;
   require(at <= oracle.revision, "reads return committed data only", () => {
-    return `${name} is of ${at}, ${oracle.revision} is the newest`;
+    return `${name} returned revision ${at}, but the latest is ${oracle.revision}`;
   });
   if (!request.serializable) {
     require(at >= question.revisionBefore, "a read sees all earlier writes", () => {
-      return `${name} is of ${at}, ${question.revisionBefore} was there before`;
+      return `${name} returned revision ${at}, but ${question.revisionBefore} was applied before it was sent`;
     });
     const isGone = request.revision > 0 && request.revision < question.compactBefore;
-    require(!isGone, "compacted revisions cannot be read", () => `${name} of ${request.revision}`);
+    require(!isGone, "compacted revisions cannot be read", () =>
+      `${name} at revision ${request.revision}`);
   }
   require(request.revision <= at, "future revisions cannot be read", () =>
     `${name}: ${request.revision}`);
@@ -242,12 +243,12 @@ function checkRangeError(
 ): void {
   const { revision, serializable } = request;
   const isKnown = DECIDED.has(error);
-  require(isKnown, "errors equal the model's", () => `${question.name}: ${error.message}`);
+  require(isKnown, "errors match the model", () => `${question.name}: ${error.message}`);
   const isFuture = error === Errors.FutureRev;
   const isRight = isFuture
     ? serializable || revision > question.revisionBefore
     : error === Errors.Compacted && revision < oracle.model.compactRevision;
-  require(isRight && revision > 0, "errors equal the model's", () => {
-    return `${question.name} of ${revision}: ${error.message}`;
+  require(isRight && revision > 0, "errors match the model", () => {
+    return `${question.name} at revision ${revision}: ${error.message}`;
   });
 }

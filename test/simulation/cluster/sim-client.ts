@@ -44,7 +44,7 @@ export class SimClient {
     const { oracle } = cluster;
     const question: Question = {
       name: `c${this.number} at m${node.number}: ${name}`,
-      ...{ path, request, username: this.username },
+      path, request, username: this.username,
       askedAtMs: schedule.nowMs,
       revisionBefore: oracle.revision,
       indexBefore: oracle.index,
@@ -61,7 +61,7 @@ export class SimClient {
     schedule.after(CLIENT_TIMEOUT_MS, () => end(undefined, "no response"));
     schedule.after(this.random.between(...WAY_MS), () => {
       if (!node.isReady) {
-        schedule.after(1, () => end(undefined, "not there"));
+        schedule.after(1, () => end(undefined, "connection refused"));
         return;
       }
       node.machine.clock.whenAwake(() => this.#arrive(node, question, end));
@@ -78,7 +78,7 @@ export class SimClient {
     const answered = (response: Uint8Array | RpcError): void => {
       checkResponse(cluster.oracle, member, question, response);
       const isResponse = response instanceof Uint8Array;
-      cluster.count(isResponse ? "answers" : "refusals");
+      cluster.count(isResponse ? "responses" : "errors");
       const text = isResponse ? "ok" : response.message;
       cluster.world.schedule.after(this.random.between(...WAY_MS), () => end(response, text));
     };

@@ -85,9 +85,9 @@ export class SimWatchers {
       return live.every(({ node }) => node.member!.watch.lag().watchers === 0);
     };
     require(cluster.runUntil(isCaughtUp, 60_000), "watchers catch up", () =>
-      "a watcher never does");
+      "a watcher is still unsynced");
     cluster.runFor(100);
-    require(isCaughtUp(), "watchers catch up", () => "a watcher is behind again");
+    require(isCaughtUp(), "watchers catch up", () => "a watcher became unsynced again");
     for (const { client } of live) {
       for (const watch of client.live.values()) watch.completeThrough = revision;
     }
@@ -158,7 +158,7 @@ export class SimWatchers {
       Math.max(1, client.member.mvcc.compactRevision),
     ]);
     return {
-      ...{ key: bytes(key), rangeEnd: bytes(rangeEnd), startRevision },
+      key: bytes(key), rangeEnd: bytes(rangeEnd), startRevision,
       prevKv: random.oneIn(2),
       fragment: random.oneIn(2),
       progressNotify: random.oneIn(3),

@@ -25,7 +25,7 @@ export const FAULTS = [
   "bridge",
   "oneWay",
   "loss",
-  "double",
+  "duplicate",
   "reorder",
   "clog",
   "snapshotCut",
@@ -51,8 +51,8 @@ export const OPERATIONS = [
   "hash",
   "moveLeader",
   "members",
-  "odd",
-  "accounts",
+  "edgeCases",
+  "auth",
   "quotas",
 ] as const;
 export type OperationKind = (typeof OPERATIONS)[number];
@@ -81,8 +81,8 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
   hash: 1,
   moveLeader: 1,
   members: 1,
-  odd: 4,
-  accounts: 3,
+  edgeCases: 4,
+  auth: 3,
   quotas: 2,
 };
 
@@ -151,7 +151,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
     seed,
     memberCount: changes.members ?? memberCount,
     durationMs: changes.durationMs ?? durationMs,
-    ...{ clientCount, keyCount, thinkMs, faults, faultEveryMs, operations },
+    clientCount, keyCount, thinkMs, faults, faultEveryMs, operations,
     hasLargeValues: quotaBytes > 0,
     lots: operations.flatMap((kind) => Array<OperationKind>(WEIGHTS[kind]).fill(kind)),
     restoredRevisions: root.fork("restored").pick([0, 0, 0, 1, 30]),
@@ -159,7 +159,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
       ...drawOptions(root.fork("options"), faults),
       // Runs with only the edge-case workload add learners that never start. The strict check would
       // reject the changes under test.
-      strictReconfigCheck: operations.includes("members") || !operations.includes("odd"),
+      strictReconfigCheck: operations.includes("members") || !operations.includes("edgeCases"),
       sliceKeys: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
       consistencyCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
@@ -231,7 +231,7 @@ function drawNetwork(random: SimRandom, faults: ReadonlySet<FaultKind>): Network
   return {
     ...CALM,
     lossOneIn: faults.has("loss") || faults.has("laggard") ? random.pick([5, 20, 100]) : Infinity,
-    doubleOneIn: faults.has("double") ? random.pick([5, 20, 100]) : Infinity,
+    doubleOneIn: faults.has("duplicate") ? random.pick([5, 20, 100]) : Infinity,
     snapshotCutOneIn: faults.has("snapshotCut") ? random.pick([2, 4]) : Infinity,
     delayMs: random.pick([[0.1, 0.3], [0.5, 5], [1, 40], RTT_20_MS]),
     reorders: faults.has("reorder"),

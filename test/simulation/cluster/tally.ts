@@ -33,7 +33,7 @@ export class Tally {
     const minutes = (this.#virtualMs / 60_000).toFixed(0);
     return (
       `${failed} of ${this.#runs} failed; ${minutes} virtual minutes, ` +
-      `${rate} per minute of CPU (${perSeed} s a seed, ${perEvent} µs an event)`
+      `${rate} per CPU minute (${perSeed} s per seed, ${perEvent} µs per event)`
     );
   }
 }

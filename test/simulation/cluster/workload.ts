@@ -143,10 +143,10 @@ export class Workload {
         this.#locks.act(client);
         done(NOTHING);
         break;
-      case "odd":
+      case "edgeCases":
         this.#odd.act(client, done);
         break;
-      case "accounts":
+      case "auth":
         this.#accounts.act(client, done);
         break;
       case "quotas":
@@ -236,7 +236,7 @@ export class Workload {
     const { random } = client;
     const [key, rangeEnd] = this.#interval(random);
     const request = encodeRangeRequest({
-      ...{ key: bytes(key), rangeEnd: bytes(rangeEnd), limit: random.pick([0, 0, 0, 1, 3]) },
+      key: bytes(key), rangeEnd: bytes(rangeEnd), limit: random.pick([0, 0, 0, 1, 3]),
       sortOrder: random.pick([0, 0, 0, 1, 2]),
       sortTarget: random.pick([0, 0, 0, 1, 2, 3, 4]),
       keysOnly: random.oneIn(8),
@@ -399,8 +399,8 @@ class LeaseBook {
     const ttl = cluster.oracle.model.leases.get(id)!;
     const aliveMs = cluster.world.nowMs - this.#aliveAtMs.get(id)!;
     cluster.count("expired");
-    require(aliveMs >= ttl * 1000 - ROUNDING_MS, "a lease lives for its TTL", () => {
-      return `lease ${id} of ${ttl} s ends ${(aliveMs / 1000).toFixed(3)} s after it was renewed`;
+    require(aliveMs >= ttl * 1000 - ROUNDING_MS, "a lease does not expire before its TTL", () => {
+      return `lease ${id} with a TTL of ${ttl} s expired ${(aliveMs / 1000).toFixed(3)} s after renewal`;
     });
   }
 }
@@ -465,16 +465,16 @@ class LockBook {
     this.#cluster.count("locks");
     const endedMs = this.#leases.endedMs(lease);
     require(endedMs === undefined ||
-      world.nowMs - endedMs < electionMs, "a lock is granted to a lease that lives", () => {
-      return `lease ${lease} ended ${world.nowMs - endedMs!} ms before it got the lock`;
+      world.nowMs - endedMs < electionMs, "a lock is granted only to an active lease", () => {
+      return `lease ${lease} expired ${world.nowMs - endedMs!} ms before it was granted the lock`;
     });
     const all = encodeRangeRequest({ ...QUEUE, sortTarget: SortTarget.CREATE });
     const { kvs } = oracle.range(decodeRangeRequest(all), oracle.revision);
     const place = kvs.findIndex((kv) => kv.lease === lease);
     const releasedMs = this.#releasedMs.get(lease) ?? Number.NEGATIVE_INFINITY;
     const isRight = place <= 0 || world.nowMs - releasedMs < electionMs;
-    require(isRight, "one client at a time has a lock", () => {
-      return `lease ${lease} has place ${place} in the queue`;
+    require(isRight, "locks are mutually exclusive", () => {
+      return `lease ${lease} was granted the lock at queue position ${place}`;
     });
   }
 }

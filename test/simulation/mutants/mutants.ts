@@ -68,7 +68,7 @@ const keepsNoTombstone = (): (() => void) =>
 
 export const mutants: readonly Mutant[] = [
   {
-    name: "answers before a quorum has the entry",
+    name: "responds before a quorum has the entry",
     changes: { members: 3 },
     plant: () =>
       replace(Tracker.prototype, "committed", (committed) => {
@@ -78,7 +78,7 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "answers before its own log is synced",
+    name: "responds before its WAL is synced",
     issue: "#14370",
     changes: { members: 1 },
     plant: () => replace(Wal.prototype, "append", ackBeforeWritten),
@@ -95,7 +95,7 @@ export const mutants: readonly Mutant[] = [
     plant: () => replace(Wal, "openSteps", openForgetting),
   },
   {
-    name: "sends acknowledgements before the entries are durable",
+    name: "acknowledges entries before they are durable",
     changes: { members: 3 },
     plant() {
       // Followers pose as leaders for the `isLeader` check that directly follows `ready`, so they
@@ -119,7 +119,7 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "commits the changes of an entry without its index",
+    name: "commits an entry's changes without the applied index",
     issue: "#13766",
     plant: () =>
       replace(Mvcc.prototype, "end", (end) => {
@@ -131,7 +131,7 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "the revision goes back after a compaction and a crash",
+    name: "regresses the revision after a compaction and a crash",
     issue: "#17780",
     plant(cluster) {
       cluster.onStarted = (node) => {
@@ -147,12 +147,12 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "compaction removes a deletion at the compact revision",
+    name: "removes a tombstone at the compact revision",
     issue: "#18089",
     plant: keepsNoTombstone,
   },
   {
-    name: "watchers miss a deletion at the compact revision",
+    name: "drops a delete event at the compact revision",
     issue: "#19179",
     plant() {
       let compacted = 0;
@@ -173,12 +173,12 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "progress is reported before the events are sent",
+    name: "sends a progress notification ahead of earlier events",
     issue: "#15220",
     plant: () => replace(store, "isUpToDate", () => () => true),
   },
   {
-    name: "a watcher of a future revision gets earlier events",
+    name: "sends events from before a future start revision",
     issue: "#20221",
     plant: () =>
       replace(store, "create", (create) => {
@@ -190,7 +190,7 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "a defragmentation commits with an older index",
+    name: "commits a stale applied index during defragmentation",
     issue: "#14685",
     // Requires a crash before the next entry is committed.
     changes: {
@@ -223,7 +223,7 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "a leader serves reads without confirming that it leads",
+    name: "serves reads without confirming leadership",
     issue: "#20418",
     changes: { members: 3 },
     plant: () =>
@@ -234,12 +234,12 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "records its own snapshot after a newer one from the leader",
+    name: "records a local snapshot after a newer one from the leader",
     changes: { members: 3 },
     plant: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
   },
   {
-    name: "forgets the database that it was installing when it was killed",
+    name: "loses a received snapshot if killed during installation",
     changes: {
       members: 3,
       without: ["members"],
@@ -249,7 +249,7 @@ export const mutants: readonly Mutant[] = [
     plant: () => replace(DataDir.prototype, "useReceivedDatabase", () => () => false),
   },
   {
-    name: "accepts a torn entry at the end of its log",
+    name: "accepts a torn entry at the end of the WAL",
     plant: () => replace(Wal, "openSteps", openWithTornEntry),
   },
   {
@@ -261,7 +261,7 @@ export const mutants: readonly Mutant[] = [
       ),
   },
   {
-    name: "commits entries of earlier terms by counting members",
+    name: "commits entries from earlier terms by counting replicas",
     changes: {
       members: 5,
       without: ["members"],
@@ -290,18 +290,18 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "keeps its old users when it receives a snapshot",
+    name: "keeps stale auth state after installing a snapshot",
     issue: "#14571",
     changes: { members: 3 },
     plant: () => replace(AuthStore.prototype, "adopt", () => () => {}),
   },
   {
-    name: "votes for candidates with an incomplete log",
+    name: "votes for a candidate whose log is behind",
     changes: { members: 3 },
     plant: () => replace(RaftLog.prototype, "isUpToDate", () => () => true),
   },
   {
-    name: "an unusable peer URL ends the process",
+    name: "crashes on an invalid peer URL",
     changes: { members: 3, without: ["members"] },
     plant: () =>
       replace(SimNetwork.prototype, "addPeer", (addPeer) => {
@@ -315,19 +315,19 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "the last voter can be removed",
+    name: "allows removing the last voter",
     changes: { members: 1, without: ["members"] },
     plant: () => replace(Members.prototype, "isLastVoter", () => () => false),
   },
   {
-    name: "an entry that cannot be applied ends the process",
+    name: "crashes on an entry that cannot be applied",
     plant: () =>
       replace(ApplyOutcome.prototype, "skip", () => (reason) => {
         throw new Error(reason);
       }),
   },
   {
-    name: "leases expire after half of their TTL",
+    name: "expires leases after half of their TTL",
     plant: () =>
       replace(LeaseTimers.prototype, "add", (add) => {
         return function (this: LeaseTimers, timer) {

@@ -98,7 +98,7 @@ export class Scenario {
   }
 
   get cluster(): SimCluster {
-    if (this.#cluster === undefined) throw new Error("a scenario begins with `members`");
+    if (this.#cluster === undefined) throw new Error("a scenario must begin with `members`");
     return this.#cluster;
   }
 
@@ -115,7 +115,7 @@ export class Scenario {
       case "learner":
         this.#ask(words);
         break;
-      case "ask":
+      case "async":
         this.#send(commandOf(words.args.join(" "))!, words);
         break;
       case "remove":
@@ -133,7 +133,7 @@ export class Scenario {
         this.#lead(this.#node(words.args[0]!));
         break;
       case "elected":
-        this.#until(() => this.cluster.leader?.isReady === true, "no member leads");
+        this.#until(() => this.cluster.leader?.isReady === true, "there is no leader");
         break;
       case "run":
         this.cluster.runFor(Number(words.args[0]));
@@ -163,18 +163,21 @@ export class Scenario {
     this.#prepare(cluster);
     this.#workload = new Workload(cluster);
     for (const node of cluster.nodes) cluster.start(node);
-    this.#until(() => cluster.nodes.every(({ isReady }) => isReady), "not all are ready");
+    this.#until(
+      () => cluster.nodes.every(({ isReady }) => isReady),
+      "not all members became ready",
+    );
   }
 
   #node(name: string | number | boolean | undefined): SimNode {
     if (name !== undefined) return this.cluster.nodes[Number(name) - 1]!;
-    this.#until(() => this.cluster.leader?.isReady === true, "no member leads");
+    this.#until(() => this.cluster.leader?.isReady === true, "there is no leader");
     return this.cluster.leader!;
   }
 
   #until(condition: () => boolean, complaint: string | (() => string)): void {
     const isTrue = this.cluster.runUntil(condition, LIMIT_MS);
-    require(isTrue, "a scenario has its results", () =>
+    require(isTrue, "scenario expectation", () =>
       typeof complaint === "string" ? complaint : complaint());
   }
 
@@ -194,14 +197,14 @@ export class Scenario {
     const reply = this.#send(words, words);
     if (expect === "none") {
       this.cluster.runFor(NO_RESPONSE_MS);
-      require(!(reply.result instanceof Uint8Array), "a scenario has its results", () =>
-        "it is answered");
+      require(!(reply.result instanceof Uint8Array), "scenario expectation", () =>
+        "the request unexpectedly succeeded");
       return;
     }
     this.#until(() => reply.isDone, "no response");
     const text =
       reply.result instanceof Uint8Array ? "ok" : (reply.result?.message ?? "no response");
-    require(text.includes(`${expect ?? "ok"}`), "a scenario has its results", () =>
+    require(text.includes(`${expect ?? "ok"}`), "scenario expectation", () =>
       `the response is ${text}`);
     if (words.command === "get" && reply.result instanceof Uint8Array) {
       const { kvs } = decodeRangeResponse(reply.result);
@@ -219,7 +222,7 @@ export class Scenario {
     });
     this.#until(() => text !== "", "no response");
     const isRight = text.includes(`${options["expect"] ?? "ok"}`);
-    require(isRight, "a scenario has its results", () => `the response is ${text}`);
+    require(isRight, "scenario expectation", () => `the response is ${text}`);
   }
 
   #propose(field: number, request: Uint8Array): void {
@@ -229,7 +232,7 @@ export class Scenario {
 
   #compare(expected: string, value: string | undefined): void {
     const [key, right] = expected.split("=");
-    require(`${value ?? "-"}` === right, "a scenario has its results", () =>
+    require(`${value ?? "-"}` === right, "scenario expectation", () =>
       `${key} is ${value ?? "-"}`);
   }
 
@@ -245,7 +248,7 @@ export class Scenario {
         isAsked = false;
       });
       return false;
-    }, `m${node.number} does not lead`);
+    }, `m${node.number} did not become the leader`);
   }
 
   #network({ command, args }: Words): void {
@@ -277,15 +280,15 @@ export class Scenario {
         break;
       case "stop":
         node.stop(() => {});
-        this.#until(() => !node.isUp, "it does not stop");
+        this.#until(() => !node.isUp, "the member did not stop");
         break;
       case "start":
-        require(cluster.start(node), "a scenario has its results", () => String(node.lastFault));
+        require(cluster.start(node), "scenario expectation", () => String(node.lastFault));
         break;
       case "pause":
         node.machine.pause(Number(args[1]));
         break;
-      case "tire":
+      case "starve":
         node.machine.clock.turnMs = Number(args[1]);
         break;
       case "slow":
@@ -328,7 +331,7 @@ export class Scenario {
     const living = this.cluster.nodes.filter(({ isReady }) => isReady);
     const nodes = args[0] === "all" ? living : [this.#node(args[0])];
     for (const node of nodes) {
-      let complaint = "it is not ready";
+      let complaint = "the member is not ready";
       this.#until(
         () => {
           if (node.isReady) complaint = this.#complaintAt(node, args[2]!, options["revision"]);

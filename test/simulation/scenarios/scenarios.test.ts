@@ -14,15 +14,15 @@ for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".txt"))) 
   const text = readFileSync(join(FOLDER, name), "utf8");
   const mutantName = /^mutant (.*)$/m.exec(text)?.[1];
 
-  test(`${name} has the expected results`, () => {
+  test(`${name} passes`, () => {
     new Scenario().play(text);
   });
 
   if (mutantName === undefined) continue;
   covered.add(mutantName);
-  test(`${name} detects its bug: ${mutantName}`, () => {
+  test(`${name} detects the mutant that ${mutantName}`, () => {
     const mutant = mutants.find((one) => one.name === mutantName);
-    assert.ok(mutant !== undefined, "the mutant exists");
+    assert.ok(mutant !== undefined, `unknown mutant: ${mutantName}`);
     let takeOut = (): void => {};
     const scenario = new Scenario((cluster) => {
       takeOut = mutant.plant(cluster);
@@ -35,7 +35,7 @@ for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".txt"))) 
   });
 }
 
-test("every planted bug has a scenario", () => {
+test("every mutant has a scenario", () => {
   const missing = mutants.map(({ name }) => name).filter((name) => !covered.has(name));
   assert.deepEqual(missing, []);
 });
