@@ -1,5 +1,5 @@
-// Automatic compaction in virtual time: checks the tables of etcd's maintenance manual, on the
-// retention schedule alone and on a whole member under writes.
+// Checks the auto-compaction schedule against the examples in etcd's maintenance guide, first in
+// isolation and then on a complete member under write load.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -33,7 +33,7 @@ class Bench {
   readonly compacted: string[] = [];
   readonly lines: [string, Fields][] = [];
   isLeader = true;
-  /** The errors with which the next compactions fail. */
+  /** Errors to return for the next compactions, in order. */
   readonly failures: RpcError[] = [];
   readonly #maintenance: AutoMaintenance;
 
@@ -188,7 +188,7 @@ test("the longest and the shortest period work, and compaction can be disabled a
   assert.deepEqual(stopped.runTo(HOUR_MS), []);
 });
 
-/** Runs a member under steady puts. Returns what its log says about compactions. */
+/** Runs a member under a steady write load, and returns its log lines about compactions. */
 function member(setting: AutoCompaction | undefined, putsPerMinute: number, minutes: number) {
   const world = new SimWorld(5);
   const logged: string[] = [];

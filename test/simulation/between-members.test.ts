@@ -1,4 +1,5 @@
-// Behaviour that members of other etcd versions rely on, and that a cluster of ours would not test.
+// Behavior that etcd members and tools depend on, and that a Quorate-only cluster would not
+// exercise.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -23,7 +24,7 @@ function diskOf(cluster: SmallCluster, at: number): Disk {
 
 type LogEntry = WalContents["entries"][number];
 
-/** Returns all entries of a member that has not truncated its log yet. */
+/** Returns all WAL entries of a member that has not taken a snapshot yet. */
 function logOf(cluster: SmallCluster, at: number): readonly LogEntry[] {
   return readLog(diskOf(cluster, at), WAL, NO_SNAPSHOT).contents.entries;
 }
@@ -78,7 +79,7 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   }
 });
 
-/** Returns a stopped member and the files that it had some snapshots earlier. */
+/** Returns a stopped member, and a copy of its files from several snapshots earlier. */
 function twoStates(): { cluster: SmallCluster; disk: Disk; older: Map<string, Uint8Array> } {
   const cluster = new SmallCluster(1, 1, { snapshotCount: 5, snapshotCatchupEntries: 1 });
   const disk = diskOf(cluster, 1);

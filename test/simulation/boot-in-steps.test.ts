@@ -1,4 +1,5 @@
-// A start that reads a lot of data must regularly yield the thread to signals, probes and systemd.
+// A long startup must yield to the event loop regularly, so that signals, health probes and systemd
+// notifications are still handled.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -40,7 +41,7 @@ test("a member pauses for other work while it reads a large log and database", (
   let pauses = 0;
   let step = steps.next();
   for (; step.done !== true; step = steps.next()) pauses++;
-  // It yields after each 4 MiB of the log, which is read twice, and after 5,000 database records.
+  // Startup yields after every 4 MiB of WAL, which is read twice, and every 5,000 database records.
   assert.ok(pauses >= 5, `${pauses} pauses`);
   const member = createMember(parts, step.value);
   assert.equal(member.status.revision, revision);

@@ -1,6 +1,6 @@
 import type { Disk } from "../../src/io/io.ts";
 
-/** Returns the whole content of a file, as a process that opens it now would read it. */
+/** Returns the current contents of a file. */
 export function contentOf(disk: Disk, path: string): Uint8Array {
   const file = disk.open(path, { mode: "read" });
   const bytes = new Uint8Array(file.sizeBytes());
@@ -9,7 +9,7 @@ export function contentOf(disk: Disk, path: string): Uint8Array {
   return bytes;
 }
 
-/** Replaces a file as an operator does who puts back an older one. */
+/** Replaces a file, as an operator would when restoring an older copy. */
 export function replaceFile(disk: Disk, path: string, bytes: Uint8Array): void {
   disk.remove(path);
   const file = disk.open(path, { mode: "create" });

@@ -1,4 +1,4 @@
-// Damages database files on a simulated disk.
+// Helpers that corrupt database files on a simulated disk.
 
 import type { SimDisk } from "./sim-disk.ts";
 

@@ -1,4 +1,5 @@
-// The contract of Disk, tested on the real implementation and on the simulated one.
+// Runs the same contract tests against the real and the simulated `Disk`, so that they cannot
+// drift.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -82,7 +83,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         const file = disk.open(`${root}/a`, { mode: "create", durable: true });
         const large = new Uint8Array(1_000_003).map((_, at) => at * 7);
         await Promise.all([written(file, large, 10), written(file, text("0123456789"), 0)]);
-        // Beyond the end, too, which the `read` reports.
+        // Prefetching past the end of the file is allowed.
         await new Promise<void>((done) => file.prefetch(10, 3_000_000, done));
         const back = new Uint8Array(large.length);
         file.read(back, 10);

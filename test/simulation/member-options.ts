@@ -1,4 +1,4 @@
-// The options of members in the simulated world, unless a test wants others.
+// Default options for simulated members.
 
 import { buildConfig, FlagValues } from "../../src/daemon/config/flags.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
@@ -26,7 +26,7 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
   };
 }
 
-/** Options with which auto-maintenance has something to do soon: a small quota, batches and log. */
+/** Returns options that trigger auto-maintenance quickly: a small quota, batches and raft log. */
 export function autoMaintenanceOptions(quotaBackendBytes: number): Partial<MemberOptions> {
   return {
     autoMaintenance: "on",

@@ -1,6 +1,6 @@
-// A whole member in the simulated world that is written to, crashes at any moment and restarts. It
-// must keep every acknowledged write and contain nothing that was not written, and a seed must
-// replay exactly.
+// Crash-recovery test of a single member. The member receives writes and loses power at random
+// times. After each restart, it must have every acknowledged write and no value that was never
+// written.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -26,7 +26,7 @@ const KEYS = 8;
 const START_LIMIT_MS = 60_000;
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
-/** Returns small limits, so that rare situations happen in every run. */
+/** Returns small random limits, so that every run takes snapshots and commits batches. */
 function optionsFor(random: { below(bound: number): number }): MemberOptions {
   return memberOptions({
     preVote: random.below(2) === 0,
@@ -39,9 +39,7 @@ function optionsFor(random: { below(bound: number): number }): MemberOptions {
   });
 }
 
-/**
- * What the test knows about a key: its acknowledged value, and later ones whose outcome is unknown.
- */
+/** A key's last acknowledged write, and the later writes whose outcome is unknown. */
 interface Known {
   revision: number;
   value: string;
@@ -62,7 +60,7 @@ class Run {
 
   play(): void {
     const machine = this.world.machine(1n);
-    // No garbled writes: they are damage, after which a member refuses to start.
+    // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     machine.disk.fates = ["kept", "lost", "torn"];
     const random = this.world.random.fork("workload");
     for (let crash = 0; crash <= CRASHES; crash++) {
@@ -127,7 +125,7 @@ class Run {
 
   #verify(member: Member): void {
     let problems: string[] | undefined;
-    // Check right after a commit, when the list of free pages is exact.
+    // Check right after a commit, when the freelist is exact.
     member.backend.commit(() => {
       problems = member.backend.problems();
     });

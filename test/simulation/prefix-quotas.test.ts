@@ -1,5 +1,5 @@
-// Prefix quotas in a cluster: every member enforces them, also one that has received a snapshot.
-// They do not affect how committed entries are applied.
+// Prefix quotas in a cluster. Every member enforces them before proposing, even after installing a
+// snapshot. They never affect how committed entries are applied.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -73,7 +73,7 @@ test("all members apply what a member without the check has let through, and sta
   const cluster = started(4);
   cluster.put(cluster.member(1), `${QUOTA_KEYS}/jobs/`, ":0");
   settle(cluster);
-  // The harness proposes without checking quotas, like a Go member.
+  // The harness proposes without checking quotas, as an etcd member would.
   for (const member of cluster.running) cluster.put(member, `/jobs/${member.id}`, "1");
   settle(cluster);
   assert.deepEqual(cluster.failures, []);

@@ -1,5 +1,5 @@
-// A leader that refuses a configuration change appends an empty entry instead. That entry looks
-// like the first one of a new leader, but it must not extend the leases.
+// When a raft leader rejects a configuration change, it appends an empty entry instead. That looks
+// like a new leader's first entry, but unlike a leader change it must not extend leases.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -11,9 +11,7 @@ import { SmallCluster } from "./small-cluster.ts";
 const LEASE = 7n;
 const TTL_SECONDS = 60;
 
-/**
- * Proposes an empty change twice in one turn, so the second one comes before the first is applied.
- */
+/** Proposes two no-op changes at once. Raft rejects the second because the first is pending. */
 function changeTwice(cluster: SmallCluster, leader: Member): string[] {
   const { peerUrls } = leader.members.find(leader.id)!;
   const responses: string[] = [];

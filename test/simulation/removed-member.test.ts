@@ -1,4 +1,4 @@
-// The alarm of a member that is removed from its cluster.
+// A removed member's alarms must not keep blocking the cluster's writes.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -34,7 +34,7 @@ test("the alarms of a member end when it is removed, and others stay", () => {
   for (const { alarms } of cluster.running.map(({ status }) => status)) {
     assert.ok(alarms.every(({ memberID }) => memberID === 1n));
   }
-  // An entry that was on its way may raise the alarm again.
+  // An in-flight proposal can raise the alarm again after the removal.
   alarm(leader, gone.id, AlarmType.NOSPACE);
   assert.ok(cluster.until(() => leader.status.alarms.length === 3));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));

@@ -1,5 +1,5 @@
-// A replaced member joins while clients write at full speed. The others keep truncating the entries
-// that it needs, so it receives snapshots, and its own messages may be lost.
+// A replacement member joins under heavy write load. The leader keeps compacting the entries that
+// it needs, so it receives several snapshots, and its own proposals may be dropped.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -13,10 +13,7 @@ const OPTIONS = { snapshotCount: 50, snapshotCatchupEntries: 100, backendBatchIn
 /** Members 1 to 3 form the cluster; member 4 replaces the removed one. */
 const NEWCOMER = 4;
 const WRITERS = 8;
-/**
- * Well below the 7 s after which a lost proposal times out, so that no step can depend on that
- * timeout.
- */
+/** Well below the 7 s proposal timeout, so that the test fails if joining has to wait for one. */
 const READY_WITHIN_MS = 3000;
 
 function changed(
@@ -32,7 +29,7 @@ function changed(
   return result!;
 }
 
-/** Runs some concurrent clients that each write again as soon as they get a response. */
+/** Starts closed-loop writers that run until the test ends. */
 function writeOn(cluster: SmallCluster, member: Member): void {
   const next = (): void => cluster.put(member, "k", "v", next);
   for (let writer = 0; writer < WRITERS; writer++) next();
@@ -44,7 +41,7 @@ test("a member that replaces another one is soon ready, even under load", () => 
     cluster.world.network.faults = { ...CALM, delayMs: [1, 3] };
     cluster.startAll();
     assert.ok(cluster.awaitReady());
-    // The leader only accepts the change when members have been connected for a while.
+    // The strict reconfiguration check requires members to have been connected for 5 s.
     cluster.world.runFor(6000);
     const leader = cluster.leader!;
     writeOn(cluster, leader);

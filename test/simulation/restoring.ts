@@ -1,5 +1,5 @@
-// Backups for simulated clusters, and members that are restored from them as by "etcdutl snapshot
-// restore".
+// Disaster recovery for simulated clusters: backups, `etcdutl snapshot restore`, and
+// `--force-new-cluster`.
 
 import assert from "node:assert/strict";
 import { silentLogger } from "../../src/base/log.ts";
@@ -17,7 +17,7 @@ const LIMIT_MS = 60_000;
 interface Backup {
   /** The database file. */
   readonly bytes: Uint8Array;
-  /** The puts that made its content, each with a revision of its own. */
+  /** The puts that produced the contents, one revision each. */
   readonly puts: readonly { readonly key: string; readonly value: string }[];
 }
 
@@ -28,7 +28,7 @@ interface RestoreChanges {
 
 const made = new Map<string, Backup>();
 
-/** Returns a backup with `count` revisions, which also has a lease if `hasLease`. */
+/** Returns a cached backup with `count` puts and, if `hasLease` is true, one lease. */
 export function backupOf(count: number, hasLease = false): Backup {
   const name = `${count} ${hasLease}`;
   let backup = made.get(name);
@@ -49,7 +49,7 @@ export function backupOf(count: number, hasLease = false): Backup {
   return backup;
 }
 
-/** Restores one member of a new cluster. It must not run. */
+/** Restores a data directory for one member of a new cluster. The member must be stopped. */
 export function restoreMember(
   world: SimWorld,
   machine: SimMachine,
@@ -82,7 +82,7 @@ export function restoreMember(
   machine.kill();
 }
 
-/** Changes the member's files as --force-new-cluster does before a start. */
+/** Applies --force-new-cluster to a stopped member's data directory. */
 export async function force(cluster: SmallCluster, at: number): Promise<void> {
   const { clock, disk } = cluster.world.machine(BigInt(at)).start();
   let isDone = false;
@@ -93,7 +93,7 @@ export async function force(cluster: SmallCluster, at: number): Promise<void> {
   const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
     isDone = true;
   });
-  forced.catch(() => {}); // The last line throws it.
+  forced.catch(() => {}); // Rethrown by the final await.
   while (!isDone) {
     cluster.world.runFor(1);
     // Let the pending promises run.

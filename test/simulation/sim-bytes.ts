@@ -1,8 +1,8 @@
 const PAGE_BYTES = 4096;
 
 /**
- * The content of a simulated file. Zeros that were never overwritten take no memory. Pages are
- * shared with other images and with the written buffers, and copied before a partial change.
+ * The contents of a simulated file, as a sparse array of copy-on-write pages. Pages are shared with
+ * clones and with the buffers passed to `write`, and are copied before a partial update.
  */
 export class SimBytes {
   readonly #pages: (Uint8Array | undefined)[] = [];
@@ -28,7 +28,7 @@ export class SimBytes {
     return count;
   }
 
-  /** The caller must not change `bytes` afterwards. */
+  /** Retains `bytes`, so the caller must not modify it afterward. */
   write(bytes: Uint8Array, position: number): void {
     for (let at = 0; at < bytes.length; ) {
       const offset = (position + at) % PAGE_BYTES;
@@ -77,7 +77,7 @@ export class SimBytes {
   }
 
   #setPage(number: number, page: Uint8Array, isOwn: number): Uint8Array {
-    // Fill up the array, because arrays with holes are slow.
+    // Pad the array, because V8 is slower on arrays with holes.
     while (this.#pages.length < number) {
       this.#pages.push(undefined);
       this.#isOwn.push(0);

@@ -1,5 +1,5 @@
-// Virtual time. `Schedule` is the heap of all future events of a simulation, ordered by (time,
-// insertion). A `SimClock` is the clock of one process.
+// Virtual time for a discrete-event simulation. `Schedule` is the priority queue of all future
+// events, ordered by time and then by insertion order. `SimClock` is one process's view of it.
 
 import type { Clock, Timer } from "../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
@@ -14,7 +14,7 @@ export class Schedule {
   readonly #heap: SimEvent[] = [];
   #inserted = 0;
   #nowMs = 0;
-  /** A hash of the time and number of every event that ran: equal seeds give equal hashes. */
+  /** A running hash of all executed events, for verifying that a seed is deterministic. */
   hash = 0;
   eventCount = 0;
 
@@ -44,7 +44,7 @@ export class Schedule {
     return this.#heap[0]?.atMs ?? Infinity;
   }
 
-  /** Moves the time forward to `timeMs` if no event comes before. */
+  /** Advances the time to `timeMs`. The caller must have run all earlier events. */
   advanceTo(timeMs: number): void {
     this.#nowMs = Math.max(this.#nowMs, timeMs);
   }
@@ -96,9 +96,9 @@ const WALL_START_MS = 1_767_225_600_000;
 export class SimClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #schedule: Schedule;
-  /** The error of this machine's wall clock. */
+  /** The offset of this machine's wall clock from the true time. */
   skewMs = 0;
-  /** The duration of a turn of the event loop. With 0, work in slices takes no time. */
+  /** The duration of one event-loop iteration. If 0, sliced work takes no virtual time. */
   turnMs = 0;
   #pausedUntilMs = 0;
   #alive = true;
@@ -127,9 +127,7 @@ export class SimClock implements Clock {
     this.#schedule.after(this.turnMs, () => this.#run(timer));
   }
 
-  /**
-   * Pauses the process (SIGSTOP, a long garbage collection): events that come due run afterwards.
-   */
+  /** Suspends the process, like SIGSTOP or a long GC pause. Due events run when it resumes. */
   pause(durationMs: number): void {
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#schedule.nowMs + durationMs);
   }
@@ -142,14 +140,14 @@ export class SimClock implements Clock {
     return this.#pausedUntilMs > this.#schedule.nowMs;
   }
 
-  /** Runs `task` now, or when the process resumes; never if it has died. */
+  /** Runs `task` now, or when a paused process resumes. Does nothing if the process is dead. */
   whenAwake(task: () => void): void {
     if (!this.#alive) return;
     if (this.#pausedUntilMs <= this.#schedule.nowMs) task();
     else this.endOfTurn(task);
   }
 
-  /** Ends the process: none of its scheduled events will run. */
+  /** Kills the process, which cancels all of its scheduled events. */
   kill(): void {
     this.#alive = false;
   }

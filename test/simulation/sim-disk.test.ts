@@ -28,7 +28,10 @@ function durableFile(disk: SimDisk, path: string, options: { durable?: boolean }
   return file;
 }
 
-/** Returns the possible contents after a crash of a file with 1 KiB of ones written over zeros. */
+/**
+ * Runs `act` on a file of two zeroed sectors and crashes, once per seed. Returns the distinct
+ * outcomes, with one character per sector: "0" for zeros, "1" for ones and "?" for garbage.
+ */
 function outcomes(act: (file: File, bench: Bench) => void, count = 200): Set<string> {
   const seen = new Set<string>();
   for (let seed = 0; seed < count; seed++) {

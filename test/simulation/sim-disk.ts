@@ -1,7 +1,9 @@
-// A simulated disk that loses data as real disks do. Reads and name changes take no virtual time;
-// writes and syncs complete after a random delay, in any order. At a crash every write whose sync
-// has not finished is independently kept, lost, torn at a sector or half garbled. Every creation,
-// rename or removal not covered by `syncDirectory` may be undone. Tests can make any call fail.
+// A simulated disk with a pessimistic crash model. Reads and directory operations take no virtual
+// time. Asynchronous writes and syncs complete after a random delay, in any order.
+//
+// On power loss, each unsynced write is independently kept, lost, torn at a sector boundary, or
+// partly replaced with garbage. Each create, rename or remove that `syncDirectory` has not covered
+// may be undone. Tests can also inject an error into any call.
 
 import { assert } from "../../src/base/assert.ts";
 import type { Clock, Disk, Done, File, OpenOptions } from "../../src/io/io.ts";
@@ -45,14 +47,14 @@ const FATES: readonly Fate[] = ["kept", "lost", "torn", "garbled"];
 export interface SimDiskOptions {
   readonly clock: Clock;
   readonly random: SimRandom;
-  /** What may happen to an unsynced write at a crash. */
+  /** The possible outcomes of an unsynced write on power loss. */
   readonly fates?: readonly Fate[];
-  /** How long an asynchronous write or sync takes: [low, high). */
+  /** The latency range of asynchronous writes and syncs: [low, high). */
   readonly writeMs?: readonly [number, number];
   readonly syncMs?: readonly [number, number];
 }
 
-/** Thrown by every call after `dieAt`: the machine has lost its power. */
+/** Thrown by every call after the power loss that `dieAt` scheduled. */
 export class PowerLoss extends Error {
   override name = "PowerLoss";
 }
@@ -76,15 +78,15 @@ export class SimDisk implements Disk {
   #callsUntilDeath = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   roomBytes: number = Number.POSITIVE_INFINITY;
-  /** True if the system has only those pages in memory that were prefetched. */
+  /** If true, the OS page cache contains only pages that were prefetched. */
   isCold = false;
-  /** The numbers of those pages, in whichever file. */
+  /** The prefetched page numbers. For simplicity, all files share this set. */
   readonly cachedPages: Set<number> = new Set();
-  /** The number of reads that have waited for other pages. */
+  /** The number of reads that missed the page cache, and so would have blocked. */
   waitedCount = 0;
-  /** Asynchronous writes and syncs in progress, which a crash now may tear. */
+  /** The number of asynchronous operations in flight. */
   underWay = 0;
-  /** Incremented by a crash: files and operations of an earlier epoch belong to a dead process. */
+  /** Incremented on every crash or kill, which invalidates open files and pending operations. */
   epoch = 0;
 
   constructor(options: SimDiskOptions) {
@@ -95,7 +97,7 @@ export class SimDisk implements Disk {
     this.syncMs = options.syncMs ?? [0.05, 0.5];
   }
 
-  /** Makes the n-th call of this kind from now (1 is the next) fail once. */
+  /** Fails the nth call of `operation` from now, where 1 is the next call. */
   failAt(operation: Operation | "any", n: number, code: FaultCode): void {
     this.#faults.push({ operation, code, remaining: n });
   }
@@ -105,7 +107,7 @@ export class SimDisk implements Disk {
     this.#callsUntilDeath = Infinity;
   }
 
-  /** Makes the n-th and all later calls throw PowerLoss; the test then calls `crash`. */
+  /** Makes the nth and all later calls throw `PowerLoss`. The test should then call `crash`. */
   dieAt(n: number): void {
     this.#callsUntilDeath = n - 1;
   }
@@ -114,7 +116,7 @@ export class SimDisk implements Disk {
     return this.#callsUntilDeath < 0;
   }
 
-  /** Drops open files, locks and operations in progress, and decides the fate of unsynced data. */
+  /** Simulates power loss: drops open files, locks and pending operations, and may lose data. */
   crash(): void {
     this.#root = this.#root.afterCrash(this.random, this.fates);
     this.epoch++;
@@ -122,7 +124,7 @@ export class SimDisk implements Disk {
     this.clearFaults();
   }
 
-  /** Ends the process but not the system: written data stay, open files and locks are released. */
+  /** Simulates process death: releases open files and locks, but keeps unsynced data. */
   kill(): void {
     this.#root.abandon(this.random);
     this.epoch++;
@@ -130,7 +132,7 @@ export class SimDisk implements Disk {
     this.clearFaults();
   }
 
-  /** Returns a disk as a crash now could leave it. This disk is not affected. */
+  /** Returns a copy in a state that a crash could produce now. This disk is not affected. */
   crashedCopy(clock: Clock, random: SimRandom): SimDisk {
     const { fates, writeMs, syncMs } = this;
     const copy = new SimDisk({ clock, random, fates, writeMs, syncMs });
@@ -206,7 +208,7 @@ export class SimDisk implements Disk {
     fromParent.set(fromName, undefined, change);
   }
 
-  /** Gives a file a second name, as an operator may do. */
+  /** Creates a hard link. */
   link(from: string, to: string): void {
     const [parent, name] = this.#parentOf(to, "link");
     parent.set(name, this.#fileNode(from, "link"));
@@ -240,7 +242,7 @@ export class SimDisk implements Disk {
     });
   }
 
-  /** Counts the call. @throws the fault planned for it */
+  /** Counts a call, and throws if an error was scheduled for it. */
   count(operation: Operation, path: string): void {
     const error = this.countQuietly(operation, path);
     if (error !== null) throw error;
@@ -331,7 +333,7 @@ class SimFile implements File {
   readCached(target: Uint8Array, position: number): boolean {
     if (this.#isCached(position, target.length))
       return this.read(target, position) === target.length;
-    // The system leaves the part that it had.
+    // A failed read may have partly filled the buffer, so poison it.
     target.fill(0xcd);
     return false;
   }
@@ -458,7 +460,7 @@ class SimFile implements File {
     return this.#disk.random.between(low, high);
   }
 
-  /** Returns the part that a failing write has written: up to the end of a sector, or nothing. */
+  /** Returns the prefix that a failed write leaves on disk. It ends at a sector boundary. */
   #partOf(bytes: Uint8Array, position: number): Uint8Array {
     const before = position % SECTOR_BYTES;
     const sectors = Math.ceil((before + bytes.length) / SECTOR_BYTES);

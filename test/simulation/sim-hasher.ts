@@ -1,5 +1,5 @@
-// Hashes passwords without bcrypt: it takes as long in virtual time, but no CPU time. The "hash"
-// contains the plain password, so that a test can see where it ends up.
+// A fake bcrypt that takes as long in virtual time but uses no CPU. The "hash" is a reversible
+// encoding of the password.
 
 import type { Clock } from "../../src/io/io.ts";
 import type { PasswordHasher } from "../../src/server/auth/passwords.ts";

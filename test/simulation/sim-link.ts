@@ -1,15 +1,13 @@
-// One direction between two members, as the sender sees it. The link is up when the process at the
-// peer's URL is the expected member. The sender notices a change late: immediately when the process
-// dies, and after a timeout when packets are lost.
+// One direction of the connection between two members, from the sender's point of view. The link is
+// up if the process at the peer's URL is the expected member. The sender detects a dead process
+// almost immediately (connection reset), but detects a partition only after a timeout.
 
 import type { SimNetwork } from "./sim-network.ts";
 
-/** How often to redial, and when to close a silent link (rafthttp: 100 ms, 5 s). */
+/** The redial delay, and the timeout for a silent link. rafthttp uses 100 ms and 5 s. */
 const REDIAL_MS: readonly [number, number] = [1, 120];
 const SILENCE_MS: readonly [number, number] = [500, 5500];
-/**
- * Limits the messages in flight per link; etcd's transport drops messages above the same number.
- */
+/** The limit on messages in flight per link. etcd's transport drops messages at the same limit. */
 const IN_FLIGHT_MAX = 4096;
 
 export class SimLink {
@@ -31,8 +29,8 @@ export class SimLink {
   }
 
   /**
-   * The machine at one of the peer's URLs; undefined if there is none. As in rafthttp, a URL at
-   * which another member answers leads to the next one.
+   * The machine that the peer's URLs resolve to, if any. As in rafthttp, a URL that reaches a
+   * different member is skipped in favor of the next URL.
    */
   get target(): bigint | undefined {
     let first: bigint | undefined;
@@ -73,7 +71,7 @@ export class SimLink {
     return other?.isRemoved(handlers.memberId) === true && fabric.passes(target!, machine);
   }
 
-  /** Called when the network has changed: schedules the time at which this end notices. */
+  /** Called after any network change. Schedules the event at which the sender detects it. */
   refresh(): void {
     if (!this.#isPeer || this.#isChecking) return;
     const isUp = this.activeSinceMs !== undefined;

@@ -1,12 +1,12 @@
-// The network between the members of a simulated cluster. The sender encodes every message and the
-// receiver decodes it. In between it may be lost, delayed, duplicated or reordered. Tests can cut,
-// slow down and heal each direction between two machines. Sockets are not simulated, but one
-// guarantee of the real transport is: an unreachable peer is eventually reported.
+// The simulated peer network. Messages are encoded by the sender and decoded by the receiver, and
+// in between they may be dropped, delayed, duplicated or reordered. Tests can cut, slow down and
+// heal each direction between two machines. Sockets are not simulated, but like the real transport,
+// the network eventually reports an unreachable peer.
 //
-//   port.send ─ encode ─► in flight (delay) ─► cut? gone? paused? ─ decode ─► handlers.message
+//   send ─ encode ─► in flight ─► partitioned? dead? paused? ─ decode ─► handlers.message
 //
-// Machines are known by number and by URL (`urlOf`), members by their ids. As in reality, members
-// find a peer at the URL from the membership.
+// A machine has a number and a URL (`urlOf`), whereas a member has an ID. As in production, a
+// member reaches a peer through the URL in the cluster membership.
 
 import type {
   Network,
@@ -28,14 +28,14 @@ import type { SimRandom } from "./sim-random.ts";
 import { SnapshotTransfer } from "./sim-transfer.ts";
 
 export interface NetworkFaults {
-  /** One in this many messages is lost or duplicated; Infinity for none. */
+  /** Each message is dropped or duplicated with probability 1/n. Infinity means never. */
   lossOneIn: number;
   doubleOneIn: number;
-  /** One in this many snapshot transfers breaks in the middle. */
+  /** Each snapshot transfer is interrupted with probability 1/n. */
   snapshotCutOneIn: number;
-  /** How long a message travels: [low, high). */
+  /** The range of one-way latencies: [low, high). */
   delayMs: readonly [number, number];
-  /** Messages may overtake each other; otherwise a link keeps their order, as TCP does. */
+  /** If true, messages may be reordered. Otherwise each link is FIFO, like TCP. */
   reorders: boolean;
   /** The size of each chunk of a snapshot. */
   snapshotPieceBytes: number;
@@ -69,9 +69,9 @@ export class SimNetworkFabric {
   /** The host and port that the real transport derives from each URL. */
   readonly #addresses = new Map<string, string>();
   readonly #cuts = new Set<string>();
-  /** Extra delays by direction, and when they end. */
+  /** Temporary extra latency, by direction. */
   readonly #clogs = new Map<string, { extraMs: number; untilMs: number }>();
-  /** Called with each message as the receiver decodes it, for the checkers. */
+  /** Hooks for tracing and invariant checks. */
   onDelivered: ((to: bigint, message: Message) => void) | undefined;
   onSent: ((message: Message) => void) | undefined;
 
@@ -82,7 +82,7 @@ export class SimNetworkFabric {
     this.faults = { ...faults };
   }
 
-  /** Connects a new process on this machine, in place of the previous one. */
+  /** Attaches a new process on `machine`, replacing the previous process. */
   attach(machine: bigint, clock: SimClock): SimNetwork {
     this.detach(machine);
     this.#machines.add(machine);
@@ -177,7 +177,7 @@ export class SimNetworkFabric {
   }
 }
 
-/** The network as one process sees it. */
+/** One process's interface to the network. */
 export class SimNetwork implements Network {
   readonly fabric: SimNetworkFabric;
   readonly machine: bigint;
@@ -212,12 +212,12 @@ export class SimNetwork implements Network {
 
   removePeer(id: bigint): void {
     this.#links.delete(id);
-    // The removed member's streams close; when it redials, it learns why.
+    // The removed member's streams close. It learns of its removal when it redials.
     this.fabric.listening();
   }
 
   send(messages: readonly Message[]): void {
-    // Code of a process that has ended may still be running.
+    // A killed process may still be unwinding its current event.
     if (!this.clock.isAlive) return;
     for (const message of messages) {
       this.fabric.onSent?.(message);
@@ -287,8 +287,7 @@ export class SimNetwork implements Network {
   // --- called by the fabric and its links
 
   /**
-   * Called when the process has ended. Its own handlers are not called; the peers notice by
-   * themselves.
+   * Called when the process dies. Its handlers are not called, and peers detect the failure later.
    */
   die(): void {
     this.handlers = undefined;
@@ -314,8 +313,8 @@ export class SimNetwork implements Network {
   }
 
   /**
-   * Like rafthttp's handlers: refuses other clusters, tells removed members, remembers unknown
-   * ones.
+   * Mirrors rafthttp's handlers: rejects other clusters, notifies removed members, and registers
+   * unknown senders as remotes.
    */
   admits(sender: SimNetwork): boolean {
     const { handlers } = this;

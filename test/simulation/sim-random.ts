@@ -4,7 +4,7 @@ import type { Random } from "../../src/io/io.ts";
 const RANGE_32 = 2 ** 32;
 const BOUND_MAX = 2 ** 48;
 
-/** A small, fast random generator (sfc32) that gives the same numbers on every platform. */
+/** A seeded PRNG (sfc32) that produces the same sequence on every platform. */
 export class SimRandom implements Random {
   readonly #seed: string;
   #a: number;
@@ -49,12 +49,12 @@ export class SimRandom implements Random {
     return new SimRandom(`${this.#seed}/${label}`);
   }
 
-  /** Returns true once in `count` draws on average. */
+  /** Returns true with probability 1/`count`. */
   oneIn(count: number): boolean {
     return this.below(count) === 0;
   }
 
-  /** Returns a uniform fraction in [low, high). */
+  /** Returns a uniformly distributed real number in [low, high). */
   between(low: number, high: number): number {
     return low + (this.next32() / RANGE_32) * (high - low);
   }

@@ -5,7 +5,7 @@ import { MessageType, newMessage } from "../../src/wire/generated/messages/raft.
 import { CALM, urlOf } from "./sim-network.ts";
 import { SimWorld } from "./world.ts";
 
-/** One transfer: the callbacks on both sides, and the received data. */
+/** Sets up one snapshot transfer, and records the callbacks on both sides and the received data. */
 class Transfer {
   readonly world: SimWorld;
   readonly content: Uint8Array;

@@ -1,7 +1,6 @@
-// A snapshot transfer: the message, then the database in chunks. The sender sends the next chunk
-// when the receiver has taken the previous one. The transfer may break at any chunk: the link is
-// cut, one side dies, the receiver refuses, or by chance. Each side that is still alive is
-// notified.
+// A simulated snapshot transfer: the raft message, followed by the database in chunks, one chunk in
+// flight at a time. It can fail at any chunk because of a partition, a crash on either side, a
+// receiver error or an injected fault. Each surviving side is notified.
 
 import type { SnapshotSink, SnapshotSource } from "../../src/io/io.ts";
 import { decodeMessage } from "../../src/wire/generated/messages/raft.ts";
@@ -19,7 +18,7 @@ export class SnapshotTransfer {
   readonly #database: SnapshotSource;
   readonly #done: (isOk: boolean) => void;
   readonly #onEnd: () => void;
-  /** The transfer breaks after this many bytes. */
+  /** The offset of the injected failure, or Infinity. */
   readonly #breaksAt: number;
   #receiver: SimNetwork | undefined;
   #sink: SnapshotSink | undefined;
@@ -58,7 +57,7 @@ export class SnapshotTransfer {
     });
   }
 
-  /** Called when the sending process has died, and its file with it. */
+  /** Called when the sending process dies, which also closes its file. */
   senderDied(): void {
     if (this.#isOver) return;
     this.#finish();
@@ -99,7 +98,7 @@ export class SnapshotTransfer {
     this.#onEnd();
   }
 
-  /** Runs `task` after one trip to the receiver, if the link is up. */
+  /** Runs `task` on the receiver after the one-way latency. Retries while the link is cut. */
   #cross(task: () => void): void {
     const { fabric, machine } = this.#sender;
     const { target } = this.#link;
@@ -170,7 +169,9 @@ export class SnapshotTransfer {
     });
   }
 
-  /** Aborts the transfer when it has made no progress for a while. */
+  /**
+   * Aborts the transfer if the receiver is unreachable and nothing has progressed in `SILENCE_MS`.
+   */
   #watch(): void {
     const before = this.#progress;
     this.#sender.clock.after(SILENCE_MS, () => {

@@ -1,11 +1,11 @@
-// Files and directories of a simulated disk. Each has the content that readers see and the content
-// that would survive a crash.
+// The files and directories of a simulated disk. Each has a visible state, which readers see, and a
+// durable state, which survives power loss.
 //
-//   write ──► in flight ──► visible, at risk ──► sync finished: survives
-//                 └── crash: kept, lost, torn or garbled, each write for itself ──┘
+//   write ──► in flight ──► visible, at risk ──► synced: durable
+//                 └── power loss: each write is kept, lost, torn or garbled
 //
-// A change is at risk until the sync that covers it has finished. Changes reach the surviving
-// content in the order in which they became visible.
+// A change is at risk until a sync that covers it has completed. Changes are applied to the durable
+// state in the order in which they became visible.
 
 import { SimBytes } from "./sim-bytes.ts";
 import type { SimRandom } from "./sim-random.ts";
@@ -21,7 +21,7 @@ export interface Change {
   /** The written bytes; undefined if the file was truncated or extended to `position`. */
   readonly bytes: Uint8Array | undefined;
   synced: boolean;
-  /** True if the sync that covered the change has failed: no later sync makes it survive. */
+  /** True if a sync that covered this change failed. As on Linux, later syncs do not retry it. */
   orphaned: boolean;
 }
 
@@ -58,7 +58,7 @@ export class SimFileNode {
     if (done > 0) this.#atRisk = this.#atRisk.slice(done);
   }
 
-  /** Flips one bit, both for readers and in the surviving content. */
+  /** Flips one bit in both the visible and the durable state. */
   flipBit(bit: number): void {
     const position = Math.floor(bit / 8);
     for (const image of [this.visible, this.#durable]) {
@@ -69,9 +69,7 @@ export class SimFileNode {
     }
   }
 
-  /**
-   * The process has died but not the system: each operation in progress has either happened or not.
-   */
+  /** Handles process death: each in-flight write either completes or is dropped. */
   abandon(random: SimRandom): void {
     for (const change of this.inFlight) if (random.oneIn(2)) this.apply(change);
     this.inFlight.clear();
@@ -90,10 +88,7 @@ export class SimFileNode {
 
 export type SimNode = SimFileNode | SimDirectoryNode;
 
-/**
- * One creation, removal or rename. Both names of a rename share it, so they survive or fail
- * together.
- */
+/** Identifies a create, remove or rename. The two halves of a rename share it, so it is atomic. */
 type NameChange = object;
 
 interface Naming {
@@ -119,10 +114,7 @@ export class SimDirectoryNode {
     this.locks.clear();
   }
 
-  /**
-   * Returns the changes that a sync starting now would cover. Names change in order, so it is a
-   * prefix.
-   */
+  /** Returns the changes that a sync starting now would cover. */
   unsynced(): readonly Naming[] {
     return this.#atRisk.slice();
   }
@@ -136,8 +128,8 @@ export class SimDirectoryNode {
   }
 
   /**
-   * `done` maps the nodes already copied, because a partly surviving rename leaves a node with two
-   * names.
+   * Returns a post-crash copy. `done` maps nodes to their copies, because a node can end up with
+   * two names when only some renames survive.
    */
   afterCrash(
     random: SimRandom,

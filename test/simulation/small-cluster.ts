@@ -1,4 +1,4 @@
-// A few members in the simulated world, for tests that control every step.
+// A simulated cluster for scripted tests. Unlike cluster/, it has no random workload or faults.
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
@@ -41,7 +41,7 @@ export class SmallCluster {
   program: ((wallMs: number, at: number) => ProcessStats) | undefined;
   /** Returns the memory of a member's process. If unset, memory has no limit. */
   memory: ((at: number) => ProcessMemory) | undefined;
-  /** Called when the process of a member would end. */
+  /** Called on a fatal error, which would make the real process exit. */
   onFatal: (at: number, error: Error) => void = (_, error) => assert.fail(error);
 
   constructor(seed: number, size: number, options: Partial<MemberOptions> = {}) {
@@ -82,7 +82,6 @@ export class SmallCluster {
     for (let at = 1; at <= this.#size; at++) this.start(at);
   }
 
-  /** Returns the options of a member. */
   optionsOf(at: number, options: Partial<MemberOptions> = {}): MemberOptions {
     const numbers = Array.from({ length: this.#size }, (_, index) => index + 1);
     return {
@@ -97,7 +96,7 @@ export class SmallCluster {
 
   start(at: number, options: Partial<MemberOptions> = {}): Member {
     const machine = this.world.machine(BigInt(at));
-    // No garbled writes: they are damage, after which a member refuses to start.
+    // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     machine.disk.fates = ["kept", "lost", "torn"];
     const world = machine.start();
     const { program } = this;
@@ -127,7 +126,7 @@ export class SmallCluster {
     this.#members.delete(at);
   }
 
-  /** Ends the process; its written data stay. */
+  /** Simulates SIGKILL. Unlike `crash`, this preserves unsynced writes. */
   kill(at: number): void {
     this.world.machine(BigInt(at)).kill();
     this.#members.delete(at);
@@ -183,7 +182,7 @@ export class SmallCluster {
     for (let at = 0; at < count; at++) this.put(member, `${prefix}${at}`, `value ${at}`);
   }
 
-  /** Returns a list that grows with the main revision of every event from now on. */
+  /** Watches all keys. Returns a live array to which each event's revision is appended. */
   watchAll(member: Member): number[] {
     const revisions: number[] = [];
     const sink = {
@@ -205,7 +204,7 @@ export class SmallCluster {
     return revisions;
   }
 
-  /** Returns the indexes of the snapshots in the member's log, its own and those from leaders. */
+  /** Returns the indexes of the snapshot records in the member's WAL, both local and received. */
   snapshotsOf(member: Member): number[] {
     const { disk } = this.world.machine(BigInt(this.numberOf(member)));
     return validSnapshots(disk, "/data/member/wal")
@@ -234,7 +233,7 @@ export class SmallCluster {
     return this.world.runUntil(condition, LIMIT_MS);
   }
 
-  /** Returns this member's own value, without asking the others. */
+  /** Reads a value from the member's local state, like a serializable read. */
   read(member: Member, key: string): string | undefined {
     const request = encodeRangeRequest({ key: Buffer.from(key) });
     const view = new RangeView();

@@ -38,8 +38,7 @@ function connect(world: SimWorld, id: bigint, heard: Partial<PeerHandlers>): Sim
 }
 
 /**
- * Runs two members that count each other's messages; every delivery sends a reply with a random
- * delay.
+ * Runs two members that reply to each other's messages after a random delay, on a lossy network.
  */
 function pingPong(seed: number): { hash: number; log: string[] } {
   const world = new SimWorld(seed);

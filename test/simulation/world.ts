@@ -1,8 +1,8 @@
-// A whole cluster in one process, from one seed: virtual time, simulated disks, one network. The
-// loop takes one event after the other and runs it. Nothing else runs, so a seed replays exactly.
+// The simulated environment: virtual time, a disk per machine, and one network, all driven by one
+// seed. Events run one at a time and nothing else runs, so a seed always reproduces the same run.
 //
 //   const world = new SimWorld(seed);
-//   const machine = world.machine(1n);        // keeps its disk over crashes
+//   const machine = world.machine(1n);        // its disk persists across crashes
 //   const io = machine.start();               // clock, disk and network of one process
 //   world.runFor(1000);
 //   machine.crash(); machine.start(); …
@@ -14,7 +14,7 @@ import { SimDisk } from "./sim-disk.ts";
 import { SimNetworkFabric } from "./sim-network.ts";
 import { SimRandom } from "./sim-random.ts";
 
-/** Limits the events of a run; one that needs more is stuck in a loop. */
+/** A run that exceeds this number of events is assumed to be in a livelock. */
 const EVENTS_MAX = 50_000_000;
 
 export class SimWorld {
@@ -30,7 +30,7 @@ export class SimWorld {
     this.network = new SimNetworkFabric(this.schedule, this.random.fork("network"));
   }
 
-  /** A hash of all events: equal for equal seeds. */
+  /** A hash of all executed events, which is the same for the same seed. */
   get hash(): number {
     return this.schedule.hash;
   }
@@ -65,7 +65,7 @@ export class SimWorld {
     this.schedule.advanceTo(endMs);
   }
 
-  /** Like `runUntil`, for code with promises: all of them settle between two events. */
+  /** Like `runUntil`, but runs pending promise callbacks between events. */
   async settleUntil(condition: () => boolean, limitMs: number = Infinity): Promise<boolean> {
     const endMs = this.nowMs + limitMs;
     for (;;) {
@@ -76,7 +76,7 @@ export class SimWorld {
   }
 }
 
-/** One computer, whose disk outlives its processes. */
+/** A simulated host. Its disk persists across process restarts. */
 export class SimMachine {
   readonly id: bigint;
   readonly disk: SimDisk;
@@ -109,13 +109,13 @@ export class SimMachine {
     };
   }
 
-  /** Cuts the power: timers, messages and writes in progress are lost, and unsynced data may be. */
+  /** Cuts the power. Timers and pending operations are dropped, and unsynced data may be lost. */
   crash(): void {
     this.#stop();
     this.disk.crash();
   }
 
-  /** Simulates `kill -9`: data passed to the operating system stay. */
+  /** Simulates SIGKILL. Writes that have reached the kernel are preserved. */
   kill(): void {
     this.#stop();
     this.disk.kill();

@@ -1,4 +1,5 @@
-// Helpers for tests of members that must refuse to start without changing their data.
+// Helpers for testing that a member fails to start with a clear error and leaves its data
+// unchanged.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -13,7 +14,7 @@ import { Bucket, MetaKey } from "../../src/storage/schema.ts";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
 import type { Ports } from "./ports.ts";
 
-/** Far longer than a refusal takes; a process that still runs then is killed. */
+/** Kills a process that unexpectedly keeps running. */
 const END_TIMEOUT_MS = 300_000;
 
 interface LogLine {
@@ -24,7 +25,7 @@ interface LogLine {
   readonly [field: string]: unknown;
 }
 
-/** How a process ended (exit code or signal) and what it printed. */
+/** A process's exit code or signal, and its combined stdout and stderr. */
 interface Ended {
   readonly how: number | NodeJS.Signals;
   readonly text: string;
@@ -75,7 +76,7 @@ export function lastWords({ how, text }: Ended): string {
   return alarming[0]!.error!;
 }
 
-/** Starts our member, which must refuse and leave the directory unchanged. Returns its error. */
+/** Asserts that startup fails and leaves the data directory unchanged. Returns the error text. */
 export async function refused(
   dataDir: string,
   ports: Ports,
@@ -89,7 +90,7 @@ export async function refused(
   return words;
 }
 
-/** The same for a start on a directory without data: the member may leave new files behind. */
+/** Asserts that startup fails, without checking the data directory. Returns the error text. */
 export async function failedStart(
   dataDir: string,
   ports: Ports,
@@ -100,8 +101,8 @@ export async function failedStart(
 }
 
 /**
- * Returns all files below with their permissions and a digest; none if the directory is missing.
- * Ignores `tmp` files, which a stop may leave behind and any start removes.
+ * Lists all files under `directory` with their mode, size and SHA-256, or none if it is missing.
+ * Ignores `tmp` files, which a shutdown may leave behind and every startup removes.
  */
 export function fingerprint(directory: string): string[] {
   if (!isDirectory(directory)) return [];
@@ -126,7 +127,7 @@ function isDirectory(path: string): boolean {
   }
 }
 
-/** Changes the database of a stopped member in a way that no member would. */
+/** Modifies a stopped member's database directly. */
 export function changeDatabase(path: string, change: (backend: Backend) => void): Promise<void> {
   const backend = Backend.open({
     ...{ clock: new NodeClock(), disk: new NodeDisk(), log: silentLogger, path },

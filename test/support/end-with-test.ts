@@ -1,5 +1,5 @@
-// Programs that a test has started must not outlive it. A test that fails before it stops them
-// would otherwise wait for their end, and they would keep their ports.
+// Ensures that child processes do not outlive the test process. Otherwise a test that fails before
+// stopping them would hang, and they would keep their ports.
 
 import type { ChildProcess } from "node:child_process";
 
@@ -9,8 +9,8 @@ process.once("exit", () => {
 });
 
 /**
- * Kills the program when this process exits, and does not let it keep this process alive. While a
- * test only waits for the program to end, it needs a timer, as `within` has one.
+ * Kills `child` when this process exits, and unrefs it. A test that waits only for the child's exit
+ * therefore needs a timer to keep the event loop alive, such as the timeout of `within`.
  */
 export function endWithTest(child: ChildProcess): void {
   child.unref();

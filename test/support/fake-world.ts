@@ -1,4 +1,4 @@
-// Helpers for tests of commands: an in-memory console and a cluster with scripted responses.
+// Runs etcdctl commands in-process, with an in-memory console and scripted server responses.
 
 import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
@@ -65,7 +65,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     },
     sleep: async (ms) => {
       sleptMs += ms;
-      // Let other tasks run: a loop that only sleeps must not starve them.
+      // Yield, so that a polling loop does not starve other tasks.
       await new Promise(setImmediate);
     },
     interrupted: setup.interrupted ?? (() => new Promise(() => {})),
@@ -93,7 +93,7 @@ export function plainErrors({ err }: Ran): string {
     .join("\n");
 }
 
-/** Keeps what a program prints, and answers its reads from `input`. */
+/** Captures a command's output, and supplies `input` as its stdin. */
 export class MemoryConsole implements Console {
   readonly #parts: Buffer[] = [];
   errors = "";
@@ -112,7 +112,7 @@ export class MemoryConsole implements Console {
   }
 
   out(output: OutputChunk | readonly OutputChunk[]): void {
-    // A copy, because the program may use the memory again.
+    // Copy the bytes, because the command may reuse its buffer.
     this.#parts.push(Buffer.from(toBytes(output)));
   }
 

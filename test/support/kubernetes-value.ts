@@ -1,6 +1,6 @@
-// Makes values as Kubernetes' API server stores them, for tests that show or account for them.
+// Encodes objects in the protobuf storage format of the Kubernetes API server.
 
-/** Fields of a protobuf message by number; a list repeats its field. */
+/** A protobuf message as a map from field number to value. An array is a repeated field. */
 export interface Message {
   readonly [field: number]: Content | readonly Content[];
 }

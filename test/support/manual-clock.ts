@@ -1,4 +1,4 @@
-// A clock for unit tests: time advances only when the test says so.
+// Fake clocks for unit tests. Time advances only when the test advances it.
 
 import type { Clock, Timer } from "../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
@@ -58,9 +58,7 @@ export class ManualClock implements Clock {
   }
 }
 
-// A clock for tests over real sockets: time only moves when the test says so, but turns end with
-// those of the real event loop.
-
+/** A manual clock for tests that use real sockets: `endOfTurn` uses the real event loop. */
 export class SteppedClock extends ManualClock {
   constructor(startWallMs = 0) {
     super(0, startWallMs);

@@ -1,5 +1,4 @@
-// Runs a member as a process, stock or ours, on a data directory that tests can pass between the
-// two.
+// Runs an etcd or Quorate member as a child process. Tests can run both on the same data directory.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
@@ -12,20 +11,18 @@ import { within } from "./until.ts";
 
 export const OUR_ETCD: string = programPath("etcd");
 
-/** Far more than a start takes on a busy machine. */
+/** Generous, because tests may run on a heavily loaded host. */
 const START_TIMEOUT_MS = 120_000;
 /** Some tests fill a disk until the member exits. */
 const EXIT_TIMEOUT_MS = 300_000;
 const LOG_TAIL_CHARACTERS = 3000;
 
-/** Passes only PATH on from this process. */
+/** An environment with only PATH, so that ETCD_* variables cannot affect the child. */
 export const BARE_ENVIRONMENT: Readonly<Record<string, string | undefined>> = {
   PATH: process.env["PATH"],
 };
 
-/**
- * Returns the flags for a one-member cluster called m1, or for a member that discovers the others.
- */
+/** Returns the flags for member m1. If `discovers` is true, --initial-cluster is omitted. */
 export function memberFlags(dataDir: string, ports: Ports, discovers = false): string[] {
   const client = `http://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
@@ -51,7 +48,7 @@ export class MemberProcess {
     this.#ended = new Promise((resolve) => child.once("exit", () => resolve()));
   }
 
-  /** Starts a member that logs to `<dataDir>.log`. Resolves when it answers. */
+  /** Starts a member that logs to `<dataDir>.log`. Resolves once it is healthy. */
   static async start(
     program: string,
     dataDir: string,
@@ -76,7 +73,7 @@ export class MemberProcess {
     while (performance.now() < deadline) {
       if (this.child.exitCode !== null || this.child.signalCode !== null) break;
       try {
-        // The port opens before the member is ready, so the first response may take long.
+        // The member listens before it is ready, so the first request may block for a long time.
         const signal = AbortSignal.timeout(START_TIMEOUT_MS);
         const response = await fetch(`http://${this.endpoint}/health?exclude=NOSPACE`, { signal });
         if (response.ok) return;
@@ -96,13 +93,13 @@ export class MemberProcess {
     await within(this.#ended, `the exit of the member after ${signal}`, EXIT_TIMEOUT_MS);
   }
 
-  /** Stops it, and returns the signal that ended it, as its parent sees it. */
+  /** Sends `signal`, and returns the signal that terminated the process, or null if it exited. */
   async endedBy(signal: NodeJS.Signals): Promise<string | null> {
     await this.stop(signal);
     return this.child.signalCode;
   }
 
-  /** Resolves when the process has exited by itself. */
+  /** Resolves when the process has exited on its own. */
   async ended(): Promise<void> {
     await within(this.#ended, "the member's own exit", EXIT_TIMEOUT_MS);
     this.client.close();

@@ -1,4 +1,4 @@
-// The membership parts of one member, with a fake raft and fake peers that the test controls.
+// A fixture for one member's membership services, with a fake raft node and scripted peers.
 
 import { silentLogger } from "../../src/base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../src/io/io.ts";
@@ -19,7 +19,7 @@ import { ManualClock } from "./manual-clock.ts";
 export const OWN = 0x11n;
 export const CLUSTER = 0xccn;
 
-/** The result of a change: the URLs of the members, or the error's text. */
+/** The result of a change: the members' peer URLs, or the error message. */
 type ResponseValue = string[] | string;
 
 export class MembershipBench {
@@ -30,7 +30,7 @@ export class MembershipBench {
   readonly appliedWait: AppliedWait;
   /** The changes proposed to raft, in order. */
   readonly proposed: ConfChange[] = [];
-  /** Since when each peer is connected. Peers that are missing are down. */
+  /** The time at which each peer connected. Peers without an entry are down. */
   readonly activeSinceMs: Map<bigint, number> = new Map();
   readonly asked: (PeerRequest & { readonly url: string })[] = [];
   readonly match: Map<bigint, number> = new Map();

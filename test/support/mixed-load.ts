@@ -1,5 +1,5 @@
-// A reproducible, varied history: puts, overwrites, deletes of keys and ranges, transactions,
-// compactions. The same seed gives the same requests, so two servers must end with the same store.
+// A deterministic workload of puts, deletes, transactions and compactions. The same seed produces
+// the same requests, so two servers that run it must end up with identical stores.
 
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
@@ -19,8 +19,8 @@ export class Lcg {
     return Math.floor((this.#state / 2 ** 32) * bound);
   }
   /**
-   * Draws from one of `count` equal parts of [0, bound), so that every part is covered. Further
-   * parts are ever closer to 0.
+   * Stratified sampling: draws from stratum `part` of `count` equal strata of [0, bound). For
+   * `part >= count`, returns values that approach 0 exponentially.
    */
   spread(part: number, count: number, bound: number): number {
     if (part >= count) return bound / 2 ** (part - count + 2);
@@ -28,7 +28,7 @@ export class Lcg {
   }
 }
 
-/** Sends requests in groups. Those of one group run concurrently and never touch the same keys. */
+/** Sends about `count` requests sequentially, in batches on adjacent keys. */
 export async function runMixedLoad(client: Client, seed: number, count: number): Promise<void> {
   const random = new Lcg(seed);
   for (let done = 0; done < count; done += AT_ONCE) {
@@ -69,6 +69,6 @@ async function operation(client: Client, random: Lcg, number: number): Promise<v
 async function compactSome(client: Client, random: Lcg): Promise<void> {
   const { header } = await client.kv.range({ key: key(0), countOnly: true });
   const revision = header!.revision - random.below(100);
-  // The store may already be compacted further; then every server refuses this.
+  // This fails, on every server alike, if the store has already been compacted further.
   await client.kv.compact({ revision, physical: true }).catch(() => {});
 }

@@ -11,7 +11,7 @@ test("ports are handed out once, and those in use are left out", async (t) => {
   await once(other, "listening");
   const ports = await Promise.all([freePort(), portsInARow(2), freePort()]);
   assert.deepEqual(ports, [first + 1, first + 4, first + 6]);
-  // The first port of the block keeps other processes away.
+  // The listener on the block's first port reserves it against other test processes.
   const intruder = createServer().listen(first - 1);
   const [error] = await once(intruder, "error");
   assert.equal(error.code, "EADDRINUSE");

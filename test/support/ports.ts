@@ -1,14 +1,14 @@
-// Ports for the programs that tests start, below the range from which the system chooses.
+// Allocates ports for the servers that tests start.
 //
-// A port that the system chose and the test released again may be taken by another program before
-// the one it was meant for listens on it: by a server, or by any outgoing connection. So each test
-// process reserves blocks of ports: it listens on the first port of a block as long as it lives,
-// and hands out the others.
+// Binding port 0 and releasing it is racy, because another server or an outgoing connection can
+// take the port before the intended process binds it. Instead, ports come from below the ephemeral
+// range. A test process reserves a block by listening on its first port for as long as it runs, and
+// hands out the other ports of that block.
 
 import { createServer, type Server } from "node:net";
 
 const FIRST_PORT = 10_000;
-/** Linux's default range begins at 32,768. */
+/** Linux's default ephemeral range begins at 32,768. */
 const END_PORT = 32_000;
 const BLOCK_PORTS = 100;
 const BLOCKS = (END_PORT - FIRST_PORT) / BLOCK_PORTS;
@@ -18,7 +18,7 @@ export interface Ports {
   readonly peer: number;
 }
 
-/** Keeps the reservations from being collected. */
+/** Holds the reserving listeners, so that they are not garbage-collected. */
 const reserved: Server[] = [];
 let next = 0;
 let end = 0;
@@ -28,12 +28,12 @@ export async function freePorts(): Promise<Ports> {
   return { client: await freePort(), peer: await freePort() };
 }
 
-/** Returns a port that no program uses, and that this process has not returned before. */
+/** Returns an unused port that this process has not returned before. */
 export function freePort(): Promise<number> {
   return portsInARow(1);
 }
 
-/** Returns the first of `count` free ports that follow each other. */
+/** Returns the first of `count` consecutive free ports. */
 export function portsInARow(count: number): Promise<number> {
   const found = pending.then(() => find(count));
   pending = found.catch(() => {});
@@ -45,7 +45,7 @@ async function find(count: number): Promise<number> {
     if (next + count > end) await reserveBlock();
     const first = next;
     next += count;
-    // A process that an earlier run left behind may still listen.
+    // Probe the ports, because a process leaked by an earlier run may still be listening.
     const ports = Array.from({ length: count }, (_, at) => first + at);
     const servers = await Promise.all(ports.map((port) => listen(port)));
     await Promise.all(servers.map(closed));
@@ -66,7 +66,7 @@ async function reserveBlock(): Promise<void> {
   throw new Error(`all ports from ${FIRST_PORT} to ${END_PORT} are reserved`);
 }
 
-/** Listens on all addresses. Resolves with undefined if the port is in use at one of them. */
+/** Listens on all interfaces. Resolves with undefined if the port is in use on any of them. */
 function listen(port: number): Promise<Server | undefined> {
   return new Promise((resolve) => {
     const server = createServer((socket) => socket.destroy());

@@ -1,5 +1,5 @@
-// Finds the programs that tests run: those of this checkout, or the released ones in the folder
-// that QUORATE_PROGRAMS names (tools/release.ts makes them).
+// Locates the binaries under test: this checkout's bin/, or the release binaries in the directory
+// named by QUORATE_PROGRAMS (built by tools/release.ts).
 
 import { join } from "node:path";
 import { findRoot } from "./repository.ts";
@@ -13,7 +13,7 @@ export function programPath(name: ProgramName): string {
   return released === undefined ? join(findRoot(), "bin", name) : join(released, name);
 }
 
-/** Returns the words that start a program fastest: without the shell part of the file in `bin/`. */
+/** Returns the fastest command line for a binary, which bypasses the shell wrapper in `bin/`. */
 export function programWords(name: ProgramName): string[] {
   const path = programPath(name);
   return released === undefined ? [process.execPath, path] : [path];

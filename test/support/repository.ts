@@ -17,7 +17,7 @@ export function findRoot(): string {
   return ROOT;
 }
 
-/** Lists all files except installed and built ones, relative to the repository root. */
+/** Lists all files except dependencies and build output, relative to the repository root. */
 export function listFiles(prefix = ""): string[] {
   return readdirSync(join(ROOT, prefix), { withFileTypes: true })
     .filter(({ name }) => !SKIPPED.has(name))

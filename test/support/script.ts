@@ -1,10 +1,11 @@
-// Tests as text: commands, a line of dashes, and the expected output.
+// Data-driven tests, in the style of CockroachDB's datadriven package. A file consists of blocks
+// that are separated by blank lines:
 //
-//   # comment                 blocks are separated by empty lines, so outputs have none
-//   put a 1 lease=7           command: a name, positional arguments, options
-//   more input                any number of lines that the command may read
+//   # comment
+//   put a 1 lease=7           the command: a name, positional arguments and options
+//   more input                optional input lines for the command
 //   ----
-//   revision 2                expected output, up to the next empty line
+//   revision 2                the expected output, which cannot contain blank lines
 //
 // REWRITE=1 replaces the expected output with the actual one; review it with `git diff`.
 
@@ -31,7 +32,7 @@ export function parseCommand(line: string, input: readonly string[] = []): Comma
   return { name: words[0]!, args, options, input };
 }
 
-/** Runs a script. @throws AssertionError naming file and line of the first block that differs. */
+/** Runs a script. Throws an AssertionError that identifies the first block whose output differs. */
 export function runScript(path: string, execute: (command: Command) => string): void {
   const { REWRITE } = process.env;
   const isRewriting = REWRITE === "1";

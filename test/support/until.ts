@@ -1,27 +1,27 @@
-// Waits of tests. A condition that never becomes true fails its test with the condition's own text,
-// instead of holding up all others.
+// Waits with a timeout. A condition that never becomes true fails its own test with a descriptive
+// error, instead of hanging the whole test file.
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-/** More than any condition needs on a busy machine, less than the runner gives a file. */
+/** Long enough for a heavily loaded host, but shorter than the runner's timeout per file. */
 const WAIT_MS = 180_000;
 
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
 interface Wait {
-  /** Resolves when it is worth checking again; by default in the next turn. */
+  /** Resolves when the condition should be polled again. Default: the next event-loop iteration. */
   readonly next?: () => Promise<void>;
-  /** Describes the condition; by default its source. */
+  /** Describes the condition in the timeout error. Default: its source code. */
   readonly what?: string;
   readonly waitMs?: number;
 }
 
-/** For conditions outside this process, which need not be checked in every turn. */
+/** Polls every 20 ms, for conditions that depend on another process. */
 export const atIntervals: Pick<Wait, "next"> = {
   next: () => sleep(20),
 };
 
-/** Waits until `isTrue` returns true. @throws Error that names the condition after some minutes */
+/** Polls until `isTrue` returns true. Rejects after `waitMs`, three minutes by default. */
 export async function until(
   isTrue: () => boolean | Promise<boolean>,
   { next = nextTurn, what = `${isTrue}`, waitMs = WAIT_MS }: Wait = {},
@@ -37,7 +37,7 @@ export async function until(
   }
 }
 
-/** Returns the result of a promise. @throws Error that names `what` after some minutes */
+/** Returns the result of `promise`. Rejects after `waitMs`, with an error that includes `what`. */
 export async function within<Result>(
   promise: Promise<Result>,
   what: string,

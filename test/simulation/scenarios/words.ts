@@ -1,4 +1,4 @@
-// Parses a line of a scenario, and builds the requests for its command.
+// Parses a scenario line into a command, and builds the RPC request for it.
 
 import { encodeMemberAddRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
 import {
@@ -20,7 +20,9 @@ const OPTIONS =
   /^(via|expect|keep|from|revision|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|sliceKeys)=/;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/** Returns undefined for a line without a command. Underscores stand for spaces. */
+/**
+ * Returns undefined for blank and comment lines. In option values, underscores stand for spaces.
+ */
 export function commandOf(line: string): Words | undefined {
   const words = line.replace(/#.*/, "").trim().split(/\s+/);
   const [command, ...rest] = words;
@@ -42,7 +44,7 @@ function meaningOf(text: string): string | number | boolean {
   return /^\d+$/.test(text) ? Number(text) : text;
 }
 
-/** "x*3" is "xxx". */
+/** Expands repetitions: "x*3" becomes "xxx". */
 function textOf(value: string): string {
   const [, letter, count] = /^(.)\*(\d+)$/.exec(value) ?? [];
   return letter === undefined ? value : letter.repeat(Number(count));

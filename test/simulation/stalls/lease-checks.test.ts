@@ -1,5 +1,5 @@
-// A user may renew, revoke and extend a lease only with permission for all of its keys. There may
-// be a million of them, so the member must not check them in one turn of the event loop.
+// To renew, revoke or attach to a lease, a user needs permission for all of its keys. A lease can
+// have a million keys, so the check must be spread over several event-loop iterations.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,11 +20,11 @@ const { Auth, KV, Lease } = Paths;
 const LEASE = 7n;
 const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
-/** A slice has up to eight steps, each of a thousand keys, and checks some for the next request. */
+/** A slice has up to eight steps of 1,000 keys, plus the inline check of the next request. */
 const LOOKED_MAX = 9000;
 const LIMIT_MS = 60_000;
 
-/** A member with a lease of many keys that ann and bo may write, and the most keys it looks at. */
+/** A member with one large lease that users ann and bo can write. Counts the keys it examines. */
 class CountingMember extends GuardedMember {
   #looked = 0;
 
@@ -49,7 +49,7 @@ class CountingMember extends GuardedMember {
     this.done("ann", KV.Txn, encodeTxnRequest({ success }));
   }
 
-  /** Runs until `isDone`. Returns the most keys that were looked at in one turn. */
+  /** Runs until `isDone`. Returns the most keys examined in one event-loop iteration. */
   most(isDone: () => boolean): number {
     let most = 0;
     const look = (): boolean => {
@@ -61,7 +61,9 @@ class CountingMember extends GuardedMember {
     return most;
   }
 
-  /** Makes a call as a user. Returns its error, after checking how much was done in one turn. */
+  /**
+   * Calls a method as `user`, asserts the per-iteration limit, and returns the error text or "".
+   */
   ask(user: string, path: string, request: Uint8Array): string {
     this.#looked = 0;
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
@@ -75,7 +77,7 @@ test("the keys of a lease are checked in slices, and only new ones again", () =>
   const member = new CountingMember();
   for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
     member.attach(from, KEYS_PER_TXN);
-    // Each transaction attaches more keys than one put, but checks none of the old ones.
+    // Only the newly attached keys may be checked, not those already on the lease.
     const most = member.most(() => true);
     assert.ok(most <= 10 * KEYS_PER_TXN, `${most} keys after ${from}`);
   }

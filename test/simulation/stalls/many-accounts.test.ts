@@ -1,5 +1,5 @@
-// There may be tens of thousands of users and roles, so no request may visit all of them in one
-// turn of the event loop.
+// There can be tens of thousands of users and roles, so no request may visit all of them in one
+// event-loop iteration.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,5 @@
-// A request of a megabyte may have a million empty elements. Decoding them would take a quarter of
-// a second, so the member must refuse it before.
+// A 1 MB request can contain hundreds of thousands of empty elements. Decoding them would block the
+// event loop for about 250 ms, so the member must reject the request before decoding it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

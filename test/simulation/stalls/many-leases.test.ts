@@ -1,4 +1,4 @@
-// There may be a million leases, so no request may visit all of them in one turn of the event loop.
+// There can be a million leases, so no request may visit all of them in one event-loop iteration.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -12,7 +12,7 @@ import { GuardedMember } from "../../integration/auth/guarded-member.ts";
 import { FakeUnary } from "../watch/fake-call.ts";
 
 const LEASES = 40_000;
-/** A slice has up to eight steps, of which the longest visits 4,000 leases. */
+/** A slice has up to eight steps, and a step visits up to 4,000 leases. */
 const VISITED_MAX = 33_000;
 const LIMIT_MS = 60_000;
 

@@ -1,5 +1,5 @@
-// Failure conditions, injected into a simulated cluster, and the exact output of `etcdctl status`
-// for each. Conditions that need real TLS connections are in tls.test.ts.
+// Injects failure conditions into a simulated cluster, and checks the exact output of
+// `etcdctl status` for each. Conditions that need real TLS connections are in tls.test.ts.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -21,7 +21,7 @@ import { DAY_MS, MINUTE_MS, StatusCluster } from "./status-cluster.ts";
 
 interface Condition {
   readonly description: string;
-  /** The first word of the output, stated here so that a rewrite cannot change it unnoticed. */
+  /** The expected health status. Asserted separately, so that REWRITE=1 cannot change it. */
   readonly status: "HEALTHY" | "DEGRADED" | "CRITICAL" | "UNKNOWN";
   /** Default: 3. */
   readonly size?: number;
@@ -455,7 +455,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "The leader has changed six times.",
     status: "DEGRADED",
     inject: (cluster) => {
-      // Lets the initial election leave the window.
+      // Wait until the initial election is outside the flap detection window.
       cluster.world.runFor(16 * MINUTE_MS);
       for (const at of [2, 1, 2, 1, 2, 1]) cluster.elect(at);
       cluster.world.runFor(11_000);

@@ -22,9 +22,9 @@ const SMALL_DB_BYTES = 100_000;
 export class StatusCluster extends SmallCluster {
   /** Overrides of the process statistics, by member number. */
   readonly stats: Map<number, Partial<ProcessStats>> = new Map();
-  /** Members that run Go etcd, as far as etcdctl can tell. */
+  /** Members that appear to etcdctl as etcd instead of Quorate. */
   readonly goMembers: Set<number> = new Set();
-  /** How the members regard etcdctl. */
+  /** The access level that members grant to etcdctl. */
   audience: Audience = "admin";
   readonly #endpoints: string;
 
