@@ -91,13 +91,13 @@ class Bench {
 const hourly = (revisionPerHour: number) => (timeMs: number) =>
   1 + Math.floor((timeMs / HOUR_MS) * revisionPerHour);
 
-test("with 10h, the revision of hour 0 is compacted at hour 10, that of hour 1 at hour 11", () => {
+test("a retention of 10h compacts hour 0's revision at hour 10, and hour 1's at hour 11", () => {
   const bench = new Bench(autoCompaction("periodic", "10h"), hourly(10));
   assert.deepEqual(bench.runTo(10 * HOUR_MS - 1), []);
   assert.deepEqual(bench.runTo(13.99 * HOUR_MS), ["600m 1", "660m 11", "720m 21", "780m 31"]);
 });
 
-test("with 24h, compactions run every hour", () => {
+test("a retention of 24h compacts every hour", () => {
   const bench = new Bench(autoCompaction("periodic", "24"), hourly(100));
   assert.deepEqual(bench.runTo(24 * HOUR_MS), ["1440m 1"]);
   bench.runTo(47.5 * HOUR_MS);
@@ -105,7 +105,7 @@ test("with 24h, compactions run every hour", () => {
   assert.deepEqual(bench.runTo(50.5 * HOUR_MS), table);
 });
 
-test("with 30m, compactions run every half hour", () => {
+test("a retention of 30m compacts every 30 minutes", () => {
   const bench = new Bench(autoCompaction("periodic", "30m"), (timeMs) =>
     Math.max(1, Math.floor(timeMs / MINUTE_MS) * 1000),
   );
@@ -118,7 +118,7 @@ test("a revision is compacted only once", () => {
   assert.deepEqual(bench.runTo(24 * HOUR_MS), ["60m 7", "120m 9"]);
 });
 
-test("a failed compaction is retried after a tenth of the period, with the revision due then", () => {
+test("a failed compaction is retried after 10% of the period, with an updated revision", () => {
   const bench = new Bench(autoCompaction("periodic", "5h"), hourly(10));
   bench.failures.push(Errors.Timeout, Errors.Timeout);
   const table = ["300m 1 failed", "306m 2 failed", "312m 3", "372m 13"];
@@ -144,7 +144,7 @@ test("a revision that another client has compacted counts as done", () => {
   );
 });
 
-test("a follower does not compact, but notes revisions for the time when it leads", () => {
+test("a follower does not compact, but samples revisions in case it becomes the leader", () => {
   const bench = new Bench(autoCompaction("periodic", "10h"), hourly(10));
   bench.isLeader = false;
   assert.deepEqual(bench.runTo(14 * HOUR_MS), []);
@@ -168,7 +168,7 @@ test("in revision mode, all but the latest 1,000 revisions are compacted every 5
   ]);
 });
 
-test("in revision mode, compactions need new revisions, and failures are retried", () => {
+test("revision mode compacts only when there are new revisions, and retries failures", () => {
   const bench = new Bench(autoCompaction("revision", "1000"), (timeMs) =>
     timeMs < 9 * MINUTE_MS ? 1000 : 1001,
   );
@@ -233,9 +233,12 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
 test("a member compacts periodically, and readers of compacted revisions get an error", () => {
   const { logged, running } = member({ mode: "periodic", periodMs: 30 * MINUTE_MS }, 100, 91);
   assert.deepEqual(logged, [
-    ...["30m completed 1", "30m finished 1"],
-    ...["60m completed 3001", "60m finished 3001"],
-    ...["90m completed 6001", "90m finished 6001"],
+    "30m completed 1",
+    "30m finished 1",
+    "60m completed 3001",
+    "60m finished 3001",
+    "90m completed 6001",
+    "90m finished 6001",
   ]);
   assert.equal(running.mvcc.compactRevision, 6001);
 });
@@ -243,8 +246,11 @@ test("a member compacts periodically, and readers of compacted revisions get an 
 test("a member compacts all but the latest 1,000 revisions every 5 minutes", () => {
   const { logged } = member({ mode: "revision", retention: 1000 }, 100, 21);
   assert.deepEqual(logged, [
-    ...["10m completed 1", "10m finished 1"],
-    ...["15m completed 501", "15m finished 501"],
-    ...["20m completed 1001", "20m finished 1001"],
+    "10m completed 1",
+    "10m finished 1",
+    "15m completed 501",
+    "15m finished 501",
+    "20m completed 1001",
+    "20m finished 1001",
   ]);
 });

@@ -29,11 +29,11 @@ function logOf(cluster: SmallCluster, at: number): readonly LogEntry[] {
   return readLog(diskOf(cluster, at), WAL, NO_SNAPSHOT).contents.entries;
 }
 
-test("all founders of a cluster write the same first entries, in ascending order of ids", () => {
+test("all initial members write identical bootstrap entries, sorted by member ID", () => {
   const cluster = SmallCluster.started(1, 3);
   const ids = cluster.running.map(({ id }) => id);
   const byId = [...ids].sort((a, b) => (a < b ? -1 : 1));
-  assert.notDeepEqual(ids, byId, "the order in which they are configured is another");
+  assert.notDeepEqual(ids, byId, "the configured order must differ from the ID order");
   const first = logOf(cluster, 1).slice(0, 3);
   for (const at of [2, 3]) assert.deepEqual(logOf(cluster, at).slice(0, 3), first);
   const changes = first.map(({ data }) => decodeConfChange(data));
@@ -44,7 +44,7 @@ test("all founders of a cluster write the same first entries, in ascending order
   for (const [at, { term, index, type }] of first.entries()) {
     assert.deepEqual([term, index, type], [1, at + 1, EntryType.EntryConfChange]);
     const { id, nodeId, context } = changes[at]!;
-    assert.equal(id, 0n, "no request waits for it");
+    assert.equal(id, 0n, "bootstrap entries have no request ID");
     const member = decodeMember(context);
     assert.equal(member.id, nodeId);
     assert.equal(
@@ -97,7 +97,7 @@ function twoStates(): { cluster: SmallCluster; disk: Disk; older: Map<string, Ui
   return { cluster, disk, older };
 }
 
-test("a database that is older than its log is refused", () => {
+test("startup fails if the database is older than the WAL, or missing", () => {
   const { cluster, disk, older } = twoStates();
   replaceFile(disk, DATABASE, older.get(DATABASE)!);
   // Tools look for etcd's exact message.
@@ -108,7 +108,7 @@ test("a database that is older than its log is refused", () => {
   assert.throws(() => cluster.start(1), new RegExp(`there is no database.*${words}`));
 });
 
-test("a log that is older than its database is refused, and so is a database without a log", () => {
+test("startup fails if the WAL is older than the database, or missing", () => {
   const { cluster, disk, older } = twoStates();
   for (const name of disk.list(WAL)) disk.remove(`${WAL}/${name}`);
   assert.throws(() => cluster.start(1), /there is no write-ahead log in/);

@@ -14,7 +14,7 @@ const PUTS = 6000;
 const VALUE_BYTES = 1500;
 const LIMIT_MS = 60_000;
 
-test("a member pauses for other work while it reads a large log and database", () => {
+test("startup yields to the event loop while it reads a large WAL and database", () => {
   const cluster = new SmallCluster(1, 1, { snapshotCount: 10 * PUTS });
   const first = cluster.start(1);
   const { world } = cluster;
@@ -34,8 +34,12 @@ test("a member pauses for other work while it reads a large log and database", (
   cluster.stop(1);
 
   const parts: MemberDeps = {
-    ...{ world: world.machine(1n).start(), options, log },
-    ...{ onFatal: (error) => assert.fail(error), onAnswered: () => {}, onReady: () => {} },
+    world: world.machine(1n).start(),
+    options,
+    log,
+    onFatal: (error) => assert.fail(error),
+    onAnswered: () => {},
+    onReady: () => {},
   };
   const steps = boot(parts);
   let pauses = 0;
@@ -49,7 +53,7 @@ test("a member pauses for other work while it reads a large log and database", (
   assert.ok(world.runUntil(() => member.reads.isReady, LIMIT_MS));
 });
 
-test("a start tells the time left while it looks for free pages, and waits five seconds at most", () => {
+test("the freelist scan logs its remaining time, and moves to the background after 5 s", () => {
   const cluster = SmallCluster.started(1, 1);
   const { options } = cluster.leader!;
   const log = silentLogger;
@@ -77,7 +81,7 @@ test("a start tells the time left while it looks for free pages, and waits five 
   let step = steps.next();
   for (; step.done !== true; step = steps.next()) pauses++;
   const { sizeBytes, sizeInUseBytes } = step.value.backend;
-  assert.ok(sizeInUseBytes < 0.9 * sizeBytes, "not all pages count as used meanwhile");
+  assert.ok(sizeInUseBytes < 0.9 * sizeBytes, "the size in use must be estimated during the scan");
   assert.ok(told.length >= 2, `${told.length} lines`);
   assert.equal(leftAtMs, 6000);
   for (const text of told) assert.match(String(text), /^(\d+m)?\d+s$/);

@@ -65,7 +65,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "readCached fills the target from memory, and fails where the file ends",
+      "readCached reads from the page cache, and fails past the end of the file",
       withDisk((disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
         file.writeNow(text("hello"), 0);
@@ -78,7 +78,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "writes durably, also large pieces",
+      "performs large durable writes",
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create", durable: true });
         const large = new Uint8Array(1_000_003).map((_, at) => at * 7);
@@ -93,7 +93,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "refuses calls that the mode of opening does not allow",
+      "reports ENOENT and EEXIST according to the open mode",
       withDisk((disk, root) => {
         const path = `${root}/a`;
         const code = (expected: string) => (error: unknown) =>
@@ -132,7 +132,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "replaces a file by a rename, while open handles keep the old one",
+      "replaces a file on rename, while open handles still refer to the old file",
       withDisk((disk, root) => {
         const old = disk.open(`${root}/old`, { mode: "create" });
         old.writeNow(text("old"), 0);
@@ -148,7 +148,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "shortens and empties a file that has no name any more",
+      "truncates an open file after it has been unlinked",
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
         file.truncate(10 << 20);
@@ -185,7 +185,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
-      "refuses to close a file that is being written",
+      "rejects close while a write is in flight",
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
         const pending = written(file, text("x"), 0);
@@ -208,7 +208,7 @@ diskSuite("SimDisk", () => {
   return { disk, root: "/root", end: () => {} };
 });
 
-describe("NodeDisk on this system", () => {
+describe("NodeDisk on the host file system", () => {
   const disk = new NodeDisk();
   const inFolder = async (body: (root: string) => Promise<void> | void): Promise<void> => {
     const root = mkdtempSync(join(tmpdir(), "disk-contract-"));
@@ -219,7 +219,7 @@ describe("NodeDisk on this system", () => {
     }
   };
 
-  it("names the operation, the path and the reason in errors, also for open files", () =>
+  it("includes the operation, path and reason in errors, even for open handles", () =>
     inFolder(async (root) => {
       disk.open(`${root}/a`, { mode: "create" }).close();
       const file = disk.open(`${root}/a`, { mode: "read" });
@@ -247,7 +247,7 @@ describe("NodeDisk on this system", () => {
       assert.equal(mode(`${root}/c/d`), 0o700);
     }));
 
-  it("respects the lock of another process, and can lock the file after its exit", () =>
+  it("cannot lock a file that another process has locked, until that process exits", () =>
     inFolder(async (root) => {
       const path = `${root}/a`;
       const file = disk.open(path, { mode: "create" });

@@ -93,7 +93,7 @@ class Run {
     member.start();
     assert.ok(
       this.world.runUntil(() => isReady, START_LIMIT_MS),
-      "the member becomes ready",
+      "the member did not become ready",
     );
     return member;
   }
@@ -107,7 +107,7 @@ class Run {
     member.proposals.propose(RequestField.Put, body, 0, body.length, {
       settle: (outcome: ApplyOutcome) => {
         assert.equal(outcome.error, null);
-        assert.ok(outcome.revision > known.revision, "revisions grow");
+        assert.ok(outcome.revision > known.revision, "revisions must increase");
         const at = known.unknown.indexOf(value);
         Object.assign(known, { revision: outcome.revision, value });
         known.unknown = known.unknown.slice(at + 1);
@@ -144,7 +144,10 @@ class Run {
     );
     for (const [key, known] of this.known) {
       const kv = found.get(key) ?? { revision: 0, value: "" };
-      assert.ok(kv.revision >= known.revision, `${key} went back from ${known.revision}`);
+      assert.ok(
+        kv.revision >= known.revision,
+        `${key} lost its write at revision ${known.revision}`,
+      );
       const isOld = kv.revision === known.revision && kv.value === known.value;
       assert.ok(
         isOld || known.unknown.includes(kv.value),
@@ -170,7 +173,7 @@ test("acknowledged writes survive crashes", () => {
   assert.ok(acknowledged > SEEDS * 20, `only ${acknowledged} writes were acknowledged`);
 });
 
-test("a seed replays to the last event", () => {
+test("running the same seed twice produces the same events", () => {
   const first = new Run(FIRST_SEED);
   first.play();
   const second = new Run(FIRST_SEED);

@@ -49,7 +49,7 @@ test("all members enforce a quota until it is removed or raised", () => {
   }
 });
 
-test("a member that was down gets the quota from the log or with the database", () => {
+test("a partitioned member learns of a quota from the raft log or from a snapshot", () => {
   for (const puts of [1, 400]) {
     const cluster = started(puts);
     const away = cluster.running.find((member) => member !== cluster.leader)!;
@@ -65,11 +65,11 @@ test("a member that was down gets the quota from the log or with the database", 
     cluster.crash(at);
     const again = cluster.start(at);
     settle(cluster);
-    assert.notEqual(refusal(again, "key3/a"), undefined, "nor does a crash forget it");
+    assert.notEqual(refusal(again, "key3/a"), undefined, "the quota must survive a crash");
   }
 });
 
-test("all members apply what a member without the check has let through, and stay equal", () => {
+test("all members apply writes from a member that does not enforce quotas", () => {
   const cluster = started(4);
   cluster.put(cluster.member(1), `${QUOTA_KEYS}/jobs/`, ":0");
   settle(cluster);

@@ -34,22 +34,25 @@ function leased(size: number): { cluster: SmallCluster; leader: Member; left: ()
 }
 
 for (const size of [1, 3]) {
-  test(`a refused membership change does not extend leases, with ${size} members`, () => {
+  test(`a rejected membership change does not extend leases in a ${size}-member cluster`, () => {
     const { cluster, leader, left } = leased(size);
     cluster.world.runFor(20_000);
     const beganMs = leader.clock.monotonicMs();
     const before = { term: leader.status.term, index: leader.status.appliedIndex, left: left() };
     assert.deepEqual(changeTwice(cluster, leader), ["ok", Errors.Timeout.message]);
     assert.equal(cluster.leader, leader);
-    assert.equal(leader.status.term, before.term, "no other member has led");
-    assert.ok(leader.status.appliedIndex >= before.index + 2, "the refused one has an entry");
+    assert.equal(leader.status.term, before.term, "there must be no election");
+    assert.ok(
+      leader.status.appliedIndex >= before.index + 2,
+      "the rejected change must have an entry",
+    );
     const passed = (leader.clock.monotonicMs() - beganMs) / 1000;
     const expected = before.left - passed;
     assert.ok(Math.abs(left() - expected) < 0.1, `${left()} s are left instead of ${expected}`);
   });
 }
 
-test("a new leader gives every lease its full time", () => {
+test("a new leader resets every lease to its full TTL", () => {
   const { cluster, leader } = leased(3);
   cluster.world.runFor(20_000);
   const next = cluster.running.find((member) => member !== leader)!;

@@ -19,7 +19,7 @@ function alarm(member: Member, memberID: bigint, type: AlarmType): void {
   member.proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
 }
 
-test("the alarms of a member end when it is removed, and others stay", () => {
+test("removing a member clears its alarms but not other alarms", () => {
   const cluster = SmallCluster.started(1, 3);
   cluster.world.runFor(6000);
   const leader = cluster.leader!;

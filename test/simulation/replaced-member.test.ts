@@ -35,7 +35,7 @@ function writeOn(cluster: SmallCluster, member: Member): void {
   for (let writer = 0; writer < WRITERS; writer++) next();
 }
 
-test("a member that replaces another one is soon ready, even under load", () => {
+test("a replacement member becomes ready quickly under write load", () => {
   for (let seed = 1; seed <= 4; seed++) {
     const cluster = new SmallCluster(seed, 3, OPTIONS);
     cluster.world.network.faults = { ...CALM, delayMs: [1, 3] };

@@ -66,7 +66,12 @@ export function restoreMember(
   let outcome: Error | null | undefined;
   restoreDataDir(
     {
-      ...{ disk, clock, log: silentLogger, path, dataDir: options.dataDir, walDir: undefined },
+      disk,
+      clock,
+      log: silentLogger,
+      path,
+      dataDir: options.dataDir,
+      walDir: undefined,
       skipHashCheck: true,
       memberId: members.find(({ name }) => name === options.name)!.id,
       clusterId: clusterIdOf(members.map(({ id }) => id)),
@@ -87,8 +92,14 @@ export async function force(cluster: SmallCluster, at: number): Promise<void> {
   const { clock, disk } = cluster.world.machine(BigInt(at)).start();
   let isDone = false;
   const options = {
-    ...{ dataDir: "/data", walDir: undefined, maxSnapshots: 5, maxWals: 5, maxLearners: 1 },
-    ...{ backendBatchIntervalMs: 100, bootstrapDefragThresholdBytes: 0, backendBatchLimit: 10_000 },
+    dataDir: "/data",
+    walDir: undefined,
+    maxSnapshots: 5,
+    maxWals: 5,
+    maxLearners: 1,
+    backendBatchIntervalMs: 100,
+    bootstrapDefragThresholdBytes: 0,
+    backendBatchLimit: 10_000,
   };
   const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
     isDone = true;

@@ -50,7 +50,7 @@ function outcomes(act: (file: File, bench: Bench) => void, count = 200): Set<str
   return seen;
 }
 
-describe("SimDisk at a crash", () => {
+describe("SimDisk on power loss", () => {
   it("keeps, loses, tears or garbles an unsynced write", () => {
     const seen = outcomes((file) => file.writeNow(fill(1024, 1), 0));
     for (const expected of ["11", "00", "10", "01", "1?", "?1", "??"]) {
@@ -69,7 +69,7 @@ describe("SimDisk at a crash", () => {
   it("may lose a write until the sync that covers it has finished", () => {
     const seen = outcomes((file, { world }) => {
       file.writeNow(fill(1024, 1), 0);
-      file.sync(() => assert.fail("the sync takes longer"));
+      file.sync(() => assert.fail("the sync must not have completed yet"));
       world.runFor(0.01);
     });
     assert.ok(seen.has("00") && seen.has("11"));
@@ -82,7 +82,7 @@ describe("SimDisk at a crash", () => {
     assert.deepEqual([...finished], ["11"]);
   });
 
-  it("may lose writes that had begun but not ended when the sync began", () => {
+  it("may lose a write that was still in flight when the sync started", () => {
     const seen = outcomes((file, { world, disk }) => {
       disk.writeMs = [5, 6];
       disk.syncMs = [1, 2];
@@ -95,7 +95,7 @@ describe("SimDisk at a crash", () => {
     assert.ok(seen.has("00"));
   });
 
-  it("may lose a durable write until it is done", () => {
+  it("may lose an O_DSYNC write until it has completed", () => {
     for (const [waitMs, sure] of [
       [0.01, false],
       [5, true],
@@ -114,7 +114,7 @@ describe("SimDisk at a crash", () => {
     }
   });
 
-  it("decides about each write independently", () => {
+  it("keeps or loses each write independently", () => {
     const seen = outcomes((file) => {
       file.writeNow(fill(512, 1), 0);
       file.writeNow(fill(512, 1), 512);
@@ -122,7 +122,7 @@ describe("SimDisk at a crash", () => {
     for (const expected of ["11", "00", "10", "01"]) assert.ok(seen.has(expected));
   });
 
-  it("may lose names until the directory is synced, and treats a rename as one change", () => {
+  it("may lose unsynced directory entries, and keeps or loses a rename atomically", () => {
     const seen = new Set<string>();
     for (let seed = 0; seed < 100; seed++) {
       const { disk } = bench(seed);
@@ -136,7 +136,7 @@ describe("SimDisk at a crash", () => {
     assert.deepEqual([...seen].sort(), expected);
   });
 
-  it("keeps synced names, and may restore a removed one otherwise", () => {
+  it("keeps a synced removal, and may undo an unsynced removal", () => {
     for (let seed = 0; seed < 20; seed++) {
       const { disk } = bench(seed);
       durableFile(disk, "/d/a").close();
@@ -158,7 +158,7 @@ describe("SimDisk at a crash", () => {
     assert.equal(survivors.size, 2);
   });
 
-  it("keeps the names that a finished directory sync found at its beginning", () => {
+  it("keeps the entries that existed when a completed directory sync started", () => {
     const seen = new Set<string>();
     for (let seed = 0; seed < 50; seed++) {
       const { world, disk } = bench(seed);
@@ -178,14 +178,14 @@ describe("SimDisk at a crash", () => {
     const { world, disk } = bench(1);
     const file = durableFile(disk, "/d/a");
     assert.ok(file.tryLock("exclusive"));
-    file.write(fill(8, 1), 0, () => assert.fail("belongs to the dead process"));
+    file.write(fill(8, 1), 0, () => assert.fail("called after a crash"));
     disk.crash();
     world.runFor(100);
     assert.throws(() => file.writeNow(fill(8, 1), 0), /before the crash/);
     assert.ok(disk.open("/d/a", { mode: "write" }).tryLock("exclusive"));
   });
 
-  it("can copy the possible result of a crash without one", () => {
+  it("crashedCopy returns a post-crash image without affecting the disk", () => {
     const { world, disk } = bench(1);
     const file = durableFile(disk, "/d/a");
     file.writeNow(fill(512, 1), 0);
@@ -201,7 +201,7 @@ describe("SimDisk at a crash", () => {
   });
 });
 
-describe("SimDisk that is killed, not powered off", () => {
+describe("SimDisk when the process is killed", () => {
   it("keeps written data, and finishes or drops operations in progress", () => {
     const sizes = new Set<number>();
     for (let seed = 0; seed < 50; seed++) {
@@ -216,8 +216,8 @@ describe("SimDisk that is killed, not powered off", () => {
   });
 });
 
-describe("SimDisk with faults", () => {
-  it("can fail the n-th call of one kind or of all kinds, once", () => {
+describe("SimDisk with injected faults", () => {
+  it("fails the nth call of a given operation, or of any operation, once", () => {
     const { disk } = bench(1);
     const file = durableFile(disk, "/d/a");
     disk.failAt("write", 2, "ENOSPC");
@@ -229,7 +229,7 @@ describe("SimDisk with faults", () => {
     assert.equal(file.read(new Uint8Array(1), 0), 1);
   });
 
-  it("ends a failing write at a sector boundary", () => {
+  it("leaves a short write that ends at a sector boundary when a write fails", () => {
     const ends = new Set<number>();
     for (let seed = 0; seed < 50; seed++) {
       const { disk } = bench(seed);
@@ -243,7 +243,7 @@ describe("SimDisk with faults", () => {
     assert.deepEqual(ascending, [100, 512, 1024, 1100]);
   });
 
-  it("reports asynchronous failures through done", () => {
+  it("reports asynchronous failures to the callback", () => {
     const { world, disk } = bench(1);
     const file = durableFile(disk, "/d/a");
     const seen: string[] = [];
@@ -256,7 +256,7 @@ describe("SimDisk with faults", () => {
     assert.deepEqual(seen, ["write ENOSPC", "sync EIO"]);
   });
 
-  it("never makes data durable whose sync has failed", () => {
+  it("may lose data after a failed sync, even if a later sync succeeds", () => {
     const seen = outcomes((file, { disk }) => {
       file.writeNow(fill(1024, 1), 0);
       disk.failAt("sync", 1, "EIO");
@@ -266,11 +266,11 @@ describe("SimDisk with faults", () => {
     assert.ok(seen.has("00"));
   });
 
-  it("stops all operations at a power loss", () => {
+  it("fails all operations after a power loss", () => {
     const { world, disk } = bench(1);
     const file = durableFile(disk, "/d/a");
     disk.dieAt(2);
-    file.write(fill(8, 1), 0, () => assert.fail("no power"));
+    file.write(fill(8, 1), 0, () => assert.fail("called after a power loss"));
     assert.throws(() => file.writeNow(fill(8, 1), 0), PowerLoss);
     assert.throws(() => disk.list("/d"), PowerLoss);
     world.runFor(10);

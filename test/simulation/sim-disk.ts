@@ -371,7 +371,7 @@ class SimFile implements File {
       const apart =
         other.position + other.bytes!.length <= position ||
         position + bytes.length <= other.position;
-      assert(apart, `two writes under way overlap in ${this.path}`);
+      assert(apart, `two in-flight writes overlap in ${this.path}`);
     }
     node.inFlight.add(change);
     const durable = this.#options.durable === true;

@@ -39,7 +39,7 @@ class Transfer {
       },
       prefetch: (_position, _lengthBytes, done) => done(),
       close: () => {
-        assert.ok(!this.isClosed, "closed once");
+        assert.ok(!this.isClosed, "the source was closed twice");
         this.isClosed = true;
       },
     };
@@ -79,7 +79,7 @@ class Transfer {
   }
 }
 
-test("a snapshot arrives complete", () => {
+test("a snapshot is transferred completely", () => {
   const transfer = new Transfer(1);
   transfer.start();
   transfer.world.runFor(1000);
@@ -108,7 +108,7 @@ test("an interrupted snapshot is reported on both sides", () => {
   }
 });
 
-test("snapshots are interrupted at random if the network is set so", () => {
+test("snapshotCutOneIn interrupts transfers at random offsets", () => {
   const lengths = new Set<number>();
   for (let seed = 1; seed < 30; seed++) {
     const transfer = new Transfer(seed);
@@ -119,10 +119,10 @@ test("snapshots are interrupted at random if the network is set so", () => {
     assert.equal(transfer.sent, false);
     lengths.add(transfer.arrived.length);
   }
-  assert.ok(lengths.size > 5, "at many places");
+  assert.ok(lengths.size > 5, "too few distinct offsets");
 });
 
-test("if one side dies, the other one notices", () => {
+test("each side detects a crash of the other side", () => {
   const receiverDies = new Transfer(3);
   receiverDies.start();
   receiverDies.world.runFor(5);

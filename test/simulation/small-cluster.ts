@@ -65,7 +65,7 @@ export class SmallCluster {
   /** Returns a member by its number, starting at 1. */
   member(at: number): Member {
     const member = this.#members.get(at);
-    assert.ok(member !== undefined, `member ${at} runs`);
+    assert.ok(member !== undefined, `member ${at} is not running`);
     return member;
   }
 
@@ -75,7 +75,7 @@ export class SmallCluster {
 
   numberOf(member: Member): number {
     for (const [at, one] of this.#members) if (one === member) return at;
-    return assert.fail("the member does not run");
+    return assert.fail("the member is not running");
   }
 
   startAll(): void {

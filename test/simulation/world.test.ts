@@ -60,7 +60,7 @@ function pingPong(seed: number): { hash: number; log: string[] } {
 }
 
 describe("SimWorld", () => {
-  it("replays a seed exactly, and another seed differently", () => {
+  it("produces the same events for the same seed, and different events for another seed", () => {
     const first = pingPong(7);
     assert.deepEqual(pingPong(7), first);
     assert.ok(first.log.length > 50);
@@ -127,7 +127,7 @@ describe("SimWorld", () => {
     assert.deepEqual(seen, [20, 30]);
   });
 
-  it("delivers nothing over a cut connection, and delivers again once it is healed", () => {
+  it("drops messages on a cut link, and delivers them again after it heals", () => {
     const world = new SimWorld(1);
     const seen: string[] = [];
     const message =
@@ -152,7 +152,7 @@ describe("SimWorld", () => {
     assert.deepEqual(seen, ["1:1", "2:2", "1:2"]);
   });
 
-  it("reports a peer that is down or does not answer, and its return", () => {
+  it("reports a peer as unreachable after a crash or partition, and as active after a restart", () => {
     const world = new SimWorld(1);
     const gone: bigint[] = [];
     const one = connect(world, 1n, { unreachable: (id) => gone.push(id) });
@@ -168,7 +168,11 @@ describe("SimWorld", () => {
     world.runFor(200);
     world.network.isolate(2n);
     world.runFor(400);
-    assert.notEqual(one.activeSinceMs(2n), undefined, "silence takes its time");
+    assert.notEqual(
+      one.activeSinceMs(2n),
+      undefined,
+      "a partition is detected only after a timeout",
+    );
     world.runFor(6000);
     assert.equal(one.activeSinceMs(2n), undefined);
   });
@@ -203,7 +207,7 @@ describe("SimWorld", () => {
     ]);
   });
 
-  it("settles promises between two events", async () => {
+  it("settleUntil runs pending promise callbacks between events", async () => {
     const run = async (): Promise<string[]> => {
       const world = new SimWorld(1);
       const { clock } = world.machine(1n).start();
@@ -227,7 +231,7 @@ describe("SimWorld", () => {
 });
 
 describe("SimRandom", () => {
-  it("is uniform enough, and its forks do not depend on what was drawn", () => {
+  it("is roughly uniform, and its forks do not depend on earlier draws", () => {
     const random = new SimRandom(5);
     const before = random.fork("x").below(1e9);
     const counts = new Array<number>(10).fill(0);

@@ -54,7 +54,7 @@ export class SimWorld {
     const lastEvent = this.schedule.eventCount + EVENTS_MAX;
     while (!condition()) {
       if (this.schedule.nextMs() > endMs || !this.schedule.step()) return condition();
-      assert(this.schedule.eventCount < lastEvent, "the simulation does not come to rest");
+      assert(this.schedule.eventCount < lastEvent, "too many events: the simulation is livelocked");
     }
     return true;
   }

@@ -63,17 +63,16 @@ export function logLines(text: string): LogLine[] {
 }
 
 /**
- * Checks that the last line is a clear error and that no other line looks alarming. Returns the
- * error.
+ * Asserts exit code 1 and exactly one error log line, which is the last. Returns its error text.
  */
 export function lastWords({ how, text }: Ended): string {
-  assert.equal(how, 1, `it ended with ${how}: ${text}`);
+  assert.equal(how, 1, `the process exited with ${how}: ${text}`);
   const lines = logLines(text);
-  const alarming = lines.filter(({ level }) => ["error", "panic", "fatal"].includes(level));
-  assert.equal(alarming.length, 1, `one alarming line: ${JSON.stringify(alarming)}`);
-  assert.equal(alarming[0], lines.at(-1), "it is the last");
-  assert.equal(alarming[0]!.stacktrace, undefined, "a stack is for faults of the program");
-  return alarming[0]!.error!;
+  const errors = lines.filter(({ level }) => ["error", "panic", "fatal"].includes(level));
+  assert.equal(errors.length, 1, `expected one error line: ${JSON.stringify(errors)}`);
+  assert.equal(errors[0], lines.at(-1), "the error must be the last line");
+  assert.equal(errors[0]!.stacktrace, undefined, "only bugs should log a stack trace");
+  return errors[0]!.error!;
 }
 
 /** Asserts that startup fails and leaves the data directory unchanged. Returns the error text. */
@@ -85,9 +84,9 @@ export async function refused(
   seenHereAs: string = dataDir,
 ): Promise<string> {
   const before = fingerprint(seenHereAs);
-  const words = await failedStart(dataDir, ports, flags, program);
-  assert.deepEqual(fingerprint(seenHereAs), before, "nothing has changed on disk");
-  return words;
+  const error = await failedStart(dataDir, ports, flags, program);
+  assert.deepEqual(fingerprint(seenHereAs), before, "the data directory must be unchanged");
+  return error;
 }
 
 /** Asserts that startup fails, without checking the data directory. Returns the error text. */
@@ -130,8 +129,12 @@ function isDirectory(path: string): boolean {
 /** Modifies a stopped member's database directly. */
 export function changeDatabase(path: string, change: (backend: Backend) => void): Promise<void> {
   const backend = Backend.open({
-    ...{ clock: new NodeClock(), disk: new NodeDisk(), log: silentLogger, path },
-    ...{ batchIntervalMs: 100, batchLimit: 1000 },
+    clock: new NodeClock(),
+    disk: new NodeDisk(),
+    log: silentLogger,
+    path,
+    batchIntervalMs: 100,
+    batchLimit: 1000,
     onFatal: (error) => {
       throw error;
     },

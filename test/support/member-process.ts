@@ -27,11 +27,21 @@ export function memberFlags(dataDir: string, ports: Ports, discovers = false): s
   const client = `http://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
   return [
-    ...["--name", "m1", "--data-dir", dataDir],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    "--name",
+    "m1",
+    "--data-dir",
+    dataDir,
+    "--listen-client-urls",
+    client,
+    "--advertise-client-urls",
+    client,
+    "--listen-peer-urls",
+    peer,
+    "--initial-advertise-peer-urls",
+    peer,
     ...(discovers ? [] : ["--initial-cluster", `m1=${peer}`]),
-    ...["--initial-cluster-state", "new"],
+    "--initial-cluster-state",
+    "new",
   ];
 }
 
@@ -83,14 +93,14 @@ export class MemberProcess {
       await sleep(20);
     }
     this.child.kill("SIGKILL");
-    const said = readFileSync(`${dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
-    throw new Error(`the member did not start; its log ends with\n${said}`);
+    const tail = readFileSync(`${dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
+    throw new Error(`the member did not start; its log ends with\n${tail}`);
   }
 
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     this.client.close();
     this.child.kill(signal);
-    await within(this.#ended, `the exit of the member after ${signal}`, EXIT_TIMEOUT_MS);
+    await within(this.#ended, `the member to exit after ${signal}`, EXIT_TIMEOUT_MS);
   }
 
   /** Sends `signal`, and returns the signal that terminated the process, or null if it exited. */
@@ -101,13 +111,13 @@ export class MemberProcess {
 
   /** Resolves when the process has exited on its own. */
   async ended(): Promise<void> {
-    await within(this.#ended, "the member's own exit", EXIT_TIMEOUT_MS);
+    await within(this.#ended, "the member to exit", EXIT_TIMEOUT_MS);
     this.client.close();
   }
 
   async kill(): Promise<void> {
     this.client.close();
     this.child.kill("SIGKILL");
-    await within(this.#ended, "the end of the killed member");
+    await within(this.#ended, "the member to exit after SIGKILL");
   }
 }

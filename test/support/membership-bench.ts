@@ -56,7 +56,12 @@ export class MembershipBench {
       : undefined;
     const options = { electionMs: 1000 };
     this.membership = new Membership({
-      ...{ clock, log, members, check, options, memberId: OWN },
+      clock,
+      log,
+      members,
+      check,
+      options,
+      memberId: OWN,
       raft: {
         proposeConfChange: (change) => {
           if (this.answerOfRaft === "ok") this.proposed.push(change as ConfChange);
@@ -73,7 +78,14 @@ export class MembershipBench {
     );
     const raft = this.#raft();
     this.promotion = new LearnerPromotion({
-      ...{ clock, log, members, check, options, network, raft, memberId: OWN },
+      clock,
+      log,
+      members,
+      check,
+      options,
+      network,
+      raft,
+      memberId: OWN,
       membership: this.membership,
       applied: this.appliedWait,
     });

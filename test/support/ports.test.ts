@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { test } from "node:test";
 import { freePort, portsInARow } from "./ports.ts";
 
-test("ports are handed out once, and those in use are left out", async (t) => {
+test("each port is returned only once, and ports in use are skipped", async (t) => {
   const first = await freePort();
   const other = createServer().listen(first + 3, "127.0.0.1");
   t.after(() => other.close());

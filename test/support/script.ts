@@ -58,6 +58,6 @@ export function runScript(path: string, execute: (command: Command) => string): 
     if (!isRewriting) assert.equal(actual, expected, `${path}, block ${seen}: ${rest[0]}`);
     rewritten.push([...comments, ...rest.slice(0, dashes + 1), actual].join("\n").trimEnd());
   }
-  assert.ok(seen > 0, `${path}: no block at all`);
+  assert.ok(seen > 0, `${path}: the script has no commands`);
   if (isRewriting) writeFileSync(path, `${rewritten.join("\n\n")}\n`);
 }

@@ -45,7 +45,7 @@ export async function within<Result>(
 ): Promise<Result> {
   let timer: NodeJS.Timeout | undefined;
   const late = new Promise<never>((_resolve, reject) => {
-    const fail = (): void => reject(new Error(`waited ${waitMs} ms without success for ${what}`));
+    const fail = (): void => reject(new Error(`timed out after ${waitMs} ms waiting for ${what}`));
     timer = setTimeout(fail, waitMs);
   });
   try {

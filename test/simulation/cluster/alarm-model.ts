@@ -15,8 +15,13 @@ import type { RpcError } from "../../../src/wire/status.ts";
 const NOSPACE = 1;
 const CORRUPT = 2;
 const REFUSED_IF_CORRUPT: readonly number[] = [
-  RequestField.Range, RequestField.Put, RequestField.DeleteRange, RequestField.Txn,
-  RequestField.Compaction, RequestField.LeaseGrant, RequestField.LeaseRevoke,
+  RequestField.Range,
+  RequestField.Put,
+  RequestField.DeleteRange,
+  RequestField.Txn,
+  RequestField.Compaction,
+  RequestField.LeaseGrant,
+  RequestField.LeaseRevoke,
 ];
 
 export class AlarmModel {

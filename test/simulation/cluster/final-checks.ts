@@ -124,7 +124,10 @@ function awaitRemoved(cluster: SimCluster): void {
     return cluster.upNodes.filter(({ memberId }) => members.isRemoved(memberId!));
   };
   const hasLeader = (): boolean => cluster.leader !== undefined;
-  require(cluster.runUntil(hasLeader, RECOVERY_LIMIT_MS), "the cluster recovers with a majority", () => {
+  require(cluster.runUntil(
+    hasLeader,
+    RECOVERY_LIMIT_MS,
+  ), "the cluster recovers with a majority", () => {
     return "there is no leader";
   });
   // As in etcd, a member that was removed before it received any entries cannot learn of its
@@ -159,7 +162,10 @@ function proveLife(cluster: SimCluster): void {
     attempt();
     // A delayed request may still remove one of the members.
     const isOver = (): boolean => isWritten || node.isLost;
-    require(cluster.runUntil(isOver, RECOVERY_LIMIT_MS), "the cluster recovers with a majority", () => {
+    require(cluster.runUntil(
+      isOver,
+      RECOVERY_LIMIT_MS,
+    ), "the cluster recovers with a majority", () => {
       return `m${node.number} does not accept writes`;
     });
   }

@@ -35,8 +35,13 @@ function rowOf(node: SimNode, workload: Workload | undefined): string[] {
   const indexes = `${commit}/${member.status.appliedIndex}/${member.backend.durableAppliedIndex}`;
   const watchers = workload?.watchers.countAt(node) ?? 0;
   return [
-    name, isLearner + paused, `${term}`, indexes, walOf(node),
-    `${member.status.revision}`, `${watchers}`,
+    name,
+    isLearner + paused,
+    `${term}`,
+    indexes,
+    walOf(node),
+    `${member.status.revision}`,
+    `${watchers}`,
   ];
 }
 

@@ -125,7 +125,8 @@ export function checkResponse(
     header.revision === expected.revision, "revisions match the model", () => {
     return `${question.name} gets revision ${header?.revision}, not ${expected.revision}`;
   });
-  require(header.memberId === member.id, "the response header has the member's ID", () => question.name);
+  require(header.memberId === member.id, "the response header has the member's ID", () =>
+    question.name);
 }
 
 /** A prefix quota may reject a put only if it would be full counting all puts in flight. */

@@ -44,7 +44,9 @@ export class SimClient {
     const { oracle } = cluster;
     const question: Question = {
       name: `c${this.number} at m${node.number}: ${name}`,
-      path, request, username: this.username,
+      path,
+      request,
+      username: this.username,
       askedAtMs: schedule.nowMs,
       revisionBefore: oracle.revision,
       indexBefore: oracle.index,

@@ -158,7 +158,9 @@ export class SimWatchers {
       Math.max(1, client.member.mvcc.compactRevision),
     ]);
     return {
-      key: bytes(key), rangeEnd: bytes(rangeEnd), startRevision,
+      key: bytes(key),
+      rangeEnd: bytes(rangeEnd),
+      startRevision,
       prevKv: random.oneIn(2),
       fragment: random.oneIn(2),
       progressNotify: random.oneIn(3),

@@ -236,7 +236,9 @@ export class Workload {
     const { random } = client;
     const [key, rangeEnd] = this.#interval(random);
     const request = encodeRangeRequest({
-      key: bytes(key), rangeEnd: bytes(rangeEnd), limit: random.pick([0, 0, 0, 1, 3]),
+      key: bytes(key),
+      rangeEnd: bytes(rangeEnd),
+      limit: random.pick([0, 0, 0, 1, 3]),
       sortOrder: random.pick([0, 0, 0, 1, 2]),
       sortTarget: random.pick([0, 0, 0, 1, 2, 3, 4]),
       keysOnly: random.oneIn(8),

@@ -232,8 +232,7 @@ export class Scenario {
 
   #compare(expected: string, value: string | undefined): void {
     const [key, right] = expected.split("=");
-    require(`${value ?? "-"}` === right, "scenario expectation", () =>
-      `${key} is ${value ?? "-"}`);
+    require(`${value ?? "-"}` === right, "scenario expectation", () => `${key} is ${value ?? "-"}`);
   }
 
   #lead(node: SimNode): void {

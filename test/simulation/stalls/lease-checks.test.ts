@@ -68,12 +68,12 @@ class CountingMember extends GuardedMember {
     this.#looked = 0;
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
     const most = this.most(() => call.isDone);
-    assert.ok(most <= LOOKED_MAX, `${path} of ${user}: ${most} keys in one turn`);
+    assert.ok(most <= LOOKED_MAX, `${path} as ${user}: ${most} keys in one iteration`);
     return call.error?.message ?? "";
   }
 }
 
-test("the keys of a lease are checked in slices, and only new ones again", () => {
+test("permissions on a lease's keys are checked in slices, and cached for existing keys", () => {
   const member = new CountingMember();
   for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
     member.attach(from, KEYS_PER_TXN);

@@ -23,7 +23,7 @@ const LIST_TURNS_MIN = 5;
 const LIMIT_MS = 60_000;
 const { Auth } = Paths;
 
-test("a role of many users is deleted in slices, and lists are sent in slices", () => {
+test("deleting a role with many users, and listing users, are done in slices", () => {
   const guarded = new GuardedMember();
   const { world, member } = guarded.served;
   const { authStore: accounts, records } = member.state;
@@ -50,7 +50,7 @@ test("a role of many users is deleted in slices, and lists are sent in slices", 
     const call = guarded.served.call(path, request, new FakeUnary(guarded.metadata("root")));
     turns = 0;
     const look = (): boolean => {
-      assert.ok(stored <= STORED_MAX, `${path}: ${stored} records in one turn`);
+      assert.ok(stored <= STORED_MAX, `${path}: ${stored} records in one iteration`);
       stored = 0;
       turns++;
       return call.isDone;
@@ -60,7 +60,7 @@ test("a role of many users is deleted in slices, and lists are sent in slices", 
   };
   const users = decodeAuthRoleListResponse(ask(Auth.UserList)).roles;
   assert.deepEqual(users, [...names, "ann", "root"].sort());
-  assert.ok(turns > LIST_TURNS_MIN, `the list was sorted and sent in ${turns} turns`);
+  assert.ok(turns > LIST_TURNS_MIN, `the list was sorted and sent in only ${turns} iterations`);
   const common = ask(Auth.RoleGet, encodeAuthRoleGetRequest({ role: "common" }));
   assert.deepEqual(
     decodeAuthRoleGetResponse(common).perm.map((one) => Buffer.from(one.key).toString()),

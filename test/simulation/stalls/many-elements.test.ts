@@ -18,7 +18,7 @@ import { FakeStream } from "../watch/fake-call.ts";
 const COUNT = 500_000;
 const READ_MAX = 50_000;
 
-test("a request with too many elements is refused before they are decoded", () => {
+test("a request with too many elements is rejected before they are decoded", () => {
   const guarded = new GuardedMember();
   let read = 0;
   const { enter, int32, string } = Reader.prototype;

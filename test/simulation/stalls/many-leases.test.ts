@@ -16,7 +16,7 @@ const LEASES = 40_000;
 const VISITED_MAX = 33_000;
 const LIMIT_MS = 60_000;
 
-test("requests about all leases visit some of them per turn", () => {
+test("requests that scan all leases do so in slices", () => {
   const guarded = new GuardedMember();
   const { leases } = guarded.served.member.state;
   for (let at = 1; at <= LEASES; at++) leases.grant(BigInt(at), 1000 + ((at * 7919) % LEASES));
@@ -36,7 +36,7 @@ test("requests about all leases visit some of them per turn", () => {
       new FakeUnary(guarded.metadata(user)),
     );
     const look = (): boolean => {
-      assert.ok(visited <= VISITED_MAX, `${path}: ${visited} leases in one turn`);
+      assert.ok(visited <= VISITED_MAX, `${path}: ${visited} leases in one iteration`);
       visited = 0;
       return call.isDone;
     };
