@@ -28,7 +28,7 @@ const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
 
 /** Auto-maintenance in mode "off", on a fake store whose revision grows with time. */
-class Bench {
+class Fixture {
   readonly schedule = new Schedule();
   readonly compacted: string[] = [];
   readonly lines: [string, Fields][] = [];
@@ -39,7 +39,7 @@ class Bench {
 
   constructor(setting: AutoCompaction | undefined, revisionAt: (timeMs: number) => number) {
     const { schedule } = this;
-    const tell = (message: string, fields: Fields = {}): void => {
+    const record = (message: string, fields: Fields = {}): void => {
       this.lines.push([message, fields]);
     };
     const mvcc = {
@@ -49,7 +49,7 @@ class Bench {
     };
     this.#maintenance = new AutoMaintenance({
       clock: new SimClock(schedule),
-      log: { ...silentLogger, info: tell, warn: tell },
+      log: { ...silentLogger, info: record, warn: record },
       mode: "off",
       autoCompaction: setting,
       proposals: {
@@ -92,38 +92,40 @@ const hourly = (revisionPerHour: number) => (timeMs: number) =>
   1 + Math.floor((timeMs / HOUR_MS) * revisionPerHour);
 
 test("a retention of 10h compacts hour 0's revision at hour 10, and hour 1's at hour 11", () => {
-  const bench = new Bench(autoCompaction("periodic", "10h"), hourly(10));
-  assert.deepEqual(bench.runTo(10 * HOUR_MS - 1), []);
-  assert.deepEqual(bench.runTo(13.99 * HOUR_MS), ["600m 1", "660m 11", "720m 21", "780m 31"]);
+  const fixture = new Fixture(autoCompaction("periodic", "10h"), hourly(10));
+  assert.deepEqual(fixture.runTo(10 * HOUR_MS - 1), []);
+  assert.deepEqual(fixture.runTo(13.99 * HOUR_MS), ["600m 1", "660m 11", "720m 21", "780m 31"]);
 });
 
 test("a retention of 24h compacts every hour", () => {
-  const bench = new Bench(autoCompaction("periodic", "24"), hourly(100));
-  assert.deepEqual(bench.runTo(24 * HOUR_MS), ["1440m 1"]);
-  bench.runTo(47.5 * HOUR_MS);
+  const fixture = new Fixture(autoCompaction("periodic", "24"), hourly(100));
+  assert.deepEqual(fixture.runTo(24 * HOUR_MS), ["1440m 1"]);
+  fixture.runTo(47.5 * HOUR_MS);
   const table = ["2880m 2401", "2940m 2501", "3000m 2601"];
-  assert.deepEqual(bench.runTo(50.5 * HOUR_MS), table);
+  assert.deepEqual(fixture.runTo(50.5 * HOUR_MS), table);
 });
 
 test("a retention of 30m compacts every 30 minutes", () => {
-  const bench = new Bench(autoCompaction("periodic", "30m"), (timeMs) =>
+  const fixture = new Fixture(autoCompaction("periodic", "30m"), (timeMs) =>
     Math.max(1, Math.floor(timeMs / MINUTE_MS) * 1000),
   );
   const table = ["30m 1", "60m 30000", "90m 60000", "120m 90000"];
-  assert.deepEqual(bench.runTo(2 * HOUR_MS), table);
+  assert.deepEqual(fixture.runTo(2 * HOUR_MS), table);
 });
 
 test("a revision is compacted only once", () => {
-  const bench = new Bench(autoCompaction("periodic", "1"), (timeMs) => (timeMs < HOUR_MS ? 7 : 9));
-  assert.deepEqual(bench.runTo(24 * HOUR_MS), ["60m 7", "120m 9"]);
+  const fixture = new Fixture(autoCompaction("periodic", "1"), (timeMs) =>
+    timeMs < HOUR_MS ? 7 : 9,
+  );
+  assert.deepEqual(fixture.runTo(24 * HOUR_MS), ["60m 7", "120m 9"]);
 });
 
 test("a failed compaction is retried after 10% of the period, with an updated revision", () => {
-  const bench = new Bench(autoCompaction("periodic", "5h"), hourly(10));
-  bench.failures.push(Errors.Timeout, Errors.Timeout);
+  const fixture = new Fixture(autoCompaction("periodic", "5h"), hourly(10));
+  fixture.failures.push(Errors.Timeout, Errors.Timeout);
   const table = ["300m 1 failed", "306m 2 failed", "312m 3", "372m 13"];
-  assert.deepEqual(bench.runTo(6.3 * HOUR_MS), table);
-  assert.deepEqual(bench.lines[1], [
+  assert.deepEqual(fixture.runTo(6.3 * HOUR_MS), table);
+  assert.deepEqual(fixture.lines[1], [
     "failed auto periodic compaction",
     {
       revision: 1,
@@ -135,28 +137,28 @@ test("a failed compaction is retried after 10% of the period, with an updated re
 });
 
 test("a revision that another client has compacted counts as done", () => {
-  const bench = new Bench(autoCompaction("periodic", "1h"), hourly(10));
-  bench.failures.push(Errors.Compacted);
-  assert.deepEqual(bench.runTo(2 * HOUR_MS), ["60m 1 failed", "120m 11"]);
+  const fixture = new Fixture(autoCompaction("periodic", "1h"), hourly(10));
+  fixture.failures.push(Errors.Compacted);
+  assert.deepEqual(fixture.runTo(2 * HOUR_MS), ["60m 1 failed", "120m 11"]);
   assert.deepEqual(
-    bench.lines.map(([message]) => message.split(" ")[0]),
+    fixture.lines.map(([message]) => message.split(" ")[0]),
     ["starting", "completed", "starting", "completed"],
   );
 });
 
 test("a follower does not compact, but samples revisions in case it becomes the leader", () => {
-  const bench = new Bench(autoCompaction("periodic", "10h"), hourly(10));
-  bench.isLeader = false;
-  assert.deepEqual(bench.runTo(14 * HOUR_MS), []);
-  bench.isLeader = true;
-  assert.deepEqual(bench.runTo(14.5 * HOUR_MS), ["846m 42"]);
+  const fixture = new Fixture(autoCompaction("periodic", "10h"), hourly(10));
+  fixture.isLeader = false;
+  assert.deepEqual(fixture.runTo(14 * HOUR_MS), []);
+  fixture.isLeader = true;
+  assert.deepEqual(fixture.runTo(14.5 * HOUR_MS), ["846m 42"]);
 });
 
 test("in revision mode, all but the latest 1,000 revisions are compacted every 5 minutes", () => {
-  const bench = new Bench(autoCompaction("revision", "1000"), (timeMs) => timeMs / 100);
+  const fixture = new Fixture(autoCompaction("revision", "1000"), (timeMs) => timeMs / 100);
   const table = ["5m 2000", "10m 5000", "15m 8000"];
-  assert.deepEqual(bench.runTo(15 * MINUTE_MS), table);
-  assert.deepEqual(bench.lines.slice(0, 2), [
+  assert.deepEqual(fixture.runTo(15 * MINUTE_MS), table);
+  assert.deepEqual(fixture.lines.slice(0, 2), [
     [
       "starting auto revision compaction",
       { revision: 2000, "revision-compaction-retention": 1000 },
@@ -169,21 +171,21 @@ test("in revision mode, all but the latest 1,000 revisions are compacted every 5
 });
 
 test("revision mode compacts only when there are new revisions, and retries failures", () => {
-  const bench = new Bench(autoCompaction("revision", "1000"), (timeMs) =>
+  const fixture = new Fixture(autoCompaction("revision", "1000"), (timeMs) =>
     timeMs < 9 * MINUTE_MS ? 1000 : 1001,
   );
-  bench.failures.push(Errors.Timeout);
-  assert.deepEqual(bench.runTo(HOUR_MS), ["10m 1 failed", "15m 1"]);
+  fixture.failures.push(Errors.Timeout);
+  assert.deepEqual(fixture.runTo(HOUR_MS), ["10m 1 failed", "15m 1"]);
 });
 
 test("the longest and the shortest period work, and compaction can be disabled and stopped", () => {
-  const off = new Bench(autoCompaction("periodic", "0"), hourly(10));
+  const off = new Fixture(autoCompaction("periodic", "0"), hourly(10));
   assert.equal(off.schedule.nextMs(), Infinity);
-  const short = new Bench(autoCompaction("periodic", "1ns"), () => 5);
+  const short = new Fixture(autoCompaction("periodic", "1ns"), () => 5);
   assert.equal(short.runTo(MINUTE_MS).length, 1);
-  const long = new Bench(autoCompaction("periodic", "100000h"), hourly(10));
+  const long = new Fixture(autoCompaction("periodic", "100000h"), hourly(10));
   assert.deepEqual(long.runTo(48 * HOUR_MS), []);
-  const stopped = new Bench(autoCompaction("revision", "1"), () => 5);
+  const stopped = new Fixture(autoCompaction("revision", "1"), () => 5);
   stopped.stop();
   assert.deepEqual(stopped.runTo(HOUR_MS), []);
 });

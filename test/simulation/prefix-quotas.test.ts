@@ -11,7 +11,7 @@ import { SmallCluster } from "./small-cluster.ts";
 
 const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
 
-function refusal(member: Member, key: string): string | undefined {
+function rejection(member: Member, key: string): string | undefined {
   const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("1") });
   const waiter = { settle: () => {}, fail: () => {} };
   const admission = member.prefixQuotas.admission(RequestField.Put, body, 0, body.length, waiter);
@@ -38,34 +38,34 @@ test("all members enforce a quota until it is removed or raised", () => {
     settle(cluster);
     for (const member of cluster.running) {
       assert.equal(
-        refusal(member, "/jobs/b"),
+        rejection(member, "/jobs/b"),
         'etcdserver: quota of prefix "/jobs/" exceeded: 1 of 1 keys',
       );
-      assert.equal(refusal(member, "/other"), undefined);
+      assert.equal(rejection(member, "/other"), undefined);
     }
     cluster.put(second, `${QUOTA_KEYS}/jobs/`, ":2");
     settle(cluster);
-    for (const member of cluster.running) assert.equal(refusal(member, "/jobs/b"), undefined);
+    for (const member of cluster.running) assert.equal(rejection(member, "/jobs/b"), undefined);
   }
 });
 
 test("a partitioned member learns of a quota from the raft log or from a snapshot", () => {
   for (const puts of [1, 400]) {
     const cluster = started(puts);
-    const away = cluster.running.find((member) => member !== cluster.leader)!;
-    cluster.world.network.isolate(BigInt(cluster.numberOf(away)));
+    const isolated = cluster.running.find((member) => member !== cluster.leader)!;
+    cluster.world.network.isolate(BigInt(cluster.numberOf(isolated)));
     cluster.put(cluster.leader!, `${QUOTA_KEYS}key3/`, ":0");
     cluster.putMany(cluster.leader!, puts);
     assert.ok(cluster.awaitResponses());
-    assert.equal(refusal(away, "key3/a"), undefined);
+    assert.equal(rejection(isolated, "key3/a"), undefined);
     cluster.world.network.heal();
     settle(cluster);
-    assert.notEqual(refusal(away, "key3/a"), undefined);
-    const at = cluster.numberOf(away);
+    assert.notEqual(rejection(isolated, "key3/a"), undefined);
+    const at = cluster.numberOf(isolated);
     cluster.crash(at);
     const again = cluster.start(at);
     settle(cluster);
-    assert.notEqual(refusal(again, "key3/a"), undefined, "the quota must survive a crash");
+    assert.notEqual(rejection(again, "key3/a"), undefined, "the quota must survive a crash");
   }
 });
 
@@ -79,6 +79,6 @@ test("all members apply writes from a member that does not enforce quotas", () =
   assert.deepEqual(cluster.failures, []);
   for (const member of cluster.running) {
     assert.equal(cluster.read(member, `/jobs/${cluster.member(1).id}`), "1");
-    assert.match(refusal(member, "/jobs/more") ?? "", /exceeded: 3 of 0 keys/);
+    assert.match(rejection(member, "/jobs/more") ?? "", /exceeded: 3 of 0 keys/);
   }
 });

@@ -23,19 +23,19 @@ test("removing a member clears its alarms but not other alarms", () => {
   const cluster = SmallCluster.started(1, 3);
   cluster.world.runFor(6000);
   const leader = cluster.leader!;
-  const gone = cluster.running.find((one) => one !== leader)!;
+  const victim = cluster.running.find((member) => member !== leader)!;
   // A client may raise an alarm for a member that never existed, in order to stop all writes.
-  for (const id of [gone.id, 1n]) for (const type of ALARMS) alarm(leader, id, type);
+  for (const id of [victim.id, 1n]) for (const type of ALARMS) alarm(leader, id, type);
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 4)));
-  leader.membership.remove(gone.id, () => {});
-  assert.ok(cluster.until(() => cluster.removed.has(gone)));
-  cluster.kill(cluster.numberOf(gone));
+  leader.membership.remove(victim.id, () => {});
+  assert.ok(cluster.until(() => cluster.removed.has(victim)));
+  cluster.kill(cluster.numberOf(victim));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
   for (const { alarms } of cluster.running.map(({ status }) => status)) {
     assert.ok(alarms.every(({ memberID }) => memberID === 1n));
   }
   // An in-flight proposal can raise the alarm again after the removal.
-  alarm(leader, gone.id, AlarmType.NOSPACE);
+  alarm(leader, victim.id, AlarmType.NOSPACE);
   assert.ok(cluster.until(() => leader.status.alarms.length === 3));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
 });

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberRecord as ClusterMember } from "../../src/state/members.ts";
 import { RpcError } from "../../src/wire/status.ts";
-import { CALM, urlOf } from "./sim-network.ts";
+import { NO_FAULTS, urlOf } from "./sim-network.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 const OPTIONS = { snapshotCount: 50, snapshotCatchupEntries: 100, backendBatchIntervalMs: 100 };
@@ -30,7 +30,7 @@ function changed(
 }
 
 /** Starts closed-loop writers that run until the test ends. */
-function writeOn(cluster: SmallCluster, member: Member): void {
+function startWriters(cluster: SmallCluster, member: Member): void {
   const next = (): void => cluster.put(member, "k", "v", next);
   for (let writer = 0; writer < WRITERS; writer++) next();
 }
@@ -38,25 +38,25 @@ function writeOn(cluster: SmallCluster, member: Member): void {
 test("a replacement member becomes ready quickly under write load", () => {
   for (let seed = 1; seed <= 4; seed++) {
     const cluster = new SmallCluster(seed, 3, OPTIONS);
-    cluster.world.network.faults = { ...CALM, delayMs: [1, 3] };
+    cluster.world.network.faults = { ...NO_FAULTS, delayMs: [1, 3] };
     cluster.startAll();
     assert.ok(cluster.awaitReady());
     // The strict reconfiguration check requires members to have been connected for 5 s.
     cluster.world.runFor(6000);
     const leader = cluster.leader!;
-    writeOn(cluster, leader);
-    const gone = cluster.running.find((one) => one !== leader)!;
+    startWriters(cluster, leader);
+    const victim = cluster.running.find((member) => member !== leader)!;
     const { membership } = leader;
-    changed(cluster, (done) => membership.remove(gone.id, done));
-    cluster.crash(cluster.numberOf(gone));
+    changed(cluster, (done) => membership.remove(victim.id, done));
+    cluster.crash(cluster.numberOf(victim));
     const urls = [urlOf(BigInt(NEWCOMER))];
     const members = changed(cluster, (done) => membership.add(urls, false, done));
     const { id } = members.find(({ peerUrls }) => peerUrls[0] === urls[0])!;
     const joined = { memberId: id, clusterId: leader.clusterId, members };
-    const beganMs = cluster.world.nowMs;
+    const startMs = cluster.world.nowMs;
     cluster.start(NEWCOMER, { joined });
     assert.ok(cluster.awaitReady());
-    const tookMs = cluster.world.nowMs - beganMs;
+    const tookMs = cluster.world.nowMs - startMs;
     assert.ok(tookMs < READY_WITHIN_MS, `seed ${seed}: ready after ${tookMs} ms`);
   }
 });

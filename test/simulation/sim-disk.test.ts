@@ -8,12 +8,12 @@ import { SimWorld } from "./world.ts";
 
 const fill = (length: number, value: number): Uint8Array => new Uint8Array(length).fill(value);
 
-interface Bench {
+interface Fixture {
   world: SimWorld;
   disk: SimDisk;
 }
 
-function bench(seed: number, options: Partial<SimDiskOptions> = {}): Bench {
+function setUp(seed: number, options: Partial<SimDiskOptions> = {}): Fixture {
   const world = new SimWorld(seed);
   const { clock } = world.machine(1n).start();
   const disk = new SimDisk({ clock, random: new SimRandom(seed), ...options });
@@ -32,16 +32,16 @@ function durableFile(disk: SimDisk, path: string, options: { durable?: boolean }
  * Runs `act` on a file of two zeroed sectors and crashes, once per seed. Returns the distinct
  * outcomes, with one character per sector: "0" for zeros, "1" for ones and "?" for garbage.
  */
-function outcomes(act: (file: File, bench: Bench) => void, count = 200): Set<string> {
+function outcomes(act: (file: File, setUp: Fixture) => void, count = 200): Set<string> {
   const seen = new Set<string>();
   for (let seed = 0; seed < count; seed++) {
-    const setting = bench(seed);
-    const file = durableFile(setting.disk, "/d/a");
+    const fixture = setUp(seed);
+    const file = durableFile(fixture.disk, "/d/a");
     file.writeNow(fill(1024, 0), 0);
     file.syncNow();
-    act(file, setting);
-    setting.disk.crash();
-    const bytes = contentOf(setting.disk, "/d/a");
+    act(file, fixture);
+    fixture.disk.crash();
+    const bytes = contentOf(fixture.disk, "/d/a");
     const sectors = [bytes.subarray(0, 512), bytes.subarray(512)].map((sector) =>
       sector.every((byte) => byte === 1) ? "1" : sector.every((byte) => byte === 0) ? "0" : "?",
     );
@@ -96,20 +96,20 @@ describe("SimDisk on power loss", () => {
   });
 
   it("may lose an O_DSYNC write until it has completed", () => {
-    for (const [waitMs, sure] of [
+    for (const [waitMs, isDurable] of [
       [0.01, false],
       [5, true],
     ] as const) {
       const seen = new Set<number>();
       for (let seed = 0; seed < 100; seed++) {
-        const { world, disk } = bench(seed);
+        const { world, disk } = setUp(seed);
         const file = durableFile(disk, "/d/a", { durable: true });
         file.write(fill(8, 1), 0, () => {});
         world.runFor(waitMs);
         disk.crash();
         seen.add(contentOf(disk, "/d/a")[0] ?? 0);
       }
-      assert.equal(seen.has(0), !sure);
+      assert.equal(seen.has(0), !isDurable);
       assert.ok(seen.has(1));
     }
   });
@@ -125,7 +125,7 @@ describe("SimDisk on power loss", () => {
   it("may lose unsynced directory entries, and keeps or loses a rename atomically", () => {
     const seen = new Set<string>();
     for (let seed = 0; seed < 100; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       durableFile(disk, "/d/old").close();
       disk.open("/d/created", { mode: "create" }).close();
       disk.rename("/d/old", "/d/new");
@@ -138,7 +138,7 @@ describe("SimDisk on power loss", () => {
 
   it("keeps a synced removal, and may undo an unsynced removal", () => {
     for (let seed = 0; seed < 20; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       durableFile(disk, "/d/a").close();
       durableFile(disk, "/d/b").close();
       disk.remove("/d/a");
@@ -149,7 +149,7 @@ describe("SimDisk on power loss", () => {
     }
     const survivors = new Set<boolean>();
     for (let seed = 0; seed < 50; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       durableFile(disk, "/d/b").close();
       disk.remove("/d/b");
       disk.crash();
@@ -161,7 +161,7 @@ describe("SimDisk on power loss", () => {
   it("keeps the entries that existed when a completed directory sync started", () => {
     const seen = new Set<string>();
     for (let seed = 0; seed < 50; seed++) {
-      const { world, disk } = bench(seed);
+      const { world, disk } = setUp(seed);
       disk.open("/d/before", { mode: "create" }).close();
       let done = false;
       disk.syncDirectory("/d", () => (done = true));
@@ -175,7 +175,7 @@ describe("SimDisk on power loss", () => {
   });
 
   it("releases locks and closes files", () => {
-    const { world, disk } = bench(1);
+    const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     assert.ok(file.tryLock("exclusive"));
     file.write(fill(8, 1), 0, () => assert.fail("called after a crash"));
@@ -186,7 +186,7 @@ describe("SimDisk on power loss", () => {
   });
 
   it("crashedCopy returns a post-crash image without affecting the disk", () => {
-    const { world, disk } = bench(1);
+    const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     file.writeNow(fill(512, 1), 0);
     const sizes = new Set<number>();
@@ -205,7 +205,7 @@ describe("SimDisk when the process is killed", () => {
   it("keeps written data, and finishes or drops operations in progress", () => {
     const sizes = new Set<number>();
     for (let seed = 0; seed < 50; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       const file = disk.open("/d/a", { mode: "create" });
       file.writeNow(fill(512, 1), 0);
       file.write(fill(512, 1), 512, () => assert.fail("called after a crash"));
@@ -218,7 +218,7 @@ describe("SimDisk when the process is killed", () => {
 
 describe("SimDisk with injected faults", () => {
   it("fails the nth call of a given operation, or of any operation, once", () => {
-    const { disk } = bench(1);
+    const { disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     disk.failAt("write", 2, "ENOSPC");
     file.writeNow(fill(8, 1), 0);
@@ -232,7 +232,7 @@ describe("SimDisk with injected faults", () => {
   it("leaves a short write that ends at a sector boundary when a write fails", () => {
     const ends = new Set<number>();
     for (let seed = 0; seed < 50; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       const file = durableFile(disk, "/d/a");
       file.writeNow(fill(100, 1), 0);
       disk.failAt("write", 1, "ENOSPC");
@@ -244,7 +244,7 @@ describe("SimDisk with injected faults", () => {
   });
 
   it("reports asynchronous failures to the callback", () => {
-    const { world, disk } = bench(1);
+    const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     const seen: string[] = [];
     disk.failAt("write", 1, "ENOSPC");
@@ -267,7 +267,7 @@ describe("SimDisk with injected faults", () => {
   });
 
   it("fails all operations after a power loss", () => {
-    const { world, disk } = bench(1);
+    const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     disk.dieAt(2);
     file.write(fill(8, 1), 0, () => assert.fail("called after a power loss"));
@@ -279,7 +279,7 @@ describe("SimDisk with injected faults", () => {
   });
 
   it("detects buffers that change during a write, and overlapping writes", () => {
-    const { world, disk } = bench(1);
+    const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     const bytes = fill(8, 1);
     file.write(bytes, 0, () => {});
@@ -289,7 +289,7 @@ describe("SimDisk with injected faults", () => {
   });
 
   it("can flip a bit", () => {
-    const { disk } = bench(1);
+    const { disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     file.writeNow(fill(2, 0), 0);
     file.syncNow();

@@ -85,7 +85,7 @@ export class SimDisk implements Disk {
   /** The number of reads that missed the page cache, and so would have blocked. */
   waitedCount = 0;
   /** The number of asynchronous operations in flight. */
-  underWay = 0;
+  inFlightCount = 0;
   /** Incremented on every crash or kill, which invalidates open files and pending operations. */
   epoch = 0;
 
@@ -120,7 +120,7 @@ export class SimDisk implements Disk {
   crash(): void {
     this.#root = this.#root.afterCrash(this.random, this.fates);
     this.epoch++;
-    this.underWay = 0;
+    this.inFlightCount = 0;
     this.clearFaults();
   }
 
@@ -128,7 +128,7 @@ export class SimDisk implements Disk {
   kill(): void {
     this.#root.abandon(this.random);
     this.epoch++;
-    this.underWay = 0;
+    this.inFlightCount = 0;
     this.clearFaults();
   }
 
@@ -232,7 +232,7 @@ export class SimDisk implements Disk {
       node.settle(node.unsynced());
       return;
     }
-    const error = this.countQuietly("syncDirectory", directory);
+    const error = this.countAndGetError("syncDirectory", directory);
     const covered = node.unsynced();
     const epoch = this.epoch;
     this.clock.after(this.random.between(...this.syncMs), () => {
@@ -244,11 +244,11 @@ export class SimDisk implements Disk {
 
   /** Counts a call, and throws if an error was scheduled for it. */
   count(operation: Operation, path: string): void {
-    const error = this.countQuietly(operation, path);
+    const error = this.countAndGetError(operation, path);
     if (error !== null) throw error;
   }
 
-  countQuietly(operation: Operation, path: string): Error | null {
+  countAndGetError(operation: Operation, path: string): Error | null {
     if (this.#callsUntilDeath-- <= 0) {
       this.#callsUntilDeath = -1;
       throw new PowerLoss(`power lost at ${operation} of ${path}`);
@@ -356,7 +356,7 @@ class SimFile implements File {
 
   writeNow(bytes: Uint8Array, position: number): void {
     const node = this.#writable();
-    const error = this.#disk.countQuietly("write", this.path);
+    const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(position, error === null ? bytes : this.#partOf(bytes, position));
     node.apply(change);
     if (error !== null) throw error;
@@ -365,7 +365,7 @@ class SimFile implements File {
 
   write(bytes: Uint8Array, position: number, done: Done): void {
     const node = this.#writable();
-    const error = this.#disk.countQuietly("write", this.path);
+    const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(position, error === null ? bytes : this.#partOf(bytes, position));
     for (const other of node.inFlight) {
       const apart =
@@ -388,7 +388,7 @@ class SimFile implements File {
 
   sync(done: Done): void {
     const node = this.#writable();
-    const error = this.#disk.countQuietly("sync", this.path);
+    const error = this.#disk.countAndGetError("sync", this.path);
     const covered = node.unsynced();
     this.#later(this.#drawMs(this.#disk.syncMs), () => {
       node.settle(covered, error);
@@ -398,7 +398,7 @@ class SimFile implements File {
 
   syncNow(): void {
     const node = this.#file("fdatasync");
-    const error = this.#disk.countQuietly("sync", this.path);
+    const error = this.#disk.countAndGetError("sync", this.path);
     node.settle(node.unsynced(), error);
     if (error !== null) throw error;
   }
@@ -411,7 +411,7 @@ class SimFile implements File {
 
   shorten(sizeBytes: number, done: Done): void {
     const node = this.#writable();
-    const error = this.#disk.countQuietly("truncate", this.path);
+    const error = this.#disk.countAndGetError("truncate", this.path);
     const position = Math.min(sizeBytes, this.sizeBytes());
     this.#later(this.#drawMs(this.#disk.syncMs), () => {
       if (error === null) {
@@ -447,11 +447,11 @@ class SimFile implements File {
 
   #later(delayMs: number, finish: () => void): void {
     this.#inFlight++;
-    this.#disk.underWay++;
+    this.#disk.inFlightCount++;
     this.#disk.clock.after(delayMs, () => {
       if (this.#epoch !== this.#disk.epoch || this.#disk.dead) return;
       this.#inFlight--;
-      this.#disk.underWay--;
+      this.#disk.inFlightCount--;
       finish();
     });
   }

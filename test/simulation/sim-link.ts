@@ -8,7 +8,7 @@ import type { SimNetwork } from "./sim-network.ts";
 const REDIAL_MS: readonly [number, number] = [1, 120];
 const SILENCE_MS: readonly [number, number] = [500, 5500];
 /** The limit on messages in flight per link. etcd's transport drops messages at the same limit. */
-const IN_FLIGHT_MAX = 4096;
+const MAX_IN_FLIGHT = 4096;
 
 export class SimLink {
   readonly port: SimNetwork;
@@ -44,7 +44,7 @@ export class SimLink {
   }
 
   /** Whether packets reach the process at the other end, and it is the expected member. */
-  get #isThere(): boolean {
+  get #isReachable(): boolean {
     return this.#isListening && this.port.fabric.passes(this.port.machine, this.target!);
   }
 
@@ -63,9 +63,9 @@ export class SimLink {
   }
 
   /** Whether the other end reports that this member was removed from the cluster. */
-  get #isRemovedThere(): boolean {
+  get #isRemovedByPeer(): boolean {
     const { fabric, machine, handlers } = this.port;
-    if (handlers === undefined || !this.#isThere) return false;
+    if (handlers === undefined || !this.#isReachable) return false;
     const { target } = this;
     const other = fabric.port(target!)?.handlers;
     return other?.isRemoved(handlers.memberId) === true && fabric.passes(target!, machine);
@@ -75,18 +75,18 @@ export class SimLink {
   refresh(): void {
     if (!this.#isPeer || this.#isChecking) return;
     const isUp = this.activeSinceMs !== undefined;
-    if (isUp === this.#isThere && !this.#isRemovedThere) return;
+    if (isUp === this.#isReachable && !this.#isRemovedByPeer) return;
     this.#isChecking = true;
     const { fabric, clock } = this.port;
     const isRefused = isUp && !this.#isListening;
     const [low, high] = isUp ? SILENCE_MS : REDIAL_MS;
     clock.after(isRefused ? 1 : fabric.random.between(low, high), () => {
       this.#isChecking = false;
-      if (this.#isRemovedThere) {
+      if (this.#isRemovedByPeer) {
         this.port.handlers?.removed();
         return;
       }
-      if (this.#isThere) this.activeSinceMs ??= clock.monotonicMs();
+      if (this.#isReachable) this.activeSinceMs ??= clock.monotonicMs();
       else if (isUp) this.#broken();
       if (this.#isRefusing) this.port.handlers?.refused(this.memberId);
       this.refresh();
@@ -102,26 +102,26 @@ export class SimLink {
     this.port.later(() => this.port.handlers?.unreachable(this.memberId));
   }
 
-  send(bytes: Uint8Array, mayDouble: boolean): void {
+  send(bytes: Uint8Array, mayDuplicate: boolean): void {
     const { fabric } = this.port;
     const { target } = this;
     const isDown = this.#isPeer && this.activeSinceMs === undefined;
-    if (target === undefined || isDown || this.#inFlight >= IN_FLIGHT_MAX) {
+    if (target === undefined || isDown || this.#inFlight >= MAX_IN_FLIGHT) {
       this.unreachable();
       return;
     }
-    const { lossOneIn, doubleOneIn } = fabric.faults;
+    const { lossOneIn, duplicateOneIn: doubleOneIn } = fabric.faults;
     if (lossOneIn !== Infinity && fabric.random.oneIn(lossOneIn)) {
       if (fabric.random.oneIn(2)) this.unreachable();
       return;
     }
-    this.#travel(target, bytes);
-    if (mayDouble && doubleOneIn !== Infinity && fabric.random.oneIn(doubleOneIn)) {
-      this.#travel(target, bytes.slice());
+    this.#transmit(target, bytes);
+    if (mayDuplicate && doubleOneIn !== Infinity && fabric.random.oneIn(doubleOneIn)) {
+      this.#transmit(target, bytes.slice());
     }
   }
 
-  #travel(target: bigint, bytes: Uint8Array): void {
+  #transmit(target: bigint, bytes: Uint8Array): void {
     const { port } = this;
     const { fabric } = port;
     const nowMs = fabric.schedule.nowMs;

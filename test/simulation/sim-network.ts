@@ -30,7 +30,7 @@ import { SnapshotTransfer } from "./sim-transfer.ts";
 export interface NetworkFaults {
   /** Each message is dropped or duplicated with probability 1/n. Infinity means never. */
   lossOneIn: number;
-  doubleOneIn: number;
+  duplicateOneIn: number;
   /** Each snapshot transfer is interrupted with probability 1/n. */
   snapshotCutOneIn: number;
   /** The range of one-way latencies: [low, high). */
@@ -38,16 +38,16 @@ export interface NetworkFaults {
   /** If true, messages may be reordered. Otherwise each link is FIFO, like TCP. */
   reorders: boolean;
   /** The size of each chunk of a snapshot. */
-  snapshotPieceBytes: number;
+  snapshotChunkBytes: number;
 }
 
-export const CALM: NetworkFaults = {
+export const NO_FAULTS: NetworkFaults = {
   lossOneIn: Infinity,
-  doubleOneIn: Infinity,
+  duplicateOneIn: Infinity,
   snapshotCutOneIn: Infinity,
   delayMs: [0.1, 0.3],
   reorders: true,
-  snapshotPieceBytes: 65_536,
+  snapshotChunkBytes: 65_536,
 };
 
 /** One-way delays for a round-trip time of about 20 ms, as between nearby regions. */
@@ -56,7 +56,7 @@ export const RTT_20_MS: NetworkFaults["delayMs"] = [9.5, 10.5];
 /** Returns the URL at which peers reach a machine. */
 export const urlOf = (machine: bigint): string => `http://m${machine}:2380`;
 
-const ASK_TIMEOUT_MS = 5000;
+const REQUEST_TIMEOUT_MS = 5000;
 
 export class SimNetworkFabric {
   faults: NetworkFaults;
@@ -75,7 +75,7 @@ export class SimNetworkFabric {
   onDelivered: ((to: bigint, message: Message) => void) | undefined;
   onSent: ((message: Message) => void) | undefined;
 
-  constructor(schedule: Schedule, random: SimRandom, faults: NetworkFaults = CALM) {
+  constructor(schedule: Schedule, random: SimRandom, faults: NetworkFaults = NO_FAULTS) {
     this.schedule = schedule;
     this.random = random;
     // A copy, because tests change it.
@@ -250,7 +250,7 @@ export class SimNetwork implements Network {
       isDone = true;
       done(response);
     };
-    const timeoutMs = request.timeoutMs ?? ASK_TIMEOUT_MS;
+    const timeoutMs = request.timeoutMs ?? REQUEST_TIMEOUT_MS;
     const timer = this.clock.after(timeoutMs, () => once(new Error("context deadline exceeded")));
     const back = (response: PeerResponse | Error): void => {
       timer.cancel();
@@ -264,12 +264,12 @@ export class SimNetwork implements Network {
     fabric.schedule.after(fabric.delayMs(machine, target), () => {
       if (!fabric.passes(machine, target)) return;
       const port = fabric.port(target);
-      const answer = (given: PeerResponse | Error): void =>
+      const respond = (given: PeerResponse | Error): void =>
         fabric.schedule.after(fabric.delayMs(target, machine), () => {
           if (fabric.passes(target, machine)) this.clock.whenAwake(() => back(given));
         });
-      if (port?.handlers === undefined) answer(new Error("connect: connection refused"));
-      else port.clock.whenAwake(() => port.handlers?.request(request, answer));
+      if (port?.handlers === undefined) respond(new Error("connect: connection refused"));
+      else port.clock.whenAwake(() => port.handlers?.request(request, respond));
     });
   }
 
@@ -322,14 +322,14 @@ export class SimNetwork implements Network {
     if (handlers === undefined || from === undefined) return handlers !== undefined;
     if (from.clusterId !== handlers.clusterId) return false;
     if (handlers.isRemoved(from.memberId)) {
-      this.#tellRemoved(sender);
+      this.#notifyRemoved(sender);
       return false;
     }
     if (!this.#links.has(from.memberId)) this.addRemote(from.memberId, from.peerUrls());
     return true;
   }
 
-  #tellRemoved(sender: SimNetwork): void {
+  #notifyRemoved(sender: SimNetwork): void {
     const { fabric, machine } = this;
     fabric.schedule.after(fabric.delayMs(machine, sender.machine), () => {
       if (!fabric.passes(machine, sender.machine)) return;

@@ -2,7 +2,7 @@ import { assert } from "../../src/base/assert.ts";
 import type { Random } from "../../src/io/io.ts";
 
 const RANGE_32 = 2 ** 32;
-const BOUND_MAX = 2 ** 48;
+const MAX_BOUND = 2 ** 48;
 
 /** A seeded PRNG (sfc32) that produces the same sequence on every platform. */
 export class SimRandom implements Random {
@@ -30,7 +30,7 @@ export class SimRandom implements Random {
   }
 
   below(bound: number): number {
-    assert(Number.isInteger(bound) && bound > 0 && bound <= BOUND_MAX, "random bound out of range");
+    assert(Number.isInteger(bound) && bound > 0 && bound <= MAX_BOUND, "random bound out of range");
     if (bound <= RANGE_32) return Math.floor((this.next32() / RANGE_32) * bound);
     return ((this.next32() & 0x1fffff) * RANGE_32 + this.next32()) % bound;
   }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, PeerHandlers, SnapshotSink, SnapshotSource } from "../../src/io/io.ts";
 import { MessageType, newMessage } from "../../src/wire/generated/messages/raft.ts";
-import { CALM, urlOf } from "./sim-network.ts";
+import { NO_FAULTS, urlOf } from "./sim-network.ts";
 import { SimWorld } from "./world.ts";
 
 /** Sets up one snapshot transfer, and records the callbacks on both sides and the received data. */
@@ -17,7 +17,7 @@ class Transfer {
 
   constructor(seed: number) {
     this.world = new SimWorld(seed);
-    this.world.network.faults = { ...CALM, snapshotPieceBytes: 1000 };
+    this.world.network.faults = { ...NO_FAULTS, snapshotChunkBytes: 1000 };
     this.content = this.world.random.fork("content").bytes(10_500);
   }
 

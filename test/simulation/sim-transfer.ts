@@ -23,7 +23,7 @@ export class SnapshotTransfer {
   #receiver: SimNetwork | undefined;
   #sink: SnapshotSink | undefined;
   #position = 0;
-  #isOver = false;
+  #isFinished = false;
   #progress = 0;
 
   constructor(
@@ -45,30 +45,30 @@ export class SnapshotTransfer {
   }
 
   start(): void {
-    this.#watch();
-    this.#cross(() => {
+    this.#startWatchdog();
+    this.#runOnReceiver(() => {
       const receiver = this.#receiver!;
       if (receiver.handlers?.memberId !== this.#link.memberId || !receiver.admits(this.#sender)) {
         this.abort("refused");
         return;
       }
       this.#sink = receiver.handlers.snapshot(decodeMessage(this.#message));
-      this.#sendPiece();
+      this.#sendChunk();
     });
   }
 
   /** Called when the sending process dies, which also closes its file. */
   senderDied(): void {
-    if (this.#isOver) return;
+    if (this.#isFinished) return;
     this.#finish();
-    this.#tellReceiver("unexpected EOF");
+    this.#notifyReceiver("unexpected EOF");
   }
 
   abort(reason: string): void {
-    if (this.#isOver) return;
+    if (this.#isFinished) return;
     this.#finish();
     this.#database.close();
-    this.#tellReceiver(reason);
+    this.#notifyReceiver(reason);
     const { port, memberId } = this.#link;
     port.later(() => {
       port.handlers?.unreachable(memberId);
@@ -80,26 +80,26 @@ export class SnapshotTransfer {
     return this.#link.port;
   }
 
-  #tellReceiver(reason: string): void {
+  #notifyReceiver(reason: string): void {
     const sink = this.#sink;
     this.#sink = undefined;
     // If the receiver has died, its sink no longer exists.
-    if (sink === undefined || !this.#isReceiverThere) return;
+    if (sink === undefined || !this.#isReceiverAlive) return;
     this.#receiver?.clock.whenAwake(() => sink.abort(new Error(reason)));
   }
 
-  get #isReceiverThere(): boolean {
+  get #isReceiverAlive(): boolean {
     const receiver = this.#receiver;
     return receiver !== undefined && receiver === receiver.fabric.port(receiver.machine);
   }
 
   #finish(): void {
-    this.#isOver = true;
+    this.#isFinished = true;
     this.#onEnd();
   }
 
   /** Runs `task` on the receiver after the one-way latency. Retries while the link is cut. */
-  #cross(task: () => void): void {
+  #runOnReceiver(task: () => void): void {
     const { fabric, machine } = this.#sender;
     const { target } = this.#link;
     if (target === undefined) {
@@ -107,40 +107,40 @@ export class SnapshotTransfer {
       return;
     }
     fabric.schedule.after(fabric.delayMs(machine, target), () => {
-      if (this.#isOver) return;
+      if (this.#isFinished) return;
       if (!fabric.passes(machine, target)) {
-        this.#sender.clock.after(RESEND_MS, () => this.#isOver || this.#cross(task));
+        this.#sender.clock.after(RESEND_MS, () => this.#isFinished || this.#runOnReceiver(task));
         return;
       }
       const receiver = fabric.port(target);
       this.#receiver ??= receiver;
       if (receiver === undefined || receiver !== this.#receiver) this.abort("connection reset");
-      else receiver.clock.whenAwake(() => this.#isOver || task());
+      else receiver.clock.whenAwake(() => this.#isFinished || task());
     });
   }
 
-  #sendPiece(): void {
+  #sendChunk(): void {
     const { fabric } = this.#sender;
     if (this.#position >= this.#breaksAt) {
       this.abort("the connection broke");
       return;
     }
     if (this.#position >= this.#database.sizeBytes) {
-      this.#cross(() => this.#sink?.end((error) => this.#ended(error)));
+      this.#runOnReceiver(() => this.#sink?.end((error) => this.#ended(error)));
       return;
     }
-    const piece = new Uint8Array(fabric.faults.snapshotPieceBytes);
-    const length = this.#database.read(this.#position, piece);
+    const chunk = new Uint8Array(fabric.faults.snapshotChunkBytes);
+    const length = this.#database.read(this.#position, chunk);
     if (length === 0) {
       this.abort("the database ends early");
       return;
     }
     this.#position += length;
-    this.#cross(() => {
-      this.#sink?.write(piece.subarray(0, length), (error) => {
-        if (this.#isOver) return;
+    this.#runOnReceiver(() => {
+      this.#sink?.write(chunk.subarray(0, length), (error) => {
+        if (this.#isFinished) return;
         this.#progress++;
-        if (error === null) this.#sender.clock.whenAwake(() => this.#sendPiece());
+        if (error === null) this.#sender.clock.whenAwake(() => this.#sendChunk());
         else this.#refused();
       });
     });
@@ -153,7 +153,7 @@ export class SnapshotTransfer {
   }
 
   #ended(error: Error | null): void {
-    if (this.#isOver) return;
+    if (this.#isFinished) return;
     this.#sink = undefined;
     if (error !== null) {
       this.abort(error.message);
@@ -164,21 +164,21 @@ export class SnapshotTransfer {
     const { fabric, machine } = this.#sender;
     const { target } = this.#link;
     fabric.schedule.after(fabric.delayMs(target!, machine), () => {
-      const isHeard = fabric.passes(target!, machine);
-      this.#sender.clock.whenAwake(() => this.#done(isHeard));
+      const isAcknowledged = fabric.passes(target!, machine);
+      this.#sender.clock.whenAwake(() => this.#done(isAcknowledged));
     });
   }
 
   /**
    * Aborts the transfer if the receiver is unreachable and nothing has progressed in `SILENCE_MS`.
    */
-  #watch(): void {
+  #startWatchdog(): void {
     const before = this.#progress;
     this.#sender.clock.after(SILENCE_MS, () => {
-      if (this.#isOver) return;
-      const isCut = !this.#isReceiverThere || !this.#passes;
+      if (this.#isFinished) return;
+      const isCut = !this.#isReceiverAlive || !this.#passes;
       if (this.#progress === before && isCut) this.abort("timed out");
-      else this.#watch();
+      else this.#startWatchdog();
     });
   }
 

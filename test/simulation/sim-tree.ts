@@ -91,7 +91,7 @@ export type SimNode = SimFileNode | SimDirectoryNode;
 /** Identifies a create, remove or rename. The two halves of a rename share it, so it is atomic. */
 type NameChange = object;
 
-interface Naming {
+interface EntryChange {
   readonly name: string;
   readonly node: SimNode | undefined;
   readonly change: NameChange;
@@ -102,7 +102,7 @@ export class SimDirectoryNode {
   readonly entries: Map<string, SimNode> = new Map();
   readonly locks: Map<object, LockKind> = new Map();
   readonly #durable = new Map<string, SimNode>();
-  #atRisk: Naming[] = [];
+  #atRisk: EntryChange[] = [];
 
   set(name: string, node: SimNode | undefined, change: NameChange = {}): void {
     setEntry(this.entries, name, node);
@@ -115,11 +115,11 @@ export class SimDirectoryNode {
   }
 
   /** Returns the changes that a sync starting now would cover. */
-  unsynced(): readonly Naming[] {
+  unsynced(): readonly EntryChange[] {
     return this.#atRisk.slice();
   }
 
-  settle(covered: readonly Naming[]): void {
+  settle(covered: readonly EntryChange[]): void {
     const last = covered.at(-1);
     // Another sync may have covered some or all of the changes in the meantime.
     const count = last === undefined ? 0 : this.#atRisk.indexOf(last) + 1;

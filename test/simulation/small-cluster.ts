@@ -31,11 +31,11 @@ export class SmallCluster {
   /** Members that learned of their removal and stopped. */
   readonly removed: Set<Member> = new Set();
   readonly #size: number;
-  readonly #changed: Partial<MemberOptions>;
+  readonly #overrides: Partial<MemberOptions>;
   readonly #members = new Map<number, Member>();
   readonly #ready = new Set<Member>();
-  #asked = 0;
-  #answered = 0;
+  #requestCount = 0;
+  #responseCount = 0;
   log: Logger = silentLogger;
   /** Returns the process statistics of a member, given its wall clock and number. */
   program: ((wallMs: number, at: number) => ProcessStats) | undefined;
@@ -47,7 +47,7 @@ export class SmallCluster {
   constructor(seed: number, size: number, options: Partial<MemberOptions> = {}) {
     this.world = new SimWorld(seed);
     this.#size = size;
-    this.#changed = options;
+    this.#overrides = options;
   }
 
   /** Returns a cluster whose members are ready. */
@@ -74,7 +74,7 @@ export class SmallCluster {
   }
 
   numberOf(member: Member): number {
-    for (const [at, one] of this.#members) if (one === member) return at;
+    for (const [at, other] of this.#members) if (other === member) return at;
     return assert.fail("the member is not running");
   }
 
@@ -88,8 +88,8 @@ export class SmallCluster {
       ...memberOptions({ maxSnapshots: 5, maxWals: 5 }),
       name: `m${at}`,
       clientUrls: [`http://m${at}:2379`],
-      initialCluster: new Map(numbers.map((one) => [`m${one}`, [urlOf(BigInt(one))]])),
-      ...this.#changed,
+      initialCluster: new Map(numbers.map((other) => [`m${other}`, [urlOf(BigInt(other))]])),
+      ...this.#overrides,
       ...options,
     };
   }
@@ -146,11 +146,11 @@ export class SmallCluster {
     member: Member,
     key: string,
     value: string,
-    answered: () => void = () => {},
+    onResponse: () => void = () => {},
     lease = 0n,
   ): void {
     const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value), lease });
-    this.#propose(member, RequestField.Put, body, answered);
+    this.#propose(member, RequestField.Put, body, onResponse);
   }
 
   grant(member: Member, id: bigint, ttl: number): void {
@@ -163,16 +163,16 @@ export class SmallCluster {
     this.#propose(member, RequestField.DeleteRange, encodeDeleteRangeRequest(request));
   }
 
-  #propose(member: Member, field: number, body: Uint8Array, answered = () => {}): void {
-    this.#asked++;
+  #propose(member: Member, field: number, body: Uint8Array, onResponse = () => {}): void {
+    this.#requestCount++;
     member.proposals.propose(field, body, 0, body.length, {
       settle: ({ error }) => {
-        this.#answered++;
+        this.#responseCount++;
         if (error !== null) this.failures.push(error.message);
-        answered();
+        onResponse();
       },
       fail: (error) => {
-        this.#answered++;
+        this.#responseCount++;
         this.failures.push(error.message);
       },
     });
@@ -217,7 +217,7 @@ export class SmallCluster {
   }
 
   awaitResponses(): boolean {
-    return this.until(() => this.#answered === this.#asked);
+    return this.until(() => this.#responseCount === this.#requestCount);
   }
 
   /** Waits until all members have applied the highest commit index. */

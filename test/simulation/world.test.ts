@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import type { Clock, PeerHandlers } from "../../src/io/io.ts";
 import { type Message, MessageType, newMessage } from "../../src/wire/generated/messages/raft.ts";
-import { CALM, type SimNetwork, urlOf } from "./sim-network.ts";
+import { NO_FAULTS, type SimNetwork, urlOf } from "./sim-network.ts";
 import { SimRandom } from "./sim-random.ts";
 import { SimWorld } from "./world.ts";
 
@@ -11,7 +11,7 @@ function messageOf(from: bigint, to: bigint, index: number): Message {
   return { ...newMessage(), type: MessageType.MsgHeartbeat, from, to, index };
 }
 
-function handlersFor(id: bigint, heard: Partial<PeerHandlers>): PeerHandlers {
+function handlersFor(id: bigint, overrides: Partial<PeerHandlers>): PeerHandlers {
   return {
     memberId: id,
     clusterId: 7n,
@@ -24,15 +24,15 @@ function handlersFor(id: bigint, heard: Partial<PeerHandlers>): PeerHandlers {
     unreachable: () => {},
     refused: () => {},
     removed: () => assert.fail("a member was reported as removed"),
-    request: (_, answer) => answer({ status: 404, headers: {}, body: new Uint8Array() }),
-    ...heard,
+    request: (_, respond) => respond({ status: 404, headers: {}, body: new Uint8Array() }),
+    ...overrides,
   };
 }
 
 /** Connects a member on the machine of the same number to the other one of two. */
-function connect(world: SimWorld, id: bigint, heard: Partial<PeerHandlers>): SimNetwork {
+function connect(world: SimWorld, id: bigint, overrides: Partial<PeerHandlers>): SimNetwork {
   const io = world.machine(id).start();
-  io.network.listen(handlersFor(id, heard));
+  io.network.listen(handlersFor(id, overrides));
   io.network.addPeer(3n - id, [urlOf(3n - id)]);
   return world.network.port(id)!;
 }
@@ -43,7 +43,7 @@ function connect(world: SimWorld, id: bigint, heard: Partial<PeerHandlers>): Sim
 function pingPong(seed: number): { hash: number; log: string[] } {
   const world = new SimWorld(seed);
   const log: string[] = [];
-  world.network.faults = { ...CALM, lossOneIn: 40, doubleOneIn: 20, delayMs: [1, 9] };
+  world.network.faults = { ...NO_FAULTS, lossOneIn: 40, duplicateOneIn: 20, delayMs: [1, 9] };
   for (const id of [1n, 2n]) {
     const random = world.random.fork(`member ${id}`);
     const { clock } = world.machine(id);
@@ -181,7 +181,8 @@ describe("SimWorld", () => {
     const world = new SimWorld(1);
     const one = connect(world, 1n, {});
     connect(world, 2n, {
-      request: ({ path }, answer) => answer({ status: 200, headers: {}, body: Buffer.from(path) }),
+      request: ({ path }, respond) =>
+        respond({ status: 200, headers: {}, body: Buffer.from(path) }),
     });
     const responses: string[] = [];
     const ask = (url: string): void =>

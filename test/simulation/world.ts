@@ -15,7 +15,7 @@ import { SimNetworkFabric } from "./sim-network.ts";
 import { SimRandom } from "./sim-random.ts";
 
 /** A run that exceeds this number of events is assumed to be in a livelock. */
-const EVENTS_MAX = 50_000_000;
+const MAX_EVENTS = 50_000_000;
 
 export class SimWorld {
   readonly seed: number;
@@ -51,7 +51,7 @@ export class SimWorld {
   /** Runs until `condition` holds or no events are left. Returns whether it holds. */
   runUntil(condition: () => boolean, limitMs: number = Infinity): boolean {
     const endMs = this.nowMs + limitMs;
-    const lastEvent = this.schedule.eventCount + EVENTS_MAX;
+    const lastEvent = this.schedule.eventCount + MAX_EVENTS;
     while (!condition()) {
       if (this.schedule.nextMs() > endMs || !this.schedule.step()) return condition();
       assert(this.schedule.eventCount < lastEvent, "too many events: the simulation is livelocked");

@@ -3,7 +3,7 @@
 import type { Clock, Timer } from "../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
 
-interface Due {
+interface PendingTimer {
   readonly atMs: number;
   readonly task: () => void;
 }
@@ -12,7 +12,7 @@ export class ManualClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #wallAheadMs: number;
   #nowMs: number;
-  #due: Due[] = [];
+  #due: PendingTimer[] = [];
 
   constructor(startMs = 1_000_000, startWallMs = 1_700_000_000_000) {
     this.#nowMs = startMs;
@@ -32,7 +32,7 @@ export class ManualClock implements Clock {
     this.#due.push(due);
     return {
       cancel: () => {
-        this.#due = this.#due.filter((one) => one !== due);
+        this.#due = this.#due.filter((timer) => timer !== due);
       },
     };
   }
@@ -45,12 +45,12 @@ export class ManualClock implements Clock {
   pass(durationMs: number): void {
     const untilMs = this.#nowMs + durationMs;
     for (;;) {
-      const next = this.#due.reduce<Due | undefined>(
-        (first, one) => (first === undefined || one.atMs < first.atMs ? one : first),
+      const next = this.#due.reduce<PendingTimer | undefined>(
+        (first, timer) => (first === undefined || timer.atMs < first.atMs ? timer : first),
         undefined,
       );
       if (next === undefined || next.atMs > untilMs) break;
-      this.#due = this.#due.filter((one) => one !== next);
+      this.#due = this.#due.filter((timer) => timer !== next);
       this.#nowMs = Math.max(this.#nowMs, next.atMs);
       next.task();
     }

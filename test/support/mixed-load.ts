@@ -6,7 +6,7 @@ import type { Client } from "../../src/client/rpc/client.ts";
 import type { RequestOpInit } from "../../src/wire/generated/messages/rpc-txn.ts";
 
 const KEYS = 500;
-const AT_ONCE = 50;
+const BATCH_SIZE = 50;
 
 /** The linear congruential generator of Numerical Recipes, which is good enough here. */
 export class Lcg {
@@ -31,9 +31,9 @@ export class Lcg {
 /** Sends about `count` requests sequentially, in batches on adjacent keys. */
 export async function runMixedLoad(client: Client, seed: number, count: number): Promise<void> {
   const random = new Lcg(seed);
-  for (let done = 0; done < count; done += AT_ONCE) {
+  for (let done = 0; done < count; done += BATCH_SIZE) {
     const first = random.below(KEYS);
-    for (let i = 0; i < AT_ONCE; i++) await operation(client, random, (first + i) % KEYS);
+    for (let i = 0; i < BATCH_SIZE; i++) await operation(client, random, (first + i) % KEYS);
     if (random.below(20) === 0) await compactSome(client, random);
   }
 }

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Errors } from "../../../src/wire/errors.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
-import { ENABLING } from "../../simulation/cluster/account-changes.ts";
+import { ENABLING } from "../../simulation/cluster/auth-workload.ts";
 import { SimCluster } from "../../simulation/cluster/cluster.ts";
 import { checkEnd, recover } from "../../simulation/cluster/final-checks.ts";
 import { SimClient } from "../../simulation/cluster/sim-client.ts";
@@ -33,7 +33,7 @@ class Writer {
   #next(): void {
     const key = `${this.#client.number}/${this.#count++}`;
     const request = encodePutRequest({ key: bytes(key) });
-    this.#client.ask(`put ${key}`, "/etcdserverpb.KV/Put", request, (result) => {
+    this.#client.send(`put ${key}`, "/etcdserverpb.KV/Put", request, (result) => {
       if (result instanceof Uint8Array) this.accepted.push(key);
       else this.refusals.push(result?.message ?? "no response");
       if (!this.isOver) this.#next();
@@ -54,7 +54,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   const admin = new SimClient(0, cluster, cluster.world.random.fork("admin"));
   for (const [name, request] of ENABLING) {
     let isDone = false;
-    admin.ask(name, `/etcdserverpb.Auth/${name}`, request, (result) => {
+    admin.send(name, `/etcdserverpb.Auth/${name}`, request, (result) => {
       isDone = result instanceof Uint8Array;
     });
     assert.ok(

@@ -23,7 +23,7 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
 import type { RpcError } from "../../../src/wire/status.ts";
 import { SimCall } from "../../simulation/cluster/sim-call.ts";
-import { CALM } from "../../simulation/sim-network.ts";
+import { NO_FAULTS } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 import { FakeStream } from "../../simulation/watch/fake-call.ts";
 
@@ -157,7 +157,7 @@ for (const [role, ttl] of [
       const others = cluster.running.filter((one) => one !== member);
       cluster.grant(member, 1n, ttl);
       assert.ok(cluster.awaitResponses());
-      cluster.world.network.faults = { ...CALM, delayMs: [1, 1] };
+      cluster.world.network.faults = { ...NO_FAULTS, delayMs: [1, 1] };
       const method = api.get(member)!.get(Paths.Lease.LeaseKeepAlive);
       assert.ok(method?.kind === "bidi-stream");
       const ttls: number[] = [];

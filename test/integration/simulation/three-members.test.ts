@@ -296,7 +296,7 @@ test("the end of a transfer from an earlier term does not end the present one", 
   network.isolate(machine);
   cluster.putMany(leader, 600);
   assert.ok(cluster.awaitResponses());
-  network.faults.snapshotPieceBytes = 1000;
+  network.faults.snapshotChunkBytes = 1000;
   const handlers = network.port(machine)!.handlers!;
   const take = handlers.snapshot.bind(handlers);
   let sentCount = 0;

@@ -104,7 +104,7 @@ class Run {
       const diesAtCall = this.#random.oneIn(3);
       if (diesAtCall) this.#disk.dieAt(this.#random.below(40) + 1);
       this.#world.runFor(this.#random.between(0, 10));
-      if (this.#random.oneIn(2)) this.#world.runUntil(() => this.#disk.underWay > 0, 5);
+      if (this.#random.oneIn(2)) this.#world.runUntil(() => this.#disk.inFlightCount > 0, 5);
     } catch (error) {
       if (!(error instanceof PowerLoss)) throw error;
       hasPower = false;

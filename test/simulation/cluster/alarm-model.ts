@@ -14,7 +14,7 @@ import type { RpcError } from "../../../src/wire/status.ts";
 
 const NOSPACE = 1;
 const CORRUPT = 2;
-const REFUSED_IF_CORRUPT: readonly number[] = [
+const REJECTED_IF_CORRUPT: readonly number[] = [
   RequestField.Range,
   RequestField.Put,
   RequestField.DeleteRange,
@@ -25,38 +25,39 @@ const REFUSED_IF_CORRUPT: readonly number[] = [
 ];
 
 export class AlarmModel {
-  #raised: AlarmMember[] = [];
+  #active: AlarmMember[] = [];
 
   /** Returns the alarms of one type; 0 means all types. */
   list(type: number): AlarmMember[] {
-    return this.#raised.filter(({ alarm }) => type === 0 || alarm === type);
+    return this.#active.filter(({ alarm }) => type === 0 || alarm === type);
   }
 
-  perform({ action, memberID, alarm }: AlarmRequest): AlarmMember[] {
-    const isIt = (one: AlarmMember): boolean => one.memberID === memberID && one.alarm === alarm;
-    const known = this.#raised.filter(isIt);
+  apply({ action, memberID, alarm }: AlarmRequest): AlarmMember[] {
+    const matches = (entry: AlarmMember): boolean =>
+      entry.memberID === memberID && entry.alarm === alarm;
+    const known = this.#active.filter(matches);
     switch (action) {
       case AlarmAction.GET:
         return this.list(alarm);
       case AlarmAction.ACTIVATE:
         if (alarm === 0) return [];
-        if (known.length === 0) this.#raised.push({ memberID, alarm });
+        if (known.length === 0) this.#active.push({ memberID, alarm });
         return [{ memberID, alarm }];
       case AlarmAction.DEACTIVATE:
-        this.#raised = this.#raised.filter((one) => !isIt(one));
+        this.#active = this.#active.filter((entry) => !matches(entry));
         return known;
       default:
         return [];
     }
   }
 
-  refusal(field: number, request: Uint8Array): RpcError | null {
-    if (this.list(CORRUPT).length > 0 && REFUSED_IF_CORRUPT.includes(field)) return Errors.Corrupt;
-    return this.list(NOSPACE).length > 0 && needsRoom(field, request) ? Errors.NoSpace : null;
+  check(field: number, request: Uint8Array): RpcError | null {
+    if (this.list(CORRUPT).length > 0 && REJECTED_IF_CORRUPT.includes(field)) return Errors.Corrupt;
+    return this.list(NOSPACE).length > 0 && needsSpace(field, request) ? Errors.NoSpace : null;
   }
 }
 
-function needsRoom(field: number, request: Uint8Array): boolean {
+function needsSpace(field: number, request: Uint8Array): boolean {
   if (field === RequestField.Put || field === RequestField.LeaseGrant) return true;
   try {
     return field === RequestField.Txn && txnCostBytes(request, 0, request.length) > 0;

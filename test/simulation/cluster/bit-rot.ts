@@ -53,7 +53,7 @@ export function corruptDatabase(
 ): void {
   const { disk } = node.machine;
   // The nemesis must not consume a disk fault that was scheduled for the member.
-  if (cluster.sickDisks.has(node)) return;
+  if (cluster.faultyDisks.has(node)) return;
   const bytes = readFile(disk);
   const file = disk.open(DATABASE, { mode: "read" });
   const page = random.below(readMetas(file).pageCount);

@@ -8,10 +8,10 @@ import { type MemberOptions, minLeaseTtlSeconds } from "../../../src/server/opti
 import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
 import { SimWorld } from "../world.ts";
-import { ErrorLines } from "./error-lines.ts";
+import { ErrorLogChecker } from "./error-log-checker.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
-import { type NodeObserver, ProcessEnd, SimNode } from "./sim-node.ts";
+import { type NodeObserver, ProcessExit, SimNode } from "./sim-node.ts";
 import { useSegments } from "./small-segments.ts";
 import type { Plan } from "./swarm.ts";
 import { Trace } from "./trace.ts";
@@ -24,13 +24,13 @@ export class SimCluster implements NodeObserver {
   readonly oracle: Oracle;
   readonly safety: RaftSafety = new RaftSafety();
   readonly trace: Trace;
-  readonly errorLines: ErrorLines = new ErrorLines();
+  readonly errorLines: ErrorLogChecker = new ErrorLogChecker();
   /** Called when a member starts to serve requests. */
   onReady: ((node: SimNode) => void) | undefined;
   /** Called when a process has opened its data directory, before it does anything else. */
   onStarted: ((node: SimNode) => void) | undefined;
   /** Nodes with injected disk faults. Only their processes are allowed to exit. */
-  readonly sickDisks: Set<SimNode> = new Set();
+  readonly faultyDisks: Set<SimNode> = new Set();
   /** The node whose database the nemesis has corrupted. No other node may be quarantined. */
   corrupted: SimNode | undefined;
   readonly counts: Map<string, number> = new Map();
@@ -48,8 +48,8 @@ export class SimCluster implements NodeObserver {
     network.onSent = (message) => this.safety.sent(message);
     if (isFull) {
       network.onDelivered = (to, { type, from, term, index, commit, entries, reject }) => {
-        const what = `${type} ${term}/${index}+${entries.length} commit ${commit} ${reject}`;
-        this.trace.add(`m${to} receives from ${(from & 0xffffn).toString(16)}: ${what}`);
+        const label = `${type} ${term}/${index}+${entries.length} commit ${commit} ${reject}`;
+        this.trace.add(`m${to} receives from ${(from & 0xffffn).toString(16)}: ${label}`);
       };
     }
     const shared = memberOptions(plan.options);
@@ -73,8 +73,8 @@ export class SimCluster implements NodeObserver {
     return node;
   }
 
-  count(what: string): void {
-    this.counts.set(what, (this.counts.get(what) ?? 0) + 1);
+  count(label: string): void {
+    this.counts.set(label, (this.counts.get(label) ?? 0) + 1);
   }
 
   get upNodes(): SimNode[] {
@@ -94,11 +94,11 @@ export class SimCluster implements NodeObserver {
       node.start();
       return true;
     } catch (error) {
-      if (this.#thrown instanceof ProcessEnd) this.#thrown = undefined;
-      const reason = error instanceof ProcessEnd ? error.cause : error;
-      node.lastFault = reason as Error;
+      if (this.#thrown instanceof ProcessExit) this.#thrown = undefined;
+      const reason = error instanceof ProcessExit ? error.cause : error;
+      node.lastError = reason as Error;
       this.trace.add(`m${node.number} failed to start: ${reason}`);
-      if (!this.sickDisks.has(node)) throw reason;
+      if (!this.faultyDisks.has(node)) throw reason;
       return false;
     }
   }
@@ -115,8 +115,8 @@ export class SimCluster implements NodeObserver {
     if (this.#thrown === undefined) return hasMore;
     const thrown = this.#thrown;
     this.#thrown = undefined;
-    if (!(thrown instanceof ProcessEnd)) throw thrown;
-    this.#bury(thrown);
+    if (!(thrown instanceof ProcessExit)) throw thrown;
+    this.#handleExit(thrown);
     return true;
   }
 
@@ -164,10 +164,10 @@ export class SimCluster implements NodeObserver {
 
   removed(node: SimNode): void {
     this.trace.add(`m${node.number} is removed`);
-    const { life } = node;
+    const { generation: life } = node;
     node.isLost = true;
     this.world.schedule.after(0, () => {
-      if (node.life === life && node.isUp) node.kill();
+      if (node.generation === life && node.isUp) node.kill();
     });
   }
 
@@ -189,18 +189,24 @@ export class SimCluster implements NodeObserver {
     }
     if (node === this.corrupted && message.startsWith("database is corrupted")) return;
     // Defer the throw to the end of the event, because production code might catch it here.
-    this.#thrown ??= this.errorLines.judge(level, node, this.sickDisks.has(node), message, fields);
+    this.#thrown ??= this.errorLines.check(
+      level,
+      node,
+      this.faultyDisks.has(node),
+      message,
+      fields,
+    );
   }
 
-  ended(end: ProcessEnd): void {
+  ended(end: ProcessExit): void {
     this.#thrown ??= end;
   }
 
-  #bury({ node, life, cause }: ProcessEnd): void {
-    if (node.life !== life || !node.isUp) return;
+  #handleExit({ node, generation: life, cause }: ProcessExit): void {
+    if (node.generation !== life || !node.isUp) return;
     this.trace.add(`m${node.number} exited: ${cause}`);
-    node.lastFault = cause as Error;
-    require(this.sickDisks.has(node), "a process exits only if its disk failed", () => {
+    node.lastError = cause as Error;
+    require(this.faultyDisks.has(node), "a process exits only if its disk failed", () => {
       // Operator-facing errors have no stack trace.
       return `m${node.number}: ${(cause as Error).stack ?? cause}`;
     });
@@ -208,12 +214,12 @@ export class SimCluster implements NodeObserver {
   }
 
   #optionsFor(number: number): MemberOptions {
-    const names = Array.from({ length: this.plan.memberCount }, (_, at) => at + 1);
+    const names = Array.from({ length: this.plan.memberCount }, (_, id) => id + 1);
     return memberOptions({
       ...this.plan.options,
       name: `m${number}`,
       clientUrls: [`http://m${number}:2379`],
-      initialCluster: new Map(names.map((at) => [`m${at}`, [urlOf(BigInt(at))]])),
+      initialCluster: new Map(names.map((id) => [`m${id}`, [urlOf(BigInt(id))]])),
     });
   }
 }

@@ -10,12 +10,12 @@ import {
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { hashOf } from "../../model/hash-of.ts";
-import { accountTexts } from "./account-model.ts";
 import { alarmTexts } from "./alarm-model.ts";
+import { authSnapshot } from "./auth-model.ts";
 import type { SimCluster } from "./cluster.ts";
-import { joinAdded } from "./member-changes.ts";
+import { blocksWrites, disarm } from "./edge-case-workload.ts";
+import { joinAdded } from "./membership-workload.ts";
 import { SLOWEST_WRITE_MS } from "./nemesis.ts";
-import { disarm, stopsWrites } from "./odd-requests.ts";
 import { SimClient } from "./sim-client.ts";
 import type { SimNode } from "./sim-node.ts";
 import { require, Violation } from "./violation.ts";
@@ -25,11 +25,14 @@ import type { Workload } from "./workload.ts";
 const RECOVERY_LIMIT_MS = 120_000;
 const RETRY_MS = 500;
 /** The time within which a disk of normal speed reports a failure that is already in progress. */
-const SICK_MS = 3000;
+const DISK_FAILURE_WAIT_MS = 3000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/** Clears all faults and restarts the members. If `mayLose` is true, a minority may stay down. */
-export function recover(cluster: SimCluster, mayLose = true): void {
+/**
+ * Clears all faults and restarts the members. If `mayLoseMinority` is true, a minority may stay
+ * down.
+ */
+export function recover(cluster: SimCluster, mayLoseMinority = true): void {
   const { world, plan } = cluster;
   const { network } = world;
   network.heal();
@@ -38,7 +41,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   require(cluster.runUntil(areStopped, RECOVERY_LIMIT_MS), "a member stops in time", () => {
     return `m${cluster.nodes.find(({ isStopping }) => isStopping)?.number} is still running`;
   });
-  if (mayLose && !plan.operations.includes("members")) loseSome(cluster);
+  if (mayLoseMinority && !plan.operations.includes("members")) failMinority(cluster);
   for (const { machine } of cluster.nodes) {
     machine.disk.clearFaults();
     machine.disk.syncMs = plan.syncMs;
@@ -46,7 +49,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   }
   // A write that is still in flight may fail and make its member exit.
   const wasSlow = plan.faults.has("slowDisk") || plan.faults.has("slowDisks");
-  cluster.runFor(wasSlow ? SLOWEST_WRITE_MS : SICK_MS);
+  cluster.runFor(wasSlow ? SLOWEST_WRITE_MS : DISK_FAILURE_WAIT_MS);
   for (const node of cluster.nodes) if (!node.isLost && !node.isUp) cluster.start(node);
   // Let the members apply what they know to be committed.
   cluster.runFor(RETRY_MS);
@@ -55,9 +58,9 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   awaitRemoved(cluster);
   awaitRepair(cluster);
   const hasQuota = plan.options.autoMaintenance === "on";
-  if (hasQuota) for (const node of cluster.nodes) withoutQuota(node);
+  if (hasQuota) for (const node of cluster.nodes) liftQuota(node);
   if (hasQuota || plan.operations.includes("edgeCases")) restartAll(cluster);
-  proveLife(cluster);
+  checkLiveness(cluster);
 }
 
 /** Waits until the corrupted member has completed a scrub, after being repaired if necessary. */
@@ -79,31 +82,31 @@ function awaitRepair(cluster: SimCluster): void {
 }
 
 /** Lifts the quota at the next restart, because live data from large values may have filled it. */
-function withoutQuota(node: SimNode): void {
+function liftQuota(node: SimNode): void {
   node.options = { ...node.options, quotaBackendBytes: 0 };
 }
 
 /** Restarts every member, to verify that each can recover from its data directory. */
 function restartAll(cluster: SimCluster): void {
-  const living = cluster.upNodes;
-  for (const node of living) node.kill();
-  for (const node of living) cluster.start(node);
+  const running = cluster.upNodes;
+  for (const node of running) node.kill();
+  for (const node of running) cluster.start(node);
   const client = new SimClient(0, cluster, cluster.world.random.fork("operator"));
-  const isQuiet = (): boolean => {
+  const tryDisarm = (): boolean => {
     const leader = cluster.leader;
     if (leader?.isReady !== true) return false;
     client.node = leader;
     disarm(cluster, client);
-    return !cluster.oracle.alarms.some(stopsWrites);
+    return !cluster.oracle.alarms.some(blocksWrites);
   };
-  for (let left = RECOVERY_LIMIT_MS; left > 0 && !isQuiet(); left -= RETRY_MS) {
+  for (let left = RECOVERY_LIMIT_MS; left > 0 && !tryDisarm(); left -= RETRY_MS) {
     cluster.runFor(RETRY_MS);
   }
-  require(isQuiet(), "the cluster recovers with a majority", () => "alarms cannot be disarmed");
+  require(tryDisarm(), "the cluster recovers with a majority", () => "alarms cannot be disarmed");
 }
 
 /** In about a third of the runs, permanently fails a minority of the members. */
-function loseSome(cluster: SimCluster): void {
+function failMinority(cluster: SimCluster): void {
   const random = cluster.world.random.fork("recovery");
   const lost = cluster.nodes.filter((node) => node.isLost).length;
   let spare = Math.ceil(cluster.nodes.length / 2) - 1 - lost;
@@ -145,16 +148,16 @@ function awaitRemoved(cluster: SimCluster): void {
 }
 
 /** Checks that each member accepts a write, and that all reach the same index. */
-function proveLife(cluster: SimCluster): void {
-  const living = cluster.upNodes;
-  for (const node of living) {
+function checkLiveness(cluster: SimCluster): void {
+  const running = cluster.upNodes;
+  for (const node of running) {
     if (isLearner(cluster, node)) continue;
     const client = new SimClient(0, cluster, cluster.world.random.fork(`last ${node.number}`));
     client.node = node;
     let isWritten = false;
     const key = bytes(`last ${node.number}`);
     const attempt = (): void => {
-      client.ask("last put", "/etcdserverpb.KV/Put", encodePutRequest({ key }), (result) => {
+      client.send("last put", "/etcdserverpb.KV/Put", encodePutRequest({ key }), (result) => {
         if (result instanceof Uint8Array) isWritten = true;
         else cluster.world.schedule.after(RETRY_MS, attempt);
       });
@@ -169,17 +172,17 @@ function proveLife(cluster: SimCluster): void {
       return `m${node.number} does not accept writes`;
     });
   }
-  awaitEqual(cluster, living);
+  awaitEqual(cluster, running);
 }
 
 /** Waits until all members have applied the latest index, which lease expiry keeps advancing. */
-function awaitEqual(cluster: SimCluster, living: readonly SimNode[]): void {
+function awaitEqual(cluster: SimCluster, running: readonly SimNode[]): void {
   const areEqual = (): boolean => {
     const { index } = cluster.oracle;
-    return living.every(({ member, isLost }) => isLost || member?.status.appliedIndex === index);
+    return running.every(({ member, isLost }) => isLost || member?.status.appliedIndex === index);
   };
   require(cluster.runUntil(areEqual, RECOVERY_LIMIT_MS), "members catch up", () =>
-    living.map(({ number, member }) => `m${number} ${member?.status.appliedIndex}`).join(", "));
+    running.map(({ number, member }) => `m${number} ${member?.status.appliedIndex}`).join(", "));
 }
 
 /** Uses the leader's view, because the member itself may be lagging. */
@@ -247,19 +250,19 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
 function readAll(cluster: SimCluster): void {
   let responses = 0;
   const request = encodeRangeRequest({ key: bytes("\0"), rangeEnd: bytes("\0") });
-  const living = cluster.upNodes.filter((node) => !isLearner(cluster, node));
-  for (const node of living) {
+  const running = cluster.upNodes.filter((node) => !isLearner(cluster, node));
+  for (const node of running) {
     const client = new SimClient(0, cluster, cluster.world.random.fork(`reader ${node.number}`));
     client.node = node;
     const attempt = (): void => {
-      client.ask("read all", "/etcdserverpb.KV/Range", request, (result) => {
+      client.send("read all", "/etcdserverpb.KV/Range", request, (result) => {
         if (result instanceof Uint8Array) responses++;
         else cluster.world.schedule.after(RETRY_MS, attempt);
       });
     };
     attempt();
   }
-  const areRead = cluster.runUntil(() => responses === living.length, RECOVERY_LIMIT_MS);
+  const areRead = cluster.runUntil(() => responses === running.length, RECOVERY_LIMIT_MS);
   require(areRead, "the cluster recovers with a majority", () => "a member does not serve reads");
 }
 
@@ -283,8 +286,8 @@ function compareStates(cluster: SimCluster): void {
   for (const { number, member } of cluster.upNodes) {
     const { state } = member!;
     const leases = [...state.leases.all()].map(({ id, ttl }) => `${id}/${ttl}`).sort();
-    const right = [...model.leases].map(([id, ttl]) => `${id}/${ttl}`).sort();
-    equal(leases, right, `the leases of m${number}`);
+    const expected = [...model.leases].map(([id, ttl]) => `${id}/${ttl}`).sort();
+    equal(leases, expected, `the leases of m${number}`);
     equal(state.members.all(), first!.member!.members.all(), `the members of m${number}`);
     equal(
       alarmTexts(member!.status.alarms),
@@ -293,7 +296,7 @@ function compareStates(cluster: SimCluster): void {
     );
     equal(state.members.clusterVersion, first!.member!.members.clusterVersion, "the version");
     equal(state.members.downgrade, first!.member!.members.downgrade, "the downgrade");
-    const accounts = [state.authStore, cluster.oracle.accounts].map(accountTexts);
+    const accounts = [state.authStore, cluster.oracle.authStore].map(authSnapshot);
     equal(accounts[0], accounts[1], `users and roles of m${number}`);
     equal(state.mvcc.compactRevision, model.compactRevision, `the compaction of m${number}`);
   }
@@ -315,12 +318,12 @@ function compareHashes(cluster: SimCluster): void {
       return `${hash}/${compactRevision}`;
     });
   const areEqual = (): boolean => new Set(hashes()).size === 1;
-  let known = areEqual();
-  for (let round = 0; round < 20 && !known; round++) {
+  let isEqual = areEqual();
+  for (let round = 0; round < 20 && !isEqual; round++) {
     cluster.runFor(500);
-    known = areEqual();
+    isEqual = areEqual();
   }
-  require(known, "hashes converge", () => hashes().join(" "));
+  require(isEqual, "hashes converge", () => hashes().join(" "));
 }
 
 /** Runs the bolt consistency check right after a commit, when the freelist is exact. */

@@ -8,15 +8,15 @@
 // A long run prints its progress every hundred seeds, and continues after a failure.
 
 import { parseArgs } from "node:util";
-import { hunt } from "../mutants/hunt.ts";
+import { findDetectingSeed } from "../mutants/detect.ts";
 import { mutants } from "../mutants/mutants.ts";
 import { planText } from "./report.ts";
+import { RunStats } from "./run-stats.ts";
 import { shrink } from "./shrink.ts";
 import { type Run, type RunOptions, simulate } from "./simulation.ts";
-import type { Changes } from "./swarm.ts";
-import { Tally } from "./tally.ts";
+import type { PlanOverrides } from "./swarm.ts";
 
-const FRESH_SEEDS = 20;
+const DEFAULT_SEEDS = 20;
 /** Limits random seeds to numbers that are easy to type. */
 const SEED_BOUND = 1_000_000_000;
 /** The number of seeds between progress reports. */
@@ -43,7 +43,7 @@ const print = (text: string): void => void process.stdout.write(`${text}\n`);
 
 const firstLine = ({ message }: Error): string => message.split("\n")[0]!.slice(0, 150);
 
-function changesGiven(): Changes {
+function parseOverrides(): PlanOverrides {
   const { without, members, duration } = values;
   return {
     ...(without === undefined ? {} : { without: without.split(",") }),
@@ -63,9 +63,9 @@ function show(run: Run, isFull: boolean): void {
   print(`\nreplay: npm run sim -- ${plan.seed} --log full   (or --shrink, --until ${events})`);
 }
 
-function one(seed: number): void {
+function runSeed(seed: number): void {
   const isFull = values.log === "full";
-  const changes = changesGiven();
+  const changes = parseOverrides();
   const options: RunOptions = { changes, isFull };
   const until = values.until;
   const run = simulate(seed, until === undefined ? options : { ...options, untilEvent: +until });
@@ -79,9 +79,9 @@ function one(seed: number): void {
   if (values.shrink === true) print(shrink(seed, changes, run, print));
 }
 
-function many(from: number, count: number): void {
-  const changes = changesGiven();
-  const tally = new Tally();
+function runSeeds(from: number, count: number): void {
+  const changes = parseOverrides();
+  const tally = new RunStats();
   for (let seed = from; seed < from + count; seed++) {
     const run = simulate(seed, { changes });
     const isNew = tally.add(run);
@@ -100,9 +100,9 @@ function many(from: number, count: number): void {
 }
 
 /** Prints the first seed that detects each mutant. */
-function hunts(from: number, seeds: number): void {
+function runMutants(from: number, seeds: number): void {
   for (const mutant of mutants.filter(({ name }) => name.includes(values.only ?? ""))) {
-    const found = hunt(mutant, from, seeds);
+    const found = findDetectingSeed(mutant, from, seeds);
     const title = `${mutant.name} ${mutant.issue ?? ""}`.padEnd(58);
     if (found === undefined) process.exitCode = 1;
     const result =
@@ -113,9 +113,9 @@ function hunts(from: number, seeds: number): void {
   }
 }
 
-if (values.mutants === true) hunts(Number(values.from ?? 1), Number(values.seeds ?? 1000));
-else if (positionals.length > 0) for (const seed of positionals) one(Number(seed));
+if (values.mutants === true) runMutants(Number(values.from ?? 1), Number(values.seeds ?? 1000));
+else if (positionals.length > 0) for (const seed of positionals) runSeed(Number(seed));
 else {
   const from = Number(values.from ?? Math.floor(Math.random() * SEED_BOUND));
-  many(from, Number(values.seeds ?? FRESH_SEEDS));
+  runSeeds(from, Number(values.seeds ?? DEFAULT_SEEDS));
 }

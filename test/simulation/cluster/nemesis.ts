@@ -33,7 +33,7 @@ export class Nemesis {
   readonly #cluster: SimCluster;
   readonly #random: SimRandom;
   readonly #kinds: FaultKind[];
-  #isOver = false;
+  #isStopped = false;
   #hasRotted = false;
   /** The member whose disk stays slow for the whole run. */
   #laggard: SimNode | undefined;
@@ -43,33 +43,33 @@ export class Nemesis {
     this.#random = cluster.world.random.fork("nemesis");
     // These faults apply to the whole run and are not injected as events. Bit rot is excluded from
     // runs with membership changes, where a permanent failure could legitimately cause quorum loss.
-    const not: FaultKind[] = ["loss", "duplicate", "reorder", "snapshotCut", "laggard"];
-    if (cluster.plan.operations.includes("members")) not.push("bitRot");
-    this.#kinds = [...cluster.plan.faults].filter((kind) => !not.includes(kind));
-    if (this.#kinds.length > 0) this.#plan();
-    if (cluster.plan.faults.has("laggard")) this.#slowDownForGood();
+    const excluded: FaultKind[] = ["loss", "duplicate", "reorder", "snapshotCut", "laggard"];
+    if (cluster.plan.operations.includes("members")) excluded.push("bitRot");
+    this.#kinds = [...cluster.plan.faults].filter((kind) => !excluded.includes(kind));
+    if (this.#kinds.length > 0) this.#scheduleNext();
+    if (cluster.plan.faults.has("laggard")) this.#startLaggard();
   }
 
   /** Stops injecting faults. Faults that are already active are not cleared. */
   end(): void {
-    this.#isOver = true;
+    this.#isStopped = true;
   }
 
-  #plan(): void {
+  #scheduleNext(): void {
     const ms = this.#random.between(0, 2 * this.#cluster.plan.faultEveryMs);
     this.#later(ms, () => {
-      this.#strike(this.#random.pick(this.#kinds));
-      this.#plan();
+      this.#inject(this.#random.pick(this.#kinds));
+      this.#scheduleNext();
     });
   }
 
   #later(ms: number, task: () => void): void {
     this.#cluster.world.schedule.after(ms, () => {
-      if (!this.#isOver) task();
+      if (!this.#isStopped) task();
     });
   }
 
-  #strike(kind: FaultKind): void {
+  #inject(kind: FaultKind): void {
     const cluster = this.#cluster;
     const random = this.#random;
     const up = cluster.upNodes;
@@ -105,17 +105,17 @@ export class Nemesis {
         this.#slowDown(node);
         break;
       case "slowDisks":
-        for (const one of up) this.#slowDown(one);
+        for (const target of up) this.#slowDown(target);
         break;
       case "slowMember":
-        this.#exhaust(node);
+        this.#starveCpu(node);
         break;
       case "diskFull":
       case "diskError":
         this.#breakDisk(node, kind);
         break;
       case "bitRot":
-        this.#rot(node);
+        this.#injectBitRot(node);
         break;
       case "corruption":
         this.#corrupt(cluster.corrupted ?? node);
@@ -155,7 +155,7 @@ export class Nemesis {
   }
 
   /** Simulates CPU starvation by making each event-loop iteration slow. */
-  #exhaust({ machine }: SimNode): void {
+  #starveCpu({ machine }: SimNode): void {
     const { clock } = machine;
     clock.turnMs = this.#random.pick(SLOW_TURN_MS);
     this.#later(this.#random.between(500, 8000), () => {
@@ -167,7 +167,7 @@ export class Nemesis {
    * Makes one member lag for the rest of the run. It keeps taking local snapshots, and when it
    * needs entries that were dropped in transit, the leader has already compacted them.
    */
-  #slowDownForGood(): void {
+  #startLaggard(): void {
     const { nodes, plan, world } = this.#cluster;
     const node = this.#random.pick(nodes);
     world.network.faults = { ...plan.network, lossOneIn: Infinity };
@@ -192,24 +192,24 @@ export class Nemesis {
       1 + random.below(CALLS_UNTIL_FAULT),
       kind === "diskFull" ? "ENOSPC" : "EIO",
     );
-    this.#cluster.sickDisks.add(node);
-    const { life } = node;
+    this.#cluster.faultyDisks.add(node);
+    const { generation: life } = node;
     // Act as the operator: restart the member after the disk error has made it exit.
-    const look = (): void => {
-      if (node.life === life && node.isUp) this.#later(200, look);
+    const poll = (): void => {
+      if (node.generation === life && node.isUp) this.#later(200, poll);
       else if (!node.isUp) this.#restart(node);
     };
-    this.#later(200, look);
+    this.#later(200, poll);
   }
 
   /** Runs at most once, and only with three or more members, because the member may not recover. */
-  #rot(node: SimNode): void {
+  #injectBitRot(node: SimNode): void {
     const cluster = this.#cluster;
     if (this.#hasRotted || cluster.nodes.length < 3) return;
     this.#hasRotted = true;
     node.crash();
-    const isSound = flipSomeBit(node, this.#random, cluster);
-    if (isSound) this.#restartLater(node);
+    const canRestart = flipSomeBit(node, this.#random, cluster);
+    if (canRestart) this.#restartLater(node);
     else node.isLost = true;
   }
 
@@ -233,27 +233,27 @@ export class Nemesis {
     const self = node.machine.id;
     const others = this.#cluster.nodes.map(({ machine }) => machine.id).filter((id) => id !== self);
     if (others.length === 0) return;
-    const shuffled = others.filter(() => random.oneIn(2));
-    const rest = others.filter((id) => !shuffled.includes(id));
+    const subset = others.filter(() => random.oneIn(2));
+    const rest = others.filter((id) => !subset.includes(id));
     switch (kind) {
       case "isolate":
         network.partition([self], others);
         break;
       case "halves":
-        network.partition([self, ...shuffled], rest);
+        network.partition([self, ...subset], rest);
         break;
       case "bridge":
         // Both sides can reach `self`, but not each other.
-        network.partition(shuffled, rest);
+        network.partition(subset, rest);
         break;
       case "oneWay":
-        for (const id of shuffled) {
+        for (const id of subset) {
           if (random.oneIn(2)) network.cut(self, id);
           else network.cut(id, self);
         }
         break;
       default:
-        for (const id of shuffled) {
+        for (const id of subset) {
           network.clog(self, id, random.between(50, 2000), random.between(100, 5000));
         }
         return;

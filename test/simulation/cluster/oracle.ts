@@ -39,12 +39,12 @@ import { ProtoError } from "../../../src/wire/protobuf/reader.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { Model, type ModelRange } from "../../model/model.ts";
 import type { Change } from "../watch/history.ts";
-import { AccountModel } from "./account-model.ts";
 import { AlarmModel } from "./alarm-model.ts";
+import { AuthModel } from "./auth-model.ts";
 import { require } from "./violation.ts";
 
 /** In seconds. */
-const LEASE_TTL_MAX = 9_000_000_000;
+const MAX_LEASE_TTL = 9_000_000_000;
 
 /** The expected response to the request in one entry. */
 export interface Expected {
@@ -82,9 +82,9 @@ export class Oracle {
   readonly #latest = new Map<string, KeyValue>();
   readonly #proposal = new Proposal();
   readonly #alarms = new AlarmModel();
-  readonly #users = new AccountModel(this.model);
+  readonly #auth = new AuthModel(this.model);
   /** The last revision that a client compacted, if auto-maintenance has since compacted further. */
-  #askedRevision: number | undefined;
+  #clientCompactRevision: number | undefined;
   readonly #nowMs: () => number;
   readonly #minLeaseTtl: number;
   /** Called when an entry revokes or grants a lease. */
@@ -106,8 +106,8 @@ export class Oracle {
     return this.#alarms.list(0);
   }
 
-  get accounts(): AuthStore {
-    return this.#users.accounts;
+  get authStore(): AuthStore {
+    return this.#auth.authStore;
   }
 
   get revision(): number {
@@ -140,7 +140,7 @@ export class Oracle {
     require(index === this.index + 1, "entries are applied in order", () => {
       return `${member} applied ${index} before any member applied ${this.index + 1}`;
     });
-    if (type === EntryType.Normal && data.length > 0) this.#learn(index, data);
+    if (type === EntryType.Normal && data.length > 0) this.#applyToModel(index, data);
     const { revision } = this.model;
     this.#committed.push({ term, type, data: data.slice(), revision, atMs: this.#nowMs() });
   }
@@ -177,33 +177,33 @@ export class Oracle {
     return result;
   }
 
-  #learn(index: number, data: Uint8Array): void {
+  #applyToModel(index: number, data: Uint8Array): void {
     const proposal = this.#proposal;
     readProposal(data, proposal);
     const { idHigh, idLow48, field, start, end } = proposal;
     const requestId = `${idHigh}.${idLow48}`;
     const records = this.model.records.length;
     const request = data.subarray(start, end);
-    const result = this.#attempt(proposal, request, index);
+    const result = this.#checkAndApply(proposal, request, index);
     this.#recordChanges(records);
-    const twice = this.#expected.get(requestId);
-    require(twice === undefined, "a request is applied at most once", () => {
-      return `${requestId} is at ${twice?.index} and ${index}`;
+    const earlier = this.#expected.get(requestId);
+    require(earlier === undefined, "a request is applied at most once", () => {
+      return `${requestId} is at ${earlier?.index} and ${index}`;
     });
     const { revision } = this.model;
     this.#expected.set(requestId, { index, field, error: null, revision, ...result });
   }
 
   /** All members skip an entry that cannot be decoded. */
-  #attempt(proposal: Proposal, request: Uint8Array, index: number): Partial<Expected> {
+  #checkAndApply(proposal: Proposal, request: Uint8Array, index: number): Partial<Expected> {
     const { field } = proposal;
     try {
-      const refusal =
-        this.#users.refuseAdmin(proposal, field) ??
-        this.#alarms.refusal(field, request) ??
-        this.#users.refuse(proposal, field, request);
-      if (refusal !== null) return { error: refusal };
-      const error = this.#users.perform(field, request, index);
+      const rejection =
+        this.#auth.checkAdmin(proposal, field) ??
+        this.#alarms.check(field, request) ??
+        this.#auth.check(proposal, field, request);
+      if (rejection !== null) return { error: rejection };
+      const error = this.#auth.apply(field, request, index);
       return error === null ? this.#perform(field, request) : { error };
     } catch (error) {
       if (!(error instanceof ProtoError)) throw error;
@@ -235,7 +235,7 @@ export class Oracle {
         return { error: this.#compact(decodeCompactionEntry(request)) };
       case RequestField.LeaseGrant: {
         const { id, ttl } = decodeLeaseGrantRequest(request);
-        if (ttl > LEASE_TTL_MAX) return { error: Errors.LeaseTTLTooLarge };
+        if (ttl > MAX_LEASE_TTL) return { error: Errors.LeaseTTLTooLarge };
         const leaseTtl = Math.max(ttl, this.#minLeaseTtl);
         const error = model.grant(id, leaseTtl);
         if (error === null) this.onGrant?.(id);
@@ -247,7 +247,7 @@ export class Oracle {
         return { error: model.revoke(id) };
       }
       case RequestField.Alarm:
-        return { alarms: this.#alarms.perform(decodeAlarmRequest(request)) };
+        return { alarms: this.#alarms.apply(decodeAlarmRequest(request)) };
       default:
         return {};
     }
@@ -261,12 +261,13 @@ export class Oracle {
     autoMaintenance,
   }: ReturnType<typeof decodeCompactionEntry>): RpcError | null {
     const { model } = this;
-    const asked = this.#askedRevision ?? model.compactRevision;
-    const isRepeated = !autoMaintenance && revision > asked && revision <= model.compactRevision;
+    const requested = this.#clientCompactRevision ?? model.compactRevision;
+    const isRepeated =
+      !autoMaintenance && revision > requested && revision <= model.compactRevision;
     const error = isRepeated ? null : model.compact(revision);
     if (error !== null) return error;
-    const newest = autoMaintenance ? Math.max(0, asked) : revision;
-    this.#askedRevision = newest < model.compactRevision ? newest : undefined;
+    const newest = autoMaintenance ? Math.max(0, requested) : revision;
+    this.#clientCompactRevision = newest < model.compactRevision ? newest : undefined;
     return null;
   }
 

@@ -8,7 +8,7 @@ import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import { require } from "./violation.ts";
 
 /** An upper bound on terms, used to pack an index and a term into one map key. */
-const TERMS_MAX = 1 << 20;
+const MAX_TERMS = 1 << 20;
 
 export class RaftSafety {
   readonly #leaders = new Map<number, bigint>();
@@ -79,7 +79,7 @@ export class RaftSafety {
 
   #checkEntries({ entries }: Message): void {
     for (const { index, term, data } of entries) {
-      const key = index * TERMS_MAX + term;
+      const key = index * MAX_TERMS + term;
       const known = this.#entries.get(key);
       const text = data.length > 64 ? digest(data) : Buffer.from(data).toString("latin1");
       if (known === undefined) this.#entries.set(key, text);

@@ -13,7 +13,7 @@ RequestIds.prototype.nextLow = function (this: RequestIds): number {
 };
 
 /** Runs `task` and returns the id of the last request that it proposed. */
-export function noteRequestId(task: () => void): string | undefined {
+export function captureRequestId(task: () => void): string | undefined {
   last = undefined;
   task();
   return last;

@@ -32,13 +32,13 @@ import type { Expected, Oracle } from "./oracle.ts";
 import { require, Violation } from "./violation.ts";
 
 /** A client request, and the oracle's state at the time it was sent. */
-export interface Question {
+export interface SentRequest {
   readonly name: string;
   readonly path: string;
   readonly request: Uint8Array;
   /** Empty if the client presents no certificate. */
   readonly username: string;
-  readonly askedAtMs: number;
+  readonly sentAtMs: number;
   /** The highest revision that any member had applied when the request was sent. */
   readonly revisionBefore: number;
   readonly indexBefore: number;
@@ -48,7 +48,7 @@ export interface Question {
 }
 
 /** Errors that are determined by the log, as opposed to the health of the cluster. */
-const DECIDED: ReadonlySet<RpcError> = new Set([
+const DETERMINISTIC_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.LeaseNotFound,
   Errors.LeaseExist,
   Errors.KeyNotFound,
@@ -57,7 +57,7 @@ const DECIDED: ReadonlySet<RpcError> = new Set([
 ]);
 
 /** Errors that are acceptable at any time, because injected faults can cause them. */
-const EXCUSED: ReadonlySet<RpcError> = new Set([
+const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.Timeout,
   Errors.TimeoutDueToLeaderFail,
   Errors.TimeoutDueToConnectionLost,
@@ -72,121 +72,117 @@ const EXCUSED: ReadonlySet<RpcError> = new Set([
 ]);
 
 /** Acceptable errors for requests that were never proposed: leadership transfer, or no leader. */
-const EXCUSED_TEXTS: ReadonlySet<string> = new Set([
+const TRANSIENT_MESSAGES: ReadonlySet<string> = new Set([
   "raft proposal dropped",
   "context deadline exceeded",
 ]);
 
-const QUOTA_REFUSAL = "etcdserver: quota of prefix ";
+const QUOTA_ERROR_PREFIX = "etcdserver: quota of prefix ";
 /** The most puts that can be in flight (six clients with three each), and their maximum size. */
-const PENDING_PUTS_MAX = 18;
-const PUT_BYTES_MAX = 6100;
+const MAX_PENDING_PUTS = 18;
+const MAX_PUT_BYTES = 6100;
 
-function isExcused(error: RpcError): boolean {
-  return EXCUSED.has(error) || EXCUSED_TEXTS.has(error.message);
+function isTransient(error: RpcError): boolean {
+  return TRANSIENT_ERRORS.has(error) || TRANSIENT_MESSAGES.has(error.message);
 }
 
 /** Checks one response. @throws Violation */
 export function checkResponse(
   oracle: Oracle,
   member: { readonly id: bigint },
-  question: Question,
+  sent: SentRequest,
   response: Uint8Array | RpcError,
 ): void {
-  if (response instanceof RpcError && isExcused(response)) return;
+  if (response instanceof RpcError && isTransient(response)) return;
   // Rejected before being proposed, so the oracle has no expected response.
-  const isEarly = question.requestId === undefined && question.username === "";
-  if (isEarly && response === Errors.UserEmpty && oracle.accounts.isEnabled) return;
-  if (response instanceof RpcError && response.message.startsWith(QUOTA_REFUSAL)) {
-    checkQuotaRefusal(question, response);
+  const isEarly = sent.requestId === undefined && sent.username === "";
+  if (isEarly && response === Errors.UserEmpty && oracle.authStore.isEnabled) return;
+  if (response instanceof RpcError && response.message.startsWith(QUOTA_ERROR_PREFIX)) {
+    checkQuotaError(sent, response);
     return;
   }
   // NOSPACE depends on each member's file size, and can be returned before or after the write.
   if (response === Errors.NoSpace && oracle.hasQuota) return;
   // Members, users and roles are compared at the end of the run.
-  if (/^\/etcdserverpb\.(Cluster|Auth)\//.test(question.path)) return;
-  if (question.path === "/etcdserverpb.Maintenance/Downgrade") return;
-  if (question.path === "/etcdserverpb.KV/Range") {
-    checkRange(oracle, member, question, response);
+  if (/^\/etcdserverpb\.(Cluster|Auth)\//.test(sent.path)) return;
+  if (sent.path === "/etcdserverpb.Maintenance/Downgrade") return;
+  if (sent.path === "/etcdserverpb.KV/Range") {
+    checkRange(oracle, member, sent, response);
     return;
   }
-  const expected = expectedFor(oracle, question, response);
+  const expected = expectedFor(oracle, sent, response);
   if (response instanceof RpcError) {
     require(response === expected.error, "errors match the model", () => {
-      return `${question.name} fails with ${response.message}, not ${expected.error?.message}`;
+      return `${sent.name} fails with ${response.message}, not ${expected.error?.message}`;
     });
     return;
   }
   require(expected.error === null, "errors match the model", () => {
-    return `${question.name} succeeds instead of ${expected.error?.message}`;
+    return `${sent.name} succeeds instead of ${expected.error?.message}`;
   });
-  const header = checkWrite(question, response, expected);
+  const header = checkWrite(sent, response, expected);
   require(header !== undefined &&
     header.revision === expected.revision, "revisions match the model", () => {
-    return `${question.name} gets revision ${header?.revision}, not ${expected.revision}`;
+    return `${sent.name} gets revision ${header?.revision}, not ${expected.revision}`;
   });
   require(header.memberId === member.id, "the response header has the member's ID", () =>
-    question.name);
+    sent.name);
 }
 
 /** A prefix quota may reject a put only if it would be full counting all puts in flight. */
-function checkQuotaRefusal({ name, requestId }: Question, { message }: RpcError): void {
-  const [, used, most, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)$/.exec(message) ?? [];
-  const pending = PENDING_PUTS_MAX * (unit === "keys" ? 1 : PUT_BYTES_MAX);
-  const isFull = requestId === undefined && Number(used) + pending >= Number(most);
+function checkQuotaError({ name, requestId }: SentRequest, { message }: RpcError): void {
+  const [, used, limit, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)$/.exec(message) ?? [];
+  const pending = MAX_PENDING_PUTS * (unit === "keys" ? 1 : MAX_PUT_BYTES);
+  const isFull = requestId === undefined && Number(used) + pending >= Number(limit);
   require(isFull, "a quota rejects writes only when it is full", () => `${name}: ${message}`);
 }
 
-function expectedFor(
-  oracle: Oracle,
-  question: Question,
-  response: Uint8Array | RpcError,
-): Expected {
-  const { requestId, name } = question;
+function expectedFor(oracle: Oracle, sent: SentRequest, response: Uint8Array | RpcError): Expected {
+  const { requestId, name } = sent;
   const expected = requestId === undefined ? undefined : oracle.expected(requestId);
   if (expected === undefined) {
     const text = response instanceof RpcError ? response.message : "ok";
     throw new Violation("a response comes after its entry was applied", `${name}: ${text}`);
   }
-  require(expected.index > question.indexBefore, "writes are ordered in real time", () => {
-    return `${name} has index ${expected.index}, but ${question.indexBefore} was applied before it was sent`;
+  require(expected.index > sent.indexBefore, "writes are ordered in real time", () => {
+    return `${name} has index ${expected.index}, but ${sent.indexBefore} was applied before it was sent`;
   });
   return expected;
 }
 
 /** Compares the response byte for byte, except for header fields that may differ. */
 function checkWrite(
-  question: Question,
+  sent: SentRequest,
   response: Uint8Array,
   expected: Expected,
 ): ResponseHeader | undefined {
   switch (expected.field) {
     case RequestField.Put: {
       const { header } = decodePutResponse(response);
-      same(question, response, encodePutResponse({ header, prevKv: expected.prevKv }));
+      requireSameBytes(sent, response, encodePutResponse({ header, prevKv: expected.prevKv }));
       return header;
     }
     case RequestField.DeleteRange: {
       const { header } = decodeDeleteRangeResponse(response);
-      same(question, response, encodeDeleteRangeResponse({ ...expected.deletion, header }));
+      requireSameBytes(sent, response, encodeDeleteRangeResponse({ ...expected.deletion, header }));
       return header;
     }
     case RequestField.Txn: {
       const { header } = decodeTxnResponse(response);
-      same(question, response, encodeTxnResponse({ ...expected.txn, header }));
+      requireSameBytes(sent, response, encodeTxnResponse({ ...expected.txn, header }));
       return header;
     }
     case RequestField.LeaseGrant: {
       const { header, id, ttl } = decodeLeaseGrantResponse(response);
-      const isRight = id === expected.leaseId && ttl === expected.leaseTtl;
-      require(isRight, "responses match the model", () => `${question.name}: ${id} ${ttl}`);
+      const isExpected = id === expected.leaseId && ttl === expected.leaseTtl;
+      require(isExpected, "responses match the model", () => `${sent.name}: ${id} ${ttl}`);
       return header;
     }
     case RequestField.Alarm: {
       const { header, alarms } = decodeAlarmResponse(response);
-      const [actual, right] = [alarms, expected.alarms ?? []].map((one) => alarmTexts(one).join());
-      require(actual === right, "responses match the model", () => {
-        return `${question.name}: ${actual} instead of ${right}`;
+      const [actual, want] = [alarms, expected.alarms ?? []].map((list) => alarmTexts(list).join());
+      require(actual === want, "responses match the model", () => {
+        return `${sent.name}: ${actual} instead of ${want}`;
       });
       return header;
     }
@@ -197,59 +193,62 @@ function checkWrite(
   }
 }
 
-function same(question: Question, response: Uint8Array, expected: Uint8Array): void {
+function requireSameBytes(sent: SentRequest, response: Uint8Array, expected: Uint8Array): void {
   require(Buffer.compare(response, expected) === 0, "responses match the model", () => {
-    const [got, right] = [response, expected].map((bytes) => Buffer.from(bytes).toString("latin1"));
-    return `${question.name}: ${JSON.stringify(got)} instead of ${JSON.stringify(right)}`;
+    const [got, want] = [response, expected].map((bytes) => Buffer.from(bytes).toString("latin1"));
+    return `${sent.name}: ${JSON.stringify(got)} instead of ${JSON.stringify(want)}`;
   });
 }
 
 function checkRange(
   oracle: Oracle,
   member: { readonly id: bigint },
-  question: Question,
+  sent: SentRequest,
   response: Uint8Array | RpcError,
 ): void {
-  const request = decodeRangeRequest(question.request);
-  const { name } = question;
+  const request = decodeRangeRequest(sent.request);
+  const { name } = sent;
   if (response instanceof RpcError) {
-    checkRangeError(oracle, question, request, response);
+    checkRangeError(oracle, sent, request, response);
     return;
   }
   const { header } = decodeRangeResponse(response);
   require(header?.memberId === member.id, "the response header has the member's ID", () => name);
-  const at = header.revision;
-  require(at <= oracle.revision, "reads return committed data only", () => {
-    return `${name} returned revision ${at}, but the latest is ${oracle.revision}`;
+  const readRevision = header.revision;
+  require(readRevision <= oracle.revision, "reads return committed data only", () => {
+    return `${name} returned revision ${readRevision}, but the latest is ${oracle.revision}`;
   });
   if (!request.serializable) {
-    require(at >= question.revisionBefore, "a read sees all earlier writes", () => {
-      return `${name} returned revision ${at}, but ${question.revisionBefore} was applied before it was sent`;
+    require(readRevision >= sent.revisionBefore, "a read sees all earlier writes", () => {
+      return `${name} returned revision ${readRevision}, but ${sent.revisionBefore} was applied before it was sent`;
     });
-    const isGone = request.revision > 0 && request.revision < question.compactBefore;
-    require(!isGone, "compacted revisions cannot be read", () =>
+    const isCompacted = request.revision > 0 && request.revision < sent.compactBefore;
+    require(!isCompacted, "compacted revisions cannot be read", () =>
       `${name} at revision ${request.revision}`);
   }
-  require(request.revision <= at, "future revisions cannot be read", () =>
+  require(request.revision <= readRevision, "future revisions cannot be read", () =>
     `${name}: ${request.revision}`);
-  const { kvs, more, count } = oracle.range(request, request.revision > 0 ? request.revision : at);
-  same(question, response, encodeRangeResponse({ header, kvs, more, count }));
+  const { kvs, more, count } = oracle.range(
+    request,
+    request.revision > 0 ? request.revision : readRevision,
+  );
+  requireSameBytes(sent, response, encodeRangeResponse({ header, kvs, more, count }));
 }
 
 function checkRangeError(
   oracle: Oracle,
-  question: Question,
+  sent: SentRequest,
   request: { readonly revision: number; readonly serializable: boolean },
   error: RpcError,
 ): void {
   const { revision, serializable } = request;
-  const isKnown = DECIDED.has(error);
-  require(isKnown, "errors match the model", () => `${question.name}: ${error.message}`);
+  const isKnown = DETERMINISTIC_ERRORS.has(error);
+  require(isKnown, "errors match the model", () => `${sent.name}: ${error.message}`);
   const isFuture = error === Errors.FutureRev;
-  const isRight = isFuture
-    ? serializable || revision > question.revisionBefore
+  const isExpected = isFuture
+    ? serializable || revision > sent.revisionBefore
     : error === Errors.Compacted && revision < oracle.model.compactRevision;
-  require(isRight && revision > 0, "errors match the model", () => {
-    return `${question.name} at revision ${revision}: ${error.message}`;
+  require(isExpected && revision > 0, "errors match the model", () => {
+    return `${sent.name} at revision ${revision}: ${error.message}`;
   });
 }

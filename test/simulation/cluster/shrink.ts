@@ -2,19 +2,19 @@
 // in turn, keeping every change after which the run still violates the same rule.
 
 import { type Run, simulate } from "./simulation.ts";
-import { type Changes, FAULTS, OPERATIONS } from "./swarm.ts";
+import { FAULTS, OPERATIONS, type PlanOverrides } from "./swarm.ts";
 
 /** Returns the command that replays the smallest failing run. */
 export function shrink(
   seed: number,
-  given: Changes,
+  given: PlanOverrides,
   failed: Run,
   print: (text: string) => void,
 ): string {
   const rule = failed.failure!.rule;
-  let changes: Changes = given;
+  let changes: PlanOverrides = given;
   let events = failed.events;
-  const attempt = (candidate: Changes, what: string): boolean => {
+  const attempt = (candidate: PlanOverrides, what: string): boolean => {
     const run = simulate(seed, { changes: candidate });
     if (run.failure?.rule !== rule) return false;
     print(`still fails ${what}, after ${run.events} events`);
@@ -27,8 +27,8 @@ export function shrink(
   }
   for (const kind of [...FAULTS, ...OPERATIONS]) {
     const { faults, operations } = failed.plan;
-    const isThere = [...faults, ...operations].some((one) => one === kind);
-    if (!isThere || changes.without?.includes(kind) === true) continue;
+    const isEnabled = [...faults, ...operations].some((enabled) => enabled === kind);
+    if (!isEnabled || changes.without?.includes(kind) === true) continue;
     const without = [...(changes.without ?? []), kind];
     attempt({ ...changes, without }, `without ${kind}`);
   }

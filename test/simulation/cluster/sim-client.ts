@@ -5,14 +5,14 @@
 import type { RpcError } from "../../../src/wire/status.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
-import { noteRequestId } from "./request-ids.ts";
-import { checkResponse, type Question } from "./responses.ts";
+import { captureRequestId } from "./request-ids.ts";
+import { checkResponse, type SentRequest } from "./responses.ts";
 import { SimCall } from "./sim-call.ts";
 import type { SimNode } from "./sim-node.ts";
 
 /** Longer than any server-side timeout. */
 const CLIENT_TIMEOUT_MS = 12_000;
-const WAY_MS: readonly [number, number] = [0.1, 1];
+const LATENCY_MS: readonly [number, number] = [0.1, 1];
 
 /** Undefined if the outcome is unknown. */
 export type Result = Uint8Array | RpcError | undefined;
@@ -33,21 +33,21 @@ export class SimClient {
   }
 
   /** Chooses a random member, possibly the same one. */
-  switchOver(): void {
+  switchMember(): void {
     const up = this.cluster.upNodes;
     this.node = this.random.pick(up.length > 0 ? up : this.cluster.nodes);
   }
 
-  ask(name: string, path: string, request: Uint8Array, done: (result: Result) => void): void {
+  send(name: string, path: string, request: Uint8Array, done: (result: Result) => void): void {
     const { cluster, node } = this;
     const { schedule } = cluster.world;
     const { oracle } = cluster;
-    const question: Question = {
+    const sent: SentRequest = {
       name: `c${this.number} at m${node.number}: ${name}`,
       path,
       request,
       username: this.username,
-      askedAtMs: schedule.nowMs,
+      sentAtMs: schedule.nowMs,
       revisionBefore: oracle.revision,
       indexBefore: oracle.index,
       compactBefore: oracle.model.compactRevision,
@@ -57,40 +57,40 @@ export class SimClient {
     const end = (result: Result, text: string): void => {
       if (isDone) return;
       isDone = true;
-      cluster.trace.add(`${question.name} -> ${text}`);
+      cluster.trace.add(`${sent.name} -> ${text}`);
       done(result);
     };
     schedule.after(CLIENT_TIMEOUT_MS, () => end(undefined, "no response"));
-    schedule.after(this.random.between(...WAY_MS), () => {
+    schedule.after(this.random.between(...LATENCY_MS), () => {
       if (!node.isReady) {
         schedule.after(1, () => end(undefined, "connection refused"));
         return;
       }
-      node.machine.clock.whenAwake(() => this.#arrive(node, question, end));
+      node.machine.clock.whenAwake(() => this.#arrive(node, sent, end));
     });
   }
 
-  #arrive(node: SimNode, question: Question, end: (result: Result, text: string) => void): void {
+  #arrive(node: SimNode, sent: SentRequest, end: (result: Result, text: string) => void): void {
     const { cluster } = this;
     const { member } = node;
-    const method = node.methods?.get(question.path);
+    const method = node.methods?.get(sent.path);
     if (member === undefined || method?.kind !== "unary") return;
-    let isHere = true;
+    let isSynchronous = true;
     let early: Uint8Array | RpcError | undefined;
-    const answered = (response: Uint8Array | RpcError): void => {
-      checkResponse(cluster.oracle, member, question, response);
+    const onResponse = (response: Uint8Array | RpcError): void => {
+      checkResponse(cluster.oracle, member, sent, response);
       const isResponse = response instanceof Uint8Array;
       cluster.count(isResponse ? "responses" : "errors");
       const text = isResponse ? "ok" : response.message;
-      cluster.world.schedule.after(this.random.between(...WAY_MS), () => end(response, text));
+      cluster.world.schedule.after(this.random.between(...LATENCY_MS), () => end(response, text));
     };
     const call = new SimCall((response) => {
-      if (isHere) early = response;
-      else answered(response);
+      if (isSynchronous) early = response;
+      else onResponse(response);
     }, this.username);
-    const { request } = question;
-    question.requestId = noteRequestId(() => method.handle(call, request, 0, request.length));
-    isHere = false;
-    if (early !== undefined) answered(early);
+    const { request } = sent;
+    sent.requestId = captureRequestId(() => method.handle(call, request, 0, request.length));
+    isSynchronous = false;
+    if (early !== undefined) onResponse(early);
   }
 }

@@ -14,15 +14,15 @@ import { urlOf } from "../sim-network.ts";
 import type { SimMachine } from "../world.ts";
 
 /** Thrown where the real process would exit, so that no later code runs. */
-export class ProcessEnd extends Error {
+export class ProcessExit extends Error {
   override name = "ProcessEnd";
   readonly node: SimNode;
-  readonly life: number;
+  readonly generation: number;
 
   constructor(node: SimNode, cause: Error) {
     super(cause.message, { cause });
     this.node = node;
-    this.life = node.life;
+    this.generation = node.generation;
   }
 }
 
@@ -41,7 +41,7 @@ export interface NodeObserver {
   restarting(node: SimNode): void;
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
   /** Called on a fatal error. The error is also thrown, but production code may catch it. */
-  ended(end: ProcessEnd): void;
+  ended(end: ProcessExit): void;
 }
 
 export class SimNode {
@@ -57,11 +57,11 @@ export class SimNode {
   /** True after SIGTERM, until the process exits. */
   isStopping = false;
   /** The number of times a process has been started on this node. */
-  life = 0;
+  generation = 0;
   /** True if the node must stay down, for example because it is corrupted or was removed. */
   isLost = false;
   /** The fatal error of the most recent process that exited on its own. */
-  lastFault: Error | undefined;
+  lastError: Error | undefined;
 
   constructor(number: number, machine: SimMachine, options: MemberOptions, observer: NodeObserver) {
     this.number = number;
@@ -81,7 +81,7 @@ export class SimNode {
 
   /** Starts a member process. Throws the startup error if the data directory is unusable. */
   start(): void {
-    this.life++;
+    this.generation++;
     this.isReady = false;
     const io = this.machine.start();
     try {
@@ -91,7 +91,7 @@ export class SimNode {
         options: { ...this.options, auth: AUTH },
         hasher: new SimHasher(io.clock),
         onFatal: (error) => {
-          const end = new ProcessEnd(this, error);
+          const end = new ProcessExit(this, error);
           this.observer.ended(end);
           throw end;
         },
@@ -117,28 +117,28 @@ export class SimNode {
 
   /** Simulates a power failure. */
   crash(): void {
-    this.#forget();
+    this.#clearProcess();
     this.machine.crash();
   }
 
   kill(): void {
-    this.#forget();
+    this.#clearProcess();
     this.machine.kill();
   }
 
   /** Shuts the member down gracefully, as on SIGTERM. */
   stop(done: () => void): void {
-    const { member, life } = this;
+    const { member, generation: life } = this;
     if (member === undefined || this.isStopping) return;
     this.isStopping = true;
     member.stop(() => {
-      if (this.life !== life || this.member === undefined) return;
+      if (this.generation !== life || this.member === undefined) return;
       this.kill();
       done();
     });
   }
 
-  #forget(): void {
+  #clearProcess(): void {
     this.member = undefined;
     this.methods = undefined;
     this.isReady = false;
@@ -149,16 +149,16 @@ export class SimNode {
     const { callbacks } = member;
     const { apply, applySlice } = callbacks;
     let applying: Entry;
-    const note = (isDone: boolean): boolean => {
+    const reportApplied = (isDone: boolean): boolean => {
       if (isDone && !member.status.isQuarantined) this.observer.applied(this, applying);
       return isDone;
     };
     callbacks.apply = (entry) => {
       applying = entry;
       this.observer.applying(this, entry);
-      return note(apply.call(callbacks, entry));
+      return reportApplied(apply.call(callbacks, entry));
     };
-    callbacks.applySlice = () => note(applySlice.call(callbacks));
+    callbacks.applySlice = () => reportApplied(applySlice.call(callbacks));
   }
 
   #logger(): Logger {

@@ -14,14 +14,14 @@ import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import { require } from "./violation.ts";
 
-const STREAMS_MAX = 4;
-const WATCHERS_MAX = 12;
+const MAX_STREAMS = 4;
+const MAX_WATCHERS = 12;
 const TAKE_ALL = Number.POSITIVE_INFINITY;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 interface Stream {
   readonly node: SimNode;
-  readonly life: number;
+  readonly generation: number;
   readonly client: WatchClient;
 }
 
@@ -48,12 +48,12 @@ export class SimWatchers {
     const random = this.#random;
     const streams = this.#streams.filter((stream) => isAlive(stream) && isAwake(stream));
     const draw = random.below(10);
-    if (streams.length === 0 || (draw === 0 && streams.length < STREAMS_MAX)) {
+    if (streams.length === 0 || (draw === 0 && streams.length < MAX_STREAMS)) {
       this.#connect();
       return;
     }
     const { client } = random.pick(streams);
-    if (draw < 6 && this.#liveCount < WATCHERS_MAX) this.#watch(client, this.#drawRequest(client));
+    if (draw < 6 && this.#liveCount < MAX_WATCHERS) this.#watch(client, this.#drawRequest(client));
     else if (draw < 7) client.progress();
     else if (draw < 8) this.#cancelSome(client);
     else {
@@ -66,7 +66,7 @@ export class SimWatchers {
   /** Opens a new stream to `node` and creates a watcher on it. */
   watchAt(node: SimNode, request: Partial<WatchCreateRequest>): WatchClient {
     const client = new WatchClient(node.member!, node.methods!);
-    this.#streams.push({ node, life: node.life, client });
+    this.#streams.push({ node, generation: node.generation, client });
     this.#watch(client, request);
     return client;
   }
@@ -111,17 +111,17 @@ export class SimWatchers {
     if (nodes.length === 0) return undefined;
     const node = this.#random.pick(nodes);
     const client = new WatchClient(node.member!, node.methods!);
-    const stream = { node, life: node.life, client };
+    const stream = { node, generation: node.generation, client };
     this.#streams.push(stream);
     return stream;
   }
 
   /** Reconnects the clients of dead members to other members. */
   #resume(): void {
-    const gone = this.#streams.filter((stream) => !isAlive(stream));
-    if (gone.length === 0) return;
+    const broken = this.#streams.filter((stream) => !isAlive(stream));
+    if (broken.length === 0) return;
     this.#streams = this.#streams.filter(isAlive);
-    for (const { client } of gone) {
+    for (const { client } of broken) {
       const stream = this.#connect();
       if (stream === undefined) return;
       this.#cluster.count("resumed");
@@ -170,8 +170,8 @@ export class SimWatchers {
 }
 
 /** A stream also fails if its user is missing or loses a permission. */
-function isAlive({ node, life, client }: Stream): boolean {
-  return node.isUp && node.life === life && client.call.error === undefined;
+function isAlive({ node, generation: life, client }: Stream): boolean {
+  return node.isUp && node.generation === life && client.call.error === undefined;
 }
 
 function isAwake({ node }: Stream): boolean {

@@ -9,7 +9,7 @@ import { SimCluster } from "./cluster.ts";
 import { checkEnd, recover } from "./final-checks.ts";
 import { Nemesis } from "./nemesis.ts";
 import { tableOf } from "./report.ts";
-import { type Changes, drawPlan, type Plan } from "./swarm.ts";
+import { drawPlan, type Plan, type PlanOverrides } from "./swarm.ts";
 import { Violation } from "./violation.ts";
 import { Workload } from "./workload.ts";
 
@@ -26,7 +26,7 @@ export interface Run {
 }
 
 export interface RunOptions {
-  readonly changes?: Changes;
+  readonly changes?: PlanOverrides;
   /** Records every message and log line in the trace. */
   readonly isFull?: boolean;
   /** Stops the run before this event. */
@@ -35,7 +35,7 @@ export interface RunOptions {
 }
 
 /** Thrown to stop a run at `untilEvent`. */
-class Enough extends Error {}
+class EventLimitReached extends Error {}
 
 export function simulate(seed: number, options: RunOptions = {}): Run {
   const plan = drawPlan(seed, options.changes);
@@ -56,7 +56,7 @@ export function simulate(seed: number, options: RunOptions = {}): Run {
     recover(cluster);
     checkEnd(cluster, workload);
   } catch (error) {
-    if (!(error instanceof Enough)) failure = describe(error as Error);
+    if (!(error instanceof EventLimitReached)) failure = describe(error as Error);
   }
   return {
     plan,
@@ -88,7 +88,7 @@ function limit(cluster: SimCluster, untilEvent: number | undefined): void {
   if (untilEvent === undefined) return;
   const step = cluster.step.bind(cluster);
   cluster.step = () => {
-    if (cluster.world.schedule.eventCount >= untilEvent) throw new Enough();
+    if (cluster.world.schedule.eventCount >= untilEvent) throw new EventLimitReached();
     return step();
   };
 }

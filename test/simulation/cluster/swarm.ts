@@ -3,7 +3,7 @@
 // more deeply than enabling everything. Limits are small, so that rare paths run often.
 
 import type { MemberOptions } from "../../../src/server/options.ts";
-import { CALM, type NetworkFaults, RTT_20_MS } from "../sim-network.ts";
+import { type NetworkFaults, NO_FAULTS, RTT_20_MS } from "../sim-network.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { Fate } from "../sim-tree.ts";
 
@@ -106,7 +106,7 @@ export interface Plan {
   readonly faultEveryMs: number;
   readonly operations: readonly OperationKind[];
   /** The operations to draw from, each repeated according to its weight. */
-  readonly lots: readonly OperationKind[];
+  readonly weightedOperations: readonly OperationKind[];
   /** True if clients write mostly large values. */
   readonly hasLargeValues: boolean;
   /** If not 0, the members are restored from a backup with this number of revisions. */
@@ -124,7 +124,7 @@ export interface Plan {
 }
 
 /** Overrides for a run: `--without crash,compact`, `--members 3`. */
-export interface Changes {
+export interface PlanOverrides {
   readonly without?: readonly string[];
   readonly members?: number;
   readonly durationMs?: number;
@@ -134,7 +134,7 @@ export interface Changes {
   readonly options?: Partial<MemberOptions>;
 }
 
-export function drawPlan(seed: number, changes: Changes = {}): Plan {
+export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
   const root = new SimRandom(seed).fork("swarm");
   const without = new Set(changes.without ?? []);
   const faults = new Set(changes.faults ?? drawFaults(root.fork("faults"), without));
@@ -158,7 +158,9 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
     faultEveryMs,
     operations,
     hasLargeValues: quotaBytes > 0,
-    lots: operations.flatMap((kind) => Array<OperationKind>(WEIGHTS[kind]).fill(kind)),
+    weightedOperations: operations.flatMap((kind) =>
+      Array<OperationKind>(WEIGHTS[kind]).fill(kind),
+    ),
     restoredRevisions: root.fork("restored").pick([0, 0, 0, 1, 30]),
     options: {
       ...drawOptions(root.fork("options"), faults),
@@ -234,12 +236,12 @@ function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial
 
 function drawNetwork(random: SimRandom, faults: ReadonlySet<FaultKind>): NetworkFaults {
   return {
-    ...CALM,
+    ...NO_FAULTS,
     lossOneIn: faults.has("loss") || faults.has("laggard") ? random.pick([5, 20, 100]) : Infinity,
-    doubleOneIn: faults.has("duplicate") ? random.pick([5, 20, 100]) : Infinity,
+    duplicateOneIn: faults.has("duplicate") ? random.pick([5, 20, 100]) : Infinity,
     snapshotCutOneIn: faults.has("snapshotCut") ? random.pick([2, 4]) : Infinity,
     delayMs: random.pick([[0.1, 0.3], [0.5, 5], [1, 40], RTT_20_MS]),
     reorders: faults.has("reorder"),
-    snapshotPieceBytes: random.pick([1000, 8192, 65_536]),
+    snapshotChunkBytes: random.pick([1000, 8192, 65_536]),
   };
 }

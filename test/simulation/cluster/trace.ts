@@ -3,7 +3,7 @@
 import type { Schedule } from "../sim-clock.ts";
 
 /** The number of most recent lines to report, unless the full trace was requested. */
-const LINES_KEPT = 80;
+const TAIL_LINES = 80;
 
 export class Trace {
   readonly lines: string[] = [];
@@ -18,10 +18,10 @@ export class Trace {
   add(text: string): void {
     const { nowMs, eventCount } = this.#schedule;
     this.lines.push(`${eventCount} ${(nowMs / 1000).toFixed(4)} ${text}`);
-    if (!this.isFull && this.lines.length > 4 * LINES_KEPT) this.lines.splice(0, 3 * LINES_KEPT);
+    if (!this.isFull && this.lines.length > 4 * TAIL_LINES) this.lines.splice(0, 3 * TAIL_LINES);
   }
 
   last(): string[] {
-    return this.isFull ? this.lines : this.lines.slice(-LINES_KEPT);
+    return this.isFull ? this.lines : this.lines.slice(-TAIL_LINES);
   }
 }

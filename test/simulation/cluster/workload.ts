@@ -29,10 +29,10 @@ import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.t
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { SimRandom } from "../sim-random.ts";
 import { FakeStream } from "../watch/fake-call.ts";
-import { AccountChanges } from "./account-changes.ts";
+import { AuthWorkload } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
-import { MemberChanges } from "./member-changes.ts";
-import { OddRequests } from "./odd-requests.ts";
+import { EdgeCaseWorkload } from "./edge-case-workload.ts";
+import { MembershipWorkload } from "./membership-workload.ts";
 import { SimCall } from "./sim-call.ts";
 import { type Result, SimClient } from "./sim-client.ts";
 import { SimWatchers } from "./sim-watchers.ts";
@@ -42,36 +42,36 @@ import { require } from "./violation.ts";
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const NOTHING = new Uint8Array(0);
 /** The prefix of all keys in runs that set a quota for it. */
-const LIMITED = "k/";
+const QUOTA_PREFIX = "k/";
 /** The maximum backoff after a request that got no response. */
 const RETRY_MS = 200;
 /**
  * Clients slow down after this number of requests. Further requests rarely find new bugs, so they
  * only need to keep the cluster active.
  */
-const EAGER_QUESTIONS = 600;
-const CALM_MS = 300;
+const FULL_SPEED_REQUESTS = 600;
+const SLOW_THINK_MS = 300;
 
 export class Workload {
   readonly cluster: SimCluster;
-  readonly leases: LeaseBook;
+  readonly leases: LeaseTracker;
   readonly watchers: SimWatchers;
-  readonly #members: MemberChanges;
-  readonly #odd: OddRequests;
-  readonly #locks: LockBook;
-  readonly #accounts = new AccountChanges();
+  readonly #members: MembershipWorkload;
+  readonly #edgeCases: EdgeCaseWorkload;
+  readonly #locks: LockWorkload;
+  readonly #auth = new AuthWorkload();
   readonly #clients: SimClient[] = [];
-  #isOver = false;
+  #isStopped = false;
   #values = 0;
-  #questions = 0;
+  #requestCount = 0;
 
   constructor(cluster: SimCluster) {
     this.cluster = cluster;
-    this.leases = new LeaseBook(cluster);
-    this.#locks = new LockBook(cluster, this.leases);
+    this.leases = new LeaseTracker(cluster);
+    this.#locks = new LockWorkload(cluster, this.leases);
     const { plan, world } = cluster;
-    this.#members = new MemberChanges(cluster);
-    this.#odd = new OddRequests(cluster);
+    this.#members = new MembershipWorkload(cluster);
+    this.#edgeCases = new EdgeCaseWorkload(cluster);
     this.watchers = new SimWatchers(cluster, world.random.fork("watchers"));
     for (let number = 1; number <= plan.clientCount; number++) {
       const client = new SimClient(number, cluster, world.random.fork(`client ${number}`));
@@ -82,26 +82,26 @@ export class Workload {
 
   /** Stops sending new requests. */
   end(): void {
-    this.#isOver = true;
+    this.#isStopped = true;
   }
 
-  #think(client: SimClient, leastMs = 0): void {
+  #think(client: SimClient, minMs = 0): void {
     const { schedule } = this.cluster.world;
-    const isCalm = this.#questions > EAGER_QUESTIONS;
-    const thinkMs = this.cluster.plan.thinkMs + (isCalm ? CALM_MS : 0);
-    schedule.after(leastMs + client.random.between(0, thinkMs), () => this.#next(client));
+    const isSlow = this.#requestCount > FULL_SPEED_REQUESTS;
+    const thinkMs = this.cluster.plan.thinkMs + (isSlow ? SLOW_THINK_MS : 0);
+    schedule.after(minMs + client.random.between(0, thinkMs), () => this.#next(client));
   }
 
   #next(client: SimClient): void {
-    if (this.#isOver) return;
+    if (this.#isStopped) return;
     const { random } = client;
-    this.#questions++;
-    if (random.oneIn(30)) client.switchOver();
-    const kind = random.pick(this.cluster.plan.lots);
+    this.#requestCount++;
+    if (random.oneIn(30)) client.switchMember();
+    const kind = random.pick(this.cluster.plan.weightedOperations);
     this.cluster.count(kind);
     this.#perform(client, kind, (result) => {
       const isLost = !(result instanceof Uint8Array);
-      if (isLost && random.oneIn(2)) client.switchOver();
+      if (isLost && random.oneIn(2)) client.switchMember();
       this.#think(client, result === undefined ? random.below(RETRY_MS) : 0);
     });
   }
@@ -144,13 +144,13 @@ export class Workload {
         done(NOTHING);
         break;
       case "edgeCases":
-        this.#odd.act(client, done);
+        this.#edgeCases.act(client, done);
         break;
       case "auth":
-        this.#accounts.act(client, done);
+        this.#auth.act(client, done);
         break;
       case "quotas":
-        this.#limit(client, done);
+        this.#setQuota(client, done);
         break;
       case "watch":
         this.watchers.act();
@@ -168,7 +168,7 @@ export class Workload {
     const drawn = Math.max(1, this.#pastRevision(random, 1));
     const revision = deletion !== undefined && random.oneIn(2) ? deletion : drawn;
     const request = encodeCompactionRequest({ revision, physical: random.oneIn(4) });
-    client.ask(`compact ${revision}`, "/etcdserverpb.KV/Compact", request, done);
+    client.send(`compact ${revision}`, "/etcdserverpb.KV/Compact", request, done);
   }
 
   /** Sends maintenance requests. Their effects are verified by the final checks. */
@@ -195,20 +195,20 @@ export class Workload {
 
   #key(random: SimRandom): string {
     const { operations, keyCount } = this.cluster.plan;
-    return `${operations.includes("quotas") ? LIMITED : "k"}${random.below(keyCount)}`;
+    return `${operations.includes("quotas") ? QUOTA_PREFIX : "k"}${random.below(keyCount)}`;
   }
 
   /** Sets or removes the quota on the workload's key prefix. */
-  #limit(client: SimClient, done: (result: Result) => void): void {
-    const key = bytes(QUOTA_KEYS + LIMITED);
+  #setQuota(client: SimClient, done: (result: Result) => void): void {
+    const key = bytes(QUOTA_KEYS + QUOTA_PREFIX);
     const limits = client.random.pick(["", ":1", ":5", "500", ":60", "400K", "400K:60"]);
     if (limits === "") {
       const deletion = encodeDeleteRangeRequest({ key });
-      client.ask("remove the quota", "/etcdserverpb.KV/DeleteRange", deletion, done);
+      client.send("remove the quota", "/etcdserverpb.KV/DeleteRange", deletion, done);
       return;
     }
     const request = encodePutRequest({ key, value: bytes(limits) });
-    client.ask(`quota ${limits}`, "/etcdserverpb.KV/Put", request, done);
+    client.send(`quota ${limits}`, "/etcdserverpb.KV/Put", request, done);
   }
 
   #value(client: SimClient): string {
@@ -229,7 +229,7 @@ export class Workload {
     const prevKv = random.oneIn(2);
     const value = this.#value(client);
     const request = encodePutRequest({ key: bytes(key), value: bytes(value), lease, prevKv });
-    client.ask(`put ${key} ${value.slice(0, 9)}`, "/etcdserverpb.KV/Put", request, done);
+    client.send(`put ${key} ${value.slice(0, 9)}`, "/etcdserverpb.KV/Put", request, done);
   }
 
   #range(client: SimClient, more: RangeRequestInit, done: (result: Result) => void): void {
@@ -246,7 +246,7 @@ export class Workload {
       ...more,
     });
     const what = `${more.serializable === true ? "serializable " : ""}range ${key}`;
-    client.ask(`${what} ${more.revision ?? ""}`, "/etcdserverpb.KV/Range", request, done);
+    client.send(`${what} ${more.revision ?? ""}`, "/etcdserverpb.KV/Range", request, done);
   }
 
   #interval(random: SimRandom): [string, string] {
@@ -270,7 +270,7 @@ export class Workload {
       rangeEnd: bytes(rangeEnd),
       prevKv,
     });
-    client.ask(`delete ${key}`, "/etcdserverpb.KV/DeleteRange", request, done);
+    client.send(`delete ${key}`, "/etcdserverpb.KV/DeleteRange", request, done);
   }
 
   /** Sends puts, deletes and reads of different keys, with at least one put. */
@@ -295,20 +295,20 @@ export class Workload {
       success: [putOf(first!), ...others.map(opOf)],
       failure: others.map(opOf),
     });
-    client.ask(`txn ${[...keys].join(" ")}`, "/etcdserverpb.KV/Txn", request, done);
+    client.send(`txn ${[...keys].join(" ")}`, "/etcdserverpb.KV/Txn", request, done);
   }
 
   #grant(client: SimClient, done: (result: Result) => void): void {
     const { id, ttl } = this.leases.draw(client.random);
     const request = encodeLeaseGrantRequest({ id, ttl });
-    client.ask(`grant ${id} ${ttl}`, "/etcdserverpb.Lease/LeaseGrant", request, done);
+    client.send(`grant ${id} ${ttl}`, "/etcdserverpb.Lease/LeaseGrant", request, done);
   }
 
   #revoke(client: SimClient, done: (result: Result) => void): void {
     const id = this.leases.some(client.random);
     this.leases.willBeRevoked(id);
     const request = encodeLeaseRevokeRequest({ id });
-    client.ask(`revoke ${id}`, "/etcdserverpb.Lease/LeaseRevoke", request, done);
+    client.send(`revoke ${id}`, "/etcdserverpb.Lease/LeaseRevoke", request, done);
   }
 }
 
@@ -321,7 +321,7 @@ const LEASES = 6;
 const KEEP_ALIVE_LIMIT_MS = 3000;
 const ROUNDING_MS = 0.001;
 
-class LeaseBook {
+class LeaseTracker {
   readonly #cluster: SimCluster;
   /** The latest time at which each lease is known to have had its full TTL remaining. */
   readonly #aliveAtMs = new Map<bigint, number>();
@@ -363,7 +363,7 @@ class LeaseBook {
     const { schedule } = cluster.world;
     const { node } = client;
     const id = this.some(client.random);
-    const askedAtMs = schedule.nowMs;
+    const sentAtMs = schedule.nowMs;
     let isDone = false;
     const end = (result: Result): void => {
       if (isDone) return;
@@ -380,7 +380,7 @@ class LeaseBook {
         const { ttl } = decodeLeaseKeepAliveResponse(bytes);
         cluster.trace.add(`c${client.number} at m${node.number}: keep alive ${id} -> ${ttl}`);
         const before = this.#aliveAtMs.get(id);
-        if (ttl > 0 && before !== undefined) this.#aliveAtMs.set(id, Math.max(before, askedAtMs));
+        if (ttl > 0 && before !== undefined) this.#aliveAtMs.set(id, Math.max(before, sentAtMs));
         end(bytes);
       },
       {},
@@ -415,16 +415,16 @@ const NAME = Buffer.from("lock");
 const HELD_MS = 300;
 const QUEUE = { key: Buffer.from("lock/"), rangeEnd: Buffer.from("lock0") };
 
-class LockBook {
+class LockWorkload {
   readonly #cluster: SimCluster;
-  readonly #leases: LeaseBook;
+  readonly #leases: LeaseTracker;
   /**
    * When each lease last released the lock, or Infinity while a release is in flight. Clients share
    * leases, so one client may release the lock just before another receives its grant.
    */
   readonly #releasedMs = new Map<bigint, number>();
 
-  constructor(cluster: SimCluster, leases: LeaseBook) {
+  constructor(cluster: SimCluster, leases: LeaseTracker) {
     this.#cluster = cluster;
     this.#leases = leases;
   }
@@ -457,7 +457,7 @@ class LockBook {
     const key = Buffer.from(`lock/${lease.toString(16)}`);
     const request = encodeDeleteRangeRequest({ key });
     this.#releasedMs.set(lease, Number.POSITIVE_INFINITY);
-    client.ask(`unlock ${lease}`, Paths.KV.DeleteRange, request, () => {
+    client.send(`unlock ${lease}`, Paths.KV.DeleteRange, request, () => {
       this.#releasedMs.set(lease, this.#cluster.world.nowMs);
     });
   }
@@ -472,11 +472,11 @@ class LockBook {
     });
     const all = encodeRangeRequest({ ...QUEUE, sortTarget: SortTarget.CREATE });
     const { kvs } = oracle.range(decodeRangeRequest(all), oracle.revision);
-    const place = kvs.findIndex((kv) => kv.lease === lease);
+    const position = kvs.findIndex((kv) => kv.lease === lease);
     const releasedMs = this.#releasedMs.get(lease) ?? Number.NEGATIVE_INFINITY;
-    const isRight = place <= 0 || world.nowMs - releasedMs < electionMs;
-    require(isRight, "locks are mutually exclusive", () => {
-      return `lease ${lease} was granted the lock at queue position ${place}`;
+    const isExclusive = position <= 0 || world.nowMs - releasedMs < electionMs;
+    require(isExclusive, "locks are mutually exclusive", () => {
+      return `lease ${lease} was granted the lock at queue position ${position}`;
     });
   }
 }

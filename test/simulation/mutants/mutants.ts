@@ -21,19 +21,19 @@ import { Freelist } from "../../../src/storage/bolt/freelist.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { SnapshotRecords, Wal } from "../../../src/storage/wal/wal.ts";
 import type { SimCluster } from "../cluster/cluster.ts";
-import type { Changes } from "../cluster/swarm.ts";
+import type { PlanOverrides } from "../cluster/swarm.ts";
 import { SimNetwork } from "../sim-network.ts";
 import { replace } from "./replace.ts";
-import { ackBeforeWritten, openForgetting, openWithTornEntry } from "./wal-mutants.ts";
+import { ackBeforeWritten, openWithoutVote, openWithTornEntry } from "./wal-mutants.ts";
 
 export interface Mutant {
   readonly name: string;
   /** The corresponding etcd issue, if any. */
   readonly issue?: string;
   /** Plan overrides. A replication bug, for example, needs more than one member. */
-  readonly changes?: Changes;
+  readonly changes?: PlanOverrides;
   /** Injects the bug, and returns a function that removes it. */
-  readonly plant: (cluster: SimCluster) => () => void;
+  readonly inject: (cluster: SimCluster) => () => void;
 }
 
 type Method = (...given: never[]) => unknown;
@@ -70,7 +70,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "responds before a quorum has the entry",
     changes: { members: 3 },
-    plant: () =>
+    inject: () =>
       replace(Tracker.prototype, "committed", (committed) => {
         return function (this: Tracker) {
           return Math.max(committed.call(this), this.self?.match ?? 0);
@@ -81,7 +81,7 @@ export const mutants: readonly Mutant[] = [
     name: "responds before its WAL is synced",
     issue: "#14370",
     changes: { members: 1 },
-    plant: () => replace(Wal.prototype, "append", ackBeforeWritten),
+    inject: () => replace(Wal.prototype, "append", ackBeforeWritten),
   },
   {
     name: "loses its vote in a crash",
@@ -92,12 +92,12 @@ export const mutants: readonly Mutant[] = [
       faultEveryMs: 60,
       options: { tickMs: 10, electionMs: 50, preVote: false },
     },
-    plant: () => replace(Wal, "openSteps", openForgetting),
+    inject: () => replace(Wal, "openSteps", openWithoutVote),
   },
   {
     name: "acknowledges entries before they are durable",
     changes: { members: 3 },
-    plant() {
+    inject() {
       // Followers pose as leaders for the `isLeader` check that directly follows `ready`, so they
       // send their messages before the WAL write completes.
       let isTaken = false;
@@ -121,7 +121,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "commits an entry's changes without the applied index",
     issue: "#13766",
-    plant: () =>
+    inject: () =>
       replace(Mvcc.prototype, "end", (end) => {
         return function (this: Mvcc) {
           const hasChanged = end.call(this);
@@ -133,7 +133,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "regresses the revision after a compaction and a crash",
     issue: "#17780",
-    plant(cluster) {
+    inject(cluster) {
       cluster.onStarted = (node) => {
         const { backend, state } = node.member!;
         let newest = 1;
@@ -149,12 +149,12 @@ export const mutants: readonly Mutant[] = [
   {
     name: "removes a tombstone at the compact revision",
     issue: "#18089",
-    plant: keepsNoTombstone,
+    inject: keepsNoTombstone,
   },
   {
     name: "drops a delete event at the compact revision",
     issue: "#19179",
-    plant() {
+    inject() {
       let compacted = 0;
       return all(
         replace(Compaction.prototype, "schedule", (schedule) => {
@@ -175,12 +175,12 @@ export const mutants: readonly Mutant[] = [
   {
     name: "sends a progress notification ahead of earlier events",
     issue: "#15220",
-    plant: () => replace(store, "isUpToDate", () => () => true),
+    inject: () => replace(store, "isUpToDate", () => () => true),
   },
   {
     name: "sends events from before a future start revision",
     issue: "#20221",
-    plant: () =>
+    inject: () =>
       replace(store, "create", (create) => {
         return function (this: WatchableStore, stream, options) {
           const isFuture = options.startRevision > this.revision + 1;
@@ -199,7 +199,7 @@ export const mutants: readonly Mutant[] = [
       faultEveryMs: 200,
       options: { backendBatchIntervalMs: 1000, backendBatchLimit: 1000 },
     },
-    plant(cluster) {
+    inject(cluster) {
       let isDefragmenting = false;
       cluster.onStarted = () => {
         isDefragmenting = false;
@@ -226,7 +226,7 @@ export const mutants: readonly Mutant[] = [
     name: "serves reads without confirming leadership",
     issue: "#20418",
     changes: { members: 3 },
-    plant: () =>
+    inject: () =>
       redefine(Raft.prototype, "isOnlyVoterAndLeader", () => {
         return function (this: Raft) {
           return this.isLeader;
@@ -236,7 +236,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "records a local snapshot after a newer one from the leader",
     changes: { members: 3 },
-    plant: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
+    inject: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
   },
   {
     name: "loses a received snapshot if killed during installation",
@@ -246,15 +246,15 @@ export const mutants: readonly Mutant[] = [
       faults: ["crash", "kill", "isolate", "slowMember", "laggard"],
       faultEveryMs: 500,
     },
-    plant: () => replace(DataDir.prototype, "useReceivedDatabase", () => () => false),
+    inject: () => replace(DataDir.prototype, "useReceivedDatabase", () => () => false),
   },
   {
     name: "accepts a torn entry at the end of the WAL",
-    plant: () => replace(Wal, "openSteps", openWithTornEntry),
+    inject: () => replace(Wal, "openSteps", openWithTornEntry),
   },
   {
     name: "reuses a page while it is being read",
-    plant: () =>
+    inject: () =>
       all(
         replace(Freelist.prototype, "pin", () => () => {}),
         replace(Freelist.prototype, "unpin", () => () => {}),
@@ -269,7 +269,7 @@ export const mutants: readonly Mutant[] = [
       faultEveryMs: 60,
       options: { tickMs: 10, electionMs: 50, preVote: false },
     },
-    plant() {
+    inject() {
       // The commit rule reads the index first, then the term at that index.
       let isCommitRule = false;
       return all(
@@ -293,17 +293,17 @@ export const mutants: readonly Mutant[] = [
     name: "keeps stale auth state after installing a snapshot",
     issue: "#14571",
     changes: { members: 3 },
-    plant: () => replace(AuthStore.prototype, "adopt", () => () => {}),
+    inject: () => replace(AuthStore.prototype, "adopt", () => () => {}),
   },
   {
     name: "votes for a candidate whose log is behind",
     changes: { members: 3 },
-    plant: () => replace(RaftLog.prototype, "isUpToDate", () => () => true),
+    inject: () => replace(RaftLog.prototype, "isUpToDate", () => () => true),
   },
   {
     name: "crashes on an invalid peer URL",
     changes: { members: 3, without: ["members"] },
-    plant: () =>
+    inject: () =>
       replace(SimNetwork.prototype, "addPeer", (addPeer) => {
         return function (this: SimNetwork, id, urls) {
           for (const url of urls.length === 0 ? [""] : urls) {
@@ -317,18 +317,18 @@ export const mutants: readonly Mutant[] = [
   {
     name: "allows removing the last voter",
     changes: { members: 1, without: ["members"] },
-    plant: () => replace(Members.prototype, "isLastVoter", () => () => false),
+    inject: () => replace(Members.prototype, "isLastVoter", () => () => false),
   },
   {
     name: "crashes on an entry that cannot be applied",
-    plant: () =>
+    inject: () =>
       replace(ApplyOutcome.prototype, "skip", () => (reason) => {
         throw new Error(reason);
       }),
   },
   {
     name: "expires leases after half of their TTL",
-    plant: () =>
+    inject: () =>
       replace(LeaseTimers.prototype, "add", (add) => {
         return function (this: LeaseTimers, timer) {
           timer.expiryMs -= timer.lease.ttl * 500;

@@ -4,7 +4,7 @@ import type { WalSnapshot } from "../../../src/storage/wal/read-log.ts";
 import type { Wal, WalOptions } from "../../../src/storage/wal/wal.ts";
 
 type Append = Wal["append"];
-type Opening = (options: WalOptions, from: WalSnapshot) => ReturnType<typeof Wal.openSteps>;
+type OpenSteps = (options: WalOptions, from: WalSnapshot) => ReturnType<typeof Wal.openSteps>;
 
 /** Acknowledges an append when it starts instead of when it is durable. */
 export function ackBeforeWritten(append: Append): Append {
@@ -26,9 +26,9 @@ export function ackBeforeWritten(append: Append): Append {
 }
 
 /** Recovers the term but not the vote. */
-export function openForgetting(opening: Opening): Opening {
+export function openWithoutVote(openSteps: OpenSteps): OpenSteps {
   return function* (options, from) {
-    const opened = yield* opening(options, from);
+    const opened = yield* openSteps(options, from);
     const { hardState } = opened.contents;
     if (hardState === undefined) return opened;
     const contents = { ...opened.contents, hardState: { ...hardState, vote: 0n } };
@@ -37,14 +37,14 @@ export function openForgetting(opening: Opening): Opening {
 }
 
 /** Recovers a torn record as an empty entry instead of discarding it. */
-export function openWithTornEntry(opening: Opening): Opening {
+export function openWithTornEntry(openSteps: OpenSteps): OpenSteps {
   return function* (options, from) {
     let isTorn = false;
     const warn = (message: string, fields?: object): void => {
       isTorn ||= message.startsWith("repaired the write-ahead log");
       options.log.warn(message, fields as Record<string, unknown>);
     };
-    const opened = yield* opening({ ...options, log: { ...options.log, warn } }, from);
+    const opened = yield* openSteps({ ...options, log: { ...options.log, warn } }, from);
     const last = opened.contents.entries.at(-1);
     if (!isTorn || last === undefined) return opened;
     const torn = { ...last, index: last.index + 1, data: new Uint8Array(0) };

@@ -47,7 +47,7 @@ import { require } from "../cluster/violation.ts";
 import { Workload } from "../cluster/workload.ts";
 import type { Operation } from "../sim-disk.ts";
 import type { Fate } from "../sim-tree.ts";
-import { commandOf, requestOf, type Words } from "./words.ts";
+import { type Command, parseCommand, requestOf } from "./command.ts";
 
 const LIMIT_MS = 60_000;
 /** How long `expect=none` waits. */
@@ -63,9 +63,14 @@ function planOf(members: number, options: Record<string, unknown>): Plan {
     clientCount: 0,
     faults: new Set(),
     operations: [],
-    lots: [],
+    weightedOperations: [],
     options: { preVote: true, ...options },
-    network: { ...plan.network, delayMs: [0.1, 0.3], lossOneIn: Infinity, doubleOneIn: Infinity },
+    network: {
+      ...plan.network,
+      delayMs: [0.1, 0.3],
+      lossOneIn: Infinity,
+      duplicateOneIn: Infinity,
+    },
     walSegmentBytes: 65_536,
     fates: ["lost"],
     writeMs: [0.01, 0.1],
@@ -84,13 +89,13 @@ export class Scenario {
 
   /** Runs the scenario. @throws Error naming the line that fails */
   play(text: string): void {
-    for (const [at, line] of text.split("\n").entries()) {
-      const words = commandOf(line);
-      if (words === undefined) continue;
+    for (const [index, line] of text.split("\n").entries()) {
+      const parsed = parseCommand(line);
+      if (parsed === undefined) continue;
       try {
-        this.#perform(words);
+        this.#perform(parsed);
       } catch (error) {
-        throw new Error(`line ${at + 1} (${line.trim()}): ${error}`, { cause: error });
+        throw new Error(`line ${index + 1} (${line.trim()}): ${error}`, { cause: error });
       }
     }
     recover(this.cluster, false);
@@ -102,10 +107,10 @@ export class Scenario {
     return this.#cluster;
   }
 
-  #perform(words: Words): void {
-    switch (words.command) {
+  #perform(parsed: Command): void {
+    switch (parsed.command) {
       case "members":
-        this.#begin(words);
+        this.#begin(parsed);
         break;
       case "put":
       case "del":
@@ -113,51 +118,51 @@ export class Scenario {
       case "get":
       case "lease":
       case "learner":
-        this.#ask(words);
+        this.#request(parsed);
         break;
       case "async":
-        this.#send(commandOf(words.args.join(" "))!, words);
+        this.#send(parseCommand(parsed.args.join(" "))!, parsed);
         break;
       case "remove":
-        this.#remove(words);
+        this.#remove(parsed);
         break;
       case "raw":
-        this.#propose(Number(words.args[0]), Buffer.from(words.args[1]!, "hex"));
+        this.#propose(Number(parsed.args[0]), Buffer.from(parsed.args[1]!, "hex"));
         break;
       case "fill":
-        for (let at = 0; at < Number(words.args[0]); at++) {
-          this.#ask(commandOf(`put f${at % 10}=x*2000`)!);
+        for (let index = 0; index < Number(parsed.args[0]); index++) {
+          this.#request(parseCommand(`put f${index % 10}=x*2000`)!);
         }
         break;
       case "lead":
-        this.#lead(this.#node(words.args[0]!));
+        this.#lead(this.#node(parsed.args[0]!));
         break;
       case "elected":
         this.#until(() => this.cluster.leader?.isReady === true, "there is no leader");
         break;
       case "run":
-        this.cluster.runFor(Number(words.args[0]));
+        this.cluster.runFor(Number(parsed.args[0]));
         break;
       case "watch":
-        this.#watch(words);
+        this.#watch(parsed);
         break;
       case "expect":
-        this.#expect(words);
+        this.#expect(parsed);
         break;
       case "cut":
       case "isolate":
       case "heal":
       case "delay":
-        this.#network(words);
+        this.#network(parsed);
         break;
       case "mutant":
         break;
       default:
-        this.#machine(words);
+        this.#machine(parsed);
     }
   }
 
-  #begin({ args, options }: Words): void {
+  #begin({ args, options }: Command): void {
     const cluster = new SimCluster(planOf(Number(args[0]), options));
     this.#cluster = cluster;
     this.#prepare(cluster);
@@ -175,26 +180,26 @@ export class Scenario {
     return this.cluster.leader!;
   }
 
-  #until(condition: () => boolean, complaint: string | (() => string)): void {
+  #until(condition: () => boolean, failure: string | (() => string)): void {
     const isTrue = this.cluster.runUntil(condition, LIMIT_MS);
     require(isTrue, "scenario expectation", () =>
-      typeof complaint === "string" ? complaint : complaint());
+      typeof failure === "string" ? failure : failure());
   }
 
-  #send(words: Words, { options }: Words): { result: Result; isDone: boolean } {
+  #send(parsed: Command, { options }: Command): { result: Result; isDone: boolean } {
     const reply: { result: Result; isDone: boolean } = { result: undefined, isDone: false };
     const client = new SimClient(0, this.cluster, this.cluster.world.random.fork("scenario"));
     client.node = this.#node(options["via"]);
-    const { path, request } = requestOf(words);
-    client.ask(words.args.join(" "), path, request, (result) => {
+    const { path, request } = requestOf(parsed);
+    client.send(parsed.args.join(" "), path, request, (result) => {
       Object.assign(reply, { result, isDone: true });
     });
     return reply;
   }
 
-  #ask(words: Words): void {
-    const { expect } = words.options;
-    const reply = this.#send(words, words);
+  #request(parsed: Command): void {
+    const { expect } = parsed.options;
+    const reply = this.#send(parsed, parsed);
     if (expect === "none") {
       this.cluster.runFor(NO_RESPONSE_MS);
       require(!(reply.result instanceof Uint8Array), "scenario expectation", () =>
@@ -206,23 +211,23 @@ export class Scenario {
       reply.result instanceof Uint8Array ? "ok" : (reply.result?.message ?? "no response");
     require(text.includes(`${expect ?? "ok"}`), "scenario expectation", () =>
       `the response is ${text}`);
-    if (words.command === "get" && reply.result instanceof Uint8Array) {
+    if (parsed.command === "get" && reply.result instanceof Uint8Array) {
       const { kvs } = decodeRangeResponse(reply.result);
-      this.#compare(words.args[0]!, kvs[0] && Buffer.from(kvs[0].value).toString("latin1"));
+      this.#compare(parsed.args[0]!, kvs[0] && Buffer.from(kvs[0].value).toString("latin1"));
     }
   }
 
-  #remove({ args, options }: Words): void {
+  #remove({ args, options }: Command): void {
     const client = new SimClient(0, this.cluster, this.cluster.world.random.fork("scenario"));
     client.node = this.#node(options["via"]);
     const request = encodeMemberRemoveRequest({ id: this.#node(args[0]).memberId! });
     let text = "";
-    client.ask("remove", "/etcdserverpb.Cluster/MemberRemove", request, (result) => {
+    client.send("remove", "/etcdserverpb.Cluster/MemberRemove", request, (result) => {
       text = result instanceof Uint8Array ? "ok" : (result?.message ?? "no response");
     });
     this.#until(() => text !== "", "no response");
-    const isRight = text.includes(`${options["expect"] ?? "ok"}`);
-    require(isRight, "scenario expectation", () => `the response is ${text}`);
+    const isExpected = text.includes(`${options["expect"] ?? "ok"}`);
+    require(isExpected, "scenario expectation", () => `the response is ${text}`);
   }
 
   #propose(field: number, request: Uint8Array): void {
@@ -231,26 +236,26 @@ export class Scenario {
   }
 
   #compare(expected: string, value: string | undefined): void {
-    const [key, right] = expected.split("=");
-    require(`${value ?? "-"}` === right, "scenario expectation", () => `${key} is ${value ?? "-"}`);
+    const [key, want] = expected.split("=");
+    require(`${value ?? "-"}` === want, "scenario expectation", () => `${key} is ${value ?? "-"}`);
   }
 
   #lead(node: SimNode): void {
     const { cluster } = this;
-    let isAsked = false;
+    let isMoving = false;
     this.#until(() => {
       const { leader } = cluster;
       if (leader === node) return true;
-      if (isAsked || leader?.isReady !== true) return false;
-      isAsked = true;
+      if (isMoving || leader?.isReady !== true) return false;
+      isMoving = true;
       leader.member!.leadership.move(node.member!.id, () => {
-        isAsked = false;
+        isMoving = false;
       });
       return false;
     }, `m${node.number} did not become the leader`);
   }
 
-  #network({ command, args }: Words): void {
+  #network({ command, args }: Command): void {
     const { network } = this.cluster.world;
     if (command === "heal") network.heal();
     else if (command === "delay") {
@@ -265,7 +270,7 @@ export class Scenario {
     }
   }
 
-  #machine({ command, args, options }: Words): void {
+  #machine({ command, args, options }: Command): void {
     const { cluster } = this;
     const node = this.#node(args[0]);
     const { disk } = node.machine;
@@ -282,7 +287,7 @@ export class Scenario {
         this.#until(() => !node.isUp, "the member did not stop");
         break;
       case "start":
-        require(cluster.start(node), "scenario expectation", () => String(node.lastFault));
+        require(cluster.start(node), "scenario expectation", () => String(node.lastError));
         break;
       case "pause":
         node.machine.pause(Number(args[1]));
@@ -294,7 +299,7 @@ export class Scenario {
         disk.syncMs = [Number(args[1]), Number(args[1])];
         break;
       case "fail":
-        cluster.sickDisks.add(node);
+        cluster.faultyDisks.add(node);
         disk.failAt(args[1] as Operation, Number(args[2]), args[3] as "EIO" | "ENOSPC");
         break;
       case "campaign":
@@ -316,7 +321,7 @@ export class Scenario {
     port!.handlers!.message({ ...newMessage(), ...chosen });
   }
 
-  #watch({ args, options }: Words): void {
+  #watch({ args, options }: Command): void {
     const node = this.#node(args[0]);
     const client = this.#workload!.watchers.watchAt(node, {
       key: bytes(args[1]!),
@@ -326,24 +331,24 @@ export class Scenario {
   }
 
   /** Polls each member's local state with serializable reads until it matches. */
-  #expect({ args, options }: Words): void {
-    const living = this.cluster.nodes.filter(({ isReady }) => isReady);
-    const nodes = args[0] === "all" ? living : [this.#node(args[0])];
+  #expect({ args, options }: Command): void {
+    const ready = this.cluster.nodes.filter(({ isReady }) => isReady);
+    const nodes = args[0] === "all" ? ready : [this.#node(args[0])];
     for (const node of nodes) {
-      let complaint = "the member is not ready";
+      let failure = "the member is not ready";
       this.#until(
         () => {
-          if (node.isReady) complaint = this.#complaintAt(node, args[2]!, options["revision"]);
-          return complaint === "";
+          if (node.isReady) failure = this.#describeMismatch(node, args[2]!, options["revision"]);
+          return failure === "";
         },
-        () => `m${node.number}: ${complaint}`,
+        () => `m${node.number}: ${failure}`,
       );
     }
   }
 
   /** Describes how the member's state differs from the expected state. Empty if they match. */
-  #complaintAt(node: SimNode, expected: string, revision: unknown): string {
-    const [key, right] = expected.split("=") as [string, string];
+  #describeMismatch(node: SimNode, expected: string, revision: unknown): string {
+    const [key, want] = expected.split("=") as [string, string];
     const member = node.member!;
     if (revision !== undefined && member.status.revision !== revision) {
       return `the revision is ${member.status.revision}`;
@@ -357,6 +362,6 @@ export class Scenario {
       text = kv === undefined ? "-" : Buffer.from(kv.value).toString("latin1");
     });
     if (method?.kind === "unary") method.handle(call, request, 0, request.length);
-    return text === right ? "" : `${key} is ${text}`;
+    return text === want ? "" : `${key} is ${text}`;
   }
 }

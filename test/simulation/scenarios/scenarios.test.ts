@@ -21,16 +21,16 @@ for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".txt"))) 
   if (mutantName === undefined) continue;
   covered.add(mutantName);
   test(`${name} detects the mutant that ${mutantName}`, () => {
-    const mutant = mutants.find((one) => one.name === mutantName);
+    const mutant = mutants.find((candidate) => candidate.name === mutantName);
     assert.ok(mutant !== undefined, `unknown mutant: ${mutantName}`);
-    let takeOut = (): void => {};
+    let restore = (): void => {};
     const scenario = new Scenario((cluster) => {
-      takeOut = mutant.plant(cluster);
+      restore = mutant.inject(cluster);
     });
     try {
       assert.throws(() => scenario.play(text));
     } finally {
-      takeOut();
+      restore();
     }
   });
 }

@@ -21,12 +21,12 @@ const LEASE = 7n;
 const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
 /** A slice has up to eight steps of 1,000 keys, plus the inline check of the next request. */
-const LOOKED_MAX = 9000;
+const MAX_KEYS_PER_ITERATION = 9000;
 const LIMIT_MS = 60_000;
 
 /** A member with one large lease that users ann and bo can write. Counts the keys it examines. */
 class CountingMember extends GuardedMember {
-  #looked = 0;
+  #examined = 0;
 
   constructor() {
     super();
@@ -36,7 +36,7 @@ class CountingMember extends GuardedMember {
     const { index } = this.served.member.mvcc;
     const keyOf = index.keyOf.bind(index);
     index.keyOf = (slot) => {
-      this.#looked++;
+      this.#examined++;
       return keyOf(slot);
     };
   }
@@ -50,25 +50,28 @@ class CountingMember extends GuardedMember {
   }
 
   /** Runs until `isDone`. Returns the most keys examined in one event-loop iteration. */
-  most(isDone: () => boolean): number {
-    let most = 0;
-    const look = (): boolean => {
-      most = Math.max(most, this.#looked);
-      this.#looked = 0;
+  maxPerIteration(isDone: () => boolean): number {
+    let maxPerIteration = 0;
+    const poll = (): boolean => {
+      maxPerIteration = Math.max(maxPerIteration, this.#examined);
+      this.#examined = 0;
       return isDone();
     };
-    assert.ok(this.served.world.runUntil(look, LIMIT_MS));
-    return most;
+    assert.ok(this.served.world.runUntil(poll, LIMIT_MS));
+    return maxPerIteration;
   }
 
   /**
    * Calls a method as `user`, asserts the per-iteration limit, and returns the error text or "".
    */
-  ask(user: string, path: string, request: Uint8Array): string {
-    this.#looked = 0;
+  callAs(user: string, path: string, request: Uint8Array): string {
+    this.#examined = 0;
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
-    const most = this.most(() => call.isDone);
-    assert.ok(most <= LOOKED_MAX, `${path} as ${user}: ${most} keys in one iteration`);
+    const maxPerIteration = this.maxPerIteration(() => call.isDone);
+    assert.ok(
+      maxPerIteration <= MAX_KEYS_PER_ITERATION,
+      `${path} as ${user}: ${maxPerIteration} keys in one iteration`,
+    );
     return call.error?.message ?? "";
   }
 }
@@ -78,16 +81,16 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
     member.attach(from, KEYS_PER_TXN);
     // Only the newly attached keys may be checked, not those already on the lease.
-    const most = member.most(() => true);
-    assert.ok(most <= 10 * KEYS_PER_TXN, `${most} keys after ${from}`);
+    const maxPerIteration = member.maxPerIteration(() => true);
+    assert.ok(maxPerIteration <= 10 * KEYS_PER_TXN, `${maxPerIteration} keys after ${from}`);
   }
   const put = encodePutRequest({ key: bytes("a"), lease: LEASE });
   const txn = encodeTxnRequest({ success: [{ requestPut: { key: bytes("a"), lease: LEASE } }] });
-  assert.equal(member.ask("bo", KV.Put, put), "");
+  assert.equal(member.callAs("bo", KV.Put, put), "");
   const change = (name: string): void =>
     member.done("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
   change("one");
-  assert.equal(member.ask("ann", KV.Txn, txn), "");
+  assert.equal(member.callAs("ann", KV.Txn, txn), "");
   change("two");
   const ttls: number[] = [];
   const keepAlive = new FakeStream(
@@ -96,15 +99,15 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   );
   const renewal = encodeLeaseKeepAliveRequest({ id: LEASE });
   member.served.open(Lease.LeaseKeepAlive, keepAlive).onMessage(renewal, 0, renewal.length);
-  assert.ok(member.most(() => ttls.length > 0) <= LOOKED_MAX);
+  assert.ok(member.maxPerIteration(() => ttls.length > 0) <= MAX_KEYS_PER_ITERATION);
   assert.deepEqual(ttls, [1e6]);
   change("three");
   const revoke = encodeLeaseRevokeRequest({ id: LEASE });
   member.put("root", "secret", { lease: LEASE });
   for (const request of [put, put]) {
-    assert.equal(member.ask("bo", KV.Put, request), "etcdserver: permission denied");
+    assert.equal(member.callAs("bo", KV.Put, request), "etcdserver: permission denied");
   }
-  assert.equal(member.ask("ann", Lease.LeaseRevoke, revoke), "etcdserver: permission denied");
+  assert.equal(member.callAs("ann", Lease.LeaseRevoke, revoke), "etcdserver: permission denied");
   member.put("root", "secret");
   member.done("ann", Lease.LeaseRevoke, revoke);
   assert.equal(member.served.member.mvcc.index.liveCount, 1);

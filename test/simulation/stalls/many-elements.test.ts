@@ -16,7 +16,7 @@ import { GuardedMember } from "../../integration/auth/guarded-member.ts";
 import { FakeStream } from "../watch/fake-call.ts";
 
 const COUNT = 500_000;
-const READ_MAX = 50_000;
+const MAX_DECODED = 50_000;
 
 test("a request with too many elements is rejected before they are decoded", () => {
   const guarded = new GuardedMember();
@@ -34,12 +34,12 @@ test("a request with too many elements is rejected before they are decoded", () 
     read++;
     return string.call(this);
   };
-  const refuses = (what: string, ask: () => void): void => {
+  const assertFewDecoded = (what: string, send: () => void): void => {
     read = 0;
-    ask();
-    assert.ok(read <= READ_MAX, `${what}: ${read} elements`);
+    send();
+    assert.ok(read <= MAX_DECODED, `${what}: ${read} elements`);
   };
-  const many = <T>(one: T): T[] => new Array<T>(COUNT).fill(one);
+  const many = <T>(element: T): T[] => new Array<T>(COUNT).fill(element);
   const nested = (success: RequestOpInit[]): Uint8Array =>
     encodeTxnRequest({ success: [{ requestTxn: { success } }] });
   try {
@@ -49,17 +49,17 @@ test("a request with too many elements is rejected before they are decoded", () 
       nested(many({})),
     ];
     for (const txn of txns) {
-      refuses("transaction", () => {
+      assertFewDecoded("transaction", () => {
         assert.equal(guarded.refusal("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
       });
     }
     const watch = encodeWatchRequest({ createRequest: { key: Buffer.of(97), filters: many(0) } });
-    refuses("filters", () => {
+    assertFewDecoded("filters", () => {
       const stream = guarded.served.open(Paths.Watch.Watch, new FakeStream(() => {}));
       assert.throws(() => stream.onMessage(watch, 0, watch.length), ProtoError);
     });
     const urls = encodeMemberAddRequest({ peerURLs: many("") });
-    refuses("URLs", () => {
+    assertFewDecoded("URLs", () => {
       const refusal = guarded.refusal("root", Paths.Cluster.MemberAdd, urls);
       assert.equal(refusal, Errors.MemberBadURLs.message);
     });

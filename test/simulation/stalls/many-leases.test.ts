@@ -13,7 +13,7 @@ import { FakeUnary } from "../watch/fake-call.ts";
 
 const LEASES = 40_000;
 /** A slice has up to eight steps, and a step visits up to 4,000 leases. */
-const VISITED_MAX = 33_000;
+const MAX_LEASES_PER_ITERATION = 33_000;
 const LIMIT_MS = 60_000;
 
 test("requests that scan all leases do so in slices", () => {
@@ -28,23 +28,23 @@ test("requests that scan all leases do so in slices", () => {
       yield lease;
     }
   };
-  const ask = (user: string, path: string): Uint8Array => {
+  const invoke = (user: string, path: string): Uint8Array => {
     visited = 0;
     const call = guarded.served.call(
       path,
       new Uint8Array(0),
       new FakeUnary(guarded.metadata(user)),
     );
-    const look = (): boolean => {
-      assert.ok(visited <= VISITED_MAX, `${path}: ${visited} leases in one iteration`);
+    const poll = (): boolean => {
+      assert.ok(visited <= MAX_LEASES_PER_ITERATION, `${path}: ${visited} leases in one iteration`);
       visited = 0;
       return call.isDone;
     };
-    assert.ok(look() || guarded.served.world.runUntil(look, LIMIT_MS));
+    assert.ok(poll() || guarded.served.world.runUntil(poll, LIMIT_MS));
     return call.response!;
   };
   for (const user of ["root", "ann"]) {
-    const listed = decodeLeaseLeasesResponse(ask(user, Paths.Lease.LeaseLeases)).leases;
+    const listed = decodeLeaseLeasesResponse(invoke(user, Paths.Lease.LeaseLeases)).leases;
     assert.equal(listed.length, LEASES);
     const ttls = listed.map(({ id }) => leases.find(id)!.ttl);
     assert.deepEqual(
@@ -56,7 +56,7 @@ test("requests that scan all leases do so in slices", () => {
   guarded.put("root", "b", { lease: 9n });
   guarded.put("root", "b", { lease: 9n });
   guarded.done("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
-  const writers = decodeWritersResponse(ask("root", Paths.Admin.Writers));
+  const writers = decodeWritersResponse(invoke("root", Paths.Admin.Writers));
   assert.deepEqual(
     writers.leases.map(({ lease, writes }) => [lease, writes]),
     [
@@ -65,5 +65,5 @@ test("requests that scan all leases do so in slices", () => {
     ],
   );
   assert.deepEqual([writers.leaseCount, writers.emptyLeaseCount], [LEASES - 1, LEASES - 3]);
-  ask("root", Paths.Admin.Usage);
+  invoke("root", Paths.Admin.Usage);
 });

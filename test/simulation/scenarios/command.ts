@@ -9,7 +9,7 @@ import {
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 
-export interface Words {
+export interface Command {
   readonly command: string;
   readonly args: readonly string[];
   /** `name=value` arguments with a known name; numbers are converted. */
@@ -23,7 +23,7 @@ const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 /**
  * Returns undefined for blank and comment lines. In option values, underscores stand for spaces.
  */
-export function commandOf(line: string): Words | undefined {
+export function parseCommand(line: string): Command | undefined {
   const words = line.replace(/#.*/, "").trim().split(/\s+/);
   const [command, ...rest] = words;
   if (command === undefined || command === "") return undefined;
@@ -33,28 +33,28 @@ export function commandOf(line: string): Words | undefined {
       .filter((word) => OPTIONS.test(word))
       .map((word) => {
         const [name, value] = word.split("=") as [string, string];
-        return [name, meaningOf(value.replaceAll("_", " "))];
+        return [name, parseValue(value.replaceAll("_", " "))];
       }),
   );
   return { command, args, options };
 }
 
-function meaningOf(text: string): string | number | boolean {
+function parseValue(text: string): string | number | boolean {
   if (text === "true" || text === "false") return text === "true";
   return /^\d+$/.test(text) ? Number(text) : text;
 }
 
 /** Expands repetitions: "x*3" becomes "xxx". */
-function textOf(value: string): string {
+function expandValue(value: string): string {
   const [, letter, count] = /^(.)\*(\d+)$/.exec(value) ?? [];
   return letter === undefined ? value : letter.repeat(Number(count));
 }
 
-export function requestOf({ command, args }: Words): { path: string; request: Uint8Array } {
+export function requestOf({ command, args }: Command): { path: string; request: Uint8Array } {
   const [key, value] = (args[0] ?? "").split("=") as [string, string | undefined];
   switch (command) {
     case "put": {
-      const request = encodePutRequest({ key: bytes(key), value: bytes(textOf(value ?? "")) });
+      const request = encodePutRequest({ key: bytes(key), value: bytes(expandValue(value ?? "")) });
       return { path: "/etcdserverpb.KV/Put", request };
     }
     case "del":

@@ -41,32 +41,32 @@ class Records {
   forEach(): void {}
 }
 
-export class AccountModel {
-  readonly accounts: AuthStore = new AuthStore(new Records());
+export class AuthModel {
+  readonly authStore: AuthStore = new AuthStore(new Records());
   readonly #model: Model;
-  readonly #rights: PermissionChecker;
-  readonly #authoriser: Authorizer;
+  readonly #permissions: PermissionChecker;
+  readonly #authorizer: Authorizer;
   #leaseKeys: readonly string[] = [];
 
   constructor(model: Model) {
     this.#model = model;
-    this.accounts.finishRestore();
-    this.#rights = new PermissionChecker(this.accounts, (slot) => this.#leaseKeys[slot]!);
+    this.authStore.finishRestore();
+    this.#permissions = new PermissionChecker(this.authStore, (slot) => this.#leaseKeys[slot]!);
     const leases = { find: (id: bigint) => this.#lease(id) };
-    this.#authoriser = new Authorizer(this.accounts, this.#rights, leases);
+    this.#authorizer = new Authorizer(this.authStore, this.#permissions, leases);
   }
 
-  refuseAdmin(who: AuthInfo, field: number): RpcError | null {
-    return requiresAdmin(field) ? this.#rights.checkAdmin(who) : null;
+  checkAdmin(authInfo: AuthInfo, field: number): RpcError | null {
+    return requiresAdmin(field) ? this.#permissions.checkAdmin(authInfo) : null;
   }
 
-  refuse(who: AuthInfo, field: number, request: Uint8Array): RpcError | null {
-    return this.#authoriser.check(who, field, request, 0, request.length);
+  check(authInfo: AuthInfo, field: number, request: Uint8Array): RpcError | null {
+    return this.#authorizer.check(authInfo, field, request, 0, request.length);
   }
 
   /** Applies an auth request. Ignores all other request types. */
-  perform(field: number, request: Uint8Array, index: number): RpcError | null {
-    const result = changes.get(field)?.(this.accounts, request, 0, request.length, index) ?? null;
+  apply(field: number, request: Uint8Array, index: number): RpcError | null {
+    const result = changes.get(field)?.(this.authStore, request, 0, request.length, index) ?? null;
     if (result === null || result instanceof RpcError) return result;
     Job.finish(result);
     return null;
@@ -85,9 +85,9 @@ export class AccountModel {
 }
 
 /** Returns the complete auth state in a form that can be compared between members. */
-export function accountTexts(accounts: AuthStore): unknown {
-  const { isEnabled, revision } = accounts;
-  const users = accounts.userNames.sort().map((name) => accounts.user(name));
-  const roles = accounts.roleNames.sort().map((name) => accounts.role(name));
+export function authSnapshot(authStore: AuthStore): unknown {
+  const { isEnabled, revision } = authStore;
+  const users = authStore.userNames.sort().map((name) => authStore.user(name));
+  const roles = authStore.roleNames.sort().map((name) => authStore.role(name));
   return { isEnabled, revision, users, roles };
 }

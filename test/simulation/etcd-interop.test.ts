@@ -57,14 +57,14 @@ test("all initial members write identical bootstrap entries, sorted by member ID
 test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   const options = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
   const cluster = SmallCluster.started(1, 3, options);
-  const late = cluster.running.find((member) => member !== cluster.leader)!;
-  const machine = BigInt(cluster.numberOf(late));
+  const follower = cluster.running.find((member) => member !== cluster.leader)!;
+  const machine = BigInt(cluster.numberOf(follower));
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
+  const receive = handlers.snapshot.bind(handlers);
   const received: Message[] = [];
   handlers.snapshot = (message) => {
     received.push(message);
-    return take(message);
+    return receive(message);
   };
   cluster.world.network.isolate(machine);
   cluster.putMany(cluster.leader!, 400);
@@ -91,8 +91,8 @@ function twoStates(): { cluster: SmallCluster; disk: Disk; older: Map<string, Ui
   const member = cluster.start(1);
   cluster.putMany(member, 100);
   assert.ok(cluster.awaitResponses());
-  const hasCutItsLog = (): boolean => cluster.snapshotsOf(member).some((index) => index > 50);
-  assert.ok(cluster.until(hasCutItsLog));
+  const hasSnapshot = (): boolean => cluster.snapshotsOf(member).some((index) => index > 50);
+  assert.ok(cluster.until(hasSnapshot));
   cluster.stop(1);
   return { cluster, disk, older };
 }
@@ -101,11 +101,14 @@ test("startup fails if the database is older than the WAL, or missing", () => {
   const { cluster, disk, older } = twoStates();
   replaceFile(disk, DATABASE, older.get(DATABASE)!);
   // Tools look for etcd's exact message.
-  const words = "failed to find database snapshot file \\(snap: snapshot file doesn't exist\\)";
-  assert.throws(() => cluster.start(1), new RegExp(`the database is older than the log.*${words}`));
+  const etcdText = "failed to find database snapshot file \\(snap: snapshot file doesn't exist\\)";
+  assert.throws(
+    () => cluster.start(1),
+    new RegExp(`the database is older than the log.*${etcdText}`),
+  );
   cluster.world.machine(1n).kill();
   disk.remove(DATABASE);
-  assert.throws(() => cluster.start(1), new RegExp(`there is no database.*${words}`));
+  assert.throws(() => cluster.start(1), new RegExp(`there is no database.*${etcdText}`));
 });
 
 test("startup fails if the WAL is older than the database, or missing", () => {

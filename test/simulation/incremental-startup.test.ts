@@ -33,7 +33,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
   const { revision } = first.status;
   cluster.stop(1);
 
-  const parts: MemberDeps = {
+  const deps: MemberDeps = {
     world: world.machine(1n).start(),
     options,
     log,
@@ -41,13 +41,13 @@ test("startup yields to the event loop while it reads a large WAL and database",
     onAnswered: () => {},
     onReady: () => {},
   };
-  const steps = boot(parts);
-  let pauses = 0;
+  const steps = boot(deps);
+  let yields = 0;
   let step = steps.next();
-  for (; step.done !== true; step = steps.next()) pauses++;
+  for (; step.done !== true; step = steps.next()) yields++;
   // Startup yields after every 4 MiB of WAL, which is read twice, and every 5,000 database records.
-  assert.ok(pauses >= 5, `${pauses} pauses`);
-  const member = createMember(parts, step.value);
+  assert.ok(yields >= 5, `${yields} pauses`);
+  const member = createMember(deps, step.value);
   assert.equal(member.status.revision, revision);
   member.start();
   assert.ok(world.runUntil(() => member.reads.isReady, LIMIT_MS));
@@ -62,27 +62,27 @@ test("the freelist scan logs its remaining time, and moves to the background aft
   cluster.world.runFor(10_000);
   cluster.crash(1);
   const world = cluster.world.machine(1n).start();
-  let pauses = 0;
+  let yields = 0;
   // Each step takes two seconds.
   const clock = Object.create(world.clock, {
-    monotonicMs: { value: () => 2000 * pauses },
+    monotonicMs: { value: () => 2000 * yields },
     after: { value: world.clock.after.bind(world.clock) },
     endOfTurn: { value: world.clock.endOfTurn.bind(world.clock) },
   }) as typeof world.clock;
-  const told: unknown[] = [];
-  let leftAtMs = 0;
+  const estimates: unknown[] = [];
+  let backgroundAtMs = 0;
   const info = (message: string, fields: Fields = {}): void => {
-    if (message.endsWith("scan in the background")) leftAtMs = clock.monotonicMs();
-    if (message === "scanning for free pages") told.push(fields["remaining"]);
+    if (message.endsWith("scan in the background")) backgroundAtMs = clock.monotonicMs();
+    if (message === "scanning for free pages") estimates.push(fields["remaining"]);
   };
   const named = () => ({ ...log, info });
-  const parts = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
-  const steps = boot(parts);
+  const deps = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
+  const steps = boot(deps);
   let step = steps.next();
-  for (; step.done !== true; step = steps.next()) pauses++;
+  for (; step.done !== true; step = steps.next()) yields++;
   const { sizeBytes, sizeInUseBytes } = step.value.backend;
   assert.ok(sizeInUseBytes < 0.9 * sizeBytes, "the size in use must be estimated during the scan");
-  assert.ok(told.length >= 2, `${told.length} lines`);
-  assert.equal(leftAtMs, 6000);
-  for (const text of told) assert.match(String(text), /^(\d+m)?\d+s$/);
+  assert.ok(estimates.length >= 2, `${estimates.length} lines`);
+  assert.equal(backgroundAtMs, 6000);
+  for (const text of estimates) assert.match(String(text), /^(\d+m)?\d+s$/);
 });

@@ -15,7 +15,7 @@ const TTL_SECONDS = 60;
 function changeTwice(cluster: SmallCluster, leader: Member): string[] {
   const { peerUrls } = leader.members.find(leader.id)!;
   const responses: string[] = [];
-  for (let asked = 0; asked < 2; asked++) {
+  for (let i = 0; i < 2; i++) {
     leader.membership.update(leader.id, peerUrls, (result) => {
       responses.push(result instanceof RpcError ? result.message : "ok");
     });
@@ -24,21 +24,25 @@ function changeTwice(cluster: SmallCluster, leader: Member): string[] {
   return responses;
 }
 
-function leased(size: number): { cluster: SmallCluster; leader: Member; left: () => number } {
+function leased(size: number): { cluster: SmallCluster; leader: Member; remaining: () => number } {
   const cluster = SmallCluster.started(1, size);
   const leader = cluster.leader!;
   cluster.grant(leader, LEASE, TTL_SECONDS);
   assert.ok(cluster.awaitResponses());
   const lease = [...leader.state.leases.all()].find(({ id }) => id === LEASE)!;
-  return { cluster, leader, left: () => leader.leaseClock.remainingSeconds(lease) };
+  return { cluster, leader, remaining: () => leader.leaseClock.remainingSeconds(lease) };
 }
 
 for (const size of [1, 3]) {
   test(`a rejected membership change does not extend leases in a ${size}-member cluster`, () => {
-    const { cluster, leader, left } = leased(size);
+    const { cluster, leader, remaining: left } = leased(size);
     cluster.world.runFor(20_000);
-    const beganMs = leader.clock.monotonicMs();
-    const before = { term: leader.status.term, index: leader.status.appliedIndex, left: left() };
+    const startMs = leader.clock.monotonicMs();
+    const before = {
+      term: leader.status.term,
+      index: leader.status.appliedIndex,
+      remaining: left(),
+    };
     assert.deepEqual(changeTwice(cluster, leader), ["ok", Errors.Timeout.message]);
     assert.equal(cluster.leader, leader);
     assert.equal(leader.status.term, before.term, "there must be no election");
@@ -46,8 +50,8 @@ for (const size of [1, 3]) {
       leader.status.appliedIndex >= before.index + 2,
       "the rejected change must have an entry",
     );
-    const passed = (leader.clock.monotonicMs() - beganMs) / 1000;
-    const expected = before.left - passed;
+    const passed = (leader.clock.monotonicMs() - startMs) / 1000;
+    const expected = before.remaining - passed;
     assert.ok(Math.abs(left() - expected) < 0.1, `${left()} s are left instead of ${expected}`);
   });
 }
@@ -62,6 +66,6 @@ test("a new leader resets every lease to its full TTL", () => {
   });
   assert.ok(cluster.until(() => isMoved && next.leaseClock.isPrimary));
   const [lease] = next.state.leases.all();
-  const left = next.leaseClock.remainingSeconds(lease!);
-  assert.ok(left > TTL_SECONDS - 1, `${left} s are left`);
+  const remaining = next.leaseClock.remainingSeconds(lease!);
+  assert.ok(remaining > TTL_SECONDS - 1, `${remaining} s are left`);
 });

@@ -17,21 +17,21 @@ const ALLOWED: readonly RegExp[] = [
 ];
 
 /** Allowed only on nodes with injected disk faults. */
-const ALLOWED_OF_SICK: readonly RegExp[] = [/^cannot defragment$/];
+const ALLOWED_WITH_DISK_FAULTS: readonly RegExp[] = [/^cannot defragment$/];
 
 /** On a healthy disk, this warning means that the received snapshot differs from what was sent. */
-const WARNING_OF_SICK = "failed to save incoming database snapshot";
+const DISK_FAULT_WARNING = "failed to save incoming database snapshot";
 
-export class ErrorLines {
-  judge(
+export class ErrorLogChecker {
+  check(
     level: string,
     node: SimNode,
-    isSick: boolean,
+    hasFaultyDisk: boolean,
     message: string,
     fields: object | undefined,
   ): Violation | undefined {
-    if (level !== "error" && (message !== WARNING_OF_SICK || isSick)) return undefined;
-    const allowed = isSick ? [...ALLOWED, ...ALLOWED_OF_SICK] : ALLOWED;
+    if (level !== "error" && (message !== DISK_FAULT_WARNING || hasFaultyDisk)) return undefined;
+    const allowed = hasFaultyDisk ? [...ALLOWED, ...ALLOWED_WITH_DISK_FAULTS] : ALLOWED;
     if (allowed.some((pattern) => pattern.test(message))) return undefined;
     const text = JSON.stringify(fields, (_key, value) => {
       if (typeof value === "bigint") return value.toString(16);

@@ -22,10 +22,10 @@ import type { Result, SimClient } from "./sim-client.ts";
 import type { SimNode } from "./sim-node.ts";
 
 /** Limits how many machines a run may use. */
-const MACHINES_MAX = 8;
+const MAX_MACHINES = 8;
 const SERVICE = "/etcdserverpb.Cluster/";
 
-export class MemberChanges {
+export class MembershipWorkload {
   readonly #cluster: SimCluster;
 
   constructor(cluster: SimCluster) {
@@ -40,7 +40,7 @@ export class MemberChanges {
       this.#promote(client, learner, done);
     } else if (learner !== undefined || (random.oneIn(3) && this.#votersLeft > 3)) {
       this.#remove(client, learner ?? random.pick(nodes.filter(({ isUp }) => isUp)), done);
-    } else if (nodes.length < MACHINES_MAX) {
+    } else if (nodes.length < MAX_MACHINES) {
       this.#add(client, done);
     } else done(new Uint8Array(0));
   }
@@ -60,7 +60,7 @@ export class MemberChanges {
     const isSafe = cluster.nodes.every(({ isLost, isUp }) => isLost || isUp);
     const isLearner = !isSafe || !client.random.oneIn(4);
     const request = encodeMemberAddRequest({ peerURLs: [url], isLearner });
-    client.ask(`add m${number}`, `${SERVICE}MemberAdd`, request, (result) => {
+    client.send(`add m${number}`, `${SERVICE}MemberAdd`, request, (result) => {
       if (result instanceof Uint8Array) {
         const { member, members } = decodeMemberAddResponse(result);
         const known = members.map(({ id, name, peerURLs, clientURLs, isLearner }) => {
@@ -75,7 +75,7 @@ export class MemberChanges {
   #promote(client: SimClient, node: SimNode, done: (result: Result) => void): void {
     const request = encodeMemberPromoteRequest({ id: node.member!.id });
     const name = `promote m${node.number}`;
-    client.ask(name, `${SERVICE}MemberPromote`, request, (result) => {
+    client.send(name, `${SERVICE}MemberPromote`, request, (result) => {
       if (result instanceof Uint8Array) this.#cluster.count("promoted");
       done(result);
     });
@@ -84,7 +84,7 @@ export class MemberChanges {
   #remove(client: SimClient, node: SimNode, done: (result: Result) => void): void {
     const { id } = node.member!;
     const request = encodeMemberRemoveRequest({ id });
-    client.ask(`remove m${node.number}`, `${SERVICE}MemberRemove`, request, (result) => {
+    client.send(`remove m${node.number}`, `${SERVICE}MemberRemove`, request, (result) => {
       if (result instanceof Uint8Array) {
         this.#cluster.count("removed");
         if (client.random.oneIn(2)) raiseAlarm(client, id);
@@ -97,7 +97,7 @@ export class MemberChanges {
 /** Simulates an alarm that was in flight when its member was removed. It must not block writes. */
 function raiseAlarm(client: SimClient, memberID: bigint): void {
   const request = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: 1 });
-  client.ask("late alarm", "/etcdserverpb.Maintenance/Alarm", request, () => {});
+  client.send("late alarm", "/etcdserverpb.Maintenance/Alarm", request, () => {});
 }
 
 /**
@@ -125,9 +125,9 @@ function join(
   memberId: bigint,
   members: JoinedCluster["members"],
 ): void {
-  const founder = cluster.upNodes[0]?.member;
-  if (founder === undefined) return;
-  const joined = { memberId, clusterId: founder.clusterId, members };
+  const existing = cluster.upNodes[0]?.member;
+  if (existing === undefined) return;
+  const joined = { memberId, clusterId: existing.clusterId, members };
   const names = members.map(({ id, name, peerUrls }) => {
     return [id === memberId ? node.options.name : name || `${id}`, peerUrls] as const;
   });

@@ -64,7 +64,7 @@ const URLS: readonly (readonly string[])[] = [
 const QUOTAS = ["", "/", "k", "a/", "quorate.io/quotas/", "\xff/", "a\0/"];
 const LIMITS = ["", "0", "1K:1", ":0", "999999999999999G", "-1", "\xff", "x".repeat(2000)];
 
-export class OddRequests {
+export class EdgeCaseWorkload {
   readonly #cluster: SimCluster;
   #isDisarming = false;
 
@@ -74,11 +74,11 @@ export class OddRequests {
 
   act(client: SimClient, done: Done): void {
     const acts = [this.#alarm, this.#lease, this.#quota, this.#version, this.#members, this.#raw];
-    client.random.pick([...acts, this.#account]).call(this, client, done);
+    client.random.pick([...acts, this.#auth]).call(this, client, done);
   }
 
   /** There is no root user, so these requests cannot enable authentication. */
-  #account(client: SimClient, done: Done): void {
+  #auth(client: SimClient, done: Done): void {
     const { random } = client;
     done(NOTHING);
     const names = ["", "a", "a", "b", "\u65e5\0", "x".repeat(40_000)];
@@ -113,7 +113,7 @@ export class OddRequests {
     const memberID = random.pick(IDS);
     const action = random.pick([AlarmAction.ACTIVATE, AlarmAction.ACTIVATE, AlarmAction.GET, 9]);
     const request = encodeAlarmRequest({ action: action as AlarmAction, memberID, alarm });
-    client.ask(`alarm ${action} ${alarm}`, "/etcdserverpb.Maintenance/Alarm", request, done);
+    client.send(`alarm ${action} ${alarm}`, "/etcdserverpb.Maintenance/Alarm", request, done);
     this.#disarmSoon(client);
   }
 
@@ -124,7 +124,7 @@ export class OddRequests {
     this.#cluster.world.schedule.after(DISARM_MS, () => {
       this.#isDisarming = false;
       disarm(this.#cluster, client);
-      if (this.#cluster.oracle.alarms.some(stopsWrites)) this.#disarmSoon(client);
+      if (this.#cluster.oracle.alarms.some(blocksWrites)) this.#disarmSoon(client);
     });
   }
 
@@ -133,7 +133,7 @@ export class OddRequests {
     const id = random.pick([-1n, -(2n ** 63n), 2n ** 63n - 1n, 1n]);
     const ttl = random.pick([0, -5, -(2 ** 63), 9e9, 9e9 + 1, 2 ** 62]);
     const request = encodeLeaseGrantRequest({ id, ttl });
-    client.ask(`grant ${id} ${ttl}`, "/etcdserverpb.Lease/LeaseGrant", request, done);
+    client.send(`grant ${id} ${ttl}`, "/etcdserverpb.Lease/LeaseGrant", request, done);
   }
 
   #quota(client: SimClient, done: Done): void {
@@ -141,12 +141,12 @@ export class OddRequests {
     if (random.oneIn(3)) {
       const revision = random.pick([-5, 0, 2 ** 52, -(2 ** 62)]);
       const compaction = encodeCompactionRequest({ revision });
-      client.ask(`compact ${revision}`, "/etcdserverpb.KV/Compact", compaction, done);
+      client.send(`compact ${revision}`, "/etcdserverpb.KV/Compact", compaction, done);
       return;
     }
     const key = bytes(`quorate.io/quotas/${random.pick(QUOTAS)}`);
     const request = encodePutRequest({ key, value: bytes(random.pick(LIMITS)) });
-    client.ask("put a quota", "/etcdserverpb.KV/Put", request, done);
+    client.send("put a quota", "/etcdserverpb.KV/Put", request, done);
   }
 
   #version(client: SimClient, done: Done): void {
@@ -155,45 +155,45 @@ export class OddRequests {
     const version = random.pick(["3.6", "3.6", "3.6.0", "3.5", "", "3.8"]);
     const request = encodeDowngradeRequest({ action: action as 0, version });
     const name = `downgrade ${action} ${version}`;
-    client.ask(name, "/etcdserverpb.Maintenance/Downgrade", request, done);
+    client.send(name, "/etcdserverpb.Maintenance/Downgrade", request, done);
   }
 
   #members(client: SimClient, done: Done): void {
     const { random } = client;
     const service = "/etcdserverpb.Cluster/";
     const urls = random.pick(URLS);
-    const ghost = this.#ghost();
+    const learner = this.#unstartedLearner();
     const node = random.pick(this.#cluster.nodes);
     const id = node.memberId ?? 7n;
     switch (random.below(5)) {
       case 0:
       case 1: {
         const request = encodeMemberAddRequest({ peerURLs: [...urls], isLearner: true });
-        client.ask(`add ${urls.join()}`.slice(0, 40), `${service}MemberAdd`, request, done);
+        client.send(`add ${urls.join()}`.slice(0, 40), `${service}MemberAdd`, request, done);
         return;
       }
       case 2: {
         // The member keeps one URL at which it is reachable.
         const peerURLs = urls.length === 0 ? [] : [...urls, ` ${node.url.toUpperCase()} `];
         const request = encodeMemberUpdateRequest({ id, peerURLs });
-        client.ask(`update m${node.number}`, `${service}MemberUpdate`, request, done);
+        client.send(`update m${node.number}`, `${service}MemberUpdate`, request, done);
         return;
       }
       case 3: {
-        const request = encodeMemberPromoteRequest({ id: ghost ?? id });
-        client.ask("promote an unknown member", `${service}MemberPromote`, request, done);
+        const request = encodeMemberPromoteRequest({ id: learner ?? id });
+        client.send("promote an unknown member", `${service}MemberPromote`, request, done);
         return;
       }
       default: {
         const last = this.#cluster.nodes.length === 1 && random.oneIn(2) ? id : 7n;
-        const request = encodeMemberRemoveRequest({ id: ghost ?? last });
-        client.ask("remove an unknown member", `${service}MemberRemove`, request, done);
+        const request = encodeMemberRemoveRequest({ id: learner ?? last });
+        client.send("remove an unknown member", `${service}MemberRemove`, request, done);
       }
     }
   }
 
   /** Returns the ID of a learner that was added but has no node. */
-  #ghost(): bigint | undefined {
+  #unstartedLearner(): bigint | undefined {
     const ids = new Set(this.#cluster.nodes.map(({ memberId }) => memberId));
     const all = this.#cluster.leader?.member?.members.all() ?? [];
     return all.find(({ id, isLearner, name }) => isLearner && name === "" && !ids.has(id))?.id;
@@ -205,16 +205,16 @@ export class OddRequests {
     done(NOTHING);
     const member = this.#cluster.leader?.member;
     if (member === undefined) return;
-    const ghost = this.#ghost();
-    if (ghost !== undefined && random.oneIn(3)) {
-      member.membership.update(ghost, random.pick(URLS), () => {});
+    const learner = this.#unstartedLearner();
+    if (learner !== undefined && random.oneIn(3)) {
+      member.membership.update(learner, random.pick(URLS), () => {});
       return;
     }
     const ver = random.pick(VERSIONS);
     const name = random.pick(["", "x".repeat(50_000), '"id":5,\u2028\0']);
     const memberID = random.pick([
       7n,
-      ghost ?? 8n,
+      learner ?? 8n,
       random.pick(this.#cluster.nodes).memberId ?? 9n,
     ]);
     const checkpoints = [{ id: 1n, remainingTTL: random.pick([-5, 2 ** 62]) }];
@@ -234,14 +234,14 @@ export class OddRequests {
   }
 }
 
-export function stopsWrites({ alarm }: { readonly alarm: number }): boolean {
+export function blocksWrites({ alarm }: { readonly alarm: number }): boolean {
   return alarm === 1 || alarm === 2;
 }
 
 /** Sends one disarm request for each alarm that blocks writes. */
 export function disarm(cluster: SimCluster, client: SimClient): void {
-  for (const { memberID, alarm } of cluster.oracle.alarms.filter(stopsWrites)) {
+  for (const { memberID, alarm } of cluster.oracle.alarms.filter(blocksWrites)) {
     const request = encodeAlarmRequest({ action: AlarmAction.DEACTIVATE, memberID, alarm });
-    client.ask(`disarm ${alarm}`, "/etcdserverpb.Maintenance/Alarm", request, () => {});
+    client.send(`disarm ${alarm}`, "/etcdserverpb.Maintenance/Alarm", request, () => {});
   }
 }

@@ -3,7 +3,7 @@
 import { type Run, simulate } from "../cluster/simulation.ts";
 import type { Mutant } from "./mutants.ts";
 
-interface Found {
+interface Detection {
   readonly seed: number;
   /** The number of seeds tried, including this one. */
   readonly tries: number;
@@ -11,20 +11,24 @@ interface Found {
 }
 
 function runWith(mutant: Mutant, seed: number): Run {
-  let takeOut: (() => void) | undefined;
+  let restore: (() => void) | undefined;
   try {
     return simulate(seed, {
       ...(mutant.changes === undefined ? {} : { changes: mutant.changes }),
       prepare: (cluster) => {
-        takeOut = mutant.plant(cluster);
+        restore = mutant.inject(cluster);
       },
     });
   } finally {
-    takeOut?.();
+    restore?.();
   }
 }
 
-export function hunt(mutant: Mutant, from: number, seeds: number): Found | undefined {
+export function findDetectingSeed(
+  mutant: Mutant,
+  from: number,
+  seeds: number,
+): Detection | undefined {
   for (let tries = 1; tries <= seeds; tries++) {
     const seed = from + tries - 1;
     const run = runWith(mutant, seed);

@@ -31,14 +31,14 @@ export const ENABLING: readonly Request[] = [
   ["AuthEnable", encodeAuthEnableRequest({})],
 ];
 
-export class AccountChanges {
+export class AuthWorkload {
   #step = 0;
 
   act(client: SimClient, done: (result: Result) => void): void {
     const { random } = client;
     const next = ENABLING[this.#step++ % ENABLING.length]!;
     const [name, request] = random.oneIn(2) ? next : draw(random);
-    client.ask(name, `/etcdserverpb.Auth/${name}`, request, done);
+    client.send(name, `/etcdserverpb.Auth/${name}`, request, done);
   }
 }
 

@@ -3,7 +3,7 @@
 
 import type { Run } from "./simulation.ts";
 
-export class Tally {
+export class RunStats {
   /** The failing seeds, grouped by violated rule. */
   readonly failures: Map<string, number[]> = new Map();
   #runs = 0;

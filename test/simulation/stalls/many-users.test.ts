@@ -18,8 +18,8 @@ import { FakeUnary } from "../watch/fake-call.ts";
 const USERS = 20_000;
 const PERMISSIONS = 2000;
 /** A slice has up to eight steps. */
-const STORED_MAX = 8 * 400;
-const LIST_TURNS_MIN = 5;
+const MAX_PUTS_PER_ITERATION = 8 * 400;
+const MIN_LIST_ITERATIONS = 5;
 const LIMIT_MS = 60_000;
 const { Auth } = Paths;
 
@@ -44,31 +44,34 @@ test("deleting a role with many users, and listing users, are done in slices", (
     stored++;
     put(bucket, name, value);
   };
-  let turns = 0;
-  const ask = (path: string, request: Uint8Array = new Uint8Array(0)): Uint8Array => {
+  let iterations = 0;
+  const invoke = (path: string, request: Uint8Array = new Uint8Array(0)): Uint8Array => {
     guarded.logIn("root", "root-password");
     const call = guarded.served.call(path, request, new FakeUnary(guarded.metadata("root")));
-    turns = 0;
-    const look = (): boolean => {
-      assert.ok(stored <= STORED_MAX, `${path}: ${stored} records in one iteration`);
+    iterations = 0;
+    const poll = (): boolean => {
+      assert.ok(stored <= MAX_PUTS_PER_ITERATION, `${path}: ${stored} records in one iteration`);
       stored = 0;
-      turns++;
+      iterations++;
       return call.isDone;
     };
-    assert.ok(world.runUntil(look, LIMIT_MS));
+    assert.ok(world.runUntil(poll, LIMIT_MS));
     return call.response!;
   };
-  const users = decodeAuthRoleListResponse(ask(Auth.UserList)).roles;
+  const users = decodeAuthRoleListResponse(invoke(Auth.UserList)).roles;
   assert.deepEqual(users, [...names, "ann", "root"].sort());
-  assert.ok(turns > LIST_TURNS_MIN, `the list was sorted and sent in only ${turns} iterations`);
-  const common = ask(Auth.RoleGet, encodeAuthRoleGetRequest({ role: "common" }));
+  assert.ok(
+    iterations > MIN_LIST_ITERATIONS,
+    `the list was sorted and sent in only ${iterations} iterations`,
+  );
+  const common = invoke(Auth.RoleGet, encodeAuthRoleGetRequest({ role: "common" }));
   assert.deepEqual(
     decodeAuthRoleGetResponse(common).perm.map((one) => Buffer.from(one.key).toString()),
     Array.from({ length: PERMISSIONS }, (_, at) => key(at)),
   );
-  ask(Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "common" }));
-  assert.ok(turns > USERS / STORED_MAX);
+  invoke(Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "common" }));
+  assert.ok(iterations > USERS / MAX_PUTS_PER_ITERATION);
   assert.ok(names.every((name) => accounts.user(name)!.roles.length === 0));
-  const ann = ask(Auth.UserGet, encodeAuthUserGetRequest({ name: "ann" }));
+  const ann = invoke(Auth.UserGet, encodeAuthUserGetRequest({ name: "ann" }));
   assert.deepEqual(decodeAuthRoleListResponse(ann).roles, ["ann"]);
 });
