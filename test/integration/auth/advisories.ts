@@ -1,6 +1,6 @@
-// Vulnerabilities from etcd's security advisories. Each has an attack that must fail, and bugs
-// planted into our members with which the attack succeeds. Without such a bug, a failed attack
-// would prove nothing.
+// Regression tests for vulnerabilities in etcd's security advisories. Each advisory has an attack
+// that must fail, and mutants (injected bugs) under which the attack must succeed. The mutants
+// prove that the attack really exercises the check.
 
 import assert from "node:assert/strict";
 import type { Logger } from "../../../src/base/log.ts";
@@ -31,7 +31,7 @@ interface Advisory {
   readonly name: string;
   /** Runs the attack. Throws when it succeeds. */
   readonly attempt: () => void;
-  /** Each function plants a bug and returns a function that removes it. */
+  /** Each function injects a bug and returns a function that removes it. */
   readonly mistakes: Readonly<Record<string, () => () => void>>;
 }
 
@@ -46,7 +46,7 @@ const put = (key: string, rest: PutRequestInit = {}): RequestOpInit => ({
 });
 const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [op] } });
 
-/** Plants a bug: removes one method from the permission table. */
+/** Injects a bug that lets anyone call the method. */
 function open(path: string): () => () => void {
   return () => {
     const table = METHOD_RIGHTS as Map<string, Right>;

@@ -1,4 +1,4 @@
-// What happens when users, tokens and permissions change while requests are in progress.
+// Tests changes to users, tokens and permissions while requests are in flight.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -170,7 +170,7 @@ test("the common name of a certificate is a user for gRPC, but not for the JSON 
     value: "gateway",
   });
   assert.equal(ask(gateway), NO_NAME);
-  // Another gateway, which forwards requests of others with its own certificate.
+  // A separate gateway that forwards its clients' requests under its own certificate.
   const forwarded = new FakeUnary({ "grpcgateway-accept": "*/*" }, "ann");
   assert.equal(ask(forwarded), NO_NAME);
   const withoutFlag = new GuardedMember();

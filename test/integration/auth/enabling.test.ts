@@ -1,5 +1,5 @@
-// Authentication is enabled on three members while clients write. One half of them shows a
-// certificate with the name root, the other half none.
+// Enables authentication on a three-member cluster while clients write. Half of the clients present
+// a certificate for root, and the others are anonymous.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

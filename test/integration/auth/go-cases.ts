@@ -1,5 +1,5 @@
-// Generates random test cases that a few lines of Go can generate as well. Both sides use the same
-// generator, and compare a digest of all results (FNV-1a, 32 bits) instead of a table.
+// Generates pseudo-random test cases that a few lines of Go can reproduce. Both sides use the same
+// LCG, so a test can compare a 32-bit FNV-1a digest of all results instead of a table.
 
 export class GoCases {
   #seed = 1;
@@ -17,7 +17,7 @@ export class GoCases {
     }
   }
 
-  /** Returns the digest of everything noted since the last call. */
+  /** Returns the digest of everything recorded since the last call. */
   takeDigest(): number {
     const digest = this.#digest;
     this.#digest = 0x811c9dc5;

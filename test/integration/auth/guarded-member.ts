@@ -1,4 +1,4 @@
-// A member in the simulated world with authentication enabled, and calls made by its users.
+// A simulated member with authentication enabled, and helpers that call it as a given user.
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
@@ -33,7 +33,7 @@ const { Auth, KV, Watch } = Paths;
 
 export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, "latin1"));
 
-/** "" is a client that is not logged in. */
+/** The empty string stands for an unauthenticated client. */
 type UserName = string;
 
 export class GuardedMember {
@@ -83,7 +83,9 @@ export class GuardedMember {
     this.done(by, Auth.RoleGrantPermission, encodeAuthRoleGrantPermissionRequest({ name, perm }));
   }
 
-  /** Logs the user in; their later calls carry the token. Returns the token, or the error. */
+  /**
+   * Logs the user in and uses the token for their later calls. Returns it, or the error message.
+   */
   logIn(name: UserName, password: string): string {
     const call = this.call("", Auth.Authenticate, encodeAuthenticateRequest({ name, password }));
     if (call.response === undefined) return call.error!.message;
@@ -92,7 +94,7 @@ export class GuardedMember {
     return token;
   }
 
-  /** Makes a call as the user and waits until it ends. */
+  /** Makes a call as the user and waits for it to complete. */
   call(user: UserName, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
     this.served.world.runUntil(() => call.isDone, LIMIT_MS);
@@ -105,7 +107,7 @@ export class GuardedMember {
     return token === undefined ? {} : { token };
   }
 
-  /** Returns the text of the error, or "" if the call succeeds. */
+  /** Returns the error message, or "" if the call succeeds. */
   refusal(user: UserName, path: string, request?: Uint8Array): string {
     return this.call(user, path, request).error?.message ?? "";
   }
@@ -118,7 +120,7 @@ export class GuardedMember {
     return this.refusal(user, KV.Put, encodePutRequest({ key: bytes(key), ...options }));
   }
 
-  /** Creates a watcher on a stream of its own. */
+  /** Creates a watcher on a new stream. */
   watch(
     user: UserName,
     create: WatchCreateRequestInit,

@@ -1,4 +1,4 @@
-// Quotas of prefixes count only what was really written, and tell nothing to users without rights.
+// Prefix quotas count only writes that were applied, and leak nothing to unauthorized users.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -57,7 +57,7 @@ test("a full quota tells a user without rights neither keys nor sizes", () => {
       assert.equal(guarded.put("mallory", key, { value: new Uint8Array(size) }), DENIED);
       const txn = ifLeader(key, "v".repeat(size));
       assert.equal(guarded.refusal("mallory", KV.Txn, txn), DENIED);
-      // The keys of a large transaction are checked in steps.
+      // A large transaction takes a different path, which checks its keys incrementally.
       const large = ifLeader(key, "v".repeat(20_000 + size));
       assert.equal(guarded.refusal("mallory", KV.Txn, large), DENIED);
     }

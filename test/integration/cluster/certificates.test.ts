@@ -1,5 +1,5 @@
-// Replaces the certificates and their authority on all members of a cluster and on its clients
-// while the clients write. The steps are the ones an operator takes, and no request may fail.
+// Rotates the CA and all member and client certificates under write load, following the same steps
+// as an operator. No request may fail.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -34,7 +34,7 @@ class Writers {
     this.#running = cluster.members.flatMap((member) => [this.#stay(member), this.#come(member)]);
   }
 
-  /** Resolves when each member has served some connections opened after this call. */
+  /** Resolves when each member has served several connections opened after this call. */
   async settled(): Promise<void> {
     const wanted = this.#cluster.members.map(({ name }) => [name, this.#countOf(name) + NEWCOMERS]);
     const isSettled = (): boolean => {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { ProcessCluster } from "./process-cluster.ts";
 
-/** Compares the hashes of all members at the newest revision that all of them have. */
+/** Compares the members' hashes at the latest revision that they all have. */
 export async function compareMembers(cluster: ProcessCluster): Promise<void> {
   const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
   try {

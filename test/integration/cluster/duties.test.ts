@@ -1,5 +1,4 @@
-// What members do for their cluster besides consensus, on real processes: they discover each other
-// through another etcd, continue alone when the others are lost, and detect that their data differ.
+// Tests --force-new-cluster, corruption checks and v3 discovery with real processes.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -86,7 +85,7 @@ test("--force-new-cluster: the remaining member continues alone", async () => {
   });
 });
 
-/** Removes an old value from the history of a stopped member. */
+/** Corrupts a stopped member by deleting one revision from its history. */
 function damage({ place }: ClusterMember, revision: number): Promise<void> {
   const path = join(place.dataDir, "member", "snap", "db");
   return changeDatabase(path, (backend) => backend.deleteRecord(revision, 0, false));

@@ -1,16 +1,15 @@
-// The faults of a test round, and how each ends. Faults are chosen at random; the test prints the
-// seed.
+// The faults that rounds.test.ts injects into a cluster of processes.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Lcg } from "../../support/mixed-load.ts";
 import type { ProcessCluster } from "./process-cluster.ts";
 
-/** From a pause between two heartbeats to one that outlasts several elections. */
+/** Fault durations range from one heartbeat interval to several election timeouts. */
 const PAUSE_MS = [50, 2500] as const;
 
 interface Fault {
   readonly name: string;
-  /** Causes the fault and resolves when it is over; `restore` repairs what is still broken then. */
+  /** Injects the fault and resolves after its duration. `restore` then repairs the cluster. */
   readonly strike: (cluster: ProcessCluster, random: Lcg) => Promise<void>;
 }
 

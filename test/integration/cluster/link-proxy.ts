@@ -1,11 +1,11 @@
-// A proxy between clients and one member, whose network can fail in the ways that networks do. What
-// a fault holds back arrives when it is over, as TCP sends lost packets again.
+// A fault-injecting TCP proxy between clients and one member. Data that a fault delays is delivered
+// when the fault ends, as it would be by TCP retransmission.
 //
-//   cut               connections break, and new ones are refused
-//   black hole        nothing arrives, and nothing closes
-//   half-open         the member has forgotten its connections, but the clients still have them
-//   requests vanish   the member hears nothing, but the clients hear the member
-//   responses vanish  the other way round
+//   cut              connections are reset, and new ones are refused
+//   black hole       no data is delivered, and no connection closes
+//   half-open        connections are closed on the member's side only
+//   drop requests    data flows only from the member to the clients
+//   drop responses   data flows only from the clients to the member
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 
@@ -14,9 +14,9 @@ export type LinkFault = "cut" | "black hole" | "half-open" | "requests vanish" |
 export class LinkProxy {
   readonly #server: Server;
   readonly #targetPort: number;
-  /** The client's socket of each connection, with the member's. */
+  /** Maps each connection's client-side socket to its member-side socket. */
   readonly #links = new Map<Socket, Socket>();
-  /** Connections that clients have begun during the fault. */
+  /** Connections that are stalled until the fault ends. */
   readonly #waiting = new Set<Socket>();
   #fault: LinkFault | undefined;
 
@@ -56,7 +56,7 @@ export class LinkProxy {
       if (client.destroyed || member.destroyed) this.#end(client, member);
       else join(client, member);
     }
-    // A half-open connection is answered with a reset, at last.
+    // Half-open connections are finally reset.
     for (const client of this.#waiting) {
       if (fault === "half-open" || client.destroyed) client.destroy();
       else this.#connect(client);
@@ -83,7 +83,7 @@ export class LinkProxy {
     for (const socket of [client, member]) {
       socket.setNoDelay(true);
       socket.on("error", () => {});
-      // During a fault the other side does not learn that this one has closed.
+      // During a fault, a close is not propagated to the other side.
       socket.on("close", () => {
         if (this.#fault === undefined || this.#fault === "cut") this.#end(client, member);
       });

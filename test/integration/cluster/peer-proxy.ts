@@ -1,11 +1,11 @@
-// Proxies between the members of a cluster of processes. Each member advertises the address of its
-// proxy, which forwards to the member's real peer port. The dialling member names itself in the
-// headers of its first request (X-Server-From), so the proxy can cut the link between two members:
-// it closes their connections and leaves new ones unanswered.
+// A proxy that partitions the members of a process cluster. Each member advertises its proxy's
+// address, and the proxy forwards to the member's real peer port. The dialing member identifies
+// itself in the X-Server-From header, so the proxy can drop its connections selectively and leave
+// new ones hanging.
 //
-//   m1 ── dials ──► proxy of m2 ──► m2        cut(m1, m2): nothing of what m1 dials reaches m2
+//   m1 ── dials ──► m2's proxy ──► m2        cut(m1): m1's connections no longer reach m2
 //
-// The receiver of a raft stream dials it, so one direction of a conversation can be cut.
+// A raft stream is dialed by its receiver, so this can also create one-way partitions.
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 
@@ -14,7 +14,7 @@ const HEAD_BYTES_MAX = 16 * 1024;
 const SENDER = /^x-server-from: *([0-9a-f]+)\r$/im;
 
 interface Cable {
-  /** Unknown until the first request that names it. */
+  /** The dialing member's ID. Undefined until a request includes it. */
   from: bigint | undefined;
   readonly inner: Socket;
   readonly outer: Socket;
@@ -47,7 +47,7 @@ export class PeerProxy {
     for (const cable of this.#cables) if (cable.from === from) this.#silence(cable);
   }
 
-  /** Leaves the sender's side open: to it the peer goes silent, as behind a broken switch. */
+  /** Leaves the sender's side open, so that the peer appears silent, as behind a failed switch. */
   #silence(cable: Cable): void {
     cable.inner.destroy();
     cable.outer.unpipe();
@@ -107,7 +107,7 @@ export class PeerProxy {
     else outer.on("data", (bytes) => this.#forward(cable, bytes)).resume();
   }
 
-  /** Members also send requests without their name, and use the connection again for others. */
+  /** Some requests lack X-Server-From, so later requests on the connection are inspected too. */
   #forward(cable: Cable, bytes: Buffer): void {
     if (!this.#cables.has(cable)) return;
     cable.from ??= senderOf(bytes.toString("latin1"));

@@ -1,4 +1,4 @@
-// A cluster of processes on this machine, ours or stock etcd, whose connections can be cut.
+// A local cluster of Quorate or stock etcd processes whose peer connections can be cut.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
@@ -13,10 +13,7 @@ import { PeerProxy } from "./peer-proxy.ts";
 
 const TOKEN = "cables";
 const LOG_TAIL_CHARACTERS = 3000;
-/**
- * With etcd's default of one second, a busy machine can cause an election, during which requests
- * fail.
- */
+/** Longer timeouts, because etcd's defaults cause spurious elections on a busy host. */
 export const CALM_FLAGS: readonly string[] = [
   "--heartbeat-interval=300",
   "--election-timeout=3000",
@@ -28,7 +25,7 @@ export interface MemberPlace {
   readonly id: bigint;
   readonly dataDir: string;
   readonly clientPort: number;
-  /** The port it listens on, and the proxy's port that the other members dial. */
+  /** The member listens on `peerPort`, and the other members dial `proxyPort`. */
   readonly peerPort: number;
   readonly proxyPort: number;
   readonly program: string;
@@ -37,7 +34,7 @@ export interface MemberPlace {
 export class ProcessCluster {
   readonly members: readonly ClusterMember[];
 
-  /** Prepares a cluster without starting it. `programs` names the etcd program of each member. */
+  /** Prepares a cluster without starting it. `programs` lists each member's etcd binary. */
   static async make(directory: string, programs: readonly string[]): Promise<ProcessCluster> {
     const ports = await Promise.all(programs.flatMap(() => [0, 0, 0]).map(freePort));
     const places = programs.map((program, at): MemberPlace => {
@@ -74,7 +71,7 @@ export class ProcessCluster {
     for (const member of this.members) member.healCables();
   }
 
-  /** Resolves when each member answers a linearizable read. */
+  /** Resolves when every member serves a linearizable read. */
   async untilHealthy(timeoutMs: number): Promise<void> {
     const deadline = performance.now() + timeoutMs;
     for (const member of this.members) await member.untilHealthy(deadline);
@@ -122,7 +119,7 @@ export class ClusterMember {
     this.#proxy!.heal();
   }
 
-  /** Starts the member on its data directory, optionally with a different program than before. */
+  /** Starts the member on its data directory, optionally with a different binary than before. */
   start(flags: readonly string[] = [], program: string = this.place.program): void {
     const { name, dataDir, clientPort, peerPort, proxyPort } = this.place;
     const log = openSync(`${dataDir}.log`, "a");

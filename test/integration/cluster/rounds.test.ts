@@ -1,6 +1,6 @@
-// Three processes with a fault in each round, while clients write and read. The clients' history
-// must be linearizable, every acknowledged write must be there, and at the end the members must
-// have equal data and consistent files.
+// Injects one fault per round into a three-process cluster under read and write load. The client
+// history must be linearizable, no acknowledged write may be lost, and all members must end up with
+// the same data.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -24,9 +24,9 @@ const KEYS = 6;
 const CLIENTS_PER_MEMBER = 2;
 const HEALTHY_WITHIN_MS = 60_000;
 const FLAGS = [
-  // Elections during a fault of two seconds.
+  // Short timeouts, so that elections happen within a two-second fault.
   ...["--heartbeat-interval=50", "--election-timeout=500"],
-  // Small values, so that members need snapshots after an absence.
+  // Small values, so that a member needs a snapshot after being down.
   ...["--snapshot-count=200", "--snapshot-catchup-entries=50"],
 ];
 

@@ -1,4 +1,4 @@
-// Three members, ours or stock, with TLS on the client, peer and metrics ports.
+// A cluster of Quorate or stock etcd processes with TLS on the client, peer and metrics ports.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, copyFileSync, openSync, readFileSync } from "node:fs";
@@ -86,8 +86,7 @@ export class SecureCluster {
   readonly #flags: readonly string[];
 
   /**
-   * Starts one member for each of `programs`, with certificates of `authority`. Resolves when they
-   * answer.
+   * Starts one member per binary in `programs`, with certificates from `ca`, and waits for them.
    */
   static async start(
     directory: string,
@@ -128,7 +127,7 @@ export class SecureCluster {
     ];
   }
 
-  /** Replaces the certificates of all processes with new ones from this authority. */
+  /** Replaces all member and client certificates with new ones from this CA. */
   show(authority: Authority): void {
     const place = (identity: Identity, shown: Shown): void => {
       copyFileSync(identity.certFile, shown.certFile);
@@ -153,7 +152,7 @@ export class SecureCluster {
     return new Client({ endpoints: [member.endpoint], tls });
   }
 
-  /** Resolves when the member answers a linearizable read. */
+  /** Resolves when the member serves a linearizable read. */
   async untilHealthy(member: SecureMember, timeoutMs = 60_000): Promise<void> {
     const client = this.connect(member);
     try {

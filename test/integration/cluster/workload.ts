@@ -1,5 +1,5 @@
-// Clients that write, read and swap a few keys through all members and record the results. An
-// operation that fails for any reason counts as one without a response.
+// Clients that read, write and compare-and-swap a few keys through all members, and record a
+// history for the linearizability checker. A failed operation is recorded with an unknown outcome.
 
 import { performance } from "node:perf_hooks";
 import { setTimeout as pause } from "node:timers/promises";
@@ -78,7 +78,7 @@ export class Workload {
     client.close();
   }
 
-  /** Retries the read: without a response it proves nothing, and a busy machine may time out. */
+  /** Retries, because a failed read proves nothing and a busy host may cause timeouts. */
   async #readAtLast(client: Client, key: string): Promise<void> {
     for (let attempt = 1; attempt < LAST_READ_ATTEMPTS; attempt++) {
       if (await this.#read(client, key, false)) return;

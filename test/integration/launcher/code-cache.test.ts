@@ -1,5 +1,5 @@
-// The programs save the code that V8 has compiled (bin/load.cjs). Without that every command would
-// compile anew, which takes longer than all else that it does.
+// Tests the V8 code cache (bin/load.cjs). Without it, compilation would dominate the run time of
+// every command.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -26,11 +26,11 @@ interface Copy {
   readonly programs: string;
   /** Runs etcdctl. */
   run(...args: string[]): { status: number | null; stdout: string; stderr: string };
-  /** Returns the path of the only file beside the programs. */
+  /** Returns the path of the cache, which must be the only file besides the bundles. */
   cache(): string;
 }
 
-/** Copies the programs with these bundles to an empty folder. */
+/** Copies bin/ and the given bundles to an empty directory. */
 function copyWith(t: TestContext, ...bundles: string[]): Copy {
   const folder = mkdtempSync(join(tmpdir(), "quorate-code-"));
   t.after(() => rmSync(folder, { recursive: true }));
@@ -71,7 +71,7 @@ test("the second run of a command uses the code compiled by the first", (t) => {
   const third = run("--help");
   assert.equal(run(), third, "the help of the program is not known as a command");
 
-  // The next release may be as long as this one.
+  // V8 validates a cache only by source length, which a new release may leave unchanged.
   const program = join(copy.programs, "etcdctl.cjs");
   const next = readFileSync(program, "latin1").replaceAll(ETCD_VERSION, "9.9.9");
   writeFileSync(program, next.replace(/[0-9a-f]{16}$/, "0".repeat(16)), "latin1");
@@ -96,6 +96,6 @@ test("the server uses its compiled code from the second start on", async (t) => 
     return statSync(copy.cache()).ino;
   };
   const first = await startAndStop();
-  // The server removes code that V8 refuses.
+  // The server deletes a cache that V8 rejects.
   assert.equal(await startAndStop(), first);
 });

@@ -1,4 +1,4 @@
-// Environment variables meant for other Node programs must not change how a member behaves.
+// Environment variables meant for other Node.js applications must not affect a member.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -18,7 +18,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 test("NODE_OPTIONS and similar variables neither open a debugger nor disable checks", async () => {
   const seen = join(root, "seen.json");
   const hook = join(root, "hook.cjs");
-  // Prints what the program itself sees when it runs.
+  // Records what the server process sees at run time.
   writeFileSync(
     hook,
     `setTimeout(() => {

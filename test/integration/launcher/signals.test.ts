@@ -1,4 +1,4 @@
-// What bin/ does with signals that arrive before Node runs the program.
+// Tests how bin/ handles signals that arrive before Node.js runs the entry point.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -16,14 +16,14 @@ test("a SIGHUP that was ignored at the start stays ignored, as nohup expects", a
   const { member, log } = await startLogged(scripted(join(root, "nohup"), "trap '' HUP INT TERM"));
   member.child.kill("SIGHUP");
   await member.client.kv.put({ key: bytes("after"), value: bytes("SIGHUP") });
-  // These two end etcd even when the shell ignores them, as it does for "etcd &" in a script.
+  // SIGINT and SIGTERM stop etcd even if the shell ignores them, as for "etcd &" in a script.
   assert.equal(await member.endedBy("SIGINT"), "SIGINT");
   assert.match(log(), /closed etcd server/);
 });
 
 test("a debugger opened by an early SIGUSR1 is closed when clients are served", async () => {
   const early = join(root, "early.cjs");
-  // Node runs this file before the program, which simulates a signal that arrives that early.
+  // Node.js runs this file before the entry point, which simulates an early signal.
   writeFileSync(early, `process.kill(process.pid, "SIGUSR1");`);
   const node = `'${process.execPath}' --inspect-port=0 --require '${early}' '${OUR_ETCD}'`;
   const { member, log } = await startLogged(scripted(join(root, "early"), "", node));

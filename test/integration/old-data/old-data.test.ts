@@ -1,4 +1,4 @@
-// A data directory of etcd 3.5, whose process was killed: see record.ts.
+// Tests startup on data directories written by older etcd versions. See record.ts.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -1,5 +1,5 @@
-// A data directory as one small file: JSON of its files without the zeros at their end, which are
-// most of a log segment, compressed.
+// Packs a data directory into one small gzipped JSON file. Trailing zeros are omitted, because they
+// make up most of a WAL segment.
 
 import { mkdirSync, readdirSync, readFileSync, truncateSync, writeFileSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
@@ -8,7 +8,7 @@ import { gunzipSync, gzipSync } from "node:zlib";
 interface PackedFile {
   readonly path: string;
   readonly sizeBytes: number;
-  /** The content up to its last byte that is not zero, in base64. */
+  /** The content without trailing zeros, in base64. */
   readonly content: string;
 }
 

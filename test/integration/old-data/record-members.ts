@@ -1,11 +1,10 @@
-// Records the data directory of a member whose database is wrong about its cluster, as etcd 3.5.17
-// and older versions left it:
-//     node --import ./tools/register.js test/integration/old-data/record-members.ts
-// (see
-// logged-members.ts)
+// Records a data directory whose backend has stale membership, as etcd 3.5.17 and older left it:
 //
-// etcd writes the directory: the second member is added as a learner, promoted, and gets another
-// URL. A member that 3.4 did not delete is added afterwards.
+//   node --import ./tools/register.js test/integration/old-data/record-members.ts
+//
+// Stock etcd writes the directory while a second member is added as a learner, promoted and given
+// another URL. The script then inserts a zombie member, like those that etcd 3.4 failed to delete.
+// See logged-members.ts.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,9 +1,10 @@
-// Records the data directory of a member that etcd 3.5 wrote: node
-// --import ./tools/register.js test/integration/old-data/record.ts
+// Records a data directory written by etcd 3.5:
 //
-// The first run ends cleanly behind several snapshots. The second is killed before its database
-// was committed, so the log ends with entries that the next version has to apply: some of the v2
-// store among them, which etcd 3.5 writes at every start.
+//   node --import ./tools/register.js test/integration/old-data/record.ts
+//
+// The first run shuts down cleanly after several snapshots. The second is killed before its backend
+// commits, so the WAL ends with entries that the next version must apply. These include the v2
+// store entries that etcd 3.5 writes at every startup.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,4 +1,4 @@
-// Keeps deploy/alerts.yml in step with the server. promtool tests the rules themselves
+// Keeps deploy/alerts.yml in sync with the server. promtool tests the rules themselves
 // (deploy/alerts.test.yml), and test/e2e/monitoring.ts runs them on a real Prometheus.
 
 import assert from "node:assert/strict";

@@ -54,7 +54,7 @@ class Writer {
     this.#loop ??= this.#run();
   }
 
-  /** Resolves when no write is in flight any more. */
+  /** Resolves when no write is in flight. */
   async pause(): Promise<void> {
     this.#isPaused = true;
     await this.#loop;

@@ -1,4 +1,4 @@
-// An OpenTelemetry collector that keeps the spans it gets, and a few requests to trace.
+// An OpenTelemetry collector that records the spans it receives, and a workload to trace.
 
 import { once } from "node:events";
 import { createServer } from "node:http2";
@@ -6,7 +6,7 @@ import type { AddressInfo } from "node:net";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { Reader } from "../../../src/wire/protobuf/reader.ts";
 
-/** A message by its field numbers: numbers for varints, bytes for the rest. */
+/** A decoded protobuf message by field number. Varints are numbers, and other fields are bytes. */
 type Fields = Map<number, (Uint8Array | number)[]>;
 
 function fieldsOf(bytes: Uint8Array): Fields {
@@ -94,10 +94,7 @@ export class TestCollector {
     }
   }
 
-  /**
-   * Returns the calls in the order of their names, each with what the member did for it. The port
-   * of the member is left out.
-   */
+  /** Returns the root spans sorted by name, each with its child spans. The port is omitted. */
   table(): string {
     const calls = this.spans.filter(({ parentId }) => parentId === "");
     return calls
@@ -114,7 +111,7 @@ export class TestCollector {
 /** The traces of `makeTracedCalls`. test/compat/tracing.test.ts compares this file with etcd's. */
 export const TRACES: URL = new URL("testdata/traces.txt", import.meta.url);
 
-/** Makes one call of each kind that has a span of its own, and some others. */
+/** Makes one call of each kind that has a child span, and a few that have none. */
 export async function makeTracedCalls(endpoint: string): Promise<void> {
   const client = new Client({ endpoints: [endpoint] });
   const key = Buffer.from("a");

@@ -1,4 +1,4 @@
-// The page /console is a file beside the programs of the package, and inside the released ones.
+// The console page is a separate file in the npm package, and is embedded in the release binaries.
 
 import assert from "node:assert/strict";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";

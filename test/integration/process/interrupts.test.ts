@@ -39,7 +39,7 @@ function collect(stream: ChildProcess["stdout"]): () => string {
   return () => text;
 }
 
-/** Returns the number of keys below the lock's name: holders and waiters. */
+/** Returns the number of keys under the lock's prefix, which is the holder plus the waiters. */
 async function inLine(): Promise<number> {
   const range = { key: Buffer.from("l/"), rangeEnd: Buffer.from("l0"), countOnly: true };
   return (await member.client.kv.range(range)).count;
@@ -67,7 +67,7 @@ test("etcdctl lock can be interrupted while it connects", async () => {
   // etcdctl logs its settings before it connects.
   await until(() => waiter.err() !== "", atIntervals);
   waiter.child.kill("SIGINT");
-  // Log lines of the connection come before and after the error.
+  // Connection log lines appear before and after the error.
   assert.match(await waiter.ended, /^1 .*\nError: context canceled\n/s);
 });
 

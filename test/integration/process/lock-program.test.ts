@@ -1,5 +1,4 @@
-// `etcdctl lock NAME PROGRAM` holds the lock for as long as the program runs, even past the lease's
-// TTL.
+// `etcdctl lock NAME COMMAND` holds the lock while the command runs, even past the lease's TTL.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -13,7 +12,7 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
-/** Short, but long enough for a renewal on a busy machine. */
+/** Short, but long enough for a renewal on a busy host. */
 const TTL_SECONDS = 4;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-lock-program-"));

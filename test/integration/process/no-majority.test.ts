@@ -1,4 +1,4 @@
-// What a member tells when it has lost the others, and when it is started without them.
+// Tests what a member reports after it loses quorum, and when it starts without one.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -22,7 +22,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 const CRITICAL = 2;
 const SECRET = Buffer.from("secret");
 
-/** Returns the screen of `etcdctl status` as soon as it reports that there is no leader. */
+/** Polls `etcdctl status` until it reports CRITICAL, and returns its output. */
 async function criticalAt(endpoint: string, ...flags: readonly string[]): Promise<string> {
   const words = ["status", `--endpoints=${endpoint}`, ...flags];
   let screen = "";
@@ -87,7 +87,7 @@ test("with TLS and passwords, a member without a leader tells its status without
   const { trustedFile } = cluster;
   const { certFile, keyFile } = authority.issue("root", { hosts: [], usages: ["clientAuth"] });
   const [ca, cert, key] = [trustedFile, certFile, keyFile].map((file) => readFileSync(file));
-  /** Calls as the console does. The name in the certificate must not count as a login there. */
+  /** Calls the gateway as the console does. The certificate's CN must not count as a login. */
   const ask = (method: string, body: object, shown: object = { cert, key }): Promise<string> =>
     new Promise((resolve, reject) => {
       const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, ...shown };

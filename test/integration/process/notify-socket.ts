@@ -1,5 +1,4 @@
-// The socket on which systemd receives messages from its services. The kernel adds the sender's
-// pid.
+// A stand-in for systemd's notification socket. SO_PASSCRED makes the kernel add the sender's PID.
 
 import { closeSync } from "node:fs";
 import { createRequire } from "node:module";

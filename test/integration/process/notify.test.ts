@@ -1,4 +1,4 @@
-// Plays systemd's part in `Type=notify`.
+// Tests the sd_notify protocol (`Type=notify`) and journal logging, with a fake systemd.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

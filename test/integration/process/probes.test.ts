@@ -1,5 +1,5 @@
-// The probes that a kubelet sends to --listen-metrics-urls while a member waits for the others.
-// After an outage of all members, a failing probe must not get the first one to start killed.
+// Tests the kubelet's probes on --listen-metrics-urls while a member waits for a quorum. After a
+// full outage, a failing liveness probe must not kill the first member that starts.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -37,7 +37,7 @@ test("one of three members answers probes while it waits for the others", async 
   };
   assert.equal(await ask("/livez"), "200 ok\n");
   assert.equal(await ask("/livez/"), "404 404 page not found\n");
-  // Pages of other sites must not read this port.
+  // Cross-origin pages must not be able to read this port.
   const { headers } = await fetch(`${url(metrics)}/metrics`);
   assert.equal(headers.get("access-control-allow-origin"), null);
   assert.equal(await ask("/health?serializable=true"), '200 {"health":"true","reason":""}');

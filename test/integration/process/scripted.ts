@@ -7,16 +7,14 @@ import { after } from "node:test";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
-/**
- * Writes a shell script that runs `before` and then replaces itself with `etcd`, keeping the pid.
- */
+/** Writes a shell script that runs `before` and then execs `etcd`. Returns `path`. */
 export function scripted(path: string, before: string, etcd: string = `'${OUR_ETCD}'`): string {
   writeFileSync(path, `#!/bin/sh\n${before}\nexec ${etcd} "$@"\n`);
   chmodSync(path, 0o755);
   return path;
 }
 
-/** Starts a member of which a test reads the log. */
+/** Starts a member and returns it with a function that reads its log. */
 export async function startLogged(
   program: string,
 ): Promise<{ member: MemberProcess; log(): string }> {

@@ -1,4 +1,4 @@
-// `etcdctl snapshot save` into a pipe, for a backup that never is a file on this machine.
+// Tests `etcdctl snapshot save` into a pipe, which streams a backup without a local file.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -31,7 +31,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-/** Runs a script in `root`, where $save is the command without the name of the file. */
+/** Runs a script in `root`. `$save` is the save command without its file argument. */
 function shell(script: string): Promise<{ code: number; out: string; err: string }> {
   const save = `${programPath("etcdctl")} --endpoints=${member.endpoint} snapshot save`;
   const env = { ...process.env, save, utl: programPath("etcdutl") };

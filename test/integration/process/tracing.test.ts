@@ -1,4 +1,4 @@
-// Traces of a member's requests, as an OpenTelemetry collector receives them.
+// Checks the traces that an OpenTelemetry collector receives from a member.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -31,7 +31,7 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
   try {
     await use(url!);
   } finally {
-    // Sends the last spans.
+    // Shutdown flushes the remaining spans.
     await member.stop();
     collector.close();
   }

@@ -1,6 +1,6 @@
-// The usual ways to start etcd, unedited: its sample configuration, a kubeadm static pod, Debian's
-// unit with /etc/default/etcd, and the environment of a Helm chart. Only addresses and directories
-// are replaced.
+// Starts a member with common etcd configurations: etcd's sample file, a kubeadm static pod,
+// Debian's unit with /etc/default/etcd, and a Helm chart's environment. Only addresses and
+// directories are replaced.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

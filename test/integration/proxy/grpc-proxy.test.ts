@@ -263,7 +263,7 @@ test("a proxy with a leasing prefix answers reads alone until another one writes
   const read = async (client: Client): Promise<string> =>
     text((await client.kv.range({ key: bytes("leased") })).kvs[0]!.value);
   await one.kv.put({ key: bytes("leased"), value: bytes("1") });
-  // Until it has its session, the members answer.
+  // Reads go to the members until the proxy has established its session.
   await until(async () => {
     await read(one);
     return (await member.client.kv.range({ key: bytes("leases/leased") })).count === 1;
@@ -351,7 +351,7 @@ test("with a namespace, clients do not see its prefix, and nothing outside", asy
   await assert.rejects(client.kv.range({ key: bytes("") }), {
     message: "etcdserver: key is not provided",
   });
-  // Members take a watch without a key for one of the first key of all.
+  // A member treats an empty watch key as "\0", which is outside the namespace.
   const watcher = client.watcher({ key: bytes("") });
   const change = watcher.next();
   await watcher.created;

@@ -39,19 +39,19 @@ test("the README's commands add a fourth member to its cluster", async () => {
     ...options,
   ]);
   const [add, run, promote] = readCommands(port);
-  // A command that changes the members must not give up before the response: it cannot be repeated.
+  // A membership change is not idempotent, so the command must not time out before its response.
   const patience = { ETCDCTL_COMMAND_TIMEOUT: "60s" };
   const env = { ...process.env, ...patience, ETCDCTL_ENDPOINTS: `127.0.0.1:${port}` };
 
   const added = await retry(add!, env);
-  // One ID in 16 has fewer than 16 digits, and etcdctl puts blanks before it.
+  // One ID in 16 has fewer than 16 digits, and etcdctl pads it with spaces.
   const [, id] = /^Member +(\w+) added as learner/.exec(added)!;
   start(join(repository, "bin", "etcd"), [...run!.slice(1), "--data-dir", join(root, "m4")]);
   const promoteIt = promote!.map((word) => (word === "ID" ? id! : word));
   assert.match(await retry(promoteIt, env), /promoted/);
 });
 
-/** Returns the words of the README's commands, with `port` in the place of the default port. */
+/** Returns the README's commands as argument lists, with the ports shifted to start at `port`. */
 function readCommands(port: number): string[][] {
   const page = readFileSync(join(repository, "docs/getting-started.md"), "utf8");
   const [, text] = /```sh\n([^`]*member add.*?)```/s.exec(page)!;
@@ -67,9 +67,9 @@ function start(program: string, args: readonly string[]): void {
 }
 
 /**
- * Runs a command of etcdctl until it succeeds, and returns its output. Members refuse a new one
- * until they have been connected for five seconds, and promote a learner only when it has caught
- * up.
+ * Retries an etcdctl command until it succeeds, and returns its output. Retries are expected,
+ * because MemberAdd needs five seconds of stable connections and a learner must catch up before it
+ * is promoted.
  */
 async function retry(command: readonly string[], env: NodeJS.ProcessEnv): Promise<string> {
   const [program, ...args] = command;

@@ -1,5 +1,4 @@
-// Runs the README's example as a user would, with the package installed. Only the member at the
-// default port is replaced by one that the test starts.
+// Runs the README's client example against a test member, with the package installed.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

@@ -1,4 +1,4 @@
-// The audit log of a member with TLS and users: who did what, and no secrets.
+// Checks that the audit log records who did what, and contains no secrets.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";

@@ -18,9 +18,7 @@ after(() => rmSync(root, { recursive: true }));
 const FLOOD = 50;
 const HOUR_MS = 3_600_000;
 
-/**
- * Returns how many handshakes start in a row, without other work in between, when many are waiting.
- */
+/** Returns the most handshakes that start in one event-loop iteration while many are queued. */
 async function longestBurst(): Promise<number> {
   const queue = new HandshakeQueue(new SteppedClock());
   let begun = 0;
@@ -52,7 +50,7 @@ async function silentAfterAnHour(t: TestContext): Promise<number> {
   for (const socket of sockets) socket.on("error", () => {}).on("close", () => closed++);
   await target.until(() => target.server.connectionCount === FLOOD);
   target.clock.pass(HOUR_MS);
-  // The clients see the closed connections only in a later turn of the event loop.
+  // The clients see the closed connections only in a later event-loop iteration.
   for (let turn = 0; turn < 1000 && closed < FLOOD; turn++) {
     await new Promise((resolve) => setImmediate(resolve));
   }

@@ -1,6 +1,6 @@
-// Parsing a client's text must take linear, not quadratic, time, because one thread serves all
-// clients. The limit is a hundred times what a text of this size needs; a quadratic parser would
-// exceed it by another factor of a hundred.
+// Parsing client input must take linear time, because one thread serves all clients. The CPU limit
+// is 100 times what input of this size needs, and a quadratic parser would exceed it by another
+// factor of 100.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -31,7 +31,7 @@ const PACKET_BYTES = 1400;
 /** Repeats `part` up to `SIZE` characters. */
 const many = (part: string): string => part.repeat(Math.floor(SIZE / part.length));
 
-/** Measures CPU time, which does not depend on other programs on the machine. */
+/** Measures CPU time, which is independent of other load on the host. */
 function cpuMs(task: () => void): number {
   const before = process.cpuUsage();
   task();

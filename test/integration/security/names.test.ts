@@ -1,4 +1,4 @@
-// Users by the name in their certificate: over gRPC, and not through the JSON gateway.
+// A certificate's common name authenticates gRPC calls, but not JSON gateway calls.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,4 +1,4 @@
-// Request bodies that unknown clients send to the peer port must not fill a member's memory.
+// Unauthenticated request bodies on the peer port must not exhaust a member's memory.
 
 import assert from "node:assert/strict";
 import { connect } from "node:net";
@@ -16,9 +16,7 @@ before(async () => {
 });
 after(() => node.transport.close());
 
-/**
- * Sends an endless body to `path`. Returns how many bytes the member took before it disconnected.
- */
+/** Sends an endless body to `path`. Returns the bytes sent before the member disconnected. */
 function flood(path: string): Promise<number> {
   return new Promise((resolve) => {
     const socket = connect(portOf(node), "127.0.0.1");

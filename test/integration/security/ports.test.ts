@@ -1,5 +1,5 @@
-// With the flags of a kubeadm static pod, every port of a member admits the same clients. In etcd
-// the revocation list once applied to one port only (GHSA-3wh4-j44w-pg92).
+// With kubeadm's flags, all of a member's ports must apply the same certificate checks. etcd once
+// applied the revocation list to only one port (GHSA-3wh4-j44w-pg92).
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,5 +1,5 @@
-// Runs a whole member with real ports in this process, so that a test can replace one of its
-// methods to plant a bug.
+// Runs a complete member with real ports in the test process, so that a test can inject a bug by
+// replacing one of its methods.
 
 import { type Loaded, loadConfig, StartRefused } from "../../../src/daemon/load-config.ts";
 import { type Running, start } from "../../../src/daemon/start.ts";
@@ -22,7 +22,10 @@ export class ServedProcess {
     this.#running = running;
   }
 
-  /** Resolves when it serves clients. @throws Error (rejects) with the last line of its log */
+  /**
+   * Resolves when the member serves clients.
+   * @throws Error with the last log line if startup fails
+   */
   static async start(args: readonly string[]): Promise<ServedProcess> {
     const lines: Line[] = [];
     const disk = new NodeDisk();

@@ -18,7 +18,7 @@ const server = ca.issue("m1");
 const admin = ca.issue("admin");
 const [ports, tlsPort] = [await freePorts(), await freePort()];
 const url = `https://127.0.0.1:${tlsPort}`;
-// The plaintext port tells when the member is ready.
+// The plaintext port is used for the readiness check.
 const member = await MemberProcess.start(OUR_ETCD, join(root, "m1"), ports, [
   `--listen-client-urls=http://127.0.0.1:${ports.client},${url}`,
   `--cert-file=${server.certFile}`,

@@ -1,6 +1,6 @@
-// What a stranger's bytes cost. Each byte and each frame that a client without an account sends may
-// cause only constant work, and may hold only constant memory, on every port. Otherwise a few
-// megabytes stop a member, because one thread serves everybody.
+// Bounds the cost of unauthenticated input. On every port, each byte or frame may cause only
+// constant work and retain only constant memory. Otherwise a few megabytes could stall a member,
+// because one thread serves all clients.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -25,15 +25,15 @@ import { OpenDoor, type Stranger } from "../../support/net/stranger.ts";
 import { TestServer } from "../../support/net/test-server.ts";
 import { heldBytes, workOf } from "../../support/net/work-meter.ts";
 
-/** Limits the steps of our code per byte: a frame of 10 bytes may cause 150 … */
+/** The limit on executed steps per input byte. A 10-byte frame may cost 150. */
 const STEPS_MAX = 15;
-/** … and per packet, because a packet may have a single byte. */
+/** An additional allowance per packet, because a packet may carry a single byte. */
 const PACKET_STEPS = 100;
-/** Limits how often a byte is copied. */
+/** The limit on how often a byte is copied. */
 const COPIES_MAX = 8;
-/** Limits the memory that is held for a byte. */
+/** The limit on retained bytes per input byte. */
 const HELD_MAX = 4;
-/** Limits what a connection may cost besides. */
+/** Fixed allowances per connection. */
 const CONNECTION_STEPS = 5000;
 const CONNECTION_BYTES = 512 * 1024;
 
@@ -47,7 +47,7 @@ interface Attack {
 interface Costs {
   /** How many bytes the server has read. */
   readonly bytes: number;
-  /** Per byte: see the limits above. */
+  /** Steps and copies per input byte. */
   readonly steps: number;
   readonly copies: number;
 }
@@ -70,7 +70,7 @@ const times = <Packet>(count: number, packet: (at: number) => Packet): Packet[] 
 const root = mkdtempSync(join(tmpdir(), "quorate-strangers-"));
 after(() => rmSync(root, { recursive: true }));
 
-/** Echoes the body, or never answers. */
+/** Echoes the body on /v3/echo, and never responds on /v3/silent. */
 const gateway: Gateway = {
   handle(exchange) {
     if (exchange.url === "/v3/silent") return true;
@@ -104,7 +104,7 @@ const windows = (...sizes: number[]): Buffer => {
   return frame(FrameType.Settings, 0, 0, Buffer.concat(values.flat()));
 };
 const STREAMS = 2000;
-/** Streams with a higher id are new. */
+/** Returns the ID of a stream that is not open yet. */
 const later = (at: number): number => 2 * (STREAMS + at) + 1;
 
 const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
@@ -132,7 +132,7 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
 const crowdedAttacks: Readonly<Record<string, readonly Buffer[]>> = {
   "RST_STREAM of each stream": times(900, (at) => reset(2 * at + 1)),
   "SETTINGS that change all windows": times(500, () => windows(65_536, 65_535)),
-  // Whoever checks whether a window becomes too large must not visit all of them.
+  // The window overflow check must not iterate over all streams.
   "SETTINGS after a stream with a large window": times(500, (at) => {
     const update = frame(FrameType.WindowUpdate, 0, later(at), uint32(0x7fff_ffff - 65_535));
     return Buffer.concat([open(later(at)), update, reset(later(at)), windows(65_536, 65_535)]);
@@ -148,7 +148,7 @@ const post = (path: string, more = "Transfer-Encoding: chunked\r\n\r\n"): Buffer
 const piece = Buffer.from("1\r\nx\r\n".repeat(1000));
 const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 
-/** `path` takes a body; a request to `silent` is not answered. */
+/** `path` accepts a body, and `silent` never responds. */
 function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "door">> {
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
@@ -175,7 +175,7 @@ const offer =
   "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
   "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 const MASK = [0, 0, 0, 0];
-/** The head of a text of 8,000 bytes. */
+/** The frame header of an 8,000-byte text message. */
 const text = Buffer.from([0x81, 0xfe, 8000 >> 8, 8000 & 0xff, ...MASK]);
 
 const socketAttacks: Readonly<Record<string, Omit<Attack, "door">>> = {
@@ -196,7 +196,7 @@ const socketAttacks: Readonly<Record<string, Omit<Attack, "door">>> = {
   },
 };
 
-/** A port whose gateway has a watch that says nothing. */
+/** A port whose gateway serves a watch that never responds. */
 function socketDoor(): OpenDoor {
   const silent = { onMessage() {}, onEnd() {}, onCancel() {} };
   const watch: Method = { kind: "bidi-stream", open: () => silent };
@@ -213,7 +213,7 @@ function socketDoor(): OpenDoor {
 
 // ── TLS ──
 
-/** The beginning of a first message in records of one byte. */
+/** Returns the start of a ClientHello, split into one-byte records. */
 function drip(count: number): Buffer[] {
   const message = Buffer.alloc(count);
   message.writeUInt32BE((1 << 24) + 30_000);
