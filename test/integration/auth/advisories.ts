@@ -58,7 +58,7 @@ function open(path: string): () => () => void {
 
 export const advisories: readonly Advisory[] = [
   {
-    name: "CVE-2026-33413: methods that skip authorisation",
+    name: "CVE-2026-33413: methods that skip authorization",
     attempt() {
       const guarded = new GuardedMember();
       const promote = encodeMemberPromoteRequest({ id: 1n });
@@ -77,14 +77,14 @@ export const advisories: readonly Advisory[] = [
       assert.equal(status, 500);
     },
     mistakes: {
-      "a method of the cluster is open": open(Paths.Cluster.MemberPromote),
-      "the list of members is open": open(Paths.Cluster.MemberList),
-      "peers are not asked for a token": () =>
+      "a cluster method were unprotected": open(Paths.Cluster.MemberPromote),
+      "MemberList were unprotected": open(Paths.Cluster.MemberList),
+      "peer requests needed no token": () =>
         replace(Authentication.prototype, "refuseNonAdminCall", () => () => null),
     },
   },
   {
-    name: "CVE-2026-33343: a nested transaction goes around the roles",
+    name: "CVE-2026-33343: a nested transaction bypasses RBAC",
     attempt() {
       const guarded = new GuardedMember();
       assert.equal(txn(guarded, "ann", nested(put("secret"))), DENIED);
@@ -92,7 +92,7 @@ export const advisories: readonly Advisory[] = [
       assert.equal(txn(guarded, "ann", nested({ requestRange: { key: bytes("secret") } })), DENIED);
     },
     mistakes: {
-      "nested transactions are not looked into": () =>
+      "nested transactions were not checked": () =>
         replace(TxnWalker.prototype, "visitNested", (visitNested) => {
           return function (this: TxnWalker): boolean {
             return visitNested.call(this, { compare: () => true, op: () => true });
@@ -119,9 +119,9 @@ export const advisories: readonly Advisory[] = [
       assert.equal(txn(guarded, "ann", nested(put("a", { prevKv: true }))), DENIED);
     },
     mistakes: {
-      "the keys of the lease are not looked at": () =>
+      "the lease's keys were not checked": () =>
         replace(Authorizer.prototype, "checkAttach", () => () => null),
-      "a put is taken for a write only": () =>
+      "a put needed only write permission": () =>
         replace(PermissionChecker.prototype, "checkBytes", (checkBytes) => {
           return function (this: PermissionChecker, who, access, ...rest) {
             return access === "read" ? null : checkBytes.call(this, who, access, ...rest);
@@ -130,7 +130,7 @@ export const advisories: readonly Advisory[] = [
     },
   },
   {
-    name: "GHSA-xg4h-6gfc-h4m8: a right to one key watches all keys after it",
+    name: "GHSA-xg4h-6gfc-h4m8: permission for one key allows watching all keys after it",
     attempt() {
       const guarded = new GuardedMember();
       for (const rangeEnd of ["\0", "z"]) {
@@ -143,7 +143,7 @@ export const advisories: readonly Advisory[] = [
       assert.equal(allowed!.canceled, false);
     },
     mistakes: {
-      "an open end is taken for none": () =>
+      "an open-ended range were treated as a single key": () =>
         replace(PermissionChecker.prototype, "checkKeys", (checkKeys) => {
           return function (this: PermissionChecker, who, access, key, rangeEnd) {
             return checkKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);
@@ -152,7 +152,7 @@ export const advisories: readonly Advisory[] = [
     },
   },
   {
-    name: "nested transactions are not counted in the quota",
+    name: "nested transactions bypass the quota",
     attempt() {
       const quotaBackendBytes = 1 << 20;
       const guarded = new GuardedMember({ quotaBackendBytes });
@@ -162,7 +162,7 @@ export const advisories: readonly Advisory[] = [
       assert.equal(guarded.served.member.status.revision, 1);
     },
     mistakes: {
-      "what is nested costs nothing": () =>
+      "nested operations had no cost": () =>
         replace(TxnWalker.prototype, "nestedCostBytes", (costBytes) => {
           return function (this: TxnWalker): number {
             return 0 * costBytes.call(this);
@@ -197,11 +197,11 @@ export const advisories: readonly Advisory[] = [
       }
     },
     mistakes: {
-      "the log has passwords instead of hashes": () =>
+      "the raft log held passwords instead of hashes": () =>
         replace(Authentication.prototype, "hashPassword", () => (_call, password, done) => {
           done(Buffer.from(password).toString("base64"));
         }),
-      "a failed login tells the password": () =>
+      "a failed login returned the password": () =>
         replace(Passwords.prototype, "check", (check) => {
           return function (this: Passwords, username, password, host, done) {
             check.call(this, username, password, host, (error) => {

@@ -63,7 +63,7 @@ test("a token from before a password change is no longer valid", () => {
   assert.equal(guarded.put("ann", "a"), "");
 });
 
-test("a JWT from before any change of users must be renewed", () => {
+test("a JWT issued before any change to the auth store must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, tokens } });
   assert.equal(guarded.put("ann", "a"), "");
@@ -78,7 +78,7 @@ test("a JWT from before any change of users must be renewed", () => {
   assert.equal(guarded.put("ann", "a"), INVALID);
 });
 
-test("a JWT of a later revision than the cluster's, from before a restore, must be renewed", () => {
+test("a JWT with a newer auth revision than the restored cluster's must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const options = { auth: { ...DEFAULT_AUTH, tokens } };
   const [later, restored] = [new GuardedMember(options), new GuardedMember(options)];
@@ -96,7 +96,7 @@ test("a JWT of a later revision than the cluster's, from before a restore, must 
   assert.ok(responses[0]!.cancelReason.endsWith(old), responses[0]!.cancelReason);
 });
 
-test("a watcher whose user loses the permission gets no later events", () => {
+test("a watcher receives no more events after its user loses permission", () => {
   const range = { key: bytes("a"), rangeEnd: bytes("b") };
   const losses: readonly ((guarded: GuardedMember) => void)[] = [
     (guarded) =>
@@ -120,7 +120,7 @@ test("a watcher whose user loses the permission gets no later events", () => {
   }
 });
 
-test("an observer and a client in a lock's queue end when their user is deleted", () => {
+test("Observe and a waiting Lock call fail when their user is deleted", () => {
   const guarded = new GuardedMember();
   const grant = encodeLeaseGrantRequest({ id: 7n, ttl: 600 });
   guarded.done("root", Lease.LeaseGrant, grant);
@@ -179,7 +179,7 @@ test("the common name of a certificate is a user for gRPC, but not for the JSON 
   assert.equal(call.error?.message, NO_NAME);
 });
 
-test("an administrator with a certificate learns that only the leader can promote a member", (t) => {
+test("MemberPromote on a follower returns 'not leader' to an admin authenticated by certificate", (t) => {
   const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const { member } = guarded.served;
   const promote = (): string => {
@@ -250,7 +250,7 @@ test("locks and elections need permission for their keys", () => {
   assert.equal(call.error?.message, DENIED);
 });
 
-test("locks and elections fail with the code Unknown, whatever the reason", () => {
+test("Lock and Election report authentication errors with code Unknown", () => {
   const guarded = new GuardedMember();
   const name = bytes("a");
   for (const [token, message] of Object.entries({ x: INVALID, "": NO_NAME })) {
@@ -282,7 +282,7 @@ test("while authentication is disabled, tokens are ignored", () => {
   assert.equal(bench.call(KV.Range, range, read).error, undefined);
 });
 
-test("what a stream sends while its user is checked is charged to it", () => {
+test("messages that arrive while a stream is being authorized are charged to the stream", () => {
   const guarded = new GuardedMember();
   const { served } = guarded;
   const waiters: { ready(): void }[] = [];
@@ -295,12 +295,12 @@ test("what a stream sends while its user is checked is charged to it", () => {
   const sizeBytes = request.length + QUEUED_REQUEST_OVERHEAD_BYTES;
   assert.equal(call.heldBytes, 9 * sizeBytes);
   waiters[0]!.ready();
-  assert.equal(call.heldBytes, 8 * sizeBytes, "the second one waits now");
+  assert.equal(call.heldBytes, 8 * sizeBytes, "the second message is now being authorized");
   stream.onCancel();
   assert.equal(call.heldBytes, 0);
 });
 
-test("a burst of watch requests waits while the user of the stream is checked", () => {
+test("a burst of watch requests is queued while the stream is being authorized", () => {
   const guarded = new GuardedMember();
   const { served } = guarded;
   const waiters: { ready(): void }[] = [];

@@ -98,7 +98,7 @@ export class GuardedMember {
   call(user: UserName, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
     this.served.world.runUntil(() => call.isDone, LIMIT_MS);
-    assert.ok(call.isDone, `${path} is not answered`);
+    assert.ok(call.isDone, `${path} did not complete`);
     return call;
   }
 

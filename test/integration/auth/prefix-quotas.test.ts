@@ -32,7 +32,7 @@ function guardedBy(limits: string): GuardedMember {
   return guarded;
 }
 
-test("transactions whose condition is false take nothing of a quota", () => {
+test("transactions whose comparison fails consume no quota", () => {
   for (const limits of [`:${KEYS}`, "10K"]) {
     const guarded = guardedBy(limits);
     for (let i = 0; i < KEYS + 1; i++) {
@@ -42,13 +42,13 @@ test("transactions whose condition is false take nothing of a quota", () => {
   }
 });
 
-test("the refused puts of a user without rights take nothing of a quota", () => {
+test("an unauthorized user's rejected puts consume no quota", () => {
   const guarded = guardedBy(`:${KEYS}`);
   for (let i = 0; i < KEYS + 1; i++) assert.equal(guarded.put("mallory", `a/q/${i}`), DENIED);
   assert.equal(guarded.put("ann", "a/q/real"), "");
 });
 
-test("a full quota tells a user without rights neither keys nor sizes", () => {
+test("an exhausted quota reveals neither keys nor sizes to an unauthorized user", () => {
   const guarded = guardedBy("1K:1");
   assert.equal(guarded.put("ann", "a/q/secret", { value: new Uint8Array(500) }), "");
   assert.match(guarded.put("ann", "a/q/other"), /exceeded: 1 of 1 keys/);

@@ -78,7 +78,7 @@ class Writers {
   }
 }
 
-test("during a change of the authority no request fails, and afterwards the old one is refused", async () => {
+test("no request fails during a CA rotation, and the old CA is rejected afterward", async () => {
   const [old, next] = [new Authority(root, "old"), new Authority(root, "next")];
   const cluster = await SecureCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], old);
   const writers = new Writers(cluster);

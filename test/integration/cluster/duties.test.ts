@@ -91,7 +91,7 @@ function damage({ place }: ClusterMember, revision: number): Promise<void> {
   return changeDatabase(path, (backend) => backend.deleteRecord(revision, 0, false));
 }
 
-test("corrupt data: the member does not start, or the leader raises the alarm", async () => {
+test("a corrupted member fails the initial check, and the periodic check raises CORRUPT", async () => {
   const flags = ["--corrupt-check-time=1s"];
   await withCluster("corrupt", flags, async ({ members }) => {
     const [one, two, three] = members as [ClusterMember, ClusterMember, ClusterMember];

@@ -15,14 +15,14 @@ interface Fault {
 
 export const FAULTS: readonly Fault[] = [
   {
-    name: "one is killed",
+    name: "kill one member",
     strike: async ({ members }, random) => {
       await pick(members, random).stop();
       await pause(random);
     },
   },
   {
-    name: "two are killed",
+    name: "kill two members",
     strike: async ({ members }, random) => {
       const spared = pick(members, random);
       await Promise.all(members.filter((m) => m !== spared).map((member) => member.stop()));
@@ -30,21 +30,21 @@ export const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: "all are killed",
+    name: "kill all members",
     strike: async ({ members }, random) => {
       await Promise.all(members.map((member) => member.stop()));
       await pause(random);
     },
   },
   {
-    name: "one is stopped in good order",
+    name: "stop one member gracefully",
     strike: async ({ members }, random) => {
       await pick(members, random).stop("SIGTERM");
       await pause(random);
     },
   },
   {
-    name: "one sleeps",
+    name: "pause one member",
     strike: async ({ members }, random) => {
       const member = pick(members, random);
       member.signal("SIGSTOP");
@@ -54,7 +54,7 @@ export const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: "one is cut off",
+    name: "isolate one member",
     strike: async (cluster, random) => {
       const lonely = pick(cluster.members, random);
       for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
@@ -62,7 +62,7 @@ export const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: "two do not hear each other",
+    name: "partition two members from each other",
     strike: async (cluster, random) => {
       const middle = pick(cluster.members, random);
       const [a, b] = cluster.members.filter((member) => member !== middle);
@@ -71,7 +71,7 @@ export const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: "one cannot dial another",
+    name: "block one member's dials to another",
     strike: async ({ members }, random) => {
       const from = pick(members, random);
       const to = pick(
@@ -83,7 +83,7 @@ export const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: "one is cut off and killed",
+    name: "isolate and kill one member",
     strike: async (cluster, random) => {
       const lonely = pick(cluster.members, random);
       for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);

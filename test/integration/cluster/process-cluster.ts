@@ -11,7 +11,7 @@ import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
 import { PeerProxy } from "./peer-proxy.ts";
 
-const TOKEN = "cables";
+const TOKEN = "test-cluster";
 const LOG_TAIL_CHARACTERS = 3000;
 /** Longer timeouts, because etcd's defaults cause spurious elections on a busy host. */
 export const CALM_FLAGS: readonly string[] = [
@@ -158,7 +158,7 @@ export class ClusterMember {
     const client = new Client({ endpoints: [this.endpoint] });
     try {
       for (;;) {
-        if (!this.isRunning) throw new Error(`${this.place.name} has ended: ${this.#lastWords()}`);
+        if (!this.isRunning) throw new Error(`${this.place.name} has exited: ${this.#lastWords()}`);
         try {
           await client.kv.range({ key: Buffer.from("health") }, { timeoutMs: 1000 });
           return;

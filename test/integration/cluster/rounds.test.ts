@@ -33,7 +33,7 @@ const FLAGS = [
 const root = mkdtempSync(join(tmpdir(), "quorate-faults-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test(`${ROUNDS} faults, seed ${SEED}`, async (context) => {
+test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, async (context) => {
   const cluster = await ProcessCluster.make(root, PROGRAMS as string[]);
   const random = new Lcg(SEED);
   let operations = 0;
@@ -60,8 +60,8 @@ test(`${ROUNDS} faults, seed ${SEED}`, async (context) => {
       assert.equal(findRevisionViolation(workload.history), undefined, where);
     }
     await compareMembers(cluster);
-    context.diagnostic(`${operations} operations answered`);
-    assert.ok(operations > ROUNDS * 20, `only ${operations} operations were answered`);
+    context.diagnostic(`${operations} operations completed`);
+    assert.ok(operations > ROUNDS * 20, `only ${operations} operations completed`);
   } finally {
     await cluster.close();
   }

@@ -50,7 +50,7 @@ function copyWith(t: TestContext, ...bundles: string[]): Copy {
     },
     cache: () => {
       const [cache, ...more] = readdirSync(programs).filter((name) => !bundles.includes(name));
-      assert.ok(cache !== undefined && more.length === 0, "there is one file beside the programs");
+      assert.ok(cache !== undefined && more.length === 0, "expected exactly one cache file");
       return join(programs, cache);
     },
   };
@@ -64,12 +64,12 @@ test("the second run of a command uses the code compiled by the first", (t) => {
     return statSync(copy.cache()).ino;
   };
   const first = run("version");
-  assert.equal(run("version"), first, "the compiled code was refused and written again");
-  const second = run("completion", "bash");
+  assert.equal(run("version"), first, "the cache was rejected and rewritten");
+  const second = run("the second command was not added to the cache", "bash");
   assert.notEqual(second, first, "the code of another command was not added");
-  assert.equal(run("version"), second, "the compiled code of the first command is lost");
+  assert.equal(run("version"), second, "the first command was dropped from the cache");
   const third = run("--help");
-  assert.equal(run(), third, "the help of the program is not known as a command");
+  assert.equal(run(), third, "the root help was not cached as a command");
 
   // V8 validates a cache only by source length, which a new release may leave unchanged.
   const program = join(copy.programs, "etcdctl.cjs");
@@ -78,14 +78,14 @@ test("the second run of a command uses the code compiled by the first", (t) => {
   assert.match(copy.run("version").stdout, /etcdctl version: 9\.9\.9/);
 });
 
-test("the file of compiled code names commands, not what else the user typed", (t) => {
+test("the cache records command names, but no other arguments", (t) => {
   const copy = copyWith(t, "etcdctl.cjs");
   assert.equal(copy.run("--password", "hunter", "--user", "root:hunter", "version").status, 0);
   const [names] = readFileSync(copy.cache(), "latin1").split(" ", 1);
   assert.match(names!, /^[0-9a-f]{16},version$/);
 });
 
-test("the server uses its compiled code from the second start on", async (t) => {
+test("the server reuses its code cache on the second startup", async (t) => {
   const copy = copyWith(t, "etcd.cjs", "passwords.cjs");
   symlinkSync(join(findRoot(), "node_modules"), join(copy.folder, "node_modules"));
   const ports = await freePorts();

@@ -46,7 +46,7 @@ test("NODE_OPTIONS and similar variables neither open a debugger nor disable che
   });
 });
 
-test("where V8 may not compile, the member says what to do", async () => {
+test("the member explains what to do when executable memory is denied", async () => {
   // Simulates a unit with MemoryDenyWriteExecute=yes, in which V8 aborts unless it is jitless.
   const abort = '[ "$NODE_OPTIONS" = --jitless ] || kill -KILL $$';
   scripted(join(root, "node"), abort, `'${process.execPath}'`);
@@ -63,7 +63,7 @@ test("where V8 may not compile, the member says what to do", async () => {
   assert.match(String(slow.stdout), /^etcd Version: /);
 });
 
-test("on a Node.js that is too old, a sentence says so", () => {
+test("the binaries report an unsupported Node.js version in one line", () => {
   const hook = join(root, "older.cjs");
   writeFileSync(hook, "process.getBuiltinModule = undefined;");
   const env = { ...process.env, NODE_OPTIONS: `--require ${hook}` };

@@ -12,7 +12,7 @@ import { scripted, startLogged } from "../process/scripted.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-early-signals-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test("a SIGHUP that was ignored at the start stays ignored, as nohup expects", async () => {
+test("a SIGHUP that was ignored at startup stays ignored, as nohup expects", async () => {
   const { member, log } = await startLogged(scripted(join(root, "nohup"), "trap '' HUP INT TERM"));
   member.child.kill("SIGHUP");
   await member.client.kv.put({ key: bytes("after"), value: bytes("SIGHUP") });
@@ -21,7 +21,7 @@ test("a SIGHUP that was ignored at the start stays ignored, as nohup expects", a
   assert.match(log(), /closed etcd server/);
 });
 
-test("a debugger opened by an early SIGUSR1 is closed when clients are served", async () => {
+test("a debugger opened by an early SIGUSR1 is closed before clients are served", async () => {
   const early = join(root, "early.cjs");
   // Node.js runs this file before the entry point, which simulates an early signal.
   writeFileSync(early, `process.kill(process.pid, "SIGUSR1");`);

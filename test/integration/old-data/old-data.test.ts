@@ -15,7 +15,7 @@ import { unpackFolder } from "./packed-folder.ts";
 
 const LAST_REVISION = 17;
 
-test("a member continues with the data directory of etcd 3.5", async (t) => {
+test("a member starts on the data directory of a killed etcd 3.5", async (t) => {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-old-"));
   t.after(() => rmSync(dataDir, { recursive: true }));
   unpackFolder(join(findRoot(), "test/integration/old-data/etcd-3.5.json.gz"), join(dataDir, "m1"));
@@ -48,7 +48,7 @@ test("a member continues with the data directory of etcd 3.5", async (t) => {
 // Recorded from etcd 3.4.23 with --enable-v2 --snapshot-count=10. The .snap file has the v2 keys
 // /service/pg/config, /gone/a, /gone/b and /old. The log after it adds /service/pg/leader, and
 // deletes /gone (recursively) and /old.
-test("v2 keys stop the startup and fail doctor, unless the operator discards them", async (t) => {
+test("v2 keys prevent startup and fail doctor, unless the operator discards them", async (t) => {
   const parent = mkdtempSync(join(tmpdir(), "quorate-old-"));
   t.after(() => rmSync(parent, { recursive: true }));
   const dataDir = join(parent, "m1");

@@ -22,7 +22,7 @@ interface Rule {
   readonly annotations?: { readonly runbook_url?: string };
 }
 
-test("the thresholds of the alerts are those of the server; REWRITE=1 updates them", () => {
+test("the alert thresholds match the server's (REWRITE=1 updates them)", () => {
   const values = new Map(Object.entries(THRESHOLDS));
   const used = new Set<string>();
   const generated = text.replace(/[\d.]+((?:m\])? # threshold: (\w+))$/gm, (_, suffix, name) => {

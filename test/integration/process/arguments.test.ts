@@ -3,7 +3,7 @@ import { spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { programPath } from "../../support/programs.ts";
 
-test("etcdctl receives bytes that are not UTF-8 as they are", () => {
+test("etcdctl receives non-UTF-8 arguments unchanged", () => {
   // Node cannot pass such an argument itself.
   const script = `exec "$0" "$(printf 'k\\377')"`;
   const args = ["-c", script, programPath("etcdctl")];

@@ -41,7 +41,7 @@ test("the page runs only its own script, and no other page may frame it", async 
   assert.doesNotMatch(text, /<(?:script|link|img)[^>]*(?:src|href)="(?!data:)/);
 });
 
-test("the page is compressed to less than 150 kB, and sent once", async () => {
+test("the page is under 150 kB compressed, and supports conditional requests", async () => {
   const plain = String((await ask())!.body);
   const response = await ask({ headers: { "accept-encoding": "deflate, gzip" } });
   const headers = headersOf(response);
@@ -56,7 +56,7 @@ test("the page is compressed to less than 150 kB, and sent once", async () => {
   assert.equal((await ask({ headers: { "if-none-match": tag } }))!.status, 200);
 });
 
-test("without a login, changes are for this machine, and only with --console=write", async () => {
+test("without authentication, editing requires a local client and --console=write", async () => {
   const offersChanges = async (asked: Asked): Promise<boolean> =>
     String((await ask(asked))!.body).includes('data-changes="here"');
   assert.equal(await offersChanges({}), false);
@@ -70,7 +70,7 @@ test("without a login, changes are for this machine, and only with --console=wri
   assert.equal(await offersChanges({ mode, headers }), false);
 });
 
-test("the handler leaves other paths to others", async () => {
+test("the handler ignores other paths", async () => {
   assert.equal(consoleHandler("off"), undefined);
   assert.equal(await ask({ path: "/consoles" }), undefined);
   assert.equal((await ask({ path: "/console/" }))!.status, 307);

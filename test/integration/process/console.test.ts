@@ -12,7 +12,7 @@ import { findRoot } from "../../support/repository.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-console-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test("a member serves the console, and tells a browser that its copy is current", async () => {
+test("a member serves the console, and returns 304 for a current ETag", async () => {
   const member = await MemberProcess.start(OUR_ETCD, join(root, "data"), await freePorts());
   const url = `http://${member.endpoint}/console`;
   const first = await fetch(url);
@@ -26,7 +26,7 @@ test("a member serves the console, and tells a browser that its copy is current"
   assert.equal(again.headers.get("content-length"), null);
 });
 
-test("a member whose package was removed still serves the console and takes passwords", async () => {
+test("a member still serves the console and hashes passwords after its package is removed", async () => {
   const copy = join(root, "package");
   for (const folder of ["bin", "dist/programs"]) {
     cpSync(join(findRoot(), folder), join(copy, folder), { recursive: true });

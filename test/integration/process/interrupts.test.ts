@@ -71,7 +71,7 @@ test("etcdctl lock can be interrupted while it connects", async () => {
   assert.match(await waiter.ended, /^1 .*\nError: context canceled\n/s);
 });
 
-test("other commands are ended by a signal immediately", async () => {
+test("other commands exit immediately on a signal", async () => {
   const { client } = await freePorts();
   const get = etcdctl(`127.0.0.1:${client}`, "--debug", "--command-timeout=60s", "get", "a");
   await until(() => get.err() !== "", atIntervals);

@@ -18,7 +18,7 @@ const TTL_SECONDS = 4;
 const root = mkdtempSync(join(tmpdir(), "quorate-lock-program-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test("a program that runs longer than the TTL keeps its lock", async () => {
+test("a command that runs longer than the TTL keeps its lock", async () => {
   const member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());
   const holders = async (): Promise<number> => {
     const { count } = await member.client.kv.range({ key: bytes("l/"), rangeEnd: bytes("l0") });

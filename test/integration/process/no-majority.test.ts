@@ -37,7 +37,7 @@ async function criticalAt(endpoint: string, ...flags: readonly string[]): Promis
   return screen;
 }
 
-test("a member that starts without a majority tells only its status, and other clients wait", async (t) => {
+test("a member that starts without a quorum serves only its status, and other clients wait", async (t) => {
   const cluster = await ProcessCluster.make(mkdtempSync(join(root, "two-")), [OUR_ETCD, OUR_ETCD]);
   t.after(() => cluster.close());
   const endpoints = [cluster.endpoints[0]!];
@@ -50,7 +50,7 @@ test("a member that starts without a majority tells only its status, and other c
 
   const client = new Client({ endpoints });
   const early = new Client({ endpoints, greeting: Buffer.from(STATUS_GREETING) });
-  t.after(() => [client, early].map((one) => one.close()));
+  t.after(() => [client, early].map((each) => each.close()));
   const others = [fetch(`${url}/version`), client.maintenance.status({})];
   await assert.rejects(early.kv.put({ key: SECRET }), { message: /has not joined/ });
   const headers = { "Quorate-Console": "1", connection: "close" };
@@ -72,7 +72,7 @@ test("a member that starts without a majority tells only its status, and other c
   await early.kv.range({ key: SECRET });
 });
 
-test("with TLS and passwords, a member without a leader tells its status without addresses", async (t) => {
+test("with TLS and authentication, a leaderless member reports its status without addresses", async (t) => {
   const folder = mkdtempSync(join(root, "secure-"));
   const authority = new Authority(folder, "authority");
   const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], authority);

@@ -17,7 +17,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-notify-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
-  const kind = name.startsWith("@") ? "an abstract socket" : "a socket with a path";
+  const kind = name.startsWith("@") ? "an abstract socket" : "a file system socket";
   test(`the main process reports its state to systemd on ${kind}`, async () => {
     const manager = new NotifySocket(name);
     const dataDir = mkdtempSync(join(root, "data-"));
@@ -47,7 +47,7 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
 }
 
 for (const proxy of ["gateway", "grpc-proxy"]) {
-  test(`etcd ${proxy} tells systemd that it is ready`, async () => {
+  test(`etcd ${proxy} notifies systemd when it is ready`, async () => {
     const name = join(root, proxy);
     const manager = new NotifySocket(name);
     after(() => manager.close());
@@ -85,6 +85,6 @@ test("systemd's journal gets each log line with its priority", async () => {
     ...["PRIORITY=4", "PACKAGE=server", "SYSLOG_IDENTIFIER=etcd", `MESSAGE=${line}`, ""],
   ]);
   journal.close();
-  sink.write("a line for people\n");
-  assert.deepEqual(refused, ["a line for people\n"]);
+  sink.write("a plain text line\n");
+  assert.deepEqual(refused, ["a plain text line\n"]);
 });

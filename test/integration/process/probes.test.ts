@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { freePort } from "../../support/ports.ts";
 import { ServedProcess } from "../security/served-process.ts";
 
-test("one of three members answers probes while it waits for the others", async (t) => {
+test("a member responds to probes while it waits for a quorum", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-probes-"));
   const [peer, client, metrics] = [await freePort(), await freePort(), await freePort()];
   const [absent, missing] = [await freePort(), await freePort()];

@@ -47,7 +47,7 @@ test("signals that etcdctl ignores do not end a watch", async () => {
   await member.stop();
 });
 
-test("any other SIGHUP shuts the member down cleanly", async () => {
+test("SIGHUP shuts the member down gracefully", async () => {
   const { member, log } = await startLogged(OUR_ETCD);
   assert.equal(await member.endedBy("SIGHUP"), "SIGHUP");
   assert.match(log(), /"hangup"[\s\S]*closed etcd server/);

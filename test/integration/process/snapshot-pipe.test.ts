@@ -44,10 +44,10 @@ function shell(script: string): Promise<{ code: number; out: string; err: string
 
 for (const [name, script] of [
   ["standard output", "$save - | cat > got.db"],
-  ["a path of standard output", "ln -sf /proc/self/fd/1 stdout; $save stdout | cat > got.db"],
+  ["a symlink to standard output", "ln -sf /proc/self/fd/1 stdout; $save stdout | cat > got.db"],
   ["a named pipe", "rm -f pipe; mkfifo pipe; cat pipe > got.db & $save pipe && wait"],
 ] as const) {
-  test(`a snapshot goes to ${name}`, async () => {
+  test(`a snapshot can be saved to ${name}`, async () => {
     rmSync(join(root, "got.db"), { force: true });
     const { code, out, err } = await shell(script);
     assert.deepEqual([code, out], [0, ""], err);
@@ -59,7 +59,7 @@ for (const [name, script] of [
   });
 }
 
-test("a device stays a device, and a reader that ends is an error", async () => {
+test("saving to a device does not replace it, and a closed pipe is an error", async () => {
   const device = await shell("ln -s /dev/null null; $save null && test -c null");
   assert.equal(device.code, 0, device.err);
   const { err } = await shell("($save - ; echo code $? >&2) | head -c 1 > first");
@@ -67,7 +67,7 @@ test("a device stays a device, and a reader that ends is an error", async () => 
   assert.equal(readFileSync(join(root, "first")).length, 1);
 });
 
-test("a backup in a pipe cannot be restored, and the error says why", async () => {
+test("restoring from a pipe fails with an explanation", async () => {
   for (const command of ["status", "restore"]) {
     const { code, err } = await shell(`echo x | $utl snapshot ${command} /dev/stdin`);
     assert.equal(code, 1);
@@ -75,7 +75,7 @@ test("a backup in a pipe cannot be restored, and the error says why", async () =
   }
 });
 
-test("two saves to the same file at a time do not disturb each other", async () => {
+test("concurrent saves to the same file do not interfere", async () => {
   const part = join(root, "night.db.part");
   writeFileSync(part, "what the other save has received");
   const first = await shell("$save night.db && $utl snapshot status night.db");
@@ -85,10 +85,10 @@ test("two saves to the same file at a time do not disturb each other", async () 
   utimesSync(part, killedAt, killedAt);
   const second = await shell("$save night.db && $utl snapshot status night.db");
   assert.match(second.out, /^[0-9a-f]+, 2, 1, /m, second.err);
-  assert.equal(existsSync(part), false, "a save that was killed leaves its file only until then");
+  assert.equal(existsSync(part), false, "the stale partial file was not removed");
 });
 
-test("both tools restore without the program flock, and load no code from the working directory", async () => {
+test("both tools restore without flock(1), and load no code from the working directory", async () => {
   const planted = join(root, "node_modules", "koffi");
   mkdirSync(planted, { recursive: true });
   writeFileSync(join(planted, "index.js"), "process.exit(99);");

@@ -38,13 +38,13 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
   return collector;
 }
 
-test("a call is traced with what the member does for it, and without values", async () => {
+test("a call is traced with its child spans and without values", async () => {
   const collector = await trace(1_000_000, makeTracedCalls);
   assert.deepEqual([...collector.resources], ['service.instance.id="m1" service.name="etcd"']);
   assert.equal(collector.table(), readFileSync(TRACES, "utf8"));
 });
 
-test("only requests of traced callers are traced at a rate of 0", async () => {
+test("at a sampling rate of 0, only requests with a sampled parent are traced", async () => {
   const traceId = "0af7651916cd43dd8448eb211c80319c";
   const { spans } = await trace(0, async (endpoint) => {
     await makeTracedCalls(endpoint);

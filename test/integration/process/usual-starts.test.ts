@@ -34,7 +34,7 @@ async function run(args: readonly string[], environment: Environment = {}): Prom
   const ended = new Promise((resolve) =>
     member.once("close", (code, signal) => resolve(signal ?? code)),
   );
-  const how = await within(ended, `the start and stop of etcd ${args.join(" ")}`);
+  const how = await within(ended, `the startup and shutdown of etcd ${args.join(" ")}`);
   assert.equal(how, "SIGTERM", log.slice(-2000));
   return log;
 }
@@ -46,7 +46,7 @@ async function urls(scheme = "http", host = "127.0.0.1") {
   };
 }
 
-test("the keys and values of etcd's sample configuration are accepted", async () => {
+test("a member starts with etcd's sample configuration file", async () => {
   const { client, peer } = await urls("http", "localhost");
   const path = join(root, "etcd.conf.yml");
   const security =
@@ -79,7 +79,7 @@ test("the keys and values of etcd's sample configuration are accepted", async ()
   assert.match(await run([], { ETCD_CONFIG_FILE: path }), /"pprof is enabled"/);
 });
 
-test("a static pod of kubeadm starts", async () => {
+test("a member starts with the flags of a kubeadm static pod", async () => {
   const { client, peer } = await urls("https");
   const nowMs = Date.now();
   const pair = makeSelfCert({
@@ -126,7 +126,7 @@ async function addresses(name: string, host: string): Promise<Environment> {
   };
 }
 
-test("Debian's unit with /etc/default/etcd starts", async () => {
+test("a member starts with Debian's /etc/default/etcd", async () => {
   await run([], {
     ...(await addresses("host", "127.0.0.1")),
     ...{ DAEMON_ARGS: "", ETCD_DATA_DIR: join(root, "debian"), ETCD_UNSUPPORTED_ARCH: "arm64" },
@@ -135,7 +135,7 @@ test("Debian's unit with /etc/default/etcd starts", async () => {
   });
 });
 
-test("the environment of a Helm chart is accepted", async () => {
+test("a member starts with a Helm chart's environment", async () => {
   const log = await run([], {
     ...(await addresses("etcd-0", "0.0.0.0")),
     ...{ BITNAMI_DEBUG: "false", MY_POD_IP: "127.0.0.1", MY_POD_NAME: "etcd-0" },

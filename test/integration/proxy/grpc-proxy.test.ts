@@ -66,7 +66,7 @@ async function proxyWith(
   return [client, address];
 }
 
-test("the gateway forwards connections, and leaves out a member that is down", async () => {
+test("the gateway forwards connections and skips a member that is down", async () => {
   const port = await freePort();
   const gateway = new Gateway({
     endpoints: [`127.0.0.1:${port}`, `http://${member.endpoint}`],
@@ -128,7 +128,7 @@ async function watchersAtMember(): Promise<number> {
   return Number(/^etcd_debugging_mvcc_watcher_total (\d+)$/m.exec(metrics)![1]);
 }
 
-test("many watchers are one at the members, and each sees every change once", async () => {
+test("watchers are coalesced into one upstream watcher, and each sees every change once", async () => {
   const [client, address] = await proxyWith({});
   const before = await watchersAtMember();
   const range = { key: bytes("many/"), rangeEnd: bytes("many0") };
@@ -172,7 +172,7 @@ test("many watchers are one at the members, and each sees every change once", as
   await until(async () => (await watchersAtMember()) === before, atIntervals);
 });
 
-test("a client that reads slowly leaves the others, and misses nothing", async () => {
+test("a slow watcher is detached from its group and misses no events", async () => {
   const members = dial({ endpoints: [member.endpoint], healthChecks: true });
   const watches = new WatchCoalescer(members, () => {});
   const before = await watchersAtMember();
@@ -212,7 +212,7 @@ test("a client that reads slowly leaves the others, and misses nothing", async (
   members.close();
 });
 
-test("a stream of watchers reports its progress, and refuses what members refuse", async () => {
+test("a watch stream reports progress and rejects the same requests as a member", async () => {
   const [client] = await proxyWith({ namespace: "progress/" });
   const stream = await client.watch.watch();
   const next = async () => (await stream.next())!;
@@ -242,7 +242,7 @@ test("a stream of watchers reports its progress, and refuses what members refuse
   assert.deepEqual([(await next()).canceled, stream.cancel()], [true, undefined]);
 });
 
-test("proxies with the same prefix are each other's members", async () => {
+test("proxies with the same resolver prefix list each other as members", async () => {
   const resolver = { resolverPrefix: "proxies", resolverTtlSeconds: 5 };
   const [one, address] = await proxyWith(resolver);
   const [, other] = await proxyWith(resolver);
@@ -253,7 +253,7 @@ test("proxies with the same prefix are each other's members", async () => {
   }, atIntervals);
 });
 
-test("a proxy with a leasing prefix answers reads alone until another one writes", async () => {
+test("a leasing proxy serves reads from its cache until another proxy writes", async () => {
   const readsOf = async (): Promise<string | undefined> =>
     /^grpc_server_started_total\{grpc_method="Txn".* (\d+)$/m.exec(
       await page(`${member.endpoint}/metrics`),
@@ -283,7 +283,7 @@ test("a proxy with a leasing prefix answers reads alone until another one writes
   assert.equal((await one.kv.range({ key: bytes("leased") })).count, 0);
 });
 
-test("when all members were gone, watches, leases and reads go on", async () => {
+test("watches, leases and reads resume after a full outage", async () => {
   const ports = await freePorts();
   const start = (): Promise<MemberProcess> =>
     MemberProcess.start(OUR_ETCD, join(root, "m2"), ports);
@@ -312,7 +312,7 @@ test("when all members were gone, watches, leases and reads go on", async () => 
   await alone.stop();
 });
 
-test("with --experimental-enable-grpc-logging, messages are in the log", async () => {
+test("--experimental-enable-grpc-logging logs requests and responses", async () => {
   const lines: string[] = [];
   const info = (message: string, fields?: Fields): void => {
     lines.push(`${message} ${JSON.stringify(fields)}`);
@@ -332,7 +332,7 @@ test("with --experimental-enable-grpc-logging, messages are in the log", async (
   );
 });
 
-test("with a namespace, clients do not see its prefix, and nothing outside", async () => {
+test("a namespace hides its prefix and all keys outside it", async () => {
   const [client] = await proxyWith({ namespace: "tenant/" });
   await member.client.kv.put({ key: bytes("other"), value: bytes("0") });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
@@ -362,7 +362,7 @@ test("with a namespace, clients do not see its prefix, and nothing outside", asy
   watcher.close();
 });
 
-test("a certificate for the members must not name a user", () => {
+test("the proxy's client certificate must not have a common name", () => {
   const { certFile, keyFile } = new Authority(root).issue("ann");
   const flags = ["--cert", certFile, "--key", keyFile];
   const { status, stderr } = spawnSync(OUR_ETCD, ["grpc-proxy", "start", ...flags]);
@@ -379,7 +379,7 @@ test("a large response is not cached", async () => {
   }
 });
 
-test("a malformed request fails alone", async () => {
+test("a malformed request does not affect other requests", async () => {
   const [client, address] = await proxyWith({ namespace: "tenant/" });
   const caller = dial({ endpoints: [address] });
   const malformed = {
@@ -398,7 +398,7 @@ test("a malformed request fails alone", async () => {
   await client.kv.put({ key: bytes("after"), value: bytes("1") });
 });
 
-test("a gateway whose members were all gone uses the first one that is back", async () => {
+test("after a full outage, the gateway uses the first member that recovers", async () => {
   const port = await freePort();
   const options = { retryDelayMs: 3_600_000, log: silentLogger };
   const gateway = new Gateway({ ...options, endpoints: [`127.0.0.1:${port}`] });
@@ -420,14 +420,14 @@ async function memberWithRoot(name: string): Promise<MemberProcess> {
   return guarded;
 }
 
-test("a proxy is healthy when its members ask for a login", async () => {
+test("a proxy is healthy when its members require authentication", async () => {
   const guarded = await memberWithRoot("healthy");
   await guarded.client.auth.authEnable();
   const [, address] = await proxyWith({ endpoints: [guarded.endpoint] });
   await until(async () => (await fetch(`http://${address}/health`)).ok, atIntervals);
 });
 
-test("once users must log in, a proxy with a leasing prefix shows strangers nothing", async () => {
+test("after authentication is enabled, a leasing proxy serves nothing to unauthenticated clients", async () => {
   const guarded = await memberWithRoot("leasing");
   const [client] = await proxyWith({ endpoints: [guarded.endpoint], leasingPrefix: "leases/" });
   const [before, secret] = [{ key: bytes("before") }, { key: bytes("secret") }];
@@ -447,7 +447,7 @@ test("once users must log in, a proxy with a leasing prefix shows strangers noth
   await until(isRefused, atIntervals);
 });
 
-test("a watcher that is cancelled does not hold up the progress of the others", async () => {
+test("a canceled watcher does not block progress notifications", async () => {
   const [client] = await proxyWith({});
   const stream = await client.watch.watch({ timeoutMs: 30_000 });
   stream.send({ createRequest: { key: bytes("stays") } });
@@ -458,7 +458,7 @@ test("a watcher that is cancelled does not hold up the progress of the others", 
   stream.cancel();
 });
 
-test("renewals do not pile up while no member responds", async () => {
+test("keepalives are not queued without bound while no member responds", async () => {
   const [client] = await proxyWith({ endpoints: [`127.0.0.1:${await freePort()}`] });
   const stream = await client.lease.leaseKeepAlive({ timeoutMs: 30_000 });
   for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });

@@ -31,7 +31,7 @@ test("the example in the README runs", () => {
   assert.match(output, /^hello\nrevision \d+ is mine\n$/);
 });
 
-test("every entry of the packages has its file and its types", () => {
+test("every package entry point has its code and type declarations", () => {
   const entries = { ".": [".", "./embed", "./testing"], "packages/client": ["."] };
   for (const [folder, expected] of Object.entries(entries)) {
     const text = readFileSync(join(findRoot(), folder, "package.json"), "utf8");

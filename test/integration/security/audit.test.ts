@@ -66,7 +66,7 @@ function putOverJson(port: number, { cert, key }: Identity): Promise<void> {
   });
 }
 
-test("requests leave lines with caller, keys and result, without values or passwords", async () => {
+test("audit records have the caller, keys and result, but no values or passwords", async () => {
   const [key, value] = [Buffer.from("k"), Buffer.from(SECRET)];
   const range = { key: Buffer.from("a"), rangeEnd: Buffer.from("b") };
   const lines = await linesOf(async (port, client) => {
@@ -89,7 +89,7 @@ test("requests leave lines with caller, keys and result, without values or passw
     const watcher = client.watcher({ key, prevKv: true });
     // The first call of `next` opens the stream.
     const response = watcher.next();
-    await within(watcher.created, "the response to the creation of a watcher");
+    await within(watcher.created, "the watch creation response");
     await kv.put({ key: Buffer.from([0xff]), value });
     watcher.close();
     await within(response, "the end of the watch");

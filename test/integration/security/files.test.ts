@@ -49,12 +49,12 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
   );
   assert.deepEqual(wrong, []);
   for (const file of ["fixtures/client/key.pem", "fixtures/peer/key.pem", "member/snap/db"]) {
-    assert.ok(modes.has(file), `${file} is not there`);
+    assert.ok(modes.has(file), `${file} is missing`);
   }
   assert.ok([...modes.keys()].some((name) => name.endsWith(".snap")));
 });
 
-test("a data directory that other users can read causes etcd's warning", async () => {
+test("a data directory that other users can read triggers etcd's warning", async () => {
   const dataDir = join(root, "open");
   const directories = [dataDir, join(dataDir, "member"), join(dataDir, "member", "snap")];
   for (const directory of directories) {

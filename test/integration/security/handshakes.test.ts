@@ -57,12 +57,12 @@ async function silentAfterAnHour(t: TestContext): Promise<number> {
   return target.server.connectionCount;
 }
 
-test("one handshake begins at a time, and none lasts without limit", async (t) => {
+test("handshakes start one at a time, and silent connections time out", async (t) => {
   assert.equal(await longestBurst(), 1);
   assert.equal(await silentAfterAnHour(t), 0);
 });
 
-test("the check detects a mutant that begins all handshakes at once", async (t) => {
+test("the check detects a mutant that starts all handshakes concurrently", async (t) => {
   t.mock.method(HandshakeQueue.prototype, "ready", (handshake: Handshake) => {
     handshake.steps.begin();
   });

@@ -53,29 +53,29 @@ function readJson(descriptor: MessageDescriptor, json: string): void {
 }
 
 const PUTS: Readonly<Record<string, () => string>> = {
-  "zeros before a last digit": () => `{"lease":1.${many("0")}1}`,
+  "a fraction with many zeros": () => `{"lease":1.${many("0")}1}`,
   "zeros in quotes": () => `{"lease":"${many("0")}"}`,
   "a number of many digits": () => `{"lease":${many("7")}}`,
-  "the same with a negative exponent": () => `{"lease":${many("7")}e-1}`,
+  "many digits with a negative exponent": () => `{"lease":${many("7")}e-1}`,
   "a long exponent": () => `{"lease":1e${many("0")}1}`,
   "white space in quotes": () => `{"lease":"1${many(" ")}x"}`,
   "white space": () => `{${many(" ")}}`,
   "a large value": () => `{"key":"${many("QUJD")}"}`,
   "nothing but padding": () => `{"key":"${many("=")}"}`,
-  "base64 with a line end everywhere": () => `{"key":"${many("Q\\n")}"}`,
+  "base64 with a newline after every character": () => `{"key":"${many("Q\\n")}"}`,
   escapes: () => `{"${many("\\u0061")}":1}`,
   surrogates: () => `{"${many("\\ud83d\\ude00")}\\ud800":1}`,
   "unknown lists": () => `{"x":[${many("1,")}1]}`,
   "unknown deep lists": () => `{"x":[${many(`${"[".repeat(9000)}${"]".repeat(9000)},`)}1]}`,
   "unknown fields": () => `{${many('"x":1,')}"x":1}`,
-  "strings that do not end": () => `"${many("{}")}`,
-  "brackets that do not end": () => many("["),
-  "an error behind many lines": () => `{${many("\n")}"key":1}`,
-  "an error behind many characters": () => `{"x":"${many("é")}","key":1}`,
+  "an unterminated string": () => `"${many("{}")}`,
+  "unclosed brackets": () => many("["),
+  "an error after many lines": () => `{${many("\n")}"key":1}`,
+  "an error after many characters": () => `{"x":"${many("é")}","key":1}`,
 };
 
 const TXNS: Readonly<Record<string, () => string>> = {
-  "a value in transactions in transactions": () => {
+  "a value in deeply nested transactions": () => {
     const depth = 490;
     const value = `{"requestPut":{"value":"${many("QUJD")}"}}`;
     return `${'{"success":[{"requestTxn":'.repeat(depth)}{"success":[${value}]}${"}]}".repeat(depth)}`;
@@ -116,7 +116,7 @@ test("headers are parsed in linear time", () => {
   }
 });
 
-test("texts in requests are parsed in linear time", () => {
+test("string fields in requests are parsed in linear time", () => {
   const member = served();
   const texts = ["1", "1.", ".", "http://a:1/", "http://[", "%", "@", "%25", ","].map(many);
   for (const text of texts) {

@@ -41,7 +41,7 @@ function post(port: number, path: string, { cert, key }: Identity): Promise<Rece
   });
 }
 
-test("the common name of a certificate is the user of a gRPC call; the gateway refuses it", async () => {
+test("the common name authenticates a gRPC call, and the gateway rejects it", async () => {
   const server = authority.issue("server");
   const ports = await freePorts();
   const url = `https://127.0.0.1:${ports.client}`;

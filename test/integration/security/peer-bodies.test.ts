@@ -38,13 +38,13 @@ function flood(path: string): Promise<number> {
   });
 }
 
-test("a body that is too large is refused, and an endless one is cut off", async () => {
+test("an oversized body is rejected, and an endless one is disconnected", async () => {
   const body = "x".repeat(QUESTION_BYTES_MAX + 1);
   const response = await raw(node, "/leases", { method: "POST", body });
   assert.deepEqual([response.status, response.headers.connection], [400, "close"]);
   for (const path of ["/leases", "/leases/internal", "/members/hashkv"]) {
     const sentBytes = await flood(path);
-    assert.ok(sentBytes < SENT_BYTES_MAX, `${path} took ${sentBytes} bytes`);
+    assert.ok(sentBytes < SENT_BYTES_MAX, `${path} accepted ${sentBytes} bytes`);
   }
 });
 

@@ -28,9 +28,9 @@ const clients: Readonly<Record<string, Identity | undefined>> = {
   anonymous: undefined,
   foreign: foreign.issue("foreign", { hosts: [] }),
   revoked,
-  late: authority.issue("late", { hosts: [], days: -1 }),
-  "server's": authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
-  "another address's": authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
+  expired: authority.issue("expired", { hosts: [], days: -1 }),
+  serverOnly: authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
+  wrongAddress: authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
 };
 
 interface Ports {
@@ -97,10 +97,10 @@ const WANTED: Readonly<Record<string, string>> = {
   anonymous: "",
   foreign: "",
   revoked: "",
-  late: "",
-  "server's": "",
+  expired: "",
+  serverOnly: "",
   // As in etcd, only these two ports check the client's address.
-  "another address's": "client http",
+  wrongAddress: "client http",
 };
 
 test("each port admits exactly the clients that it should", async () => {

@@ -78,7 +78,7 @@ test("the endpoint has the wrong scheme", async () => {
   check("tls-wrong-scheme", "The endpoint is http://, but the port serves TLS.", plaintext);
 });
 
-test("a connected client's certificate that expires tomorrow is named", async () => {
+test("status warns about a connected client's certificate that expires tomorrow", async () => {
   const { out, code } = await status(url, TRUST, ...as(ca.issue("app", { days: 1.5 })));
   assert.equal(code, 1);
   assert.match(

@@ -152,8 +152,8 @@ const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "door">> {
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
-    "requests in a row": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
-    "requests behind a silent one": { begin: [post(silent, "\r\n")], packets: pipelined },
+    "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
+    "requests pipelined after a stalled one": { begin: [post(silent, "\r\n")], packets: pipelined },
     "a head in packets of a byte": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
     "headers in packets of a byte": { packets: bytesOf(get.toString().repeat(60)) },
     "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
@@ -233,7 +233,7 @@ function peerDoor(): OpenDoor {
   return door;
 }
 
-test("a stranger's bytes cause constant work and hold constant memory", async () => {
+test("unauthenticated input causes constant work and retains constant memory per byte", async () => {
   const plain = clientDoor();
   const secure = clientDoor("https://127.0.0.1:0");
   const attacks: Record<string, Attack> = {
@@ -244,9 +244,9 @@ test("a stranger's bytes cause constant work and hold constant memory", async ()
       attacks[name] = { door: plain, begin: [hello, ...begin], packets };
     }
   };
-  const http1 = (port: string, door: OpenDoor, path: string, silent: string): void => {
+  const http1 = (label: string, door: OpenDoor, path: string, silent: string): void => {
     for (const [name, attack] of Object.entries(http1Attacks(path, silent))) {
-      attacks[`${port}: ${name}`] = { door, ...attack };
+      attacks[`${label}: ${name}`] = { door, ...attack };
     }
   };
   http1("client", plain, "/health", "/v3/silent");

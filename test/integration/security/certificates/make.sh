@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes certificates with unusual key usages for the tests in src/net/tls. Each
-# file has a certificate and its key. They are valid for a hundred years.
+# Generates certificates with unusual key usages for the tests in src/net/tls. Each file contains a
+# certificate and its key, valid for 100 years.
 set -eu
 cd "$(dirname "$0")"
 days=36500
