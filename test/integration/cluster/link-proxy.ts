@@ -4,8 +4,8 @@
 //   cut              connections are reset, and new ones are refused
 //   black hole       no data is delivered, and no connection closes
 //   half-open        connections are closed on the member's side only
-//   drop requests    data flows only from the member to the clients
-//   drop responses   data flows only from the clients to the member
+//   requests vanish  data flows only from the member to the clients
+//   responses vanish data flows only from the clients to the member
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 
