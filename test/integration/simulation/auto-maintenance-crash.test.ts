@@ -1,7 +1,6 @@
-// Runs kill -9 at random moments of auto-maintenance, during a compaction or defragmentation that
-// the member has started by itself. Afterwards all pages must be valid, all acknowledged writes
-// must be there, and HashKV must show the same history. AUTO_MAINTENANCE_CRASHES=100 runs more
-// rounds.
+// Crashes a member at random points during an automatic compaction or defragmentation. After each
+// restart, all pages must be valid, no acknowledged write may be lost, and HashKV must be
+// unchanged. Set AUTO_MAINTENANCE_CRASHES=100 for more rounds.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -59,7 +58,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
       disk.list("/data/member/snap").filter((name) => name.includes("tmp")),
       [],
     );
-    // The compaction is a log entry too, and determines which revisions are hashed.
+    // The compaction is also a log entry, and determines which revisions are hashed.
     assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, LIMIT_MS));
     const { hash } = hashOf(member.state, revision);
     assert.ok(!isHashed || hash === expected, `round ${round}: equal HashKV`);

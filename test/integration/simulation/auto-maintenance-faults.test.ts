@@ -1,6 +1,6 @@
-// Obstacles to auto-maintenance: a leader that fails during an action, a member that is down when
-// its turn comes, an operator's cron job that does the same work, a watcher that blocks compaction
-// for days, and live data above the quota.
+// Tests auto-maintenance under adverse conditions: a leader failure during an action, a member that
+// is down when it should defragment, a cron job doing the same work, a watcher that blocks
+// compaction for days, and live data above the quota.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -43,7 +43,7 @@ function fill(cluster: SmallCluster, member: Member, count: number): void {
   }
 }
 
-/** Checks at the end that there are no errors, and that the files have the expected size. */
+/** Checks that every member has a small, valid database and no NOSPACE alarm. */
 function assertCared(cluster: SmallCluster): void {
   for (const member of cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);

@@ -1,7 +1,7 @@
-// Auto-maintenance keeps the revisions that clients still need. Any response names a revision in
-// its header; five minutes later clients can still read and watch from it, even with more than
-// three quarters of the quota in use. Auto-maintenance compacts earlier only when writes would soon
-// be refused, and when clients go on writing so fast that five minutes do not fit.
+// Auto-maintenance must retain the revisions that clients still need. A client can read and watch
+// from the revision in any response header for five minutes, even above 75% of the quota.
+// Compaction comes earlier only if writes are about to be rejected, or if five minutes of history
+// do not fit at the current write rate.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -25,7 +25,7 @@ function startedCluster(seed: number, size: number): SmallCluster {
 
 const usageOf = (member: Member): number => member.backend.sizeInUseBytes / QUOTA_BYTES;
 
-/** Rewrites a few keys until the leader's database uses this share of the quota. */
+/** Overwrites a few keys until the leader's database uses this fraction of the quota. */
 function fillTo(cluster: SmallCluster, usage: number): void {
   const leader = cluster.leader!;
   for (let i = 0; usageOf(leader) < usage; i++) {
@@ -44,7 +44,7 @@ function errorOfPage(member: Member, revision: number): string | undefined {
   return range(member.mvcc, request, view, new RangeResult())?.message;
 }
 
-/** Watches from the revision; the returned state shows whether the watcher was cancelled. */
+/** Watches from the revision. The returned state shows whether the watcher was canceled. */
 function watchFrom(member: Member, startRevision: number) {
   const state = { isCancelled: false, leave: (): void => member.watch.closeStream(stream) };
   const sink = {

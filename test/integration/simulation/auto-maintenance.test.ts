@@ -1,7 +1,8 @@
-// Runs the three stories with auto-maintenance as the only maintenance. `npm test` simulates ten
-// days; this simulates a month and prints each action with its reason:
+// Runs three space-exhausting workloads with no maintenance other than auto-maintenance. The
+// default is ten simulated days. This simulates a month and prints each action with its reason:
 //
-//   AUTO_MAINTENANCE_DAYS=30 AUTO_MAINTENANCE_STORY=1 npm test -- simulation/auto-maintenance.test
+//   export AUTO_MAINTENANCE_DAYS=30 AUTO_MAINTENANCE_VERBOSE=1
+//   npm test -- test/integration/simulation/auto-maintenance.test.ts
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

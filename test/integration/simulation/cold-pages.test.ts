@@ -1,5 +1,5 @@
-// A member whose pages are not in memory repeats steps (storage/prefetcher.ts). Clients must not
-// notice that.
+// After a page cache miss, a member fetches the page and retries the step (storage/prefetcher.ts).
+// The retries must be invisible to clients.
 
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
@@ -22,7 +22,7 @@ const largeBytes = (at: number): number => 10_000 + ((at * 7919) % 90_000);
 const summary = (one?: { key: Uint8Array; value: Uint8Array; modRevision: number }): string =>
   one === undefined ? "none" : `${Buffer.from(one.key)} ${one.modRevision} ${crc32(one.value)}`;
 
-/** A call over a transport that asks for the response part by part. */
+/** A call whose transport pulls the response chunk by chunk. */
 class FlowCall extends FakeUnary {
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     const parts: Buffer[] = [];
@@ -49,7 +49,7 @@ class Bench {
   served = this.#start();
 
   constructor(keys: number, sizeOf: (at: number) => number) {
-    // The system keeps no page, so that each one is missed once.
+    // Disable the simulated OS page cache, so that every page misses once.
     this.machine.disk.cachedPages.has = () => false;
     for (let at = 0; at < 2 * keys; at++) {
       const put = { key: keyOf((at * 37) % keys), value: Buffer.alloc(sizeOf(at), `${at},`) };
@@ -62,7 +62,7 @@ class Bench {
     return new ServedMember(this.world, this.machine.start(), memberOptions()).start();
   }
 
-  /** Restarts the member, so that it remembers neither pages nor fetches. */
+  /** Restarts the member, which clears its page cache and prefetched pages. */
   restart(isCold: boolean): void {
     this.await((done) => this.served.member.stop(done));
     this.served = this.#start();

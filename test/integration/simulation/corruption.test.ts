@@ -1,4 +1,4 @@
-// What a cluster does when the database of a member is corrupted.
+// Tests the detection, quarantine and repair of a member with a corrupted database.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,7 +20,7 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
 const TARGET = "<value 100>";
-/** Saves the index at shutdown and skips the search for free pages, as for a large database. */
+/** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
 const LARGE = { readAtStartBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
 
 function filled(size: number, options: Partial<MemberOptions> = {}): SmallCluster {

@@ -1,5 +1,5 @@
-// Clients that write as fast as they can in a quota that their history fills many times. A write
-// that fits is never refused: history is compacted in time, or the write waits for it.
+// Clients write as fast as they can and produce many times the quota in history. A write whose live
+// data fits must never be rejected. Either compaction keeps up, or the write waits for it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -17,7 +17,7 @@ const QUOTA_BYTES = 1 << 20;
 /** How many times the clients fill the quota. */
 const FILLS = 8;
 const LIMIT_MS = 600_000;
-/** An alarm with room to win ends within this time. */
+/** NOSPACE must clear within this time after space becomes reclaimable. */
 const ALARM_MS = 5000;
 
 interface Flood {
@@ -25,7 +25,7 @@ interface Flood {
   readonly writers: number;
   readonly keys: number;
   readonly valueBytes: number;
-  /** The disk of one member takes this long to sync. */
+  /** The range of one member's fsync latency. */
   readonly slowSyncMs?: readonly [number, number];
 }
 
@@ -146,7 +146,7 @@ test("members whose database is slower than their log let writers wait, and hold
   const limit = 10;
   const cluster = SmallCluster.started(7, 3, { backendBatchLimit: limit });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
-  // A commit syncs twice, and the log once.
+  // A backend commit syncs twice, and a WAL write syncs once.
   for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [20, 21];
   let mostChanges = 0;
   for (let round = 0; round < 10; round++) {
@@ -160,7 +160,7 @@ test("members whose database is slower than their log let writers wait, and hold
   }
   assert.ok(cluster.awaitResponses());
   assert.deepEqual(cluster.failures, []);
-  // The open batch and the one in commit may each have ten times the limit, and one more entry.
+  // The open batch and the committing batch may each hold ten times the limit, plus one entry.
   assert.ok(mostChanges > 10 * limit && mostChanges <= 2 * (10 * limit + 1), `${mostChanges}`);
 });
 

@@ -1,5 +1,5 @@
-// Many unit files contain `--force-new-cluster` permanently. The flag then applies to every start,
-// also after a kill right behind an acknowledged write.
+// Many unit files set `--force-new-cluster` permanently. The flag then applies to every startup,
+// even one that follows a kill immediately after an acknowledged write.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -8,7 +8,7 @@ import { backupOf, force, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
-/** Checks that the member has the acknowledged write and is the only one of its new cluster. */
+/** Forces a new cluster, and checks that the member is alone and has the acknowledged write. */
 async function assertGoesOnAlone(cluster: SmallCluster, at: number): Promise<void> {
   await force(cluster, at);
   const member = cluster.start(at);
@@ -76,7 +76,7 @@ test("a log that is older than its database is refused and not changed", async (
   assert.equal(Buffer.compare(contentOf(disk, path), older), 0, "the log has changed");
 });
 
-/** Adds a member to the cluster of member 1, and starts it as member 2. */
+/** Adds a member to member 1's cluster, and starts it as member 2. */
 function join(cluster: SmallCluster, isLearner: boolean): void {
   const { membership, members, clusterId } = cluster.member(1);
   let memberId = 0n;

@@ -1,4 +1,4 @@
-// A host that missed a restore comes back with its old data, and the cluster token was reused.
+// Tests a host that missed a restore and returns with its old data, under the same cluster token.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -77,7 +77,7 @@ test("restored members do not contact an old one with another ID, which could st
     assert.ok(members.isRemoved(id));
     cluster.kill(at);
   }
-  // m3's URL now belongs to a member with another ID than a restore gives it.
+  // m3's URL now belongs to a member whose ID differs from the one that a restore assigns.
   let memberId = 0n;
   membership.add([urlOf(3n)], false, (_, added) => {
     memberId = added.id;

@@ -1,4 +1,4 @@
-// Leases in a cluster whose members restart more often than the leases' time to live (etcd #20273).
+// Tests leases in a cluster that restarts more often than their TTL (etcd #20273).
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

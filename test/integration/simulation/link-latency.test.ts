@@ -1,4 +1,5 @@
-// With 20 ms between members, a path that pays one round trip per item handles 50 items per second.
+// Checks that lease and watch requests are batched or pipelined between members. With a 20 ms RTT,
+// one round trip per item would limit a path to 50 items per second.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -136,7 +137,7 @@ test("a client that repeats unanswered renewals does not overload a slow etcd le
     60_000,
   );
   const { call, responses, renew } = openKeepAlive(follower);
-  // Like etcd's Go client, repeat every unanswered renewal twice a second.
+  // Like etcd's Go client, retry every pending keepalive twice a second.
   let sentCount = 0;
   for (let left = ids; left.length > 0 && call.error === undefined; ) {
     renew(left);

@@ -1,5 +1,5 @@
-// Locks, elections and leases that clients ask of a member which is paused meanwhile: what it
-// grants when it goes on must still be true for the cluster.
+// Pauses a member while it handles lock, election and lease requests. Whatever it grants after
+// resuming must still be valid in the cluster.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -56,13 +56,13 @@ function pause({ cluster }: Started, member: Member, durationMs = PAUSE_MS): voi
   cluster.world.machine(BigInt(cluster.numberOf(member))).pause(durationMs);
 }
 
-/** Writes so much that a member which missed it needs several turns to apply it. */
+/** Writes enough that a member needs several event-loop iterations to catch up. */
 function fill({ cluster, leader }: Started): void {
   for (let at = 0; at < 100; at++) cluster.put(leader, `big${at}`, "x".repeat(20_000));
   assert.ok(cluster.awaitResponses());
 }
 
-/** Calls a method and returns a list that gets its response. */
+/** Calls a method and returns an array that will receive its response. */
 function ask({ api }: Started, member: Member, path: string, request: Uint8Array): Result[] {
   const responses: Result[] = [];
   const method = api.get(member)!.get(path);
@@ -167,8 +167,8 @@ for (const [role, ttl] of [
       const call = new FakeStream(take, {}, "root");
       const body = encodeLeaseKeepAliveRequest({ id: 1n });
       method.open(call).onMessage(body, 0, body.length);
-      // The others have been asked. Their response arrives during the pause, and all that they say
-      // later arrives after it.
+      // The request has reached the peers. Their response arrives during the pause, and their later
+      // messages arrive after it.
       cluster.world.runFor(1.5);
       assert.deepEqual(ttls, []);
       pause(started, member, SHORT_PAUSE_MS);

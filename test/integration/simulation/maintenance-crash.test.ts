@@ -1,6 +1,6 @@
-// Crashes the machine or kills the process at each disk call of a compaction, a defragmentation,
-// both at once, and a defragmentation at the start. The data found afterwards must be consistent,
-// lead to the same store as without the failure, and include no leftover files.
+// Crashes the host or kills the process at every disk call of a compaction, a defragmentation, both
+// concurrently, and a defragmentation at startup. Recovery must produce the same store as an
+// uninterrupted run, with valid pages and no leftover files.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -59,9 +59,7 @@ function ask(world: SimWorld, member: Member, field: number, body: Uint8Array): 
   assert.ok(world.runUntil(() => isDone, LIMIT_MS));
 }
 
-/**
- * Writes everything that a compaction handles: old revisions, deleted keys, a key created again.
- */
+/** Writes every case that compaction handles: overwritten, deleted and recreated keys. */
 function write(world: SimWorld, member: Member): void {
   for (let at = 1; at < WRITES; at++) {
     const key = Buffer.from(`key ${at % 17}`);
@@ -112,7 +110,7 @@ interface Run {
   readonly calls: number;
 }
 
-/** Interrupts the work at the n-th disk call, then repeats it to the end. */
+/** Interrupts the work at the n-th disk call, then restarts the member and completes it. */
 function run(work: Work, n: number, how: "crash" | "kill"): Run {
   const world = new SimWorld(11);
   const machine = world.machine(1n);

@@ -29,7 +29,7 @@ import { served } from "../../simulation/watch/served-member.ts";
 
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 
-/** A call over a transport that accepts a message in pieces. */
+/** A call whose transport accepts a message in chunks. */
 class PiecesCall extends FakeUnary {
   pieceBytes: number[] = [];
 
@@ -42,7 +42,7 @@ class PiecesCall extends FakeUnary {
   }
 }
 
-/** A call over a transport that requests the message part by part. */
+/** A call whose transport pulls the message chunk by chunk. */
 class FlowCall extends FakeUnary {
   partBytes: number[] = [];
   source: ResponseSource | undefined;
@@ -57,7 +57,7 @@ class FlowCall extends FakeUnary {
     return { abort: () => (this.isAbandoned = true) };
   }
 
-  /** Simulates a client that reads up to `maxBytes`; returns true if there is more. */
+  /** Simulates a client that reads up to `maxBytes`. Returns true if there is more. */
   take(maxBytes: number): boolean {
     const part = Buffer.from(this.source!.next(maxBytes));
     this.#parts.push(part);
@@ -70,11 +70,11 @@ class FlowCall extends FakeUnary {
   }
 }
 
-/** Creates a member whose values have the given sizes in turn. */
+/** Creates a member whose values cycle through the given sizes. */
 function bench(keys: number, valueBytes: readonly number[]) {
   const member = served({ maxRequestBytes: 8 << 20 });
   for (let at = 0; at < keys; at++) {
-    // Values sort in another order than their keys.
+    // Values sort in a different order than their keys.
     const value = Buffer.alloc(valueBytes[at % valueBytes.length]!, (at * 31) % 251);
     const key = Buffer.from(`key ${String(at).padStart(6, "0")}`);
     const call = member.call(Paths.KV.Put, encodePutRequest({ key, value }));
@@ -312,7 +312,7 @@ test("a slow reader does not delay a snapshot from the leader: its response is a
   assert.equal(member.member.mvcc.pins.count, 0);
 });
 
-/** Merges the pieces that a stream has sent. */
+/** Merges the chunks that a stream has sent. */
 class StreamedRange {
   readonly kvs: Buffer[] = [];
   more = false;

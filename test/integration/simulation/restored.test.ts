@@ -1,4 +1,5 @@
-// Clusters that are restored from backups: from the same one, as they should be, and from others.
+// Tests clusters whose members are restored from the same backup or from different backups, and the
+// consistency check between running members.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -10,7 +11,7 @@ import { SimRandom } from "../../simulation/sim-random.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 class RestoredCluster extends SmallCluster {
-  /** Why members did not start, by number. */
+  /** The startup errors by member number. */
   readonly refusals: Map<number, string> = new Map();
   readonly errors: string[] = [];
 
@@ -39,7 +40,7 @@ function corruptMembers({ leader }: SmallCluster): bigint[] {
   return leader!.state.alarms.list(AlarmType.CORRUPT).map(({ memberID }) => memberID);
 }
 
-/** Changes the data of a member behind the back of the log. */
+/** Changes a member's data without a log entry. */
 function damage({ mvcc }: Member): void {
   mvcc.begin();
   mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
@@ -226,7 +227,7 @@ test("with a Go member as the tiebreaker, ours is repaired and a diverged Go mem
       const cluster = withOneKey(4);
       const go = cluster.running.find((one) => (one === cluster.leader) === isLeaderGo)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
-      // A Go member compares nothing by itself.
+      // An etcd member does not run the consistency check.
       go.consistency.stop();
       Object.assign(go.consistency, { answer: () => notFound });
       cluster.world.runFor(60_000);

@@ -1,4 +1,5 @@
-// The saved index is a cache: whatever happens to it, a start finds the same store as without it.
+// The index checkpoint is only a cache. Whatever happens to it, startup must produce the same store
+// as it does without one.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -30,7 +31,7 @@ const DATABASE = `${FOLDER}/snap/db`;
 class Bench {
   readonly world = new SimWorld(17);
   readonly machine = this.world.machine(1n);
-  /** How the last start got its index: the fields of the log line. */
+  /** The fields of the log line that reports how the last startup built its index. */
   started: Fields = {};
   readonly warnings: string[] = [];
   member!: Member;
@@ -106,7 +107,7 @@ class Bench {
   }
 }
 
-/** Kills a member that saves its index at the n-th disk call, and returns what a start finds. */
+/** Kills a member at the n-th disk call of a checkpoint, and returns its state after a restart. */
 function interrupted(isStop: boolean, n: number, how: "crash" | "kill") {
   const bench = new Bench();
   bench.write(60);
@@ -221,7 +222,7 @@ test("a database that was put back has no use for a newer saved index, and an ol
   bench.start();
   assert.equal(bench.started["with-saved-index"], false);
   assert.equal(bench.content(), content, "the log has the rest");
-  // With its own saved index, the older database can use it, and continues with the log.
+  // With its own checkpoint, the older database loads it and then replays the WAL.
   bench.stop();
   replaceFile(disk, DATABASE, older);
   replaceFile(disk, `${FOLDER}/${olderIndex}`, olderSaved);
@@ -358,7 +359,7 @@ test("a defragmentation of a stopped member's database does no harm", () => {
 test("a start that is killed again and again makes progress to its end", () => {
   const bench = new Bench();
   const STEP_RECORDS = 5000;
-  // No step ends with a transaction by itself.
+  // Chosen so that no step happens to end on a transaction boundary.
   const KEYS = 299;
   const TXNS = 200;
   for (let n = 0; n < TXNS; n++) {
@@ -377,7 +378,7 @@ test("a start that is killed again and again makes progress to its end", () => {
   for (let start = 0; start < 12; start++) {
     const io = bench.machine.start();
     let steps = 0;
-    // Every look at the clock takes ten seconds, so that each step is a long one.
+    // Every clock reading advances the time by ten seconds, so that each step counts as slow.
     const { clock } = io;
     const slow = {
       ...io,
@@ -397,7 +398,7 @@ test("a start that is killed again and again makes progress to its end", () => {
       onFatal: () => {},
     });
     const before = bench.savedFiles().join();
-    // The next line about the progress follows when the file is complete.
+    // The next progress line is logged after the checkpoint file is complete.
     let lines = Infinity;
     while (counts.length <= lines && booting.next().done !== true) {
       if (lines === Infinity && bench.savedFiles().join() !== before) lines = counts.length;
@@ -441,7 +442,7 @@ test("a shutdown during a periodic save saves the index again", () => {
   const bench = new Bench();
   const { disk } = bench.machine;
   bench.write(30);
-  // Stall the periodic save at its final sync while more records arrive.
+  // Stall the periodic checkpoint at its final sync while more records arrive.
   let resume: (() => void) | undefined;
   const { open } = disk;
   disk.open = (path, options) => {

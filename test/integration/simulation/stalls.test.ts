@@ -1,6 +1,6 @@
-// Sends the most expensive legal form of each method to a member with many keys, and limits how
-// much the member does in one turn of the event loop: keys looked up and records read. The time
-// that the same requests take with a million keys is measured by `npm run bench -- stalls`.
+// Sends the most expensive valid request of each method to a member with many keys, and bounds the
+// work per event-loop iteration, counted in key lookups and record reads. `npm run bench -- stalls`
+// measures the time that the same requests take with a million keys.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -15,18 +15,17 @@ const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
 /** A slice has up to eight steps, each of about a thousand keys with their records. */
 const WORK_MAX = 9000;
-/** Commits read the pages that the last one wrote, which only this disk forgets. */
+/** Commits read the pages written by the previous commit, which only this disk does not cache. */
 const WAITED_MAX = 30;
 const LIMIT_MS = 600_000;
 
 /** Sends requests to a simulated member and counts what it does between two events. */
 class CountingClient implements HeavyClient {
   readonly #member = served({ maxRequestBytes: 1_600_000 });
-  /** In keys that are looked up and read. */
+  /** The most work in one iteration, in keys looked up and read. */
   mostWork = 0;
   #work = 0;
 
-  /** The disk of the member. */
   readonly disk = this.#member.world.machine(1n).disk;
 
   constructor() {
@@ -46,7 +45,7 @@ class CountingClient implements HeavyClient {
     this.#countWork();
   }
 
-  /** Commits everything, and makes the system forget the pages of the database. */
+  /** Commits everything, then drops the simulated OS page cache. */
   cool(): void {
     this.#member.world.runFor(10_000);
     this.disk.isCold = true;
@@ -115,7 +114,7 @@ class CountingClient implements HeavyClient {
     member.world.runUntil(isDone, timeoutMs);
     call.isCanceled = true;
     assert.equal(call.error?.message, undefined, path);
-    // Work may continue after the response, and the next request must not meet it.
+    // Let any work that continues after the response finish before the next request.
     member.world.runUntil(() => isDone() && false, 1000);
     return unary.response?.length ?? bytes;
   }

@@ -1,5 +1,5 @@
-// Several members of one cluster in the simulated world: they elect a leader, replicate, and
-// survive the crash of any one member.
+// Tests a simulated three-member cluster: elections, replication, snapshots, leadership transfer,
+// member removal and lease forwarding.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -127,7 +127,7 @@ test("followers learn of a commit at once, and under load a few milliseconds lat
       assert.ok(cluster.until(() => follower.status.appliedIndex === leader.status.appliedIndex));
       return schedule.nowMs - sinceMs;
     };
-    // The follower must hear of the commit at once, not from a heartbeat up to 100 ms later.
+    // The follower must not have to wait up to 100 ms for the next heartbeat.
     for (let round = 0; round < 5; round++) {
       cluster.world.runFor(50);
       const aloneMs = lagMs(put());
@@ -162,7 +162,7 @@ test("a follower that is far behind gets a few megabytes at a time", () => {
   assert.ok(most > 1 && most < 20, `${most} MB in one step`);
 });
 
-/** Small limits, so that a follower needs the whole database after an absence. */
+/** Small limits, so that a follower needs a snapshot after being down. */
 const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
 
 test("a member that was down for long gets the database, and its watchers miss no event", () => {
@@ -183,8 +183,8 @@ test("a member that was down for long gets the database, and its watchers miss n
     assert.ok(cluster.until(() => revisions.at(-1) === revision));
     const all = Array.from({ length: revision - first + 1 }, (_, at) => first + at);
     assert.deepEqual(revisions, all);
-    // The member's own link to the leader may recover later than the one through which it caught
-    // up.
+    // The member's own link to the leader may recover later than the link that it caught up
+    // through.
     cluster.world.runFor(6000);
     cluster.putMany(member, 100, "more");
     assert.ok(cluster.awaitResponses());
@@ -342,11 +342,11 @@ test("a database that comes once more, while it is being installed, replaces not
     };
     return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
   };
-  // A reader that never ends keeps the database from being exchanged, as a million keys do.
+  // A permanent pin delays the install, as a million keys would.
   member.mvcc.pins.add(1);
   network.heal();
   assert.ok(cluster.until(() => cluster.snapshotsOf(member).length > 0));
-  // The leader has not heard that the first one arrived.
+  // Resend the snapshot, as a leader does if it missed the acknowledgment.
   const sink = again!();
   let isOver = false;
   const next = (): void => {
@@ -466,7 +466,7 @@ test("writes wait for the next leader when theirs is removed", () => {
     });
     assert.ok(cluster.until(() => isOver));
     for (let at = 0; at < 100; at++) {
-      // At first the other one may not know of the removal.
+      // The other member may not know of the removal yet.
       cluster.world.runFor(20);
       for (const member of rest) cluster.put(member, `k${at}`, "v");
     }
@@ -571,7 +571,7 @@ test("a follower stores entries and votes while it installs the leader's databas
     cluster.putMany(cluster.leader!, 400);
     assert.ok(cluster.awaitResponses());
     const returned = cluster.start(at);
-    // A reader that never ends keeps the database from being exchanged, as a million keys do.
+    // A permanent pin delays the install, as a million keys would.
     returned.mvcc.pins.add(1);
     assert.ok(cluster.until(() => cluster.snapshotsOf(returned).length > 0));
     cluster.kill(cluster.numberOf(other!));

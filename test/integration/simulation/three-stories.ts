@@ -1,7 +1,6 @@
-// Three problems from etcd's issue tracker as loads for simulated members: a status that is
-// rewritten forever under a renewed lease, two clients that poll one lock, and services that are
-// created, updated fifty times and deleted. Time is virtual with coarse steps, and the quota is
-// scaled down with the load.
+// Three workloads from etcd's issue tracker that exhaust the quota: a status key that is rewritten
+// forever, two clients that poll one lock, and services that are created, updated 50 times and
+// deleted. Time is simulated in coarse steps, and the quota is scaled down with the load.
 
 import assert from "node:assert/strict";
 import type { Member } from "../../../src/server/member/member.ts";
@@ -15,10 +14,7 @@ import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rp
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
-/**
- * The load of a day comes in four hours: the simulation spends most of its time on idle hours, and
- * they check nothing.
- */
+/** A day's load is compressed into four hours, because idle time is slow to simulate. */
 const DAY_MS = 4 * 3600_000;
 const MIB = 1024 ** 2;
 const isTold = process.env["AUTO_MAINTENANCE_STORY"] === "1";
@@ -117,7 +113,7 @@ export class Story {
       const held = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
       const file = member.backend.sizeBytes;
       this.fileMax = Math.max(this.fileMax, file);
-      // A few free pages always remain, and auto-maintenance does not copy a file for a small gain.
+      // A few free pages always remain, and auto-maintenance does not defragment for a small gain.
       const spareBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024;
       const ratio = (file - spareBytes) / held;
       this.ratioMax = Math.max(this.ratioMax, ratio);
