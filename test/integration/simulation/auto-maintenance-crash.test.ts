@@ -21,7 +21,7 @@ function fill(
   at: number,
 ): void {
   for (let i = 0; !member.maintenance.auto.isRunning; i++) {
-    assert.ok(i < 10_000, "pressure makes it act");
+    assert.ok(i < 10_000, "auto-maintenance never started");
     const key = `k${i % 40}`;
     const value = `${at}.${i} `.padEnd(600, "v");
     cluster.put(member, key, value);
@@ -61,21 +61,21 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     // The compaction is also a log entry, and determines which revisions are hashed.
     assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, LIMIT_MS));
     const { hash } = hashOf(member.state, revision);
-    assert.ok(!isHashed || hash === expected, `round ${round}: equal HashKV`);
+    assert.ok(!isHashed || hash === expected, `round ${round}: HashKV changed`);
     let problems: string[] | undefined;
     member.backend.commit(() => {
       problems = member.backend.problems();
     });
     assert.ok(cluster.world.runUntil(() => problems !== undefined, LIMIT_MS));
-    assert.deepEqual(problems, [], `round ${round}: pages`);
+    assert.deepEqual(problems, [], `round ${round}: invalid pages`);
     for (const [key, value] of values) {
       assert.equal(cluster.read(member, key)?.slice(0, 20), value.slice(0, 20));
     }
   }
-  assert.ok(hashed > 0, "hashes were compared");
-  assert.ok((caught.get("compact") ?? 0) > 0, "compactions were hit");
-  assert.ok((caught.get("defragment") ?? 0) > 0, "defragmentations were hit");
-  assert.deepEqual(cluster.failures, [], "no write was refused");
+  assert.ok(hashed > 0, "no hashes were compared");
+  assert.ok((caught.get("compact") ?? 0) > 0, "no crash hit a compaction");
+  assert.ok((caught.get("defragment") ?? 0) > 0, "no crash hit a defragmentation");
+  assert.deepEqual(cluster.failures, [], "a write was rejected");
 });
 
 function stateOf(member: Member): { inflight: boolean; compacting: boolean } {

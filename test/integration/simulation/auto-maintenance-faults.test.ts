@@ -30,7 +30,7 @@ function startedCluster(seed: number, size: number): SmallCluster {
 function awaitLeader(cluster: SmallCluster): Member {
   assert.ok(
     cluster.until(() => cluster.leader !== undefined),
-    "there is a leader",
+    "no leader was elected",
   );
   return cluster.leader!;
 }
@@ -68,7 +68,7 @@ test("if the leader fails during an action, the next leader continues auto-maint
     assert.ok(cluster.awaitEqual());
     cluster.world.runFor(HOUR_MS / 10);
   }
-  assert.ok(caught >= 3, `actions were hit: ${caught}`);
+  assert.ok(caught >= 3, `only ${caught} crashes hit an action`);
   cluster.world.runFor(HOUR_MS);
   assert.deepEqual(cluster.failures, []);
   assertCared(cluster);
@@ -77,7 +77,7 @@ test("if the leader fails during an action, the next leader continues auto-maint
   for (const hash of hashes) assert.deepEqual(hash, hashes[0]);
 });
 
-test("a member that was down is defragmented after its return", () => {
+test("a member that was down is defragmented after it restarts", () => {
   const cluster = startedCluster(32, 3);
   const leader = awaitLeader(cluster);
   const away = cluster.running.find((member) => member !== leader)!;
@@ -97,7 +97,7 @@ test("a member that was down is defragmented after its return", () => {
   assertCared(cluster);
 });
 
-test("auto-maintenance and an operator's cron job do not disturb each other", () => {
+test("auto-maintenance and an operator's cron job do not interfere", () => {
   const cluster = startedCluster(33, 1);
   const member = awaitLeader(cluster);
   const results: string[] = [];
@@ -160,7 +160,7 @@ function stalledWatcher(member: Member) {
   return watcher;
 }
 
-test("a watcher that blocks compaction for days is reported, and gets all its events", () => {
+test("a watcher that blocks compaction for days is reported and misses no events", () => {
   const cluster = startedCluster(34, 1);
   const member = awaitLeader(cluster);
   const watcher = stalledWatcher(member);
@@ -184,7 +184,7 @@ test("a watcher that blocks compaction for days is reported, and gets all its ev
   assert.deepEqual(cluster.failures, []);
 });
 
-test("a watcher that does not read for days does not keep others from writing", () => {
+test("a watcher that is stalled for days does not block writes", () => {
   const cluster = startedCluster(36, 1);
   const member = awaitLeader(cluster);
   const watcher = stalledWatcher(member);
@@ -195,11 +195,11 @@ test("a watcher that does not read for days does not keep others from writing", 
   assert.deepEqual(cluster.failures, []);
   watcher.resume();
   cluster.world.runFor(HOUR_MS);
-  assert.ok(watcher.isCancelled, "the client learns that it has missed something");
+  assert.ok(watcher.isCancelled, "the watcher was not canceled");
   assertCared(cluster);
 });
 
-test("if live data exceed the quota, puts are refused and a warning names the largest prefixes", () => {
+test("if live data exceeds the quota, puts are rejected and a warning names the largest prefixes", () => {
   const cluster = startedCluster(35, 1);
   const member = awaitLeader(cluster);
   for (let at = 0; at < 500; at++) cluster.put(member, `/big/${at}`, "v".repeat(VALUE_BYTES));

@@ -29,7 +29,7 @@ const usageOf = (member: Member): number => member.backend.sizeInUseBytes / QUOT
 function fillTo(cluster: SmallCluster, usage: number): void {
   const leader = cluster.leader!;
   for (let i = 0; usageOf(leader) < usage; i++) {
-    assert.ok(i < 10_000, `history stays: ${usageOf(leader)} of the quota are in use`);
+    assert.ok(i < 10_000, `usage is stuck at ${usageOf(leader)} of the quota`);
     cluster.put(leader, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));
     if (i % 10 === 9) cluster.world.runFor(100);
   }
@@ -65,7 +65,7 @@ function watchFrom(member: Member, startRevision: number) {
   return { state, sink };
 }
 
-test("at 80 % of the quota, a revision stays readable on every member for five minutes after a response", () => {
+test("at 80% of the quota, a returned revision stays readable on every member for five minutes", () => {
   const cluster = startedCluster(41, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   fillTo(cluster, 0.6);
@@ -83,13 +83,16 @@ test("at 80 % of the quota, a revision stays readable on every member for five m
   }
   cluster.world.runFor(15 * MINUTE_MS);
   for (const member of cluster.running) {
-    assert.ok(member.mvcc.compactRevision >= named[0]!.revision, "then it is compacted");
+    assert.ok(
+      member.mvcc.compactRevision >= named[0]!.revision,
+      "the revision was never compacted",
+    );
     assert.ok(usageOf(member) < 0.5);
   }
   assert.deepEqual(cluster.failures, []);
 });
 
-test("a lagging watcher whose client reconnects continues where it was", () => {
+test("a lagging watcher can resume from its revision after reconnecting", () => {
   const cluster = startedCluster(42, 1);
   const [member] = cluster.running;
   const { state, sink } = watchFrom(member!, 0);
@@ -104,10 +107,13 @@ test("a lagging watcher whose client reconnects continues where it was", () => {
   cluster.world.runFor(1000);
   assert.equal(again.state.isCancelled, false);
   cluster.world.runFor(20 * MINUTE_MS);
-  assert.ok(member!.mvcc.compactRevision > next, "history goes when nothing needs it any more");
+  assert.ok(
+    member!.mvcc.compactRevision > next,
+    "history that is no longer needed was not compacted",
+  );
 });
 
-test("when writes would soon be refused, recent history is compacted, the oldest first", () => {
+test("recent history is compacted, oldest first, if writes are about to be rejected", () => {
   const cluster = startedCluster(43, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   const first = cluster.leader!.status.revision;
@@ -122,11 +128,11 @@ test("when writes would soon be refused, recent history is compacted, the oldest
     for (const member of cluster.running) assert.equal(errorOfPage(member, revision), undefined);
   }
   assert.ok(cluster.awaitResponses());
-  assert.deepEqual(cluster.failures, [], "no write was refused");
+  assert.deepEqual(cluster.failures, [], "a write was rejected");
   assert.ok(cluster.leader!.mvcc.compactRevision > first);
 });
 
-test("during a flood every member stays below three quarters of the quota, with recent history", () => {
+test("under a write flood, every member stays below 75% of the quota and keeps recent history", () => {
   const cluster = startedCluster(44, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   // The quota would be full in 100 seconds.
@@ -137,7 +143,11 @@ test("during a flood every member stays below three quarters of the quota, with 
     named.push(cluster.leader!.status.revision);
     for (const member of cluster.running) {
       assert.ok(usageOf(member) < 0.75, `${usageOf(member)} of the quota after ${i} puts`);
-      assert.equal(errorOfPage(member, named.at(-200) ?? 0), undefined, "20 seconds stay");
+      assert.equal(
+        errorOfPage(member, named.at(-200) ?? 0),
+        undefined,
+        "the last 20 seconds were compacted",
+      );
     }
   }
   assert.ok(cluster.awaitResponses());

@@ -13,7 +13,7 @@ const DAYS = Number(process.env["AUTO_MAINTENANCE_DAYS"] ?? 10);
 /** Three members exchange messages every second, so simulate fewer days with more load in each. */
 const DAYS_OF_THREE = Math.ceil(DAYS * 0.3);
 function assertCared(story: Story): void {
-  assert.deepEqual(story.errors, [], "no write was refused");
+  assert.deepEqual(story.errors, [], "a write was rejected");
   for (const member of story.cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
     const failed = member.maintenance.auto.events.filter(({ result }) =>
@@ -23,15 +23,15 @@ function assertCared(story: Story): void {
   }
 }
 
-test("on one member, auto-maintenance keeps the file small under all three loads", () => {
+test("on one member, auto-maintenance keeps the file small under all three workloads", () => {
   const story = new Story(1, 1);
   for (let day = 0; day < DAYS; day++) story.day(40);
   story.tell("one member");
   assertCared(story);
-  assert.ok(story.ratioMax <= 2, `the file is at most twice what it holds: ${story.ratioMax}`);
+  assert.ok(story.ratioMax <= 2, `the file grew to ${story.ratioMax} times its data`);
   const [member] = story.cluster.running;
-  assert.ok(actionsOf(member!, "compact") >= 3, "it compacted");
-  assert.ok(actionsOf(member!, "defragment") >= 1, "it defragmented");
+  assert.ok(actionsOf(member!, "compact") >= 3, "too few compactions");
+  assert.ok(actionsOf(member!, "defragment") >= 1, "no defragmentation");
 });
 
 test("on three members, auto-maintenance keeps all files small", () => {
@@ -39,21 +39,21 @@ test("on three members, auto-maintenance keeps all files small", () => {
   for (let day = 0; day < DAYS_OF_THREE; day++) story.day(27, 80);
   story.tell("three members");
   assertCared(story);
-  assert.ok(story.ratioMax <= 2, `the files are at most twice what they hold: ${story.ratioMax}`);
+  assert.ok(story.ratioMax <= 2, `a file grew to ${story.ratioMax} times its data`);
   const all = story.cluster.running;
   const sum = (action: string): number => all.reduce((n, one) => n + actionsOf(one, action), 0);
   assert.ok(sum("compact") >= 1);
   for (const member of all) assert.ok(actionsOf(member, "defragment") >= 1);
 });
 
-test("without auto-maintenance, the same loads fill the quota", () => {
+test("without auto-maintenance, the same workloads fill the quota", () => {
   const story = new Story(3, 1, { autoMaintenance: "off" });
   for (let day = 0; day < DAYS && story.errors.length === 0; day++) story.day(40);
   assert.match(story.errors[0] ?? "", /database space exceeded/);
   assert.deepEqual(story.cluster.running[0]!.maintenance.auto.events, []);
 });
 
-test("observe mode reports and does nothing", () => {
+test("observe mode reports actions without performing them", () => {
   const story = new Story(4, 1, { autoMaintenance: "observe" });
   for (let day = 0; day < 4; day++) story.day(40);
   const [member] = story.cluster.running;

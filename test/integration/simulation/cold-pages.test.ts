@@ -160,11 +160,11 @@ function requestsOf(bench: Bench, keys: number): (() => unknown)[] {
   ];
 }
 
-for (const [what, keys, sizeOf] of [
+for (const [name, keys, sizeOf] of [
   ["small values", 4200, (at: number) => 10 + (at % 90)],
   ["large values", 40, largeBytes],
 ] as const) {
-  test(`${what}: responses are the same when no page is in memory`, () => {
+  test(`${name}: responses are the same with a cold page cache`, () => {
     const [warm, cold] = [false, true].map((isCold) => {
       const bench = new Bench(keys, sizeOf);
       return requestsOf(bench, keys).map((request) => {
@@ -178,7 +178,7 @@ for (const [what, keys, sizeOf] of [
   });
 }
 
-test("a step of HashKV, a watcher or a compaction reads a few megabytes of large values", () => {
+test("one step of HashKV, a watcher or a compaction reads at most a few megabytes", () => {
   const bench = new Bench(60, () => 100_000);
   bench.restart(false);
   const { backend } = bench.served.member;
@@ -219,7 +219,7 @@ test("a compaction waits for a transaction that will read an old revision", () =
   assert.equal(txn.decodeTxnResponse(call.response!).responses[1]!.responseRange!.count, 40);
 });
 
-test("a range fails if a snapshot takes its revision away while it is measured", () => {
+test("a range fails if a snapshot install revokes its revision while it is being sized", () => {
   const bench = new Bench(40, largeBytes);
   bench.restart(true);
   const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
@@ -229,7 +229,7 @@ test("a range fails if a snapshot takes its revision away while it is measured",
   assert.ok(call.error !== undefined);
 });
 
-test("a put does not wait for the pages of all readers before it", () => {
+test("a put does not wait behind the page fetches of earlier reads", () => {
   const bench = new Bench(400, () => 4000);
   bench.restart(true);
   bench.machine.disk.writeMs = [10, 11];
@@ -246,7 +246,7 @@ test("a put does not wait for the pages of all readers before it", () => {
   assert.ok(before < fetched.mock.callCount() / 2, `${before} of ${fetched.mock.callCount()}`);
 });
 
-test("Hash does not read again what it has hashed before a miss", () => {
+test("Hash does not reread earlier pages after a cache miss", () => {
   const bench = new Bench(40, largeBytes);
   const [hashKv, hash] = [Paths.Maintenance.HashKV, Paths.Maintenance.Hash].map((path) => {
     bench.restart(true);

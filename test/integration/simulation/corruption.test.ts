@@ -44,7 +44,7 @@ function assertRepaired(cluster: SmallCluster, at: number): void {
     diskOf(cluster, at).exists(`${DATABASE}.corrupted`) &&
     !cluster.member(at).status.isQuarantined &&
     cluster.member(at).scrubber.lastCompletedMs > 0;
-  assert.ok(cluster.until(isRepaired), "the member is repaired");
+  assert.ok(cluster.until(isRepaired), "the member was not repaired");
   assert.ok(cluster.awaitReady());
   cluster.put(cluster.member(at), "after", "repair");
   assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
@@ -65,7 +65,7 @@ const DAMAGE: Record<string, (disk: SimDisk) => void> = {
 
 for (const [what, damage] of Object.entries(DAMAGE)) {
   for (const hasIndex of [true, false]) {
-    test(`${what} is repaired after a start ${hasIndex ? "with" : "without"} a saved index`, () => {
+    test(`${what} is repaired after a restart ${hasIndex ? "with" : "without"} an index checkpoint`, () => {
       const cluster = filled(3);
       const at = followerOf(cluster);
       const disk = diskOf(cluster, at);
@@ -80,7 +80,7 @@ for (const [what, damage] of Object.entries(DAMAGE)) {
   }
 }
 
-test("a leader that finds corruption in a periodic scrub hands over, and no write fails", () => {
+test("a leader that finds corruption in a scrub transfers leadership, and no write fails", () => {
   const cluster = filled(3, { scrubIntervalMs: 5000 });
   const leader = cluster.leader!;
   const at = cluster.numberOf(leader);
@@ -105,7 +105,7 @@ test("a read of a corrupted value fails instead of returning it", () => {
   assertRepaired(cluster, at);
 });
 
-test("a corrupted leader sends no snapshot, even before a scrub has found the damage", () => {
+test("a corrupted leader sends no snapshot, even before a scrub has found the corruption", () => {
   const cluster = filled(3);
   const lagging = followerOf(cluster);
   const at = cluster.numberOf(cluster.leader!);
@@ -172,7 +172,7 @@ test("a quarantined member votes and stores entries, but never leads", () => {
   assertRepaired(cluster, at);
 });
 
-test("a leader that stops does not hand over to a quarantined member", () => {
+test("a stopping leader does not transfer leadership to a quarantined member", () => {
   const { cluster, at } = withQuarantined();
   const leader = cluster.leader!;
   const healthy = [1, 2, 3].find((one) => one !== at && cluster.member(one) !== leader)!;
@@ -220,7 +220,7 @@ test("a quarantined member with the longest log is repaired without a leader", (
   assert.equal(cluster.read(cluster.member(lagging), "acknowledged"), "by two");
 });
 
-test("a .snap file that fails after the member has stopped does not kill its successor", (t) => {
+test("a .snap write that fails after shutdown does not stop the restarted member", (t) => {
   const cluster = filled(1);
   // The next startup in the same process removes the temporary file that is still being written.
   const save = t.mock.method(DataDir.prototype, "saveSnapshot", () => {});
@@ -230,7 +230,7 @@ test("a .snap file that fails after the member has stopped does not kill its suc
   assert.doesNotThrow(() => save.mock.calls[0]!.arguments[2]!(new Error("ENOENT")));
 });
 
-test("a canceled snapshot is not verified to its end", (t) => {
+test("canceling a snapshot stops its verification", (t) => {
   const cluster = filled(1);
   const { backend } = cluster.member(1);
   const step = t.mock.method(Verification.prototype, "step");
@@ -241,7 +241,7 @@ test("a canceled snapshot is not verified to its end", (t) => {
   assert.equal(backend.readTxCount, 1);
 });
 
-test("a restore with a revision bump causes no quarantine, however a member is restarted", () => {
+test("a restore with a revision bump causes no quarantine after a shutdown or a crash", () => {
   const cluster = new SmallCluster(1, 3, LARGE);
   for (const at of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(at));
@@ -273,7 +273,7 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
-test("a single member that finds corruption stays quarantined and says what to do", () => {
+test("a corrupted single member stays quarantined and reports the remedy", () => {
   const cluster = filled(1);
   cluster.stop(1);
   flipBitIn(diskOf(cluster, 1), TARGET, 1001);
@@ -301,7 +301,7 @@ test("shutdown writes no freelist, in which a flipped bit would go undetected", 
   assert.equal(meta.freelist, FREELIST_ABSENT);
 });
 
-test("the scrub is rate-limited, reports its progress, and does not hinder a defragmentation", () => {
+test("the scrub is rate-limited, reports its progress, and does not block a defragmentation", () => {
   const cluster = filled(1);
   const member = cluster.member(1);
   const { scrubber, backend } = member;

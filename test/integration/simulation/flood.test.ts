@@ -47,7 +47,7 @@ const hasAlarm = (member: Member): boolean => member.state.alarms.isActive(Alarm
 
 FLOODS.forEach((flood, at) => {
   const { members, writers, keys, valueBytes, slowSyncMs } = flood;
-  test(`${writers} writers of ${valueBytes} bytes on ${members} members fill the quota again and again, and none is refused`, () => {
+  test(`no write is rejected with ${writers} writers of ${valueBytes} bytes on ${members} members`, () => {
     const cluster = startedCluster(51 + at, members);
     if (slowSyncMs !== undefined) cluster.world.machine(1n).disk.syncMs = slowSyncMs;
     const puts = Math.ceil((FILLS * QUOTA_BYTES) / valueBytes);
@@ -67,7 +67,10 @@ FLOODS.forEach((flood, at) => {
       write(cluster.running[writer % members]!);
     }
     const isOver = (): boolean => answered === puts || cluster.failures.length > 0;
-    assert.ok(cluster.world.runUntil(isOver, LIMIT_MS), `${answered} of ${puts} are answered`);
+    assert.ok(
+      cluster.world.runUntil(isOver, LIMIT_MS),
+      `only ${answered} of ${puts} puts completed`,
+    );
     assert.deepEqual(cluster.failures, []);
     assert.ok(!cluster.running.some(hasAlarm));
     assert.ok(fileMax < 3 * QUOTA_BYTES, `the file had ${fileMax} bytes`);
@@ -113,7 +116,7 @@ test("history within the retention flag is kept even if that raises NOSPACE", ()
   assert.ok(backend.sizeInUseBytes < 1.2 * QUOTA_BYTES, `${backend.sizeInUseBytes} bytes in use`);
 });
 
-test("live data do not exceed the quota, also if their records fill pages badly", () => {
+test("live data stays within the quota even if its records fill pages poorly", () => {
   const cluster = startedCluster(62, 1);
   const [member] = cluster.running;
   for (let i = 0; cluster.failures.length === 0; i++) {
@@ -125,7 +128,7 @@ test("live data do not exceed the quota, also if their records fill pages badly"
   assert.ok(sizeInUseBytes < 1.2 * QUOTA_BYTES, `${sizeInUseBytes} bytes are in use`);
 });
 
-test("an alarm ends soon after there is room to win", () => {
+test("NOSPACE clears soon after space becomes reclaimable", () => {
   const cluster = startedCluster(61, 3);
   const leader = cluster.leader!;
   for (let i = 0; cluster.failures.length === 0; i++) {
@@ -142,7 +145,7 @@ test("an alarm ends soon after there is room to win", () => {
   assert.deepEqual(cluster.failures, []);
 });
 
-test("members whose database is slower than their log let writers wait, and hold no more changes", () => {
+test("a backend that is slower than the WAL applies backpressure to writers", () => {
   const limit = 10;
   const cluster = SmallCluster.started(7, 3, { backendBatchLimit: limit });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
@@ -164,7 +167,7 @@ test("members whose database is slower than their log let writers wait, and hold
   assert.ok(mostChanges > 10 * limit && mostChanges <= 2 * (10 * limit + 1), `${mostChanges}`);
 });
 
-test("a put that finds no space when it is applied fails only after the alarm is raised", () => {
+test("a put that exceeds the quota at apply time fails only after NOSPACE is raised", () => {
   const cluster = SmallCluster.started(8, 3, { quotaBackendBytes: 100_000 });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   const follower = cluster.running.find((member) => member !== cluster.leader)!;

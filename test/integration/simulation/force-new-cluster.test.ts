@@ -60,7 +60,7 @@ test("an uncommitted removal of the remaining member is dropped", async () => {
   await assertGoesOnAlone(cluster, at);
 });
 
-test("a log that is older than its database is refused and not changed", async () => {
+test("a WAL that is older than its database is rejected and left unchanged", async () => {
   const cluster = new SmallCluster(1, 1);
   const { disk } = cluster.world.machine(1n);
   cluster.start(1);
@@ -87,7 +87,7 @@ function join(cluster: SmallCluster, isLearner: boolean): void {
   cluster.start(2, { name: "m2", joined: { memberId, clusterId, members: members.all() } });
 }
 
-test("a member that was killed while it installed its first database goes on alone", async () => {
+test("a member that was killed while installing its first snapshot can force a new cluster", async () => {
   let interruptedCount = 0;
   for (let seed = 1; seed <= 12; seed++) {
     const shortLog = { snapshotCount: 50, snapshotCatchupEntries: 10, sliceKeys: 1 };
@@ -111,7 +111,7 @@ test("a member that was killed while it installed its first database goes on alo
   assert.ok(interruptedCount > 3);
 });
 
-test("a remaining learner becomes the voter of its own cluster", async () => {
+test("a surviving learner becomes the voter of the new cluster", async () => {
   const cluster = new SmallCluster(1, 1);
   cluster.start(1);
   assert.ok(cluster.awaitReady());
@@ -126,7 +126,7 @@ test("a remaining learner becomes the voter of its own cluster", async () => {
   }
 });
 
-test("a restored member of three, of which the others never come, can go on alone", async () => {
+test("a restored member whose peers never start can force a new cluster", async () => {
   const cluster = new SmallCluster(1, 3);
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1));

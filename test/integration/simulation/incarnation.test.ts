@@ -66,7 +66,7 @@ for (const [isRestored, title] of [
   });
 }
 
-test("restored members do not contact an old one with another ID, which could stop them", () => {
+test("restored members do not contact an old member with another ID, which could stop them", () => {
   const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
   const { membership, members, clusterId } = cluster.member(2);
   for (const at of [3, 1]) {
@@ -103,7 +103,7 @@ test("restored members do not contact an old one with another ID, which could st
   put(cluster, "new");
 });
 
-test("a member that is restored late joins, even if another one is down meanwhile", () => {
+test("a member that is restored late joins, even while another member is down", () => {
   const cluster = previousIncarnation(3, false);
   for (const at of [1, 2, 3]) restore(cluster, at);
   for (const at of [1, 2]) cluster.start(at);

@@ -9,7 +9,7 @@ const RESTART_EVERY_MS = 7000;
 const RESTARTS = 12;
 
 for (const size of [1, 3]) {
-  test(`a lease ends though ${size === 1 ? "the only member" : "all members"} restart often, unless it is renewed`, () => {
+  test(`an unrenewed lease expires despite frequent restarts of a ${size}-member cluster`, () => {
     for (const seed of [1, 2, 3]) {
       const cluster = SmallCluster.started(seed, size);
       cluster.grant(cluster.running[0]!, 1n, TTL_SECONDS);
@@ -37,8 +37,8 @@ for (const size of [1, 3]) {
         cluster.startAll();
         assert.ok(cluster.awaitReady());
       }
-      assert.ok(has(2n), `seed ${seed}: the renewed lease lives`);
-      assert.ok(!has(1n), `seed ${seed}: the other one has ended`);
+      assert.ok(has(2n), `seed ${seed}: the renewed lease expired`);
+      assert.ok(!has(1n), `seed ${seed}: the unrenewed lease did not expire`);
     }
   });
 }

@@ -125,7 +125,7 @@ test("no renewed lease expires when the leader fails", () => {
   assert.equal(follower.state.leases.count, ids.length);
 });
 
-test("a client that repeats unanswered renewals does not overload a slow etcd leader", () => {
+test("a client that retries pending keepalives does not overload a slow etcd leader", () => {
   const { cluster, leader, follower } = distantCluster();
   const ids = grantLeases(cluster, 5000);
   const requests = interceptLeaseRequests(cluster, leader, true);

@@ -87,12 +87,12 @@ const KINDS = {
 
 function granted(responses: readonly Result[]): Uint8Array {
   const [response] = responses;
-  assert.ok(response instanceof Uint8Array, "granted");
+  assert.ok(response instanceof Uint8Array, "the request was not granted");
   return response;
 }
 
 for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
-  test(`${name}: a follower that was paused while it waited grants nothing that another client has`, () => {
+  test(`${name}: a follower paused while waiting does not grant what another client holds`, () => {
     for (const seed of SEEDS) {
       const started = start(seed);
       const { cluster, leader, follower } = started;
@@ -123,7 +123,7 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
     }
   });
 
-  test(`${name}: a follower that was paused while it proposed grants nothing that is gone`, () => {
+  test(`${name}: a follower paused while proposing does not grant an expired key`, () => {
     for (const seed of SEEDS) {
       const started = start(seed);
       const { cluster, leader, follower } = started;
@@ -149,7 +149,7 @@ for (const [role, ttl] of [
   ["leader", 10],
   ["follower", 2],
 ] as const) {
-  test(`a renewal holds from its response on, even if the ${role} was paused`, () => {
+  test(`a keepalive's TTL is valid from its response on, even if the ${role} was paused`, () => {
     for (const seed of SEEDS) {
       const started = start(seed);
       const { cluster, api } = started;
@@ -181,7 +181,7 @@ for (const [role, ttl] of [
       assert.ok(cluster.until(() => ttls.length > 0 || call.error !== undefined));
       cluster.world.runFor((ttls[0] ?? 0) * 1000 - 100);
       const lives = others.every(({ state }) => state.leases.find(1n) !== undefined);
-      assert.ok(lives || (ttls[0] ?? 0) === 0, `seed ${seed}: the lease has ended`);
+      assert.ok(lives || (ttls[0] ?? 0) === 0, `seed ${seed}: the lease expired early`);
     }
   });
 }

@@ -25,7 +25,7 @@ const WRITES = 150;
 const COMPACT_AT = 120;
 const DATABASE = "/data/member/snap";
 
-type Work = "compaction" | "defragmentation" | "both" | "start";
+type Work = "compaction" | "defragmentation" | "both" | "startup";
 
 const options = (different: Partial<MemberOptions> = {}): MemberOptions =>
   memberOptions({ backendBatchLimit: 25, compactionBatchLimit: 20, ...different });
@@ -117,7 +117,7 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   machine.disk.fates = ["kept", "lost", "torn"];
   let member = begin(world, machine.start(), options());
   write(world, member);
-  if (work === "start") {
+  if (work === "startup") {
     compact(world, member);
     settled(world, member);
     let isStopped = false;
@@ -128,7 +128,7 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
     // Leaves a database with free pages and no running process.
     machine.kill();
   }
-  const start = work === "start" ? machine.start() : undefined;
+  const start = work === "startup" ? machine.start() : undefined;
   const before = machine.disk.calls.any;
   machine.disk.dieAt(n);
   try {
@@ -154,7 +154,7 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   return { fingerprint: fingerprint(member), calls };
 }
 
-for (const work of ["compaction", "defragmentation", "both", "start"] as const) {
+for (const work of ["compaction", "defragmentation", "both", "startup"] as const) {
   test(`${work} can be interrupted at any disk call`, () => {
     const whole = run(work, Infinity, "crash");
     assert.ok(whole.calls > 12, `${whole.calls} calls`);

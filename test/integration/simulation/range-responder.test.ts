@@ -150,7 +150,7 @@ test("large ranges are correct in any order, with limits and at old revisions", 
   }
 });
 
-test("a small range is sent in place, a large one in pieces of some megabytes", () => {
+test("a small range is sent in one buffer, and a large one in chunks of a few megabytes", () => {
   const member = bench(7000, [1000]);
   const small = new PiecesCall();
   ask(member, { ...all, limit: 900 }, small);
@@ -180,14 +180,14 @@ test("other requests run between slices, and the range does not see their writes
   const put = member.call(Paths.KV.Put, encodePutRequest({ key, value: Buffer.from("new") }));
   const single = member.call(Paths.KV.Range, encodeRangeRequest({ key }));
   member.world.runUntil(() => call.isDone || single.isDone, 60_000);
-  assert.ok(single.isDone && !call.isDone, "a small request overtakes it");
+  assert.ok(single.isDone && !call.isDone, "the small request did not finish first");
   member.world.runUntil(() => call.isDone && put.isDone, 60_000);
   const response = decodeRangeResponse(call.response!);
   assert.deepEqual(response.kvs.map((kv) => kv.modRevision).at(-1), 6001);
   assert.equal(response.kvs.length, before.kvs.length);
 });
 
-test("the values of many deleted keys are sent in pieces", () => {
+test("the values of many deleted keys are sent in chunks", () => {
   const member = bench(5000, [10, 600]);
   const { kvs } = expected(member, all);
   const call = new PiecesCall();
@@ -199,7 +199,7 @@ test("the values of many deleted keys are sent in pieces", () => {
   assert.deepEqual(Buffer.concat(prevKvs.map((kv) => encodeKeyValue(kv))), Buffer.concat(kvs));
 });
 
-test("a transaction reads and deletes many keys, in place or in pieces", () => {
+test("a transaction reads and deletes many keys, in one buffer or in chunks", () => {
   for (const valueBytes of [10, 600]) {
     const member = bench(3000, [valueBytes]);
     const kvs = Buffer.concat(expected(member, all).kvs);
@@ -218,7 +218,7 @@ test("a transaction reads and deletes many keys, in place or in pieces", () => {
   }
 });
 
-test("a range whose client disconnects ends and no longer blocks compaction", () => {
+test("a range stops when its client disconnects, and no longer blocks compaction", () => {
   const member = bench(5000, [100]);
   const call = new PiecesCall();
   begin(member, all, call);
@@ -246,7 +246,7 @@ test("a large response is encoded as the client reads it, and does not see later
     member.call(Paths.KV.Compact, encodeCompactionRequest({ revision: currentRevision }));
     member.world.runFor(500);
   }
-  assert.ok(call.partBytes.length > 10, `${call.partBytes.length} parts`);
+  assert.ok(call.partBytes.length > 10, `${call.partBytes.length} chunks`);
   for (const part of call.partBytes) assert.ok(part <= 50_000, `${part}`);
   const response = decodeRangeResponse(call.response!);
   assert.deepEqual(
@@ -256,10 +256,10 @@ test("a large response is encoded as the client reads it, and does not see later
   assert.equal(response.count, before.total);
   member.world.runFor(5000);
   assert.equal(member.member.mvcc.pins.count, 0);
-  assert.equal(member.member.state.compaction.current, undefined, "compaction went on");
+  assert.equal(member.member.state.compaction.current, undefined, "compaction did not finish");
 });
 
-test("a large response at an old revision has records that were replaced since", () => {
+test("a large response at an old revision includes records that have since been overwritten", () => {
   const member = bench(3000, [300]);
   const { currentRevision } = member.member.mvcc;
   for (let at = 0; at < 3000; at += 3) {
@@ -274,10 +274,10 @@ test("a large response at an old revision has records that were replaced since",
 });
 
 for (const [when, readable] of [
-  ["first", 0],
+  ["the first", 0],
   ["a later", 2500],
 ] as const) {
-  test(`a page that cannot be read in ${when} slice fails only the range`, () => {
+  test(`an unreadable page in ${when} slice fails only the range`, () => {
     const member = served({ maxTxnOps: 3000 });
     const { mvcc } = member.member;
     const puts = Array.from({ length: 3000 }, (_, at) => {
@@ -297,11 +297,11 @@ for (const [when, readable] of [
     begin(member, { ...all, revision }, call);
     member.world.runUntil(() => call.isDone, 60_000);
     assert.match(call.error!.message, /fault in this member/);
-    assert.equal(mvcc.pins.count, 0, "compaction can go on");
+    assert.equal(mvcc.pins.count, 0, "the range still blocks compaction");
   });
 }
 
-test("a slow reader does not delay a snapshot from the leader: its response is aborted", () => {
+test("a snapshot install aborts a slow reader's response instead of waiting for it", () => {
   const member = bench(3000, [300]);
   const call = new FlowCall();
   begin(member, all, call);
@@ -334,7 +334,7 @@ class StreamedRange {
   }
 }
 
-test("the merged pieces of RangeStream equal the response of Range", () => {
+test("the merged chunks of RangeStream equal the Range response", () => {
   const member = bench(5000, [10, 2000]);
   const requests: RangeRequestInit[] = [
     all,
@@ -361,7 +361,7 @@ test("the merged pieces of RangeStream equal the response of Range", () => {
   }
 });
 
-test("RangeStream sends large values that were replaced since, a few per turn", () => {
+test("RangeStream sends large values that have since been overwritten", () => {
   const member = bench(40, [900_000]);
   const { currentRevision } = member.member.mvcc;
   const request = { ...all, revision: currentRevision };
@@ -381,7 +381,10 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   const member = bench(5000, [2000]);
   const before = expected(member, all);
   const [stays, goes] = [0, 1].map(() => new StreamedRange(member, all, false));
-  assert.ok(stays!.call.queuedBytes > 0 && stays!.kvs.length === 0, "nothing was taken");
+  assert.ok(
+    stays!.call.queuedBytes > 0 && stays!.kvs.length === 0,
+    "the response should be queued and unread",
+  );
   assert.equal(member.member.mvcc.pins.count, 0);
   const key = Buffer.from("key 004999");
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
@@ -389,11 +392,11 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   stays!.call.isFast = true;
   stays!.call.take(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
-  assert.deepEqual(stays!.kvs, before.kvs, "it goes on at its revision");
+  assert.deepEqual(stays!.kvs, before.kvs, "the stream did not resume at its revision");
   const revision = member.member.mvcc.currentRevision;
   member.call(Paths.KV.Compact, encodeCompactionRequest({ revision }));
   member.world.runFor(5000);
-  assert.equal(member.member.state.compaction.current, undefined, "the compaction has ended");
+  assert.equal(member.member.state.compaction.current, undefined, "compaction did not finish");
   goes!.call.take(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.equal(goes!.call.error, Errors.Compacted);

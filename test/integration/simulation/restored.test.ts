@@ -96,7 +96,7 @@ test("members restored from different backups never form a cluster", () => {
   }
 });
 
-test("members restored with the same keys and other leases do not form a cluster", () => {
+test("members restored with the same keys but different leases do not form a cluster", () => {
   const cluster = new SmallCluster(1, 3);
   const refused = new Set<number>();
   cluster.onFatal = (at) => {
@@ -112,7 +112,7 @@ test("members restored with the same keys and other leases do not form a cluster
   assert.deepEqual([...refused], [3]);
 });
 
-test("a new member that was killed before the first election is not taken for a restored one", () => {
+test("a new member that was killed before the first election is not mistaken for a restored one", () => {
   const cluster = new SmallCluster(1, 3, { snapshotCount: 1 });
   cluster.start(2);
   assert.ok(cluster.until(() => cluster.snapshotsOf(cluster.member(2)).length > 0));
@@ -126,7 +126,7 @@ test("a new member that was killed before the first election is not taken for a 
   assert.ok(cluster.awaitReady() && cluster.awaitEqual());
 });
 
-test("a backup that is restored on one damaged member of three is refused", () => {
+test("a backup restored on only one member of a running cluster is rejected", () => {
   const cluster = SmallCluster.started(2, 3);
   for (const { key, value } of backupOf(20).puts) cluster.put(cluster.leader!, key, value);
   assert.ok(cluster.awaitResponses());
@@ -160,7 +160,7 @@ function assertHealed(cluster: SmallCluster): void {
   );
 }
 
-test("a member that differs from the majority repairs itself, and there is no alarm", () => {
+test("a member that diverges from the majority repairs itself without an alarm", () => {
   for (const isLeaderWrong of [false, true]) {
     const cluster = withOneKey(3);
     damage(cluster.running.find((one) => (one === cluster.leader) === isLeaderWrong)!);
@@ -182,7 +182,7 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   assertHealed(cluster);
 });
 
-test("two members that differ wait for the third to decide", () => {
+test("two members that disagree wait for the third to break the tie", () => {
   const cluster = withOneKey(3);
   cluster.stop(3);
   damage(cluster.member(1));
@@ -201,7 +201,7 @@ test("without a healthy majority, the CORRUPT alarm is raised for the whole clus
   assert.deepEqual(corruptMembers(cluster), [0n]);
 });
 
-test("a member of another cluster at the address of one that is down raises no alarm", () => {
+test("a member of another cluster at a failed member's address raises no alarm", () => {
   const [cluster, other] = ["a", "b"].map((initialClusterToken) => {
     const one = new SmallCluster(3, 3, { initialClusterToken });
     one.startAll();
@@ -221,7 +221,7 @@ test("a member of another cluster at the address of one that is down raises no a
   assert.deepEqual(corruptMembers(cluster), []);
 });
 
-test("with a Go member as the tiebreaker, ours is repaired and a diverged Go member is reported", () => {
+test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged etcd is reported", () => {
   for (const isLeaderGo of [false, true]) {
     for (const isGoWrong of [false, true]) {
       const cluster = withOneKey(4);
@@ -231,7 +231,7 @@ test("with a Go member as the tiebreaker, ours is repaired and a diverged Go mem
       go.consistency.stop();
       Object.assign(go.consistency, { answer: () => notFound });
       cluster.world.runFor(60_000);
-      assert.deepEqual(corruptMembers(cluster), [], "no false alarm");
+      assert.deepEqual(corruptMembers(cluster), [], "false alarm");
       damage(isGoWrong ? go : cluster.running.findLast((one) => one !== go)!);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);

@@ -159,7 +159,7 @@ const SEEDS = Number(process.env["SIM_SEEDS"] ?? 150);
 test("loading a checkpoint yields the same state as scanning all records", () => {
   const counts = { deleting: 0, counted: 0, counting: 0, scheduled: 0, idle: 0, without: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
-    const random = new SimRandom(`saved index ${seed}`);
+    const random = new SimRandom(`checkpoint ${seed}`);
     const workload = new Workload(random);
     for (let n = random.below(300); n >= 0; n--) workload.step();
     const { applied, saved } = workload;
@@ -250,7 +250,7 @@ test("a checkpoint that does not match the database's compact revision is reject
 });
 
 test("a multi-section checkpoint is correct despite concurrent writes", () => {
-  const random = new SimRandom("many parts");
+  const random = new SimRandom("many sections");
   const applied = new AppliedState();
   for (let n = 0; n < 60_000; n++) {
     applied.put(`/${n % 30}/${(n * 7919) % 30_011}`, "v".repeat(n % 50));
@@ -261,14 +261,14 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
     parts.push(...saving.step());
     for (let n = 0; n < 50; n++) applied.put(`/${n}/${random.below(40_000)}`, "new");
   }
-  assert.ok(parts.length > 6, `${parts.length} parts`);
-  assertEqual(open(applied.store, parts), applied.restarted(), "many parts");
+  assert.ok(parts.length > 6, `${parts.length} sections`);
+  assertEqual(open(applied.store, parts), applied.restarted(), "many sections");
   for (const at of [1, parts.length - 2, parts.length - 1]) {
     const incomplete = parts.filter((_, part) => part !== at);
     assert.throws(
       () => open(applied.store, incomplete),
       IndexCheckpointError,
-      `without part ${at}`,
+      `without section ${at}`,
     );
   }
 });

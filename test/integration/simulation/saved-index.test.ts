@@ -129,8 +129,8 @@ function interrupted(isStop: boolean, n: number, how: "crash" | "kill") {
 }
 
 for (const isStop of [true, false]) {
-  const when = isStop ? "at the end" : "while the member runs";
-  test(`saving the index ${when} can be interrupted at any disk call`, () => {
+  const when = isStop ? "at shutdown" : "in the background";
+  test(`an index checkpoint ${when} can be interrupted at any disk call`, () => {
     const whole = interrupted(isStop, Infinity, "kill");
     assert.equal(whole.isUsed, true);
     const callsMax = Math.min(whole.calls, 80);
@@ -138,12 +138,12 @@ for (const isStop of [true, false]) {
     for (let n = 1; n <= callsMax; n++) {
       const { content, isUsed } = interrupted(isStop, n, n % 2 === 0 ? "crash" : "kill");
       assert.equal(content, whole.content, `interrupted at call ${n}`);
-      assert.equal(isUsed, true, "this one, or the one before");
+      assert.equal(isUsed, true, "neither this checkpoint nor the previous one was used");
     }
   });
 }
 
-test("a compaction that is interrupted at any disk call leaves an index that a start can use", () => {
+test("a compaction that is interrupted at any disk call leaves a usable checkpoint", () => {
   const bench = (): Bench => {
     const made = new Bench();
     made.write(100);
@@ -182,7 +182,7 @@ test("a compaction that is interrupted at any disk call leaves an index that a s
   }
 });
 
-test("after a flipped bit anywhere in the saved index, the records are read instead", () => {
+test("a bit flip anywhere in the checkpoint causes a full scan", () => {
   const bench = new Bench();
   bench.write(100);
   const content = bench.content();
@@ -204,7 +204,7 @@ test("after a flipped bit anywhere in the saved index, the records are read inst
   }
 });
 
-test("a database that was put back has no use for a newer saved index, and an older one no file", () => {
+test("an older copy of the database ignores a newer checkpoint, but uses its own", () => {
   const bench = new Bench();
   const { disk } = bench.machine;
   bench.write(50);
@@ -221,7 +221,7 @@ test("a database that was put back has no use for a newer saved index, and an ol
   disk.remove(`${FOLDER}/${olderIndex}`);
   bench.start();
   assert.equal(bench.started["with-saved-index"], false);
-  assert.equal(bench.content(), content, "the log has the rest");
+  assert.equal(bench.content(), content, "the WAL did not supply the rest");
   // With its own checkpoint, the older database loads it and then replays the WAL.
   bench.stop();
   replaceFile(disk, DATABASE, older);
@@ -231,7 +231,7 @@ test("a database that was put back has no use for a newer saved index, and an ol
   assert.equal(bench.content(), content);
 });
 
-test("a killed member reads only the records behind its saved index", () => {
+test("a killed member reads only the records after its checkpoint", () => {
   const bench = new Bench();
   bench.write(200);
   bench.world.runFor(30_000);
@@ -246,7 +246,7 @@ test("a killed member reads only the records behind its saved index", () => {
   assert.equal(bench.savedFiles().length, 1);
 });
 
-test("a disk without room for the saved index does not hinder a stop or a start", () => {
+test("a disk that is too full for the checkpoint does not prevent shutdown or startup", () => {
   for (const isFailing of [false, true]) {
     const bench = new Bench();
     const { disk } = bench.machine;
@@ -271,7 +271,7 @@ test("a disk without room for the saved index does not hinder a stop or a start"
   }
 });
 
-test("without a saved index, a compaction waits until there is one", () => {
+test("a compaction waits until there is a checkpoint", () => {
   const bench = new Bench();
   bench.write(200);
   bench.stop();
@@ -287,7 +287,7 @@ test("without a saved index, a compaction waits until there is one", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a stop in a compaction's pass over the keys saves the index", () => {
+test("a shutdown during a compaction's index pass writes a checkpoint", () => {
   const bench = new Bench();
   const write = (from: number): void => {
     const success = Array.from({ length: 100 }, (_, i) => {
@@ -308,7 +308,7 @@ test("a stop in a compaction's pass over the keys saves the index", () => {
   assert.ok(bench.world.runUntil(() => Boolean(compaction.current?.fromKey), LIMIT_MS));
   const job = compaction.current!;
   bench.stop();
-  assert.ok(job.fromKey, "the pass has not ended");
+  assert.ok(job.fromKey, "the index pass finished too early");
   bench.start();
   assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
   assert.ok(bench.world.runUntil(() => !bench.member.state.compaction.current, LIMIT_MS));
@@ -319,7 +319,7 @@ test("a stop in a compaction's pass over the keys saves the index", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a compaction on a full disk does not wait for the saved index", () => {
+test("a compaction on a full disk does not wait for a checkpoint", () => {
   const bench = new Bench();
   const { disk } = bench.machine;
   bench.write(100);
@@ -335,7 +335,7 @@ test("a compaction on a full disk does not wait for the saved index", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a defragmentation of a stopped member's database does no harm", () => {
+test("an offline defragmentation does not break the checkpoint", () => {
   const bench = new Bench();
   bench.write(200);
   bench.compact();
@@ -356,7 +356,7 @@ test("a defragmentation of a stopped member's database does no harm", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a start that is killed again and again makes progress to its end", () => {
+test("a startup that is killed repeatedly still makes progress", () => {
   const bench = new Bench();
   const STEP_RECORDS = 5000;
   // Chosen so that no step happens to end on a transaction boundary.
@@ -413,7 +413,7 @@ test("a start that is killed again and again makes progress to its end", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a compaction that proceeds without the saved index removes its file", () => {
+test("a compaction that proceeds without a checkpoint removes the stale file", () => {
   const bench = new Bench();
   const { disk } = bench.machine;
   const { roomBytes } = disk;
@@ -428,7 +428,7 @@ test("a compaction that proceeds without the saved index removes its file", () =
   }
 });
 
-test("a corrupted saved index is removed at startup", () => {
+test("a corrupted checkpoint is removed at startup", () => {
   const bench = new Bench();
   bench.write(30);
   bench.stop();
@@ -438,7 +438,7 @@ test("a corrupted saved index is removed at startup", () => {
   assert.deepEqual(bench.savedFiles(), []);
 });
 
-test("a shutdown during a periodic save saves the index again", () => {
+test("a shutdown during a periodic checkpoint writes another one", () => {
   const bench = new Bench();
   const { disk } = bench.machine;
   bench.write(30);

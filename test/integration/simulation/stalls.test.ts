@@ -148,19 +148,19 @@ class CountingClient implements HeavyClient {
   }
 }
 
-test("no request makes a member work for long without a pause", async () => {
+test("no request does unbounded work in one event-loop iteration", async () => {
   for (const list of rounds(KEYS)) {
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
       if (isHttp === true) continue;
       client.mostWork = 0;
       await run(client);
-      assert.ok(client.mostWork <= WORK_MAX, `${name}: ${client.mostWork} keys in one turn`);
+      assert.ok(client.mostWork <= WORK_MAX, `${name}: ${client.mostWork} keys in one iteration`);
     }
   }
 });
 
-test("no request makes the main thread wait for the records of a cold database", async () => {
+test("no request blocks the main thread on reads from a cold database", async () => {
   for (const list of rounds(KEYS)) {
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
@@ -168,7 +168,7 @@ test("no request makes the main thread wait for the records of a cold database",
       client.cool();
       await run(client);
       const { waitedCount } = client.disk;
-      assert.ok(waitedCount <= WAITED_MAX, `${name}: ${waitedCount} reads have waited`);
+      assert.ok(waitedCount <= WAITED_MAX, `${name}: ${waitedCount} blocking reads`);
     }
   }
 });

@@ -13,11 +13,11 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const SEEDS = [1, 2, 3, 4, 5];
 
-test("three members elect one leader and agree", () => {
+test("three members elect one leader and converge", () => {
   for (const seed of SEEDS) {
     const cluster = new SmallCluster(seed, 3);
     cluster.startAll();
-    assert.ok(cluster.awaitReady(), `seed ${seed}: all are ready`);
+    assert.ok(cluster.awaitReady(), `seed ${seed}: not all members are ready`);
     const leaders = cluster.running.filter(
       (member) => member.status.raftStatus().role === "leader",
     );
@@ -25,12 +25,12 @@ test("three members elect one leader and agree", () => {
     for (const member of cluster.running) cluster.put(member, "k", `of ${member.id}`);
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
-    assert.ok(cluster.awaitEqual(), "all have applied the same");
+    assert.ok(cluster.awaitEqual(), "the members did not converge");
     assert.equal(new Set(cluster.running.map((member) => cluster.read(member, "k"))).size, 1);
   }
 });
 
-test("any member can crash and return", () => {
+test("any member can crash and recover", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     for (let at = 1; at <= 3; at++) {
@@ -41,12 +41,12 @@ test("any member can crash and return", () => {
         const lead = rest[0]!.status.raftStatus().lead;
         return rest.some(({ id }) => id === lead) && rest[1]!.status.raftStatus().lead === lead;
       };
-      assert.ok(cluster.until(leads), "the others have a leader");
+      assert.ok(cluster.until(leads), "the remaining members have no leader");
       cluster.put(rest[0]!, "k", `${at}`);
-      assert.ok(cluster.awaitResponses(), "the others go on");
+      assert.ok(cluster.awaitResponses(), "the remaining members do not accept writes");
       assert.deepEqual(cluster.failures, []);
       cluster.start(at);
-      assert.ok(cluster.awaitEqual(), `seed ${seed}: member ${at} has caught up`);
+      assert.ok(cluster.awaitEqual(), `seed ${seed}: member ${at} did not catch up`);
       assert.equal(cluster.read(cluster.member(at), "k"), `${at}`);
     }
   }
@@ -59,19 +59,19 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
     const { disk } = cluster.world.machine(BigInt(cluster.numberOf(stuck)));
     const { syncMs } = disk;
     disk.syncMs = [60_000, 60_001];
-    cluster.put(stuck, "k", "of the old");
+    cluster.put(stuck, "k", "old leader");
     const rest = cluster.running.filter((member) => member !== stuck);
     const leads = (): boolean =>
       rest.some((member) => member.status.raftStatus().role === "leader");
     const sinceMs = cluster.world.schedule.nowMs;
-    assert.ok(cluster.until(leads), `seed ${seed}: the others have a leader`);
+    assert.ok(cluster.until(leads), `seed ${seed}: no new leader`);
     assert.ok(cluster.world.schedule.nowMs - sinceMs < 5000);
-    cluster.put(rest[0]!, "k", "of the new");
-    assert.ok(cluster.until(() => cluster.read(rest[1]!, "k") === "of the new"));
+    cluster.put(rest[0]!, "k", "new leader");
+    assert.ok(cluster.until(() => cluster.read(rest[1]!, "k") === "new leader"));
     disk.syncMs = syncMs;
     cluster.world.runFor(61_000);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: all have applied the same`);
-    assert.equal(cluster.read(stuck, "k"), "of the new");
+    assert.ok(cluster.awaitEqual(), `seed ${seed}: the members did not converge`);
+    assert.equal(cluster.read(stuck, "k"), "new leader");
   }
 });
 
@@ -111,7 +111,7 @@ test("members with slow disks elect a leader", () => {
   }
 });
 
-test("followers learn of a commit at once, and under load a few milliseconds later", () => {
+test("followers learn of a commit immediately when idle, and within milliseconds under load", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     const leader = cluster.leader!;
@@ -131,7 +131,7 @@ test("followers learn of a commit at once, and under load a few milliseconds lat
     for (let round = 0; round < 5; round++) {
       cluster.world.runFor(50);
       const aloneMs = lagMs(put());
-      assert.ok(aloneMs < 3, `seed ${seed}: ${aloneMs} ms after a put alone`);
+      assert.ok(aloneMs < 3, `seed ${seed}: ${aloneMs} ms after a single put`);
       put();
       put();
       const loadedMs = lagMs(put());
@@ -165,7 +165,7 @@ test("a follower that is far behind gets a few megabytes at a time", () => {
 /** Small limits, so that a follower needs a snapshot after being down. */
 const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
 
-test("a member that was down for long gets the database, and its watchers miss no event", () => {
+test("a member that was partitioned for a long time gets a snapshot, and its watchers miss no event", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
     const member = cluster.running.find((one) => one !== cluster.leader)!;
@@ -177,8 +177,8 @@ test("a member that was down for long gets the database, and its watchers miss n
     const { revision } = cluster.leader!.status;
     const before = member.status.appliedIndex;
     cluster.world.network.heal();
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: caught up`);
-    assert.ok(before > 0 && cluster.snapshotsOf(member).length > 0, "entries would not have done");
+    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
+    assert.ok(before > 0 && cluster.snapshotsOf(member).length > 0, "no snapshot was needed");
     assert.equal(cluster.read(member, "key399"), "value 399");
     assert.ok(cluster.until(() => revisions.at(-1) === revision));
     const all = Array.from({ length: revision - first + 1 }, (_, at) => first + at);
@@ -197,7 +197,7 @@ test("a member that was down for long gets the database, and its watchers miss n
   }
 });
 
-test("the leader saves its index again, and that comes with its database", () => {
+test("the leader sends a fresh index checkpoint with its snapshot", () => {
   const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
   const member = cluster.running.find((one) => one !== cluster.leader)!;
   const at = cluster.numberOf(member);
@@ -224,7 +224,7 @@ test("the leader saves its index again, and that comes with its database", () =>
   assert.deepEqual(cluster.failures, []);
 });
 
-test("the leader's index is loaded while its database arrives", () => {
+test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
   const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
   const member = cluster.running.find((one) => one !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
@@ -264,7 +264,7 @@ test("the leader's index is loaded while its database arrives", () => {
   assert.equal(cluster.read(member, "key399"), "value 399");
 });
 
-test("a database whose transfer breaks is not sent again from the beginning", () => {
+test("an interrupted snapshot transfer resumes instead of restarting", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
   const member = cluster.running.find((one) => one !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
@@ -282,12 +282,12 @@ test("a database whose transfer breaks is not sent again from the beginning", ()
   };
   cluster.world.network.heal();
   assert.ok(cluster.awaitEqual());
-  assert.equal(sentCount, 1, "the follower has fetched the rest");
+  assert.equal(sentCount, 1, "the snapshot was sent again");
   assert.equal(cluster.read(member, "key599"), "value 599");
   assert.deepEqual(cluster.failures, []);
 });
 
-test("the end of a transfer from an earlier term does not end the present one", () => {
+test("the end of a snapshot transfer from an earlier term does not end the current one", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
   const leader = cluster.leader!;
   const [member, other] = cluster.running.filter((one) => one !== leader) as [Member, Member];
@@ -321,7 +321,7 @@ test("the end of a transfer from an earlier term does not end the present one", 
   assert.deepEqual(cluster.failures, []);
 });
 
-test("a database that comes once more, while it is being installed, replaces nothing", () => {
+test("a duplicate snapshot that arrives during the install is ignored", () => {
   const cluster = SmallCluster.started(5, 3, SHORT_LOG);
   const member = cluster.running.find((one) => one !== cluster.leader)!;
   const at = cluster.numberOf(member);
@@ -372,7 +372,7 @@ test("a database that comes once more, while it is being installed, replaces not
   assert.deepEqual(cluster.failures, []);
 });
 
-test("a follower that misses more than the catch-up entries gets the database", () => {
+test("a follower that misses more than the catch-up entries gets a snapshot", () => {
   // As in etcd, each snapshot truncates the log in memory, however small --snapshot-count is.
   const options = { snapshotCount: 10, snapshotCatchupEntries: 5, backendBatchIntervalMs: 20 };
   const cluster = SmallCluster.started(1, 3, options);
@@ -395,7 +395,7 @@ test("a follower that misses more than the catch-up entries gets the database", 
   assert.equal(receivedCount, 1);
 });
 
-test("a snapshot survives a crash at any moment", () => {
+test("a snapshot install survives a crash at any point", () => {
   for (let seed = 1; seed <= 10; seed++) {
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
     const behind = cluster.running.findIndex((member) => member !== cluster.leader) + 1;
@@ -408,7 +408,7 @@ test("a snapshot survives a crash at any moment", () => {
       cluster.crash(behind);
     }
     const member = cluster.start(behind);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: caught up`);
+    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(member, "key299"), "value 299");
   }
 });
@@ -421,7 +421,7 @@ test("a stopping leader transfers its leadership, so no election timeout is need
     const beganMs = cluster.world.nowMs;
     cluster.stop(cluster.numberOf(leader));
     assert.ok(cluster.until(() => cluster.leader !== undefined));
-    assert.ok(cluster.world.nowMs - beganMs < 1000, "sooner than any election timeout");
+    assert.ok(cluster.world.nowMs - beganMs < 1000, "the cluster waited for an election timeout");
     cluster.put(cluster.running[0]!, "k", "v");
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
@@ -440,7 +440,7 @@ test("leadership can be transferred to any voter, but not to unknown members", (
   assert.equal(cluster.leader, other);
 });
 
-test("writes wait while their leader tries to transfer its leadership, in vain or not", () => {
+test("writes wait during a leadership transfer, whether or not it succeeds", () => {
   for (const isUp of [false, true]) {
     const cluster = SmallCluster.started(1, 3);
     const leader = cluster.leader!;
@@ -454,7 +454,7 @@ test("writes wait while their leader tries to transfer its leadership, in vain o
   }
 });
 
-test("writes wait for the next leader when theirs is removed", () => {
+test("writes wait for a new leader when the leader is removed", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     cluster.world.runFor(10_000);
@@ -475,7 +475,7 @@ test("writes wait for the next leader when theirs is removed", () => {
   }
 });
 
-test("a removed member stops for good, whether it leads or not", () => {
+test("a removed member stops permanently, whether or not it is the leader", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     cluster.world.runFor(10_000);
@@ -506,7 +506,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
     assert.ok(cluster.awaitResponses());
     const ttls: number[] = [];
     const renewal = {
-      here: () => assert.fail("it does not lead"),
+      here: () => assert.fail("the follower handled the renewal itself"),
       renewed: (ttl: number) => ttls.push(ttl),
       fail: (error: { message: string }) => assert.fail(error.message),
     };
@@ -519,7 +519,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
     const responses: (LeaseTimeToLiveResponse | undefined)[] = [];
     for (const keys of [false, true]) {
       follower.leaseForwarding.timeToLive(7n, keys, "client", {
-        here: () => assert.fail("it does not lead"),
+        here: () => assert.fail("the follower handled the request itself"),
         answered: (response) => responses.push(response && decodeLeaseTimeToLiveResponse(response)),
         fail: (error) => assert.fail(error.message),
       });
@@ -536,7 +536,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
     assert.deepEqual(keys, [[], ["leased 1", "leased 2"]]);
     assert.ok(
       cluster.until(() => !follower.state.leases.exists(7n)),
-      "it ends by itself",
+      "the lease did not expire",
     );
     follower.leaseForwarding.renew(7n, "client", renewal);
     assert.ok(cluster.until(() => ttls.length === 11));
@@ -544,7 +544,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
   }
 });
 
-test("a renewal that was sent to a lost leader reaches the next one", () => {
+test("a renewal that was forwarded to a failed leader reaches the new leader", () => {
   const cluster = SmallCluster.started(1, 3);
   const leader = cluster.leader!;
   const follower = cluster.running.find((one) => one !== leader)!;
@@ -562,7 +562,7 @@ test("a renewal that was sent to a lost leader reaches the next one", () => {
   assert.deepEqual(responses, [expected]);
 });
 
-test("a follower stores entries and votes while it installs the leader's database", () => {
+test("a follower stores entries and votes while it installs a snapshot", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
     const [behind, other] = cluster.running.filter((one) => one !== cluster.leader);
@@ -578,17 +578,21 @@ test("a follower stores entries and votes while it installs the leader's databas
     const leader = cluster.leader!;
     const { term } = leader.status;
     cluster.putMany(leader, 50, "meanwhile");
-    assert.ok(cluster.awaitResponses(), `seed ${seed}: two members go on`);
+    assert.ok(cluster.awaitResponses(), `seed ${seed}: two members do not accept writes`);
     assert.deepEqual(cluster.failures, []);
     cluster.world.runFor(10_000);
-    assert.equal(leader.status.term, term, "the leader is heard");
+    assert.equal(leader.status.term, term, "an election took place");
     assert.ok(returned.status.appliedIndex < leader.status.appliedIndex);
     if (seed % 2 === 0) {
       cluster.crash(at);
       cluster.start(at);
     } else returned.mvcc.pins.remove(1);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: caught up`);
+    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(cluster.member(at), "meanwhile49"), "value 49");
-    assert.equal(cluster.snapshotsOf(cluster.member(at)).length, 1, "one snapshot was enough");
+    assert.equal(
+      cluster.snapshotsOf(cluster.member(at)).length,
+      1,
+      "more than one snapshot was needed",
+    );
   }
 });

@@ -17,7 +17,7 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 /** A day's load is compressed into four hours, because idle time is slow to simulate. */
 const DAY_MS = 4 * 3600_000;
 const MIB = 1024 ** 2;
-const isTold = process.env["AUTO_MAINTENANCE_STORY"] === "1";
+const isTold = process.env["AUTO_MAINTENANCE_VERBOSE"] === "1";
 
 /** Coarse ticks, because a month of heartbeats would take most of the CPU time. */
 const OPTIONS: Partial<MemberOptions> = {
@@ -49,7 +49,7 @@ export class Story {
     const { world } = this.cluster;
     assert.ok(
       world.runUntil(() => this.cluster.leader !== undefined, 3600_000),
-      "there is a leader",
+      "no leader was elected",
     );
     world.runFor(3600_000);
     this.#propose(RequestField.LeaseGrant, encodeLeaseGrantRequest({ id: 77n, ttl: 3600 }));
