@@ -1,4 +1,4 @@
-// Starts that must fail with one clear line and an exit code, and must damage nothing.
+// A failed startup must log one clear line, exit with an error code, and leave the data unchanged.
 
 import assert from "node:assert/strict";
 import {
@@ -107,7 +107,7 @@ test("a torn end of the log is repaired, with a warning", async () => {
     while (all[end - 1] === 0) end--;
     const torn = Buffer.alloc(all.length);
     all.copy(torn, 0, 0, end);
-    // Only the length of a record of 1,000 bytes, without the record.
+    // Write the length prefix of a 1,000-byte record, but not the record.
     torn.writeUInt32LE(1000, Math.ceil(end / 8) * 8);
     writeFileSync(wal, torn);
   });
@@ -139,7 +139,7 @@ test("a data directory that is used by another member of ours or of etcd is refu
     const holder = await MemberProcess.start(program, dataDir, ports);
     const words = await failedStart(dataDir, free, [], OUR_ETCD);
     assert.match(words, /another process has it open/);
-    // It needs a file that a start removes if it finds it in an unused directory.
+    // Defragmentation needs a temporary file, which startup removes from an unused directory.
     await holder.client.maintenance.defragment();
     await holder.client.kv.put({ key: bytes("still"), value: bytes("served") });
     await holder.stop();
@@ -202,7 +202,7 @@ test("a data directory that cannot be created or read is refused", async () => {
   assert.match(await refused(join(root, "file"), ports), /not a directory/);
 });
 
-/** Writes a program that starts our etcd without root's capabilities: root may write everywhere. */
+/** Returns a command that runs Quorate without root's capabilities, so that file modes apply. */
 function withoutPowers(): string {
   if (process.getuid!() !== 0) return OUR_ETCD;
   const script = join(root, "powerless.sh");

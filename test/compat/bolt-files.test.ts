@@ -1,4 +1,4 @@
-// bbolt's own tools read files that we wrote, and ours read files that bbolt wrote.
+// Checks file format compatibility with bbolt in both directions, using bbolt's and etcd's tools.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -317,7 +317,7 @@ test("every damage that bbolt's check reports is reported by ours", () => {
     const at = page * 4096 + random.below(64);
     bytes[at]! ^= 1 << random.below(8);
     writeFileSync(path, bytes);
-    // Some kinds of damage make bbolt's check run forever.
+    // Some corruptions make bbolt's check run forever.
     const check = (timeout: number) =>
       spawnSync(bbolt, ["check", path], { encoding: "utf8", timeout });
     let theirs = check(2000);
@@ -327,7 +327,7 @@ test("every damage that bbolt's check reports is reported by ours", () => {
       sizeBytes: () => bytes.length,
     };
     const ours = checkState(source, meta);
-    // The machine may have been too busy.
+    // The timeout may have been caused by a busy host.
     if (theirs.status === null && ours.length === 0) theirs = check(TOOL_TIMEOUT_MS / 10);
     if (theirs.status === 0) continue;
     // Only bbolt reads the freelist; we find free pages by walking the tree.

@@ -1,5 +1,5 @@
-// Our client while its member restarts: watches resume where they were, the session keeps its lock,
-// and calls reconnect by themselves.
+// Restarts a member under our client. Watches must resume without a gap, the session must keep its
+// lock, and calls must reconnect automatically.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,5 +1,5 @@
-// The kernel does not deliver a signal to process 1 of a container unless it has a handler, so a
-// member that is still starting needs one. `docker stop` sends SIGTERM and kills after ten seconds.
+// The kernel delivers a signal to a container's PID 1 only if it has a handler, so a member needs
+// one even during startup. `docker stop` sends SIGTERM, and SIGKILL ten seconds later.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
@@ -11,13 +11,13 @@ import { after, test } from "node:test";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "../support/member-process.ts";
 import { freePort, freePorts } from "../support/ports.ts";
 
-/** Docker's limit before it kills a container; every stop here should take far less. */
+/** Docker's grace period. Every shutdown here should take far less. */
 const STOP_LIMIT_MS = 10_000;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-container-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Runs the member as process 1 of a namespace, as root or as any user. */
+/** Runs the member as PID 1 of a new namespace. Does not need root. */
 function contain(flags: readonly string[]): ChildProcess {
   const isRoot = process.getuid!() === 0;
   const namespaces = ["--pid", "--fork", "--mount-proc", "--kill-child"];
@@ -39,7 +39,7 @@ async function until(container: ChildProcess, words: RegExp): Promise<void> {
   });
 }
 
-/** Sends the signal to process 1, the only child of `unshare`, and returns the exit code. */
+/** Sends the signal to PID 1, the only child of `unshare`, and returns the exit code. */
 async function stopped(container: ChildProcess, signal: string): Promise<number | null> {
   const ended = new Promise<number | null>((resolve) => {
     container.removeAllListeners("exit").once("exit", (code) => resolve(code));
@@ -52,7 +52,7 @@ async function stopped(container: ChildProcess, signal: string): Promise<number 
 }
 
 interface Stage {
-  /** The log line that shows that the start has reached this point. */
+  /** The log line that shows that startup has reached this stage. */
   readonly words: RegExp;
   readonly flags: (peer: string) => Promise<readonly string[]>;
 }
@@ -62,7 +62,7 @@ after(() => {
   for (const server of silent) server.close();
 });
 
-/** Returns the address of a program that accepts connections and never answers. */
+/** Returns the URL of a server that accepts connections and never responds. */
 async function silentUrl(): Promise<string> {
   const port = await freePort();
   silent.push(createServer().unref().listen(port, "127.0.0.1"));

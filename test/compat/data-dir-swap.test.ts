@@ -1,5 +1,5 @@
-// Moves a data directory from our server to etcd and back, twice, under a varied history. After
-// each move the new server must return the same hashes as the one before.
+// Moves a data directory with a varied history from Quorate to etcd and back. After each move, the
+// new server must return the same hashes as the previous one.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -19,9 +19,7 @@ const OPERATIONS = scaled(3000, 10_000);
 const root = mkdtempSync(join(tmpdir(), "quorate-swap-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/**
- * Returns the current hash and revision, and the hashes at some older revisions that still exist.
- */
+/** Returns the current revision and hash, and the hashes of a few uncompacted older revisions. */
 async function hashes(client: Client): Promise<unknown[]> {
   const now = await client.maintenance.hashKV({ revision: 0 });
   const all: unknown[] = [now.header!.revision, now.hash, now.compactRevision];

@@ -1,5 +1,5 @@
-// The whole table of flags. Every flag exists. With a value that etcd accepts, a member runs. With
-// a value that etcd refuses, ours fails with the same exit code and the same words.
+// Checks every etcd flag. A member must start with any value that etcd accepts, and must fail with
+// etcd's exit code and message for any value that etcd rejects.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -45,7 +45,7 @@ test("the proxies have every flag of etcd's", () => {
   }
 });
 
-/** How many flags are tried at the same time: the programs wait more than they compute. */
+/** How many cases run concurrently. The processes mostly wait, so this can exceed the cores. */
 const AT_ONCE = 4;
 
 async function differences(
@@ -70,12 +70,12 @@ async function differences(
   return found;
 }
 
-/** How many flags one start takes: few starts, and rarely two flags that exclude each other. */
+/** Batching saves startups, and batches of this size rarely contain conflicting flags. */
 const FLAGS_AT_ONCE = 12;
 
 /**
- * Returns the flags with which ours or etcd does not run. Starts both with all flags at once; if
- * one of them does not run, tries each half by itself, since flags can also exclude each other.
+ * Returns the flags with which Quorate or etcd fails to start. Tries all of them together, and
+ * bisects on failure because flags can also conflict with each other.
  */
 async function refused(cases: readonly (readonly string[])[]): Promise<string[]> {
   const found = await differences([cases.flat()], (ours, theirs) => ours.runs && theirs.runs);

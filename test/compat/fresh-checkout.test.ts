@@ -1,5 +1,5 @@
-// A fresh checkout on a machine that has only Node and npm: PATH contains three programs (npm
-// itself needs a shell).
+// Tests a fresh checkout on a host that has only Node.js and npm. PATH contains just these two and
+// the shell that npm needs.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
@@ -45,7 +45,7 @@ interface Started {
   said(): string;
 }
 
-/** Runs a command in the checkout until the member answers. */
+/** Runs a command in the checkout, and waits until the member is serving. */
 async function start(command: readonly string[], env: NodeJS.ProcessEnv): Promise<Started> {
   const [program = "", ...first] = command;
   const args = [...first, ...memberFlags(join(root, "data"), ports)];

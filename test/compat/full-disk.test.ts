@@ -1,8 +1,8 @@
-// A disk that is full when a member starts, or fills up while it runs. The member logs one line and
-// exits, nothing is damaged, and once there is space again every acknowledged write is there.
+// Tests a disk that is full at startup or fills up later. The member must log one line and exit
+// without corrupting anything, and must have every acknowledged write once space is available.
 //
-// A really full disk needs a mount namespace. Where the system does not allow one, these tests fail
-// and say so. The last test limits the size of files instead, which needs no permission.
+// Most tests need a mount namespace, and fail with an explanation if the kernel does not allow one.
+// The file size limit test needs no privileges.
 
 import assert from "node:assert/strict";
 import {
@@ -65,7 +65,7 @@ async function writeUntilTheEnd(client: Client, prefix: string): Promise<Set<str
   return acknowledged;
 }
 
-/** Writes until the member exits, which may happen before it answers any request. */
+/** Writes until the member exits, which may happen before it serves any request. */
 async function load(ports: Ports, ended: Promise<unknown>): Promise<void> {
   const url = `http://127.0.0.1:${ports.client}/v3/kv/put`;
   const value = Buffer.from(VALUE).toString("base64");
@@ -113,9 +113,7 @@ interface Place {
   readonly flags: readonly string[];
 }
 
-/**
- * Fills the disk under load, checks that a restart fails, frees space and checks that it succeeds.
- */
+/** Fills the disk under load, frees space, and checks that a restart loses no write. */
 async function badDay(place: Place, makeRoom: () => string): Promise<string> {
   const { program, dataDir, outside, ports, flags } = place;
   const member = await MemberProcess.start(program, dataDir, ports, flags);
@@ -265,10 +263,9 @@ test("a file system that is read-only, or becomes so", async () => {
   }
 });
 
-/** Writes a program that limits the size of files, so that writes fail as on a full disk. */
+/** Writes a wrapper script that limits file sizes, so that writes fail as on a full disk. */
 function limited(script: string, kibibytes: number): string {
-  // `ulimit -f` counts blocks of 512 bytes in a POSIX shell such as dash or busybox, 1,024 in
-  // others.
+  // In a POSIX shell such as dash or busybox, `ulimit -f` counts 512-byte blocks.
   const limit = `ulimit -f ${kibibytes * 2}`;
   writeFileSync(script, `#!/bin/sh\n${limit}\nexec '${OUR_ETCD}' "$@"\n`);
   chmodSync(script, 0o755);

@@ -1,5 +1,5 @@
-// Go's concurrency package and ours interoperate: both compete for the same lock, election and
-// transaction keys, on our server and on etcd's.
+// Checks that our concurrency recipes interoperate with clientv3/concurrency. Both compete for the
+// same locks, elections and STM keys, on Quorate and on etcd.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -45,7 +45,7 @@ async function numberAt(client: Client, key: string): Promise<number> {
   return kvs[0] === undefined ? 0 : Number(text(kvs[0].value));
 }
 
-/** Resolves when a second client waits behind the holder. */
+/** Resolves when a second client is queued behind the holder. */
 async function untilTwo(client: Client, prefix: string): Promise<void> {
   const range = { key: bytes(`${prefix}/`), rangeEnd: bytes(`${prefix}0`), countOnly: true };
   const areTwo = async (): Promise<boolean> => (await client.kv.range(range)).count === 2;

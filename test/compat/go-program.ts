@@ -1,4 +1,4 @@
-// Runs the Go program of this folder as a child process that reads and writes lines.
+// Runs go/main.go as a child process and exchanges lines with it.
 
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
@@ -49,7 +49,7 @@ export class GoProgram {
     return this.next();
   }
 
-  /** Kills the program like a crash would: its session lives on until the TTL ends. */
+  /** Kills the program, as in a crash. Its session remains until the lease expires. */
   async kill(): Promise<void> {
     if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
     const ended = new Promise((resolve) => this.#child.once("exit", resolve));

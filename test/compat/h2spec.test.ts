@@ -1,5 +1,5 @@
-// Runs h2spec, an independent conformance test for HTTP/2, against our server, with all its cases
-// and in strict mode. It is a Go program, built from the module that h2spec/ pins.
+// Runs all cases of h2spec, an independent HTTP/2 conformance suite, in strict mode against our
+// server. h2spec/go.mod pins its version.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -10,7 +10,7 @@ import { ClientServer } from "../../src/net/server/server.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 
 const TESTS = 146;
-/** h2spec opens one stream more than allowed; a low limit makes that quick. */
+/** h2spec opens one stream more than the limit, so a low limit keeps the test fast. */
 const STREAMS_MAX = 100;
 const RUN_TIMEOUT_MS = 600_000;
 

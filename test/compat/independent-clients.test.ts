@@ -1,4 +1,4 @@
-// Third-party clients from their package registries, against our server process.
+// Runs third-party Python and Node.js clients, installed from their registries, against a member.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -26,8 +26,7 @@ function run(program: string, args: string[], cwd: string = root): string {
   return result.stdout;
 }
 
-// Tests keys, a lease whose end deletes its key, a watch, and a lock that a second client cannot
-// get.
+// Tests keys, lease revocation, a watch, and a contended lock.
 const ETCD3GW = `
 import sys, threading
 sys.path.insert(0, sys.argv[1])

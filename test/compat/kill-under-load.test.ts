@@ -1,6 +1,5 @@
-// Runs kill -9 at random moments under load. After the restart every acknowledged write must be
-// there, in the order that the server reported, and the database must be consistent.
-// QUORATE_KILL_ROUNDS sets the number of rounds.
+// Kills a member with SIGKILL at random points under load. After the restart, every acknowledged
+// write must be present at its reported revision. QUORATE_KILL_ROUNDS sets the number of rounds.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,6 +1,6 @@
-// A member with the flags of a kubeadm static pod and certificates made by openssl, ours and
-// etcd's. Both command lines send the requests of kubeadm's probe; answers and errors must be the
-// same.
+// Starts Quorate and etcd with the flags of a kubeadm static pod and certificates from openssl.
+// Both etcdctl implementations send kubeadm's health probe to both servers, and all responses and
+// errors must match.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, execFileSync, spawn } from "node:child_process";
@@ -129,7 +129,7 @@ interface Question {
   readonly host?: string;
   readonly authority?: string;
   readonly identity?: string;
-  /** A command that is refused retries until then. Default: 3 s. */
+  /** How long a rejected command retries. Default: 3 s. */
   readonly timeout?: string;
 }
 
@@ -170,8 +170,8 @@ async function ask(program: string, port: number, question: Question): Promise<s
     ...[...args, ...own, `--command-timeout=${timeout}`, "endpoint", "health"],
   ]);
   const error = /latest balancer error: (.*)"\}/.exec(stderr)?.[1] ?? "";
-  // With TLS 1.3 a client learns late that its certificate was refused; Go's is already writing by
-  // then.
+  // With TLS 1.3, a client learns that its certificate was rejected only after the handshake. Go's
+  // client is already writing by then.
   const isLate = /error reading server preface|write tcp/.test(error);
   const why = isLate ? "refused after the handshake" : error;
   const response = (

@@ -1,5 +1,6 @@
-// A large transaction refuses itself with an error (src/client/rpc/commit-once.ts). Every member
-// must come to that result, also one that skips the reads of a transaction that it does not answer.
+// A large transaction guards against being applied twice by failing with an error
+// (src/client/rpc/commit-once.ts). Every member must reach that result, even one that skips the
+// transaction's reads because it has no client to respond to.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

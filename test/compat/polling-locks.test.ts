@@ -1,7 +1,7 @@
-// A client that polls a lock. Of two Go processes, one holds the lock and the other calls TryLock
-// repeatedly. Each failed TryLock is a put and a delete, so the log of an otherwise idle cluster
-// grows. A client that watches the lock instead adds nothing to the log. When the holder dies, the
-// waiter gets the lock as soon as the lease has expired, and not before.
+// Compares polling for a lock with watching it. One Go process holds the lock while another calls
+// TryLock repeatedly. Each failed TryLock is a put and a delete, so the log of an otherwise idle
+// cluster grows, whereas a watching client adds nothing. If the holder dies, the waiter gets the
+// lock when the lease expires, and no earlier.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -14,10 +14,10 @@ import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { GoProgram, goProgram } from "./go-program.ts";
 
-/** The original report polls every 5 s; the test counts polls, so it can be faster. */
+/** The original bug report polls every 5 s. The test counts polls, so it can poll faster. */
 const POLL_EVERY_MS = 50;
 const POLLS = 10;
-/** Short, but long enough for a few renewals: the client renews after each third of it. */
+/** Short, but long enough for a few renewals, which happen at a third of the TTL. */
 const TTL_SECONDS = 3;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-polling-"));
@@ -43,7 +43,7 @@ function leftOf(lease: string): Promise<number> {
   return member.client.lease.leaseTimeToLive(request).then(({ ttl }) => ttl);
 }
 
-/** Resolves when the holder has renewed its lease, that is, when the remaining time has grown. */
+/** Resolves when the lease's remaining TTL increases, which means that it was renewed. */
 async function untilRenewed(lease: string): Promise<void> {
   for (let left = await leftOf(lease), next = left; next <= left; ) {
     left = next;
@@ -64,8 +64,8 @@ test("each failed TryLock of a Go program adds a put and a deletion to the log",
     assert.ok(now >= applied + 2 * poll, `${applied}, and after ${poll} polls ${now}`);
   }
   await poller.kill();
-  // The poller may have died between its put and its deletion. When its key expired, the waiter of
-  // the next test would wake up and try again.
+  // The poller may have died between its put and its delete. The key's expiry would then wake up
+  // the next test's waiter.
   await member.client.lease.leaseRevoke({ id: BigInt(`0x${poller.lease}`) });
 });
 

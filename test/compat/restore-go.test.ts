@@ -1,4 +1,4 @@
-// Backups between etcd and us: each restores what the other saved, with the same checksums.
+// Checks that our etcdutl handles etcd's backups and data directories with the same results.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -1,5 +1,5 @@
-// Runs a session with common command-line tools, once on stock etcd and once on our server. The
-// output may only differ in ids, times and sizes, which the recorder replaces with placeholders.
+// Runs a session with the stock CLI tools, once against etcd and once against Quorate. The output
+// may differ only in IDs, times and sizes, which are replaced with placeholders.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -7,7 +7,7 @@ import { compareTranscripts, showDifference } from "./golden/compare.ts";
 import type { Item } from "./golden/transcript.ts";
 import { type ClientVersion, record } from "./session/record.ts";
 
-/** Compares a second time if there is a difference: on a busy machine a command may time out. */
+/** Compares a second time after a difference, because a command may time out on a busy host. */
 async function compare(name: string, client: ClientVersion, isAgain = false): Promise<Item[]> {
   const theirs = await record(name, "stock", client);
   const ours = await record(name, "ours", client);

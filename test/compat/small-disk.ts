@@ -1,7 +1,7 @@
-// A file system of a chosen size that a test can enlarge or make read-only. It lives in its own
-// mount namespace, so it disappears however the test ends, and it does not need root.
+// A tmpfs that a test can fill, resize or make read-only. It lives in its own mount namespace, so
+// it needs no root privileges and disappears however the test ends.
 //
-//   holder: unshare ─► mount ─► waits until its input closes; the file system ends with it
+//   holder: unshare ─► mount ─► keeps the namespace alive until its stdin closes
 //   member: nsenter ─► exec etcd, with the same process id
 
 import assert from "node:assert/strict";
@@ -16,7 +16,10 @@ export class SmallDisk {
   readonly outside: string;
   readonly #holder: ChildProcess;
 
-  /** Mounts a new file system. @throws Error where the system allows no namespaces */
+  /**
+   * Mounts a new file system.
+   * @throws Error if the kernel does not allow mount namespaces
+   */
   static async mount(path: string, sizeBytes: number): Promise<SmallDisk> {
     mkdirSync(path, { recursive: true });
     const isRoot = process.getuid?.() === 0;
@@ -69,7 +72,7 @@ export class SmallDisk {
   }
 
   #remount(option: string): void {
-    // With a source, mount(8) does not repeat the other options, which a namespace may refuse.
+    // With a source, mount(8) does not repeat the other options, which a namespace may reject.
     const mount = ["mount", "-o", `remount,${option}`, "none", this.path];
     const [program, ...args] = [...this.#enter(), ...mount];
     const result = spawnSync(program!, args, { encoding: "utf8" });

@@ -13,7 +13,7 @@ interface StockPrograms {
   readonly etcdutl: string;
 }
 
-/** Returns the server of that version with the command line of 3.7. */
+/** Returns that version of the server, with etcdctl and etcdutl 3.7. */
 export function stockPrograms(set: "3.6" | "3.7"): StockPrograms {
   const { etcdctl, etcdutl } = stockBinaries("3.7");
   return { etcd: stockBinaries(set)["etcd"]!, etcdctl: etcdctl!, etcdutl: etcdutl! };
@@ -27,7 +27,7 @@ export class StockEtcd {
   #process: ChildProcess | undefined;
   #output = "";
 
-  /** Uses free ports and a data directory below `root`. */
+  /** Uses free ports and a data directory under `root`. */
   static async make(programs: StockPrograms, root: string): Promise<StockEtcd> {
     return new StockEtcd(programs, mkdtempSync(join(root, "data-")), await freePorts());
   }

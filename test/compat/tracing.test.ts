@@ -1,4 +1,4 @@
-// etcd's own traces of the calls whose traces the member's test compares with the same file.
+// Checks the golden traces of test/integration/process/tracing.test.ts against stock etcd.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";

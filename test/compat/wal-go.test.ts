@@ -1,4 +1,4 @@
-// etcd and our server read each other's write-ahead logs and append to them.
+// Checks that etcd and Quorate can read and append to each other's WALs.
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";

@@ -1,7 +1,7 @@
-// Authentication in clusters that mix our members with Go's. Each member leads once while users
-// change and send requests to any member; a token is valid on all of them. At the end all members
-// have the same keys and, byte for byte, the same users, roles and auth revision. That includes
-// members that refused some of the requests, and the next program to open the data directory.
+// Tests authentication in mixed Quorate and etcd clusters. Each member leads once while users are
+// changed and send requests to any member, with tokens that are valid on all members. All members
+// must end up with the same keys and byte-identical users, roles and auth revision, even those that
+// rejected some of the requests. The auth state must also survive a switch of binaries.
 
 import { strict as assert } from "node:assert";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -49,7 +49,7 @@ class Users {
       const clients = members.map(({ endpoint }) => new Client({ endpoints: [endpoint], token }));
       this.#byUser.set(name, clients);
       this.#clients.push(...clients);
-      // Use the token immediately, also on members that have not applied the login yet.
+      // Use the token immediately, even on members that have not applied the login yet.
       await Promise.all(clients.map((client, at) => useToken(client, members[at]!)));
     }
   }
@@ -64,8 +64,8 @@ class Users {
 }
 
 /**
- * Our members wait until they know the token. Go's wait for the entry before the login, so they may
- * refuse the token for a moment.
+ * Quorate waits until it has applied the login. etcd waits only for the entry before it, so it may
+ * briefly reject the token.
  */
 async function useToken(client: Client, { make }: MixedMember): Promise<void> {
   const isAccepted = async (): Promise<boolean> => {

@@ -1,5 +1,5 @@
-// Our members join clusters of Go's and the other way round, as voters and as learners that are
-// promoted later. Removed members exit by themselves.
+// Quorate members join etcd clusters and vice versa, as voters and as learners that are promoted
+// later. Removed members must exit by themselves.
 
 import { strict as assert } from "node:assert";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -14,10 +14,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 const OPERATIONS = 300;
 
-/**
- * The existing members, and the one that joins. Go's 3.6 cannot join a cluster whose members are
- * all newer.
- */
+/** The existing members and the joining one. etcd 3.6 cannot join a cluster of newer members. */
 const pairs: readonly (readonly [readonly Make[], Make])[] = [
   [["3.6"], "ours"],
   [["ours"], "3.7"],

@@ -1,5 +1,6 @@
-// Our lease checkpoints travel in an entry that etcd applies as a no-op (server/leases/clock.ts).
-// If a Go member rejected that entry, it would panic in the middle of a migration.
+// Our lease checkpoints are carried in an entry that etcd applies as a no-op
+// (server/leases/clock.ts). If etcd rejected that entry, it would panic in the middle of a
+// migration.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,6 +1,6 @@
-// Migrates a cluster of Go etcd to ours and back, one member at a time, each on its own data
-// directory, while clients write and read through all members. The history that the clients saw
-// must be linearizable, so no acknowledged write is lost and no read is wrong.
+// Migrates a cluster from etcd to Quorate and back, one member at a time and in place, under read
+// and write load. The client history must be linearizable, so no acknowledged write is lost and no
+// read is stale.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -29,7 +29,7 @@ const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 const root = mkdtempSync(join(tmpdir(), "quorate-migration-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** A 3.6 cluster cannot be migrated back: by then the cluster version is newer. */
+/** A 3.6 cluster cannot be migrated back, because its cluster version has risen by then. */
 for (const [version, goesBack] of [
   ["3.7", true],
   ["3.6", false],

@@ -1,5 +1,5 @@
-// Our members and Go's in one cluster, each leading once, under a varied load: at the end all have
-// the same data. Both kinds send snapshots to each other, and members leave and return.
+// Runs Quorate and etcd members in one cluster under a mixed workload, with leadership transfers,
+// snapshots in both directions and restarts. All members must end up with the same data.
 
 import { strict as assert } from "node:assert";
 import { mkdtempSync, rmSync } from "node:fs";

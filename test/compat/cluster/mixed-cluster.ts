@@ -1,5 +1,5 @@
-// A cluster that mixes our members with those of two versions of Go's etcd. Tests can add, stop and
-// restart members, and check at any moment that all have the same data.
+// A cluster that mixes Quorate with two versions of etcd. Tests can add, stop and restart members,
+// and check at any point that all have the same data.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync } from "node:fs";
@@ -26,7 +26,7 @@ export class MixedMember {
   readonly make: Make;
   readonly dataDir: string;
   readonly ports: Ports;
-  /** A learner answers only a few requests, such as Status. */
+  /** A learner serves only a few methods, such as Status. */
   isLearner = false;
   readonly peerUrl: string;
   #process: MemberProcess | null = null;
@@ -102,7 +102,7 @@ export class MixedCluster {
     this.#flags = flags;
   }
 
-  /** Starts a new cluster; resolves when all members answer. `--peer-…` flags turn on TLS. */
+  /** Starts a new cluster and waits for all members. Any `--peer-…` flag enables peer TLS. */
   static async start(
     directory: string,
     makes: readonly Make[],
@@ -127,7 +127,7 @@ export class MixedCluster {
     return this.running.filter(({ isLearner }) => !isLearner);
   }
 
-  /** Returns a client of all running voters. */
+  /** Returns a client for all running voters. */
   connect(): Client {
     return new Client({ endpoints: this.#voters.map(({ endpoint }) => endpoint) });
   }
@@ -141,7 +141,7 @@ export class MixedCluster {
     const member = await this.#place(make);
     const client = this.connect();
     try {
-      // The leader refuses the change until members have been connected for some seconds.
+      // The leader rejects the change until the members have been connected for a few seconds.
       await eventually(() =>
         client.cluster.memberAdd({ peerURLs: [member.peerUrl], isLearner }).then(() => true),
       );
@@ -260,9 +260,7 @@ export async function eventually(isDone: () => Promise<boolean>): Promise<void> 
   }
 }
 
-/**
- * Runs `work` with a cluster in its own directory below `root`, and closes the cluster afterwards.
- */
+/** Runs `work` with a cluster in a new directory under `root`, then closes the cluster. */
 export async function withCluster(
   root: string,
   makes: readonly Make[],

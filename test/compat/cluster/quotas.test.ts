@@ -1,6 +1,6 @@
-// Prefix quotas in a cluster with a Go member. Quotas are stored as ordinary keys, so the Go member
-// replicates them; our members enforce them. Writes that the Go member accepts over the quota must
-// not make the members' data diverge.
+// Tests prefix quotas in a cluster with an etcd member. Quotas are ordinary keys, so etcd
+// replicates them, but only Quorate enforces them. Writes that etcd accepts over the quota must not
+// make the members diverge.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -50,7 +50,7 @@ test("our members enforce prefix quotas in a cluster with a Go member, and all d
       await put(ours, "/jobs/2");
       await put(ours, "/other/1");
     }
-    // The Go member does not check quotas, so it accepts this put, and our members apply it.
+    // etcd does not check quotas, so it accepts this put, and our members apply it.
     await put(ofGo, "/jobs/3");
     await settled(clients);
     await compareMembers(cluster);

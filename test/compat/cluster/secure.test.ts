@@ -1,5 +1,5 @@
-// A cluster of our members and Go's with TLS on all ports: each leads once, all have the same data,
-// and all refuse the same clients.
+// Runs a mixed cluster with TLS on all ports. Each member leads once, all must have the same data,
+// and all must reject the same clients.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -61,7 +61,7 @@ async function makeLeader(cluster: SecureCluster, member: SecureMember): Promise
 async function hashes(cluster: SecureCluster): Promise<Set<number>> {
   const all = cluster.members.map((member) => cluster.connect(member));
   try {
-    // A linearizable read at each member must return what was written.
+    // A linearizable read makes each member apply everything that was written.
     const responses = await Promise.all(all.map(({ kv }) => kv.range({ key: Buffer.from("x") })));
     const revision = responses[0]!.header!.revision;
     const found = await Promise.all(all.map((one) => one.maintenance.hashKV({ revision })));

@@ -1,5 +1,5 @@
-// A member is down while the others run out of space and recover. It then finds the alarm and its
-// deactivation in the log, and accepts writes like the others.
+// One member is down while the others exhaust the quota and recover. It then replays the alarm and
+// its deactivation from the log, and must accept writes like the others.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -92,8 +92,8 @@ for (const [name, third] of [
       await away.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
       const { kvs } = await clients[2]!.kv.range({ key: bytes("filled") });
       assert.equal(kvs[0]!.value.length, VALUE.length);
-      // Its file is as large as those of the others were. So it may have raised its own alarm
-      // while it caught up, and the next put could raise one.
+      // Its file has not been defragmented, so it may have raised its own alarm while catching up,
+      // or may do so on the next put.
       const { alarms } = await clients[2]!.maintenance.alarm({ action: AlarmAction.GET });
       assert.ok(alarms.every(({ memberID }) => memberID === away.place.id));
       await clients[2]!.maintenance.defragment();

@@ -1,4 +1,4 @@
-// Our members and Go's authenticate each other with certificates.
+// Quorate and etcd members authenticate each other with mutual TLS.
 
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -13,7 +13,7 @@ const DAY_MS = 24 * 3600 * 1000;
 const root = mkdtempSync(join(tmpdir(), "quorate-tls-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Creates one self-signed certificate that all members use, also as the authority. */
+/** Creates one self-signed certificate that serves as the CA and as every member's identity. */
 function certificate(): { readonly certFile: string; readonly keyFile: string } {
   const nowMs = Date.now();
   const { cert, key } = makeSelfCert({

@@ -1,6 +1,6 @@
-// Random changes of users, roles and permissions. There are few names, so that requests conflict,
-// and many ranges on few keys, because etcd finds only the first of several ranges with the same
-// key.
+// Generates random changes to users, roles and permissions. There are few names, so that requests
+// conflict. There are many ranges on few keys, because etcd finds only the first of several ranges
+// with the same start key.
 
 import fc from "fast-check";
 import type { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
@@ -67,7 +67,7 @@ const rare = [
   call(
     Auth.UserDelete,
     encodeAuthUserDeleteRequest,
-    // Leaves out users whose password the test still needs.
+    // Excludes users whose password the test still needs.
     fc.record({ name: fc.constantFrom("root", "cy", "dé", "") }),
   ),
 ];

@@ -1,5 +1,5 @@
-// Sends the same changes of users and roles, and the same requests of these users, to both servers.
-// Compares who may do what, the errors, and the order in which permissions are stored.
+// Sends the same auth changes, and the same requests from the affected users, to both servers.
+// Compares authorization decisions, errors, and the order in which permissions are stored.
 
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";

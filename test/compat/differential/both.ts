@@ -1,5 +1,5 @@
-// Stock etcd and our server side by side, each on an empty directory. QUORATE_DIFFERENTIAL_RUNS
-// sets how many rounds to run, each with the next seed.
+// Runs stock etcd and Quorate side by side, each on an empty directory. QUORATE_DIFFERENTIAL_RUNS
+// sets the number of rounds, which use consecutive seeds.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -22,7 +22,7 @@ interface Both {
 const RUNS = Number(process.env["QUORATE_DIFFERENTIAL_RUNS"] ?? scaled(1, 2));
 /** Per-commit runs use a fixed seed, so that a newly found difference does not block other work. */
 const FIRST_SEED = scaled(1, SEED);
-/** A round takes some seconds, and more on a busy machine. */
+/** A round takes a few seconds, or much longer on a busy host. */
 const TIMEOUT_MS = 600_000;
 const FAULTS_MAX = 20;
 

@@ -1,5 +1,5 @@
-// Sends the same random calls to both servers, one after the other. They must return the same bytes
-// and the same errors, and show a watcher the same history at the end. etcd is the reference.
+// Sends the same sequence of random calls to both servers, with etcd as the reference. They must
+// return the same bytes and errors, and end up with the same watch history.
 
 import assert from "node:assert/strict";
 import fc from "fast-check";

@@ -1,5 +1,5 @@
-// The history that a watcher receives, event by event. Responses are not compared, because the
-// servers may split the events differently.
+// Reads the history that a watcher receives, event by event. Responses are not compared, because
+// the servers may batch events differently.
 
 import type { Client } from "../../../src/client/rpc/client.ts";
 import { encodeEvent } from "../../../src/wire/generated/messages/kv.ts";

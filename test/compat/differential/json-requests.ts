@@ -1,5 +1,5 @@
-// Random bodies for the JSON gateway: field names in both spellings, numbers and bytes in every
-// form that JSON clients use, and some values that a server must reject.
+// Generates random bodies for the JSON gateway: field names in both spellings, numbers and bytes in
+// every form that JSON clients use, and some invalid values.
 
 import fc from "fast-check";
 import { oddly } from "./oddly.ts";
@@ -11,7 +11,7 @@ export interface JsonCall {
 
 const KEYS = ["a", "b", "ab", "\xff", "k\xfb\xff", ""];
 
-/** Standard or URL-safe base64, with or without padding; sometimes not base64 at all. */
+/** Standard or URL-safe base64, with or without padding, and occasionally invalid. */
 const key = oddly(
   fc
     .tuple(fc.constantFrom(...KEYS), fc.constantFrom("base64", "base64url" as const), fc.boolean())

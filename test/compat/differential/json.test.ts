@@ -1,4 +1,4 @@
-// Sends the same random bodies to both JSON gateways: answers and errors must match to the letter.
+// Sends the same random bodies to both JSON gateways. Responses and errors must match exactly.
 
 import fc from "fast-check";
 import { testBoth } from "./both.ts";

@@ -1,6 +1,6 @@
 import fc from "fast-check";
 
-/** Picks a usual value `weight` times as often as an odd one. */
+/** Picks a typical value `weight` times as often as an edge case. */
 export function oddly<T>(
   usual: fc.Arbitrary<T>,
   odd: fc.Arbitrary<T>,

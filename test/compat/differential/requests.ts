@@ -1,5 +1,5 @@
-// Random calls as bytes, valid and invalid. A request is well-formed, or two encodings concatenated
-// (which protobuf merges), or has an unknown field, or is damaged.
+// Generates random encoded requests. A request is well-formed, is two concatenated encodings (which
+// protobuf merges), has an unknown field, or is corrupted.
 
 import fc from "fast-check";
 import {
@@ -41,7 +41,7 @@ const SHOWN_REVISIONS = 400;
 const LEASE_TTL_SECONDS = 3600;
 const LEASE_TTL_MAX_SECONDS = 9_000_000_000;
 
-/** How many usual values to draw for each odd one. */
+/** How many typical values to draw for each edge case. */
 const USUAL = 12;
 const number = (usual: number): fc.Arbitrary<number> =>
   oddly(fc.integer({ min: 0, max: usual }), fc.constantFrom(...ODD_NUMBERS), USUAL);
@@ -100,7 +100,7 @@ const rareCalls = [
   call(
     "Maintenance/Alarm",
     encodeAlarmRequest,
-    // Never activates an alarm: a member that refuses writes leaves little to compare.
+    // Never activates an alarm, because a member that rejects writes leaves little to compare.
     fc.record({ action: fc.constantFrom(AlarmAction.GET, AlarmAction.DEACTIVATE), alarm }),
   ),
   call("Maintenance/HashKV", encodeHashKVRequest, fc.record({ revision: number(SHOWN_REVISIONS) })),
@@ -127,9 +127,10 @@ const extended = fc
   }));
 
 /**
- * Requests that are never damaged. LeaseGrant: without an id each server would choose its own.
- * Alarm: etcd panics over an unknown action. HashKV: it echoes the requested revision, and our
- * server rounds numbers above 2^53.
+ * Requests that are never corrupted:
+ * - LeaseGrant, because each server would choose its own ID if it is missing.
+ * - Alarm, because etcd panics on an unknown action.
+ * - HashKV, because it echoes the requested revision, and we round numbers above 2^53.
  */
 const UNDAMAGED = /LeaseGrant|Alarm|HashKV/;
 const damaged = fc

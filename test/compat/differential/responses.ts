@@ -1,5 +1,5 @@
-// A server's response without the parts that always differ between two servers: ids, terms and
-// remaining TTLs.
+// Formats a response for comparison, without the parts that always differ between two servers: IDs,
+// terms and remaining TTLs.
 
 import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
 import { decodeResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
@@ -9,7 +9,7 @@ import type { Call } from "./requests.ts";
 
 /** Field 1, length-delimited. */
 const HEADER_TAG = 0x0a;
-/** Limits how long a call may take; a timeout counts as a difference. */
+/** A timeout counts as a difference. */
 const CALL_TIMEOUT_MS = 5_000;
 const TIME_LEFT = "Lease/LeaseTimeToLive";
 /** For a request that cannot be decoded, each protobuf library words the reason differently. */

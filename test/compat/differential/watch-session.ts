@@ -1,4 +1,4 @@
-// One stream of watchers on one server, and the events that each watcher received.
+// One watch stream on one server, and the events that each of its watchers received.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { MessageStream } from "../../../src/client/rpc/call-engine.ts";
@@ -12,9 +12,9 @@ import { RpcError } from "../../../src/wire/status.ts";
 import { hex } from "./responses.ts";
 import type { WatchStep } from "./watch-steps.ts";
 
-/** How long to wait for slow watchers: etcd synchronizes them ten times a second. */
+/** How long to wait for unsynced watchers, which etcd syncs every 100 ms. */
 const SETTLE_MS = 250;
-/** If a wait with a request takes this much longer, the machine was too busy for it to count. */
+/** A wait that overruns by this much is repeated, because the host was too busy. */
 const LATE_MS = 50;
 const SETTLE_ATTEMPTS = 20;
 
@@ -84,7 +84,7 @@ export class WatchSession {
     try {
       this.#revision = (await call()).header!.revision;
     } catch (error) {
-      // Both servers refuse the request; other tests compare the errors.
+      // Both servers reject the request. Other tests compare the errors.
       if (!(error instanceof RpcError)) throw error;
     }
   }
@@ -111,7 +111,7 @@ export class WatchSession {
     for (const event of events) lines.push(hex(encodeEvent(event)));
     if (canceled && !lines.at(-1)?.startsWith("cancelled")) {
       lines.push(`cancelled: ${cancelReason} ${compactRevision}`);
-      // Cancel as client libraries do: otherwise etcd keeps the id and stops answering progress
+      // Cancel as client libraries do. Otherwise etcd keeps the ID and stops responding to progress
       // requests.
       if (compactRevision > 0) this.#stream.send({ cancelRequest: { watchId } });
     }

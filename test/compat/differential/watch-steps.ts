@@ -1,6 +1,6 @@
-// Random sessions of watchers on one stream, with writes in between. Watchers are created with
-// every option, including ids that are taken, empty ranges, and past and future revisions. Some are
-// cancelled, and so are some that do not exist.
+// Generates random watch sessions on one stream, interleaved with writes. Watchers are created with
+// every option, including duplicate IDs, empty ranges, and past and future revisions. Cancel
+// requests target both existing and unknown watchers.
 
 import fc from "fast-check";
 import type {
@@ -34,7 +34,7 @@ const create = fc.record({
   watchId: fc.constantFrom(...ids),
   filters: fc.array(fc.constantFrom(0, 1, 7), { maxLength: 2 }) as fc.Arbitrary<FilterType[]>,
 });
-/** How far before the current revision the watcher starts; it may also start in the future. */
+/** How many revisions back the watcher starts. A negative value is in the future. */
 const back = fc.oneof(
   { weight: 2, arbitrary: fc.constant(undefined) },
   { weight: 3, arbitrary: fc.integer({ min: -3, max: 40 }) },

@@ -1,5 +1,5 @@
-// Runs the same watch sessions on both servers: every watcher receives the same events in the same
-// order.
+// Runs the same watch session on both servers. Every watcher must receive the same events in the
+// same order.
 
 import fc from "fast-check";
 import { testBoth } from "./both.ts";

@@ -1,5 +1,4 @@
-// Every flag of etcd 3.7.5 with a value that etcd accepts and, where there is one, a value that it
-// refuses.
+// Every flag of etcd 3.7.5, with a value that etcd accepts and, if possible, one that it rejects.
 
 export interface FlagCase {
   readonly name: string;
@@ -30,7 +29,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("backend-bbolt-freelist-type", "array"),
   takes("bcrypt-cost", "5", NOT_A_NUMBER),
   takes("bootstrap-defrag-threshold-megabytes", "10", "-1"),
-  // Without a URL with TLS, etcd reads none of the client port's files.
+  // Without an https URL, etcd reads none of the client TLS files.
   takes("cert-file", "<DIR>/x"),
   takes("cipher-suites", "TLS_AES_128_GCM_SHA256", "TLS_NO_SUCH"),
   takes("client-cert-allowed-hostname", "a"),
@@ -48,7 +47,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("discovery-cacert", "<DIR>/x"),
   takes("discovery-cert", "<DIR>/x"),
   takes("discovery-dial-timeout", "2s", NOT_A_DURATION),
-  // Even when empty, this flag counts as a second way to form a cluster, which etcd refuses.
+  // Even when empty, this flag counts as a second bootstrap method, which etcd rejects.
   { name: "discovery-endpoints", good: [], bad: "" },
   takes("discovery-fallback", "exit", "maybe"),
   takes("discovery-insecure-skip-tls-verify", "false", NOT_A_TRUTH),

@@ -1,10 +1,9 @@
-// Commands that keep running while other steps are performed. A step with `background: NAME` has
-// its answer when `do: interrupt NAME` has stopped it, or when it has exited by itself at `do:
-// await NAME`.
+// Commands that keep running during other steps. The output of a step with `background: NAME` is
+// available after `do: interrupt NAME` has stopped it, or `do: await NAME` has waited for its exit.
 
 /**
- * Runs the command. Calls `ending` when the command is running; its promise resolves with the
- * signal that should stop the command.
+ * Runs the command and calls `ending` once it has started. `ending` resolves with the signal that
+ * should stop the command.
  */
 type Run = (ending: () => Promise<string | undefined>) => Promise<string[]>;
 
@@ -34,7 +33,10 @@ export class Background {
     return { answer };
   }
 
-  /** Ends the command of that name. @throws Error when there is none */
+  /**
+   * Stops the named command.
+   * @throws Error if there is no such command
+   */
   async end(name: string, signal?: string): Promise<void> {
     const command = this.#commands.get(name);
     if (command === undefined) throw new Error(`nothing named ${name} is in the background`);
@@ -43,7 +45,7 @@ export class Background {
     this.#commands.delete(name);
   }
 
-  /** Ends the commands that are still running at the end of a transcript. */
+  /** Kills the commands that are still running at the end of a transcript. */
   async close(): Promise<void> {
     for (const name of [...this.#commands.keys()]) await this.end(name, "SIGKILL").catch(() => {});
   }

@@ -1,5 +1,4 @@
-// Compares two answers to one step line by line, and knows the accepted differences and their
-// reasons.
+// Compares the expected and actual output of each step, and applies known-differences.md.
 
 import type { Item, Step } from "./transcript.ts";
 
@@ -17,7 +16,7 @@ export interface KnownDifference {
   readonly transcript: string;
   readonly first: number;
   readonly last: number;
-  /** Our programs that show this difference. With the reference program it would be a bug. */
+  /** The Quorate binaries that show this difference. It must not occur with the stock ones. */
   readonly programs: readonly string[];
   readonly reason: string;
 }
@@ -55,13 +54,10 @@ function sameAnswer(a: Step, b: Step): boolean {
   return comparable(a.answer).join("\n") === comparable(b.answer).join("\n");
 }
 
-/**
- * Log lines of the client and the tools: each program has its own words, callers and number of
- * lines.
- */
+/** Log lines are ignored, because their text, caller and number differ between implementations. */
 const LOG_LINE = /^\| (?:\{"level":"|<TS><0x09>(?:debug|info|warn|error)<0x09>)/;
 
-/** Messages as Go prints them: one or two spaces between the fields, by a hash of the binary. */
+/** Go prints one or two spaces between protobuf fields, depending on a hash of the binary. */
 const MESSAGE_TEXT = /^\| (?:memberID:\S+ +alarm:|Error: marshal unsupported for type )/;
 
 function comparable(answer: readonly string[]): string[] {

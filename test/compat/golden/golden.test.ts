@@ -51,7 +51,7 @@ for (const stock of combinations) {
   test(`golden transcripts: ${stock === "" ? "only our binaries" : `stock ${stock}`}`, async (t) => {
     const failures = await replay(listTranscripts(/./), stock);
     assertNoFailures(failures.filter(({ isTimeout }) => !isTimeout));
-    // Many steps have a deadline of one second, which a busy machine can miss. Retry those once.
+    // Many steps have a deadline of one second, which a busy host can miss. Retry those once.
     for (const { report } of failures) t.diagnostic(`retrying after a timeout: ${report}`);
     const timedOut = failures.map(({ transcript }) => transcript);
     assertNoFailures(await replay(timedOut, stock));

@@ -1,4 +1,4 @@
-// Tests of the harness itself, without running any program.
+// Unit tests for the golden harness. They start no processes.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,5 @@
-// Detects when a long-running program has finished its current work. A fixed delay is too short on
-// a busy machine, so we wait until none of its threads is running or waiting for a processor.
+// Detects when a long-running command has finished its current work. A fixed delay is unreliable on
+// a busy host, so we wait until none of its threads is running or runnable.
 
 import { readdirSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -10,9 +10,7 @@ const STILL_MS = 200;
 /** Stop waiting after this time, even if the program is still busy. */
 const LIMIT_MS = 15_000;
 
-/**
- * Resolves when the program is idle, after `leastMs` at the earliest, or as soon as it has exited.
- */
+/** Waits at least `minMs`, then resolves when the process is idle or has exited. */
 export async function untilIdle(pid: number, leastMs: number): Promise<void> {
   await sleep(leastMs);
   const deadline = performance.now() + LIMIT_MS;
@@ -27,7 +25,7 @@ export async function untilIdle(pid: number, leastMs: number): Promise<void> {
   }
 }
 
-/** Returns the state and CPU time of each thread; undefined after the exit or on other systems. */
+/** Returns each thread's state and CPU time, or undefined after the exit or without /proc. */
 function activityOf(pid: number): string | undefined {
   try {
     const threads = readdirSync(`/proc/${pid}/task`).map((thread) => {

@@ -1,5 +1,5 @@
-// Finds the leases that a transcript creates. The server chooses their ids, and not every command
-// shows them, so we list the leases before and after the command.
+// Finds the leases that a transcript creates. The server chooses their IDs and not every command
+// prints them, so we list the leases before and after the command.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { request } from "./raw-http.ts";
@@ -20,8 +20,8 @@ export class Leases {
   }
 
   /**
-   * Returns the lease that was not there `before`, waiting for it. @throws Error for none or
-   * several
+   * Waits for a lease that is not in `before`, and returns its ID.
+   * @throws Error if there is no such lease, or more than one
    */
   async granted(before: readonly bigint[]): Promise<bigint> {
     const deadline = performance.now() + TIMEOUT_MS;

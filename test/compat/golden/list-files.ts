@@ -9,7 +9,7 @@ export function listFiles(directory: string, endings: readonly string[]): string
   return ["files:", ...names.sort().map((name) => `| ${name}  ${mode(join(directory, name))}`)];
 }
 
-/** `$ tree r1`: lists everything below the folder. */
+/** `$ tree r1`: lists everything under the directory. */
 export function listTree(directory: string): string[] {
   const lines: string[] = [];
   const visit = (path: string, shown: string): void => {

@@ -1,4 +1,4 @@
-// A one-member server for a transcript, whose ids always have the same printed width.
+// A server process for a transcript, with IDs that always print at the same width.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { createHash } from "node:crypto";
@@ -19,13 +19,13 @@ export interface Identity {
   readonly clusterId: bigint;
 }
 
-/** The ids of the first members are below this; added members get higher ids. */
+/** The initial members' IDs are below this, so that added members can get higher IDs. */
 const FIRST_IDS_END = 3n << 60n;
 
 /**
- * Finds a cluster token for which all ids have 16 hex and 19 decimal digits, so that tables keep
- * their widths. When a member is added, about every third second gives an id above those of the
- * first members.
+ * Finds a cluster token for which all IDs have 16 hex and 19 decimal digits, so that tables keep
+ * their widths. An added member's ID depends on the time, and about one second in three yields an
+ * ID above the initial members' IDs.
  */
 export function chooseIdentity(...peerPorts: number[]): Identity {
   for (let attempt = 1; ; attempt++) {
@@ -51,7 +51,7 @@ export function isWide(id: bigint): boolean {
   return id >= 1n << 60n && id < 1n << 63n && id >= 10n ** 18n;
 }
 
-/** Lease ids begin with the last two bytes of the id of the member that grants them. */
+/** A lease ID starts with the last two bytes of the granting member's ID. */
 function hasWideLeases(memberId: bigint): boolean {
   return (memberId & 0x7fffn) > 0x1000n;
 }
@@ -112,13 +112,11 @@ export class GoldenMember {
     this.#process.on("error", (error) => {
       this.#exit = error.message;
     });
-    // Otherwise it could answer the requests of the next run.
+    // A leaked server could respond to the next run's requests.
     endWithTest(this.#process);
   }
 
-  /**
-   * Resolves when the cluster version is set and the member is healthy. A learner never is healthy.
-   */
+  /** Resolves when the cluster version is set and the member, unless a learner, is healthy. */
   async ready(isLearner = false): Promise<void> {
     const deadline = performance.now() + READY_MS;
     for (;;) {
@@ -175,7 +173,7 @@ export class GoldenMember {
   }
 }
 
-/** Checks that the port is free. @throws Error when a program already listens on it */
+/** @throws Error if another process is listening on the port */
 export async function assertFree(port: number): Promise<void> {
   try {
     await request({

@@ -1,19 +1,21 @@
-// Replaces what differs between two runs of the same program with a placeholder: ids, ports, paths,
-// times, sizes. Everything else is compared unchanged, so each rule here is as narrow as possible.
+// Replaces values that differ between runs (IDs, ports, paths, times and sizes) with placeholders.
+// Everything else is compared unchanged, so each rule is as narrow as possible.
 //
-//     <CLUSTER> <MEMBER> in hex, <…:dec> <…:upper>     <CPORT1> <PPORT1> <DEADPORT> <EPHEMERAL>
-//     <LEASE1> by the step that grants it; base64(…) and hex(…) around encoded keys with ids
-//     <TTL> the remaining time of a lease
-//     <TMP> <TS> <DURATION> <SIZE> <PCT> <RAFTINDEX> <PTR> <SHA256> <RESOLVER>
-//     <HASH> of a whole file (it contains ids); <STACK> <GOROUTINES> <GRPC-LOG> of Go
-//     <USAGE> after an error, <HELP> a help text: each program has its own words
+//   <CLUSTER> <MEMBER1> <LEASE1>   IDs in hex, or in another format with :dec or :upper
+//   base64(…) hex(…)               an encoded key that contains an ID
+//   <TTL>                          a lease's remaining TTL
+//   <HASH>                         the hash of a whole file, which contains IDs
+//   <STACK> <GOROUTINES> <GRPC-LOG>   Go runtime output
+//   <USAGE> <HELP>                 usage and help texts, which are worded differently
+//   <CPORT1> <PPORT1> <DEADPORT> <EPHEMERAL> <RESOLVER>   ports and addresses
+//   <TMP> <TS> <DURATION> <SIZE> <PCT> <RAFTINDEX> <PTR> <SHA256>
 
 import { replaceInTable, tableLength } from "./tables.ts";
 import { decodeLoosely, visible } from "./visible.ts";
 
 interface Places {
   readonly directory: string;
-  /** Client ports of the first members and of those that may be added. */
+  /** The client ports of the initial members and of members that may be added. */
   readonly clientPorts: readonly number[];
   readonly peerPorts: readonly number[];
   readonly deadPort: number;
@@ -33,8 +35,8 @@ const REMAINING: readonly RegExp[] = [
 ];
 
 /**
- * Limits the time between the step that grants a lease and the one that queries it. If more of the
- * TTL is gone, that is a bug.
+ * The longest expected time between granting a lease and querying it. A larger drop in the TTL is
+ * not masked, because it indicates a bug.
  */
 const ELAPSED_SECONDS_MAX = 100;
 
@@ -231,7 +233,7 @@ function varint(id: bigint): Buffer {
   return Buffer.from(bytes);
 }
 
-/** Returns the three spellings of an id, the longest first. */
+/** Returns the three formats of an ID, longest first. */
 function idNames(id: bigint, name: string): (readonly [string, string])[] {
   return [
     [id.toString(), `<${name}:dec>`],
@@ -241,8 +243,8 @@ function idNames(id: bigint, name: string): (readonly [string, string])[] {
 }
 
 /**
- * Cuts off Go's stack traces and the log that --debug turns on: the rest of the output is not
- * compared.
+ * Replaces Go's stack traces and the --debug log with placeholders. Output after a goroutine dump
+ * or gRPC log line is dropped.
  */
 function cutRuntime(raw: readonly string[]): { lines: string[]; cut: boolean } {
   const lines: string[] = [];
@@ -262,7 +264,7 @@ function cutRuntime(raw: readonly string[]): { lines: string[]; cut: boolean } {
   return { lines, cut: false };
 }
 
-/** Removes repeated lines: how often a client retries before its timeout is random. */
+/** Collapses repeated log lines, because the number of retries before a timeout varies. */
 function withoutRepetitions(lines: readonly string[]): string[] {
   const out: string[] = [];
   for (const original of lines) {

@@ -1,5 +1,5 @@
-// Runs the commands of a transcript in a new folder with its own server, and returns the transcript
-// with the new answers.
+// Runs a transcript's commands in a new directory with its own server, and returns the transcript
+// with the actual output.
 
 import { mkdtempSync, realpathSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -19,10 +19,7 @@ import { Servers } from "./servers.ts";
 import { reportsTimeout, TimeoutError } from "./timeouts.ts";
 import { type Item, type Step, splitWords } from "./transcript.ts";
 
-/**
- * Limits how many members a transcript may have: each needs a client port and a peer port, and one
- * more port stays unused.
- */
+/** Each member needs a client port and a peer port. One more port is reserved but stays closed. */
 const MEMBERS_MAX = 5;
 const ADD_ATTEMPTS = 20;
 const PORTS_PER_STAGE = 2 * MEMBERS_MAX + 1;
@@ -113,8 +110,8 @@ class Stage {
   }
 
   /**
-   * Starts a step. The answer of a background step comes when its command has ended; for all other
-   * steps it is ready when this resolves.
+   * Starts a step. A background step's output resolves when its command exits. For other steps, it
+   * is already resolved.
    */
   async begin(step: Step): Promise<{ readonly answer: Promise<string[]> }> {
     const name = option(step, "background");
@@ -141,7 +138,7 @@ class Stage {
     if (name !== undefined) return this.#add(step, name);
     if (option(step, "grants") === undefined) return this.#run(step);
     const before = await this.#leases.ids();
-    // Look for it while the command runs: a lease of two seconds may be gone when that has ended.
+    // Look for the lease while the command runs, because a short one may expire before it exits.
     const learnt = this.#learnGranted(step, before);
     learnt.catch(() => {});
     // A command that will be interrupted must have its lease before that.
@@ -174,10 +171,10 @@ class Stage {
   }
 
   /**
-   * Adds a member. Its id depends on the current second, and it must be the last in every list and
-   * as wide as the others, so we wait for a second that gives such an id. If the command runs too
-   * late, we remove the member and add it again. The cluster refuses the change right after its
-   * members have lost their connections.
+   * Adds a member. Its ID depends on the current second, and must sort last and print at the usual
+   * width, so we wait for a suitable second. If the command runs too late, we remove the member and
+   * try again. A retry is also needed if the cluster rejects the change because its members have
+   * just reconnected.
    */
   async #add(step: Step, name: string): Promise<string[]> {
     const peerUrls = this.#normaliser.expand(step.command).match(/http:[^, ]+/g) ?? [];

@@ -1,7 +1,7 @@
 // HTTP requests that prepare a transcript and are not recorded:
 //
 //     do: post /v3/maintenance/alarm '{"action":"ACTIVATE","alarm":"CORRUPT"}'
-//     do: put-until-refused fill 200000           puts values of this size until one is refused
+//     do: put-until-rejected fill 200000          puts values of this size until one is rejected
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { request } from "./raw-http.ts";

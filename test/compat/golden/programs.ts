@@ -1,4 +1,4 @@
-// Chooses the programs that run a transcript: ours from bin/, or the reference programs that
+// Chooses the binaries that run a transcript: ours from bin/, or the stock binaries that
 // tools/stock.ts builds.
 
 import { stockBinaries } from "../../../tools/stock.ts";
@@ -14,8 +14,8 @@ export function ourPrograms(): Programs {
 }
 
 /**
- * Returns the reference programs, and builds them if necessary. @throws Error without a Go
- * toolchain
+ * Returns the stock binaries, building them if necessary.
+ * @throws Error without a Go toolchain
  */
 export function stockPrograms(): Programs {
   const { etcd, etcdctl, etcdutl } = stockBinaries("3.7");

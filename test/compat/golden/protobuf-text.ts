@@ -43,7 +43,7 @@ function decode(bytes: Buffer): Field[] | undefined {
       const byte = bytes[at++];
       if (byte === undefined) return undefined;
       value |= BigInt(byte & 127) << shift;
-      // Rejects a varint that is longer than necessary: encoding it again would give other bytes.
+      // Rejects a non-canonical varint, because it would not re-encode to the same bytes.
       if (byte < 128) return byte === 0 && shift > 0n ? undefined : value;
     }
     return undefined;

@@ -1,6 +1,7 @@
-// Records the transcripts again with the reference programs:
-//     node --import ./tools/register.js test/compat/golden/record.ts
-// [PATTERN]. It keeps the commands and replaces the answers; review the diff.
+// Records the transcripts again with the stock binaries. It keeps the commands and replaces the
+// output, so review the diff.
+//
+//   node --import ./tools/register.js test/compat/golden/record.ts [PATTERN]
 
 import { stockPrograms } from "./programs.ts";
 import { listTranscripts, performAll, writeTranscript } from "./transcripts.ts";

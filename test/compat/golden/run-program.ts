@@ -1,4 +1,4 @@
-// Runs one command of a transcript with its environment and input, and returns the answer as lines.
+// Runs one command of a transcript with its environment and input, and returns its output lines.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { untilIdle } from "./idle.ts";
@@ -23,22 +23,19 @@ export interface Setting {
 }
 
 const TIMEOUT_SECONDS = 40;
-/**
- * The least time to wait for a long-running program: first until it has started, then until it has
- * received the changes.
- */
+/** Minimum waits for a long-running command: to start, and then to receive each change. */
 const SETTLE_MS = 1500;
 const ARRIVE_MS = 400;
 const LEFT_BEHIND_MS = 5000;
 
 export interface Hooks {
-  /** Called when the program has exited, before its output is normalised. */
+  /** Called when the command has exited, before its output is normalized. */
   readonly beforeLines?: () => Promise<void>;
   /**
    * Called when a long-running program has started, before the step changes or signals anything.
    */
   readonly settled?: () => Promise<void>;
-  /** Used instead of the step's `signal:`. Called after that; resolves with the signal to send. */
+  /** Replaces the step's `signal:`. Called after startup, and resolves with the signal to send. */
   readonly ending?: () => Promise<string | undefined>;
 }
 
@@ -60,7 +57,7 @@ export async function runProgram(
   if (program === "etcdctl" && !words.some((word) => word.startsWith("--endpoints"))) {
     environment["ETCDCTL_ENDPOINTS"] ??= `127.0.0.1:${setting.clientPort}`;
   }
-  // A login takes some CPU, for which a busy machine may need longer than etcdctl waits.
+  // A login is CPU-intensive, so it may exceed etcdctl's default timeouts on a busy host.
   if (program === "etcdctl" && words.some((word) => word.startsWith("--user"))) {
     for (const flag of ["dial-timeout", "command-timeout"]) {
       if (words.some((word) => word.startsWith(`--${flag}`))) continue;
@@ -167,7 +164,7 @@ function execute(options: Execution): Promise<Result> {
       interrupted = interrupt(child, options.ending);
     }
     child.on("error", reject);
-    // Do not wait for the pipes to close: a child process that it left behind may hold them open.
+    // Do not wait for the pipes to close, because an orphaned child may hold them open.
     child.on("exit", () => {
       setTimeout(() => {
         child.stdout.destroy();
@@ -220,7 +217,7 @@ function decodedBlock(bytes: Buffer, normaliser: Normaliser): string[] | undefin
   );
 }
 
-/** Formats an output as the step's `show:` line asks. */
+/** Formats output according to the step's `show:` line. */
 function shaped(bytes: Buffer, show: string, normaliser: Normaliser): string[] {
   if (show === "help") {
     const isHelp = bytes.includes("Usage") || bytes.includes("Available Commands");
@@ -234,9 +231,7 @@ function shaped(bytes: Buffer, show: string, normaliser: Normaliser): string[] {
   return [...lines.slice(0, Number(head[1])), "<AND MORE LINES>"];
 }
 
-/**
- * Keeps names, types and defaults of flags and removes the descriptions, which differ by program.
- */
+/** Masks flag descriptions, which are worded differently, and keeps names, types and defaults. */
 function withoutDescriptions(bytes: Buffer): Buffer {
   const line = /^(\s+(?:-\w, )?--[\w-]+(?: [a-z]+)?\s{2,})(.*?)((?: \(default [^()]*\))?)$/gm;
   return Buffer.from(bytes.toString("utf8").replace(line, "$1<TEXT>$3"));

@@ -1,11 +1,11 @@
-// Runs the transcripts and prints the answers that differ:
+// Runs the transcripts and prints the steps whose output differs:
 //
 //     node --import ./tools/register.js test/compat/golden/run.ts [PATTERN]
 //       [--stock etcd,etcdctl,etcdutl]
 //         [--etcd "PROGRAM ARGS"] [--etcdctl …] [--etcdutl …] [--known]
 //
-// Programs are ours unless named. The exit code is 1 when there is an unknown difference. With
-// --known it also prints the known ones.
+// Quorate's binaries are used unless another is named. The exit code is 1 if there is an unknown
+// difference. --known also prints the known differences.
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -20,7 +20,7 @@ import {
 import { choosePrograms, type ProgramName } from "./programs.ts";
 import { folder, listTranscripts, performAll, readTranscript } from "./transcripts.ts";
 
-/** Returns the known differences that can occur with these programs of ours. */
+/** Returns the known differences that apply to these Quorate binaries. */
 export function readKnown(ours: ReadonlySet<ProgramName>): KnownDifference[] {
   const all = parseKnown(readFileSync(join(folder, "known-differences.md"), "utf8"));
   return all.filter((one) => one.programs.some((name) => ours.has(name as ProgramName)));

@@ -1,4 +1,4 @@
-// Distinguishes timeouts, which a busy machine can cause, from differences in behavior. Only a
+// Distinguishes timeouts, which a busy host can cause, from differences in behavior. Only a
 // timeout justifies running a transcript again.
 
 import type { Difference } from "./compare.ts";

@@ -1,6 +1,5 @@
-// A transcript: commands, and what the reference programs answered. One text file holds both the
-// script and the expected output, so recording again only replaces the answers, and a reviewer
-// reads the diff.
+// A transcript is a list of commands with the output of the stock binaries. One text file holds
+// both the script and the expected output, so recording it again produces a reviewable diff.
 //
 //     # a comment
 //     do: server --quota-backend-bytes 2097152      runs before the next step, not recorded
@@ -13,7 +12,7 @@
 //     signal: SIGINT                                … which then gets this signal
 //     background: NAME                              runs until `do: interrupt NAME` or `await`
 //     grants: LEASE1                                names the lease that the step creates
-//     stdout:                                       from here on: the answer
+//     stdout:                                       the output starts here
 //     | OK
 //     stderr:
 //     exit: 0
@@ -23,7 +22,7 @@ export interface Step {
   readonly number: string;
   /** The command after `$ `. */
   readonly command: string;
-  /** The lines between the command and the answer. */
+  /** The lines between the command and its output. */
   readonly input: readonly string[];
   readonly answer: readonly string[];
 }

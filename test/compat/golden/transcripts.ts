@@ -10,7 +10,7 @@ import { type Item, parseTranscript, showTranscript } from "./transcript.ts";
 /** How many transcripts run in parallel. They mostly wait for timeouts, not for the CPU. */
 const AT_ONCE = Number(process.env["QUORATE_GOLDEN_JOBS"] ?? 6);
 
-/** Those that wait for minutes begin first, the longest of them at the head. */
+/** Transcripts that take minutes, longest first. They are started before the others. */
 const LONGEST = ["ctl-member", "ctl-watch", "ctl-cluster", "ctl-global", "ctl-lock-elect-mirror"];
 
 export const folder: string = join(findRoot(), "test", "compat", "golden");
@@ -31,10 +31,7 @@ export function writeTranscript(name: string, items: readonly Item[]): void {
   writeFileSync(join(folder, `${name}.txt`), showTranscript(items));
 }
 
-/**
- * Calls back with each transcript when it is done, or when it could not be performed to its end.
- * The order varies.
- */
+/** Runs the transcripts concurrently, and calls `done` or `failed` for each in any order. */
 export async function performAll(
   names: readonly string[],
   programs: Programs,
@@ -43,7 +40,7 @@ export async function performAll(
     throw error;
   },
 ): Promise<void> {
-  // Parse all of them before starting a server, so that a syntax error is reported at once.
+  // Parse all of them before starting a server, so that a syntax error is reported immediately.
   const long = LONGEST.filter((name) => names.includes(name));
   const order = [...long, ...names.filter((name) => !long.includes(name))];
   const waiting = order.map((name) => [name, readTranscript(name)] as const);

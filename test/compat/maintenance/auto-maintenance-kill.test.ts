@@ -1,7 +1,6 @@
-// Runs kill -9 during a member's automatic maintenance (auto-maintenance, a backup), and kills the
-// member or the command during `etcdctl reclaim`. Afterwards the file must pass `bbolt check`, and
-// HashKV must equal that of a store that was not killed. QUORATE_MAINTENANCE_KILLS sets the rounds
-// for each.
+// Kills a member during auto-maintenance and during a backup, and kills the member or etcdctl
+// during `etcdctl reclaim`. Afterward the file must pass `bbolt check`, and HashKV must match an
+// uninterrupted run. QUORATE_MAINTENANCE_KILLS sets the number of rounds per test.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
@@ -27,7 +26,7 @@ const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 12_000;
 const KEYS = 1000;
 const OFF = ["--auto-maintenance=off"];
-/** With this quota the file is above all watermarks of auto-maintenance. */
+/** With this quota, the file is above all auto-maintenance watermarks. */
 const AUTO_MAINTENANCE = [
   "--quota-backend-bytes",
   `${20 << 20}`,
@@ -51,8 +50,8 @@ const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess
   MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
 
 /**
- * Goes on for some more rounds if no kill came in time, as when the machine was busy only while the
- * duration was measured.
+ * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
+ * the duration was measured.
  */
 const isToGoOn = (kill: number, cutCount: number): boolean =>
   kill < KILLS || (cutCount === 0 && kill < KILLS + MORE_KILLS);
@@ -68,7 +67,7 @@ async function fill({ client }: MemberProcess): Promise<void> {
   }
 }
 
-/** Returns the hash of the same data when it is not killed and an operator compacts it there. */
+/** Returns the hash of the same data after an uninterrupted compaction at this revision. */
 async function expectedHash(compactRevision: number): Promise<number> {
   const known = expected.get(compactRevision);
   if (known !== undefined) return known;
@@ -239,7 +238,7 @@ test(`${KILLS} kills during etcdctl reclaim lose no data`, { timeout: TIMEOUT_MS
     if ((await ended(command)) !== 0) cutCount++;
     if (kill % 2 === 1) await member.kill();
     await check(killed);
-    // Run it again without killing it: it must succeed.
+    // An uninterrupted rerun must succeed.
     member = await start(killed, OFF);
     assert.equal(await ended(reclaim(member)), 0);
     await member.stop();

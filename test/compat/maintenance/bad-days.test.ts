@@ -1,5 +1,5 @@
-// Maintenance problems: a quota below the current size, alarms across restarts, compactions and
-// defragmentations at the same time, files that are in use or damaged.
+// Tests maintenance edge cases: a quota below the current size, alarms across restarts, concurrent
+// compactions and defragmentations, and files that are locked or corrupted.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -47,7 +47,7 @@ before(async () => {
   await member.stop();
 });
 
-/** Starts a member that only compacts when the test asks for it. */
+/** Starts a member without auto-maintenance. */
 async function start(dataDir: string, flags: readonly string[] = []): Promise<MemberProcess> {
   return MemberProcess.start(OUR_ETCD, dataDir, ports, ["--auto-maintenance=off", ...flags]);
 }

@@ -1,7 +1,6 @@
-// Runs kill -9 during a compaction and during a defragmentation. The next start must resume the
-// work, the file must pass `bbolt check`, no temporary file may remain, and HashKV must equal that
-// of a store that was not killed. QUORATE_MAINTENANCE_KILLS sets the number of rounds for each of
-// the two.
+// Kills a member during a compaction and during a defragmentation. After a restart, the compaction
+// must resume, the file must pass `bbolt check`, no temporary file may remain, and HashKV must
+// match an uninterrupted run. QUORATE_MAINTENANCE_KILLS sets the number of rounds per test.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -26,7 +25,7 @@ const REVISIONS = 20_000;
 const KEYS = 3000;
 const COMPACT_AT = 19_000;
 const FIRST_DELETED_BYTES = 1 << 20;
-/** Compacts at the pace of a busy server: the whole compaction takes some hundred milliseconds. */
+/** Compacts at the pace of a busy server, so that a compaction takes a few hundred ms. */
 const FLAGS = [
   "--auto-maintenance=off",
   "--compaction-batch-limit",
@@ -71,8 +70,8 @@ async function hashOf({ client }: MemberProcess): Promise<number> {
 }
 
 /**
- * Goes on for some more rounds if no kill came in time, as when the machine was busy only while the
- * duration was measured.
+ * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
+ * the duration was measured.
  */
 const isToGoOn = (kill: number, cutCount: number): boolean =>
   kill < KILLS || (cutCount === 0 && kill < KILLS + MORE_KILLS);
@@ -147,7 +146,7 @@ async function killAndCheck(
 const compact = ({ client }: MemberProcess): Promise<unknown> =>
   client.kv.compact({ revision: COMPACT_AT, physical: true });
 
-/** Resolves when the file has a compaction's first deletions: only then does a start resume it. */
+/** Resolves when a compaction has committed its first deletions, so that a restart resumes it. */
 async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
   const inUseBytes = async (): Promise<number> => (await client.maintenance.status()).dbSizeInUse;
   await until(async () => (await inUseBytes()) < fullBytes - FIRST_DELETED_BYTES);

@@ -1,5 +1,5 @@
-// Runs the maintenance manual with the stock command line and with ours against our server. Apart
-// from numbers, the output must be the same as with stock etcd.
+// Runs etcd's maintenance guide against Quorate, with the stock CLI and with ours. Apart from
+// numbers, the output must be the same as with stock etcd.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -19,7 +19,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 const ours = dirname(OUR_ETCD);
 
-/** Runs the manual; `tools` is the directory of etcdctl and etcdutl. */
+/** Runs the guide. `tools` is the directory that contains etcdctl and etcdutl. */
 async function run(name: string, etcd: string, tools: string): Promise<string> {
   const directory = join(root, name);
   mkdirSync(directory);
@@ -41,7 +41,7 @@ async function run(name: string, etcd: string, tools: string): Promise<string> {
       env: {
         PATH: `${bin}:${process.env["PATH"]}`,
         ETCDCTL_ENDPOINTS: member.endpoint,
-        // The default of five seconds may be too short on a busy machine.
+        // The default of five seconds may be too short on a busy host.
         ETCDCTL_COMMAND_TIMEOUT: "60s",
       },
     });
@@ -53,7 +53,7 @@ async function run(name: string, etcd: string, tools: string): Promise<string> {
   }
 }
 
-/** Checks that the restored data start, and that the keys have higher revisions. */
+/** Checks that a member starts on the restored data, and that the revision was bumped. */
 async function checkRestored(etcd: string, dataDir: string): Promise<void> {
   const flags = ["--force-new-cluster"];
   const member = await MemberProcess.start(etcd, dataDir, await freePorts(), flags);

@@ -16,8 +16,8 @@ import { atIntervals, until } from "../../support/until.ts";
 import { metricRows, scrape, use } from "./use.ts";
 
 /**
- * Metrics that the alerts of contrib/mixin use, with the labels by which they sum. Two more alerts
- * use metrics of peer connections, which a single member does not have.
+ * The metrics that etcd's contrib/mixin alerts use, with the labels that they aggregate by. Two
+ * more alerts use peer metrics, which a single member does not have.
  */
 const ALERT_METRICS: Readonly<Record<string, readonly string[]>> = {
   etcd_server_has_leader: [],
@@ -99,10 +99,11 @@ test("the size metrics change with writes, compactions and defragmentations", as
     const { kv, maintenance } = member.client;
     const key = bytes("key");
     for (let put = 0; put < 64; put++) await kv.put({ key, value: Buffer.alloc(100_000, put) });
-    // These keep the end of the file in use: a free end is cut off without a defragmentation.
+    // These keep the end of the file in use. A free tail would be truncated without a
+    // defragmentation.
     for (const last of "abcd") await kv.put({ key: bytes(last), value: Buffer.alloc(100_000) });
     const revision = (await kv.range({ key })).header!.revision;
-    // The last puts are in the file after the next commit.
+    // The last puts reach the file with the next commit.
     await until(async () => (await sizes(member.endpoint)).inUse > 6e6, atIntervals);
     const filled = await sizes(member.endpoint);
     assert.ok(filled.total > 6e6 && filled.inUse > 6e6, JSON.stringify(filled));

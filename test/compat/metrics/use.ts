@@ -1,4 +1,4 @@
-// Exercises what /metrics counts, then reads the names, types, labels and histogram bounds.
+// A workload that touches every metric, and a parser for metric names, types, labels and buckets.
 
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";

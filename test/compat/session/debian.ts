@@ -1,11 +1,14 @@
-// Debian's etcdctl 3.4, which is widely used: extracted from its package, not installed.
+// Provides Debian's widely used etcdctl 3.4 by extracting its package without installing it.
 
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-/** Returns the path of the program. @throws Error where the package is not available */
+/**
+ * Returns the path of the binary.
+ * @throws Error if the package is not available
+ */
 export function debianEtcdctl(): string {
   const folder = join(
     process.env["QUORATE_STOCK_DIR"] ?? join(tmpdir(), "quorate-stock"),
@@ -15,7 +18,7 @@ export function debianEtcdctl(): string {
   if (existsSync(program)) return program;
   mkdirSync(folder, { recursive: true });
   if (!download(folder)) {
-    // On a fresh machine the package lists are empty or old.
+    // On a fresh host, the package lists are empty or stale.
     run("apt-get", ["update", "-q"], folder);
     if (!download(folder)) throw new Error("Debian's package etcd-client cannot be downloaded");
   }

@@ -1,7 +1,7 @@
-// Sessions are transcripts without responses: each run records the responses of stock etcd and of
-// ours and compares them. To read one:
+// A session is a transcript without recorded output. Each test run records it against both etcd and
+// Quorate, and compares the results. To print one:
 //
-//     node test/compat/session/record.ts session|etcdutl ours|stock [3.7|3.4]
+//   node --import ./tools/register.js test/compat/session/record.ts NAME ours|stock [3.7|3.4]
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
