@@ -64,7 +64,7 @@ function last(directory: string, suffix: string): string {
   return join(directory, names.sort().at(-1)!);
 }
 
-test("a flipped bit in the log is reported", async () => {
+test("a flipped bit in the WAL is reported", async () => {
   const dataDir = damaged((copy) => flip(last(join(copy, "member/wal"), ".wal"), 900));
   const words = await refused(dataDir, ports);
   assert.match(words, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
@@ -78,7 +78,7 @@ test("a flipped bit in a .snap file is reported", async () => {
   assert.match(words, /move the file away/);
 });
 
-test("a database with two damaged meta pages is refused", async () => {
+test("a database with two corrupted meta pages is rejected", async () => {
   const dataDir = damaged((copy) => {
     flip(join(copy, "member/snap/db"), 40);
     flip(join(copy, "member/snap/db"), PAGE_BYTES + 40);
@@ -89,7 +89,7 @@ test("a database with two damaged meta pages is refused", async () => {
   assert.match(words, /etcdutl snapshot restore/);
 });
 
-test("with one damaged meta page, the other one is used", async () => {
+test("if one meta page is corrupted, the other is used", async () => {
   for (const page of [0, 1]) {
     const dataDir = damaged((copy) => flip(join(copy, "member/snap/db"), page * PAGE_BYTES + 40));
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports);
@@ -99,7 +99,7 @@ test("with one damaged meta page, the other one is used", async () => {
   }
 });
 
-test("a torn end of the log is repaired, with a warning", async () => {
+test("a torn WAL tail is repaired with a warning", async () => {
   const dataDir = damaged((copy) => {
     const wal = last(join(copy, "member/wal"), ".wal");
     const all = readFileSync(wal);
@@ -132,7 +132,7 @@ test("if a port is in use, no data directory is created", async () => {
   await holder.stop();
 });
 
-test("a data directory that is used by another member of ours or of etcd is refused", async () => {
+test("a data directory that is in use by Quorate or etcd is rejected", async () => {
   const free = await freePorts();
   for (const program of [OUR_ETCD, stockBinaries("3.7")["etcd"]!]) {
     const dataDir = mkdtempSync(join(root, "held-"));
@@ -150,14 +150,14 @@ test("a data directory that is used by another member of ours or of etcd is refu
   }
 });
 
-test("etcd waits for a data directory that we use, and gets it when we stop", async () => {
+test("etcd waits for a data directory that Quorate is using, and opens it after shutdown", async () => {
   const dataDir = mkdtempSync(join(root, "wanted-"));
   const holder = await MemberProcess.start(OUR_ETCD, dataDir, ports);
   await holder.client.kv.put({ key: bytes("k"), value: bytes("v") });
   const etcd = MemberProcess.start(stockBinaries("3.7")["etcd"]!, dataDir, await freePorts());
   const log = (): string => readFileSync(`${dataDir}.log`, "utf8");
   const areTwo = (): boolean => log().split('"starting an etcd server"').length === 3;
-  await until(areTwo, { ...atIntervals, what: "the start of etcd" });
+  await until(areTwo, { ...atIntervals, what: "etcd to start" });
   // No condition shows that etcd is blocked on the lock: it logs that only after 10 seconds.
   // Without the lock, it would open the database and log it within a second.
   await sleep(2000);
@@ -168,7 +168,7 @@ test("etcd waits for a data directory that we use, and gets it when we stop", as
   await next.stop();
 });
 
-test("a log and a database of different clusters are refused", async () => {
+test("a WAL and a database from different clusters are rejected", async () => {
   const directories = ["one", "another"].map((name) => join(root, name));
   for (const [at, dataDir] of directories.entries()) {
     const flags = ["--initial-cluster-token", `token-${at}`];
@@ -183,7 +183,7 @@ test("a log and a database of different clusters are refused", async () => {
   assert.match(words, /etcdutl snapshot restore/);
 });
 
-test("a started member keeps its cluster and ignores the flags, as in etcd", async () => {
+test("an initialized member ignores the --initial-cluster flags, as in etcd", async () => {
   const identities: string[] = [];
   const renamed = ["--initial-cluster-token", "another", "--initial-cluster-state", "existing"];
   for (const flags of [[], renamed]) {
@@ -196,7 +196,7 @@ test("a started member keeps its cluster and ignores the flags, as in etcd", asy
   assert.equal(identities[0], identities[1]);
 });
 
-test("a data directory that cannot be created or read is refused", async () => {
+test("a data directory that cannot be created or read is rejected", async () => {
   writeFileSync(join(root, "file"), "");
   assert.match(await refused(join(root, "file", "data"), ports), /data directory|not a directory/);
   assert.match(await refused(join(root, "file"), ports), /not a directory/);
@@ -205,14 +205,14 @@ test("a data directory that cannot be created or read is refused", async () => {
 /** Returns a command that runs Quorate without root's capabilities, so that file modes apply. */
 function withoutPowers(): string {
   if (process.getuid!() !== 0) return OUR_ETCD;
-  const script = join(root, "powerless.sh");
+  const script = join(root, "unprivileged.sh");
   const words = "setpriv --bounding-set=-all --inh-caps=-all --";
   writeFileSync(script, `#!/bin/sh\nexec ${words} '${OUR_ETCD}' "$@"\n`);
   chmodSync(script, 0o755);
   return script;
 }
 
-test("directories without write permission are refused", async () => {
+test("directories without write permission are rejected", async () => {
   const program = withoutPowers();
   const parent = mkdtempSync(join(root, "parent-"));
   chmodSync(parent, 0o555);
@@ -230,7 +230,7 @@ test("directories without write permission are refused", async () => {
   }
 });
 
-test("a log without its database is refused, and the other way round", async () => {
+test("a WAL without its database is rejected, and vice versa", async () => {
   const noDatabase = damaged((copy) => {
     renameSync(join(copy, "member/snap/db"), join(root, "db-elsewhere"));
   });
@@ -241,7 +241,7 @@ test("a log without its database is refused, and the other way round", async () 
   assert.match(await refused(noLog, ports), /member\/(wal|snap)/);
 });
 
-test("a database or a snapshot of a later version is refused", async () => {
+test("a database or snapshot from a newer version is rejected", async () => {
   const dataDir = damaged(() => {});
   await setStorageVersion(join(dataDir, "member/snap/db"), "3.8.0");
   const wanted = /^version "3\.8\.0" is not supported: .*member\/snap\/db was written by another/;

@@ -125,7 +125,7 @@ test("files written by bbolt can be read and changed", async () => {
     tool(bbolt, "bench", "--work", "--path", path, "--write-mode", mode, ...values, ...options);
     const store = open(path);
     assert.equal(store.db.pageSize, pageSize);
-    assert.notEqual(store.db.view.meta.freelist, -1, "bbolt's freelist is in the file");
+    assert.notEqual(store.db.view.meta.freelist, -1, "bbolt did not write its freelist");
     assert.deepEqual(store.problems(), []);
     const before = content(store.db.view);
     for (const key of ["a", "b"]) {
@@ -155,7 +155,7 @@ test("the free pages found by a scan equal the freelist that bbolt wrote", async
   written.db.freelist.forEachUnused((start, count) => free.push(start, count));
   const { freelist } = written.db.view.meta;
   const listed = written.db.freelistPages();
-  assert.ok(free.length > 4, "there are free pages");
+  assert.ok(free.length > 4, "there are too few free pages");
   await commit(written, function* (tx) {
     const bytes = Buffer.from("kv");
     tx.bucket("ours").put(bytes, 0, 1, 1);
@@ -169,7 +169,7 @@ test("the free pages found by a scan equal the freelist that bbolt wrote", async
     for (let page = start; page < start + count; page++) unused.add(page);
   });
   for (let page = freelist; page < freelist + listed.count; page++) {
-    assert.equal(unused.has(page), true, "the freelist's own pages are free now");
+    assert.equal(unused.has(page), true, "the freelist's own pages were not freed");
   }
   assert.deepEqual(visited.problems(), []);
   visited.retire();
@@ -270,7 +270,7 @@ test("etcdutl accepts our database, its snapshots, and the file after a defragme
   assert.deepEqual({ totalKey, revision }, { totalKey: 1299, revision: 2999 });
 });
 
-test("after etcd's own defragmentation and hashing, we can read the file", async () => {
+test("we can read the file after etcdutl has defragmented or hashed it", async () => {
   const data = join(directory, "data");
   disk.makeDirectory(join(data, "member/snap"));
   const path = join(data, "member/snap/db");
@@ -301,7 +301,7 @@ test("after etcd's own defragmentation and hashing, we can read the file", async
   }
 });
 
-test("every damage that bbolt's check reports is reported by ours", () => {
+test("our check reports every corruption that bbolt's check reports", () => {
   const path = newPath();
   const options = ["--write-mode", "rnd", "--value-size", "400", "--count", "1000"];
   tool(bbolt, "bench", "--work", "--path", path, ...options);
@@ -335,5 +335,5 @@ test("every damage that bbolt's check reports is reported by ours", () => {
     found++;
     assert.notDeepEqual(ours, [], `offset ${at}: ${theirs.stdout}${theirs.stderr}`);
   }
-  assert.ok(found > 5, `${found} damages that matter`);
+  assert.ok(found > 5, `only ${found} corruptions were detected by bbolt`);
 });

@@ -17,7 +17,7 @@ import { freePorts } from "../support/ports.ts";
 const servers = { ours: OUR_ETCD, stock: stockBinaries("3.7")["etcd"]! };
 for (const [name, etcd] of Object.entries(servers)) {
   for (const signal of ["SIGTERM", "SIGKILL"] as const) {
-    test(`${name}, restarted after ${signal}`, async (t) => {
+    test(`watches and locks survive a restart after ${signal} (${name} server)`, async (t) => {
       const root = mkdtempSync(join(tmpdir(), "quorate-restart-"));
       const ports = await freePorts();
       let member = await MemberProcess.start(etcd, join(root, "data"), ports);

@@ -31,7 +31,7 @@ function contain(flags: readonly string[]): ChildProcess {
 async function until(container: ChildProcess, words: RegExp): Promise<void> {
   let text = "";
   await new Promise<void>((resolve, reject) => {
-    container.once("exit", () => reject(new Error(`it ended: ${text.slice(-2000)}`)));
+    container.once("exit", () => reject(new Error(`the member exited: ${text.slice(-2000)}`)));
     container.stderr!.setEncoding("utf8").on("data", (piece: string) => {
       text += piece;
       if (words.test(text)) resolve();
@@ -73,19 +73,19 @@ const cluster = async (peer: string): Promise<string> =>
   `m1=${peer},m2=${await silentUrl()},m3=${await silentUrl()}`;
 
 const STAGES: Readonly<Record<string, Stage>> = {
-  "serves clients": { words: /successfully notified/, flags: async () => [] },
-  "waits for a quorum": {
+  "is serving clients": { words: /successfully notified/, flags: async () => [] },
+  "is waiting for a quorum": {
     words: /now serving peer/,
     flags: async (peer) => ["--initial-cluster", await cluster(peer)],
   },
-  "asks the cluster that it joins": {
+  "is contacting the cluster to join": {
     words: /starting an etcd server/,
     flags: async (peer) => [
       ...["--initial-cluster-state", "existing"],
       ...["--initial-cluster", await cluster(peer)],
     ],
   },
-  "waits for a discovery service": {
+  "is waiting for a discovery service": {
     words: /starting an etcd server/,
     flags: async () => [
       ...["--initial-cluster", "", "--discovery-token", "t"],
@@ -96,7 +96,7 @@ const STAGES: Readonly<Record<string, Stage>> = {
 
 for (const [stage, { words, flags }] of Object.entries(STAGES)) {
   for (const signal of ["TERM", "INT"]) {
-    test(`as process 1, a member that ${stage} exits on SIG${signal}`, async () => {
+    test(`as PID 1, a member that ${stage} exits on SIG${signal}`, async () => {
       const ports = await freePorts();
       const peer = `http://127.0.0.1:${ports.peer}`;
       const dataDir = mkdtempSync(join(root, "data-"));

@@ -31,7 +31,7 @@ async function hashes(client: Client): Promise<unknown[]> {
   return all;
 }
 
-test("a data directory moves from ours to etcd 3.7 and back without a difference", {
+test("a data directory moves from Quorate to etcd 3.7 and back with the same hashes", {
   timeout: 600_000,
 }, async () => {
   const { etcd, bbolt } = stockBinaries("3.7");
@@ -49,7 +49,7 @@ test("a data directory moves from ours to etcd 3.7 and back without a difference
   }
 });
 
-test("etcd 3.6 can use a data directory after a downgrade, and ours can use it again", {
+test("etcd 3.6 can use a data directory after a downgrade, and Quorate can use it again", {
   timeout: 600_000,
 }, async () => {
   const { etcd: older } = stockBinaries("3.6");

@@ -23,7 +23,7 @@ function show(fate: Fate): string {
   return fate.runs ? "runs" : `exit ${fate.exit}: ${fate.error}`;
 }
 
-test("the table has every flag of etcd's help", () => {
+test("the table has every flag in etcd's help", () => {
   const help = spawnSync(stock, ["--help"], { encoding: "utf8" }).stdout;
   const names = [...help.matchAll(/^ {2}--([a-z0-9-]+)/gm)].map((match) => match[1]!);
   const inTable = new Set(FLAG_CASES.map(({ name }) => name));
@@ -34,7 +34,7 @@ test("the table has every flag of etcd's help", () => {
   assert.ok(names.length > 100, `${names.length} flags`);
 });
 
-test("the proxies have every flag of etcd's", () => {
+test("the proxies have the same flags as etcd's", () => {
   for (const proxy of ["gateway", "grpc-proxy"]) {
     const [ours, theirs] = [OUR_ETCD, stock].map((program) => {
       const { stdout } = spawnSync(program, [proxy, "start", "--help"], { encoding: "utf8" });
@@ -98,7 +98,9 @@ function withoutPanic(fate: Fate): string {
   return show(fate).replace("exit 2: panic: ", "exit 1: ");
 }
 
-test("values that etcd refuses are refused with the same text", { timeout: 600_000 }, async () => {
+test("values that etcd rejects are rejected with the same message", {
+  timeout: 600_000,
+}, async () => {
   const bad = FLAG_CASES.flatMap(({ name, bad }: FlagCase) =>
     bad === undefined ? [] : [[`--${name}=${bad}`]],
   );

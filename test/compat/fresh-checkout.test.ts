@@ -66,7 +66,7 @@ async function start(command: readonly string[], env: NodeJS.ProcessEnv): Promis
     await sleep(50);
   }
   child.kill("SIGKILL");
-  throw new Error(`it did not start: ${text.slice(-3000)}`);
+  throw new Error(`the member did not start: ${text.slice(-3000)}`);
 }
 
 async function isServing(): Promise<boolean> {
@@ -89,7 +89,7 @@ async function endedBy({ child }: Started, signal: "SIGTERM" | "SIGINT"): Promis
   return await within(ended, `the exit after ${signal}`);
 }
 
-test("npm start installs, builds and runs; signals reach the server", async () => {
+test("npm start installs, builds and runs the server, and forwards signals to it", async () => {
   const first = await start(["npm", "start", "--"], { ...environment, HOME: join(root, "home") });
   assert.match(first.said(), /installing dependencies\s[\s\S]*building/);
   assert.equal(await endedBy(first, "SIGTERM"), 143);
@@ -97,7 +97,7 @@ test("npm start installs, builds and runs; signals reach the server", async () =
   assert.match(first.said(), /closed etcd server/);
 });
 
-test("later starts neither install nor build, and need no registry and no home directory", async () => {
+test("later runs neither install nor build, and need no registry or home directory", async () => {
   const away = { npm_config_registry: "http://127.0.0.1:1/" };
   const second = await start(["npm", "start", "--"], { ...environment, ...away });
   assert.doesNotMatch(second.said(), /installing|building/);
@@ -113,7 +113,7 @@ test("a second signal does not interrupt the shutdown", async () => {
   assert.match(member.said(), /closed etcd server/);
 });
 
-test("the programs run from any directory, through links, with only PATH set", () => {
+test("the binaries run from any directory and through symlinks, with only PATH set", () => {
   const elsewhere = join(root, "elsewhere");
   mkdirSync(elsewhere);
   const link = join(elsewhere, "link");

@@ -131,7 +131,7 @@ async function badDay(place: Place, makeRoom: () => string): Promise<string> {
   return words;
 }
 
-test("a disk that is full from the beginning", async () => {
+test("a new member reports a full disk, and starts once there is space", async () => {
   const disk = await mount("start", 64 * 1024);
   try {
     const ports = await freePorts();
@@ -150,7 +150,7 @@ test("a disk that is full from the beginning", async () => {
   }
 });
 
-test("a disk that is full when a member with data starts", async () => {
+test("an existing member reports a full disk, and starts once there is space", async () => {
   const disk = await mount("second", 64 * MIB);
   try {
     const ports = await freePorts();
@@ -176,7 +176,7 @@ test("a disk that is full when a member with data starts", async () => {
   }
 });
 
-test("a disk that fills up under load", { timeout: 600_000 }, async () => {
+test("no write is lost if the disk fills up under load", { timeout: 600_000 }, async () => {
   const disk = await mount("load", 24 * MIB);
   try {
     const dataDir = join(disk.path, "data");
@@ -197,7 +197,7 @@ test("a disk that fills up under load", { timeout: 600_000 }, async () => {
   }
 });
 
-test("the disk of the database fills up, the disk of the log does not", async () => {
+test("no write is lost if only the database's disk fills up", async () => {
   const disk = await mount("database", 16 * MIB);
   try {
     const dataDir = join(disk.path, "data");
@@ -215,7 +215,7 @@ test("the disk of the database fills up, the disk of the log does not", async ()
   }
 });
 
-test("a defragmentation makes room on a full disk", async () => {
+test("a defragmentation frees space on a full disk", async () => {
   const disk = await mount("defragment", 256 * MIB);
   try {
     const dataDir = join(disk.path, "data");
@@ -241,7 +241,7 @@ test("a defragmentation makes room on a full disk", async () => {
   }
 });
 
-test("a file system that is read-only, or becomes so", async () => {
+test("a read-only file system is reported, and the data is left unchanged", async () => {
   const disk = await mount("read-only", 64 * MIB);
   try {
     const ports = await freePorts();
@@ -272,7 +272,7 @@ function limited(script: string, kibibytes: number): string {
   return script;
 }
 
-test("files whose size is limited", { timeout: 600_000 }, async () => {
+test("no write is lost if a file reaches the size limit", { timeout: 600_000 }, async () => {
   const ports = await freePorts();
   const dataDir = join(root, "limited");
   mkdirSync(dataDir, { mode: 0o700 });
@@ -284,7 +284,7 @@ test("files whose size is limited", { timeout: 600_000 }, async () => {
   assert.match(words, /^\S+ \S+: file too large/);
 });
 
-test("the check of a log accepts exactly one alarming line", () => {
+test("the log check accepts exactly one fatal line", () => {
   const text = '{"level":"info","msg":"x"}\n{"level":"fatal","msg":"y","error":"z"}\n';
   assert.equal(logLines(text).length, 2);
   assert.equal(lastWords({ how: 1, text }), "z");

@@ -49,7 +49,7 @@ async function numberAt(client: Client, key: string): Promise<number> {
 async function untilTwo(client: Client, prefix: string): Promise<void> {
   const range = { key: bytes(`${prefix}/`), rangeEnd: bytes(`${prefix}0`), countOnly: true };
   const areTwo = async (): Promise<boolean> => (await client.kv.range(range)).count === 2;
-  await until(areTwo, { ...atIntervals, what: `two keys below ${prefix}/` });
+  await until(areTwo, { ...atIntervals, what: `two keys under ${prefix}/` });
 }
 
 const servers = { ours: OUR_ETCD, stock: stockBinaries("3.7")["etcd"]! };
@@ -82,7 +82,7 @@ for (const [name, etcd] of Object.entries(servers)) {
       await go.ask("unlock");
     });
 
-    test("under contention, never two clients hold the lock", async () => {
+    test("two clients never hold the lock at the same time under contention", async () => {
       const programs = [await startGo(member), await startGo(member)];
       const sessions = [await open(client), await open(client)];
       const go = programs.map((one) => one.ask(`contend busy counter ${TIMES}`));
@@ -102,7 +102,7 @@ for (const [name, etcd] of Object.entries(servers)) {
       assert.equal(await numberAt(client, "counter"), 4 * TIMES);
     });
 
-    test("both clients lead in turn, and each sees when the other leads", async () => {
+    test("leadership alternates between the clients, and both observe every change", async () => {
       const [go, watching] = [await startGo(member), await startGo(member)];
       const election = new Candidate(await open(client), "election");
       const controller = new AbortController();

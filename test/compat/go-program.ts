@@ -39,8 +39,8 @@ export class GoProgram {
 
   /** Returns the next line. @throws Error when there is none */
   async next(): Promise<string> {
-    const { value, done } = await within(this.#lines.next(), "a line of the Go program");
-    if (done === true) throw new Error(`the Go program has ended: ${this.#errors}`);
+    const { value, done } = await within(this.#lines.next(), "a line from the Go program");
+    if (done === true) throw new Error(`the Go program has exited: ${this.#errors}`);
     return value;
   }
 

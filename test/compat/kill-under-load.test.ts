@@ -54,7 +54,7 @@ class Writer {
       known.unknown.push(value);
       try {
         const { header } = await client.kv.put({ key: bytes(key), value: bytes(value) });
-        assert.ok(header!.revision > known.revision, "revisions grow");
+        assert.ok(header!.revision > known.revision, "the revision did not increase");
         known.revision = header!.revision;
         known.value = value;
         known.unknown = [];
@@ -88,7 +88,7 @@ async function verify(client: Client, expected: Map<string, Expected>): Promise<
   }
 }
 
-test("no acknowledged write is lost by kill -9", { timeout: TIMEOUT_MS }, async () => {
+test("no acknowledged write is lost after kill -9", { timeout: TIMEOUT_MS }, async () => {
   const dataDir = join(root, "data");
   const ports = await freePorts();
   const random = new Lcg(SEED);

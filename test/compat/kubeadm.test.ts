@@ -135,9 +135,9 @@ interface Question {
 
 const questions: Readonly<Record<string, Question>> = {
   "the probe's certificate": { identity: "healthcheck-client", timeout: "60s" },
-  "a revoked one": { identity: "revoked" },
-  none: {},
-  "a server of an unknown authority": {
+  "a revoked certificate": { identity: "revoked" },
+  "no certificate": {},
+  "a server from an unknown CA": {
     authority: "foreign-ca",
     identity: "healthcheck-client",
   },
@@ -173,7 +173,7 @@ async function ask(program: string, port: number, question: Question): Promise<s
   // With TLS 1.3, a client learns that its certificate was rejected only after the handshake. Go's
   // client is already writing by then.
   const isLate = /error reading server preface|write tcp/.test(error);
-  const why = isLate ? "refused after the handshake" : error;
+  const why = isLate ? "rejected after the handshake" : error;
   const response = (
     stdout +
     stderr
@@ -186,7 +186,7 @@ async function ask(program: string, port: number, question: Question): Promise<s
   return [why, response, `exit ${status}`];
 }
 
-test("with kubeadm's flags, all combinations of programs give the same responses", async () => {
+test("with kubeadm's flags, every client and server combination gives the same result", async () => {
   const { etcd, etcdctl } = stockBinaries("3.7") as { etcd: string; etcdctl: string };
   const members = [await startMember(etcd, "stock"), await startMember(OUR_ETCD, "ours")];
   for (const [name, question] of Object.entries(questions)) {

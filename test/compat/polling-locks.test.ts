@@ -51,13 +51,13 @@ async function untilRenewed(lease: string): Promise<void> {
   }
 }
 
-test("each failed TryLock of a Go program adds a put and a deletion to the log", async () => {
+test("each failed TryLock in Go adds a put and a delete to the log", async () => {
   holder = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
-  assert.match(await holder.ask("lock story"), /^locked /);
+  assert.match(await holder.ask("lock job"), /^locked /);
   const poller = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
   waiters.push(poller);
   const applied = await appliedIndex();
-  poller.send(`poll story ${POLL_EVERY_MS}`);
+  poller.send(`poll job ${POLL_EVERY_MS}`);
   for (let poll = 1; poll <= POLLS; poll++) {
     assert.equal(await poller.next(), "polled");
     const now = await appliedIndex();
@@ -72,9 +72,9 @@ test("each failed TryLock of a Go program adds a put and a deletion to the log",
 test("a waiter that watches adds nothing to the log, and neither does our tryLock", async () => {
   const waiter = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
   waiters.push(waiter);
-  assert.equal(await waiter.ask("await story"), "waiting");
+  assert.equal(await waiter.ask("await job"), "waiting");
   const session = await Session.open(member.client);
-  const ours = new Candidate(session, "story");
+  const ours = new Candidate(session, "job");
   const applied = await appliedIndex();
   for (let i = 0; i < POLLS; i++) assert.equal(await ours.tryEnter(), false);
   // Let some time pass while all clients are alive: two renewals of the holder's lease.
@@ -98,6 +98,6 @@ test("a waiter gets the lock after the holder has died and its lease has expired
     const wasLocked: boolean = isLocked;
     if ((await leftOf(holder.lease)) > 0) assert.equal(wasLocked, false);
   }
-  assert.match(await locked, new RegExp(`^locked story/${waiter!.lease} \\d+$`));
+  assert.match(await locked, new RegExp(`^locked job/${waiter!.lease} \\d+$`));
   assert.equal(await leftOf(holder.lease), -1);
 });

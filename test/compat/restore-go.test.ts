@@ -62,7 +62,7 @@ describe("a backup of etcd 3.7", () => {
     }
   });
 
-  it("can be restored by us for etcd, also with a raised revision", async () => {
+  it("can be restored by our etcdutl for etcd, with or without a revision bump", async () => {
     const { etcd, backup } = await makeBackup();
     const before = (await ours("hashkv", backup)).split(",")[0];
     for (const more of [[], ["--bump-revision", "1000", "--mark-compacted"]]) {
@@ -82,7 +82,7 @@ describe("a backup of etcd 3.7", () => {
     }
   });
 
-  it("can be defragmented by us, and etcd continues with it", async () => {
+  it("can be defragmented and migrated by our etcdutl, and etcd still starts", async () => {
     const { etcd } = await makeBackup();
     await ours("defrag", "--data-dir", etcd.dataDir);
     await etcd.start();

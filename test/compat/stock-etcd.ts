@@ -59,7 +59,7 @@ export class StockEtcd {
       child.stderr.on("data", () => {
         if (this.#output.includes("ready to serve client requests")) resolve();
       });
-      child.once("exit", (code) => reject(new Error(`etcd ended (${code}): ${this.#output}`)));
+      child.once("exit", (code) => reject(new Error(`etcd exited (${code}): ${this.#output}`)));
     });
   }
 

@@ -11,7 +11,7 @@ import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-stock-traces-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test("etcd sends the traces that ours are compared with", async () => {
+test("etcd's traces match the golden file", async () => {
   const collector = await TestCollector.start();
   const etcd = await StockEtcd.make(stockPrograms("3.7"), root);
   await etcd.start(

@@ -69,8 +69,8 @@ function firstId(...parts: (string | Uint8Array)[]): bigint {
 }
 
 for (const version of ["3.7", "3.6"] as const) {
-  describe(`the log of etcd ${version}`, () => {
-    it("can be read after a kill, and both programs continue it", async () => {
+  describe(`the WAL of etcd ${version}`, () => {
+    it("can be read after a kill, and both etcd and Quorate can append to it", async () => {
       const etcd = await StockEtcd.make(programs[version], root);
       await etcd.start("--snapshot-count", "20");
       const large = "x".repeat(1_400_000);
@@ -146,7 +146,7 @@ describe("our .snap file", () => {
   });
 });
 
-describe("our log", () => {
+describe("our WAL", () => {
   it("is enough for etcd 3.7 to start, in many small segments", async () => {
     const etcd = await StockEtcd.make(programs["3.7"], root);
     const nodeID = firstId(etcd.peerUrl, "etcd-cluster");
@@ -180,7 +180,7 @@ describe("our log", () => {
     assert.equal(putKeys(contents.entries).length, 100);
   });
 
-  it("is repaired by etcd and by us if its last write is torn", async () => {
+  it("is repaired the same way by etcd and Quorate if its last write is torn", async () => {
     const etcd = await StockEtcd.make(programs["3.7"], root);
     await etcd.start();
     for (let number = 0; number < 5; number++) etcd.ctl("y".repeat(3000), "put", `k${number}`);

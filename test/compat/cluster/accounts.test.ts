@@ -79,7 +79,7 @@ async function useToken(client: Client, { make }: MixedMember): Promise<void> {
       return false;
     }
   };
-  await until(isAccepted, { ...atIntervals, what: "a member accepts the token" });
+  await until(isAccepted, { ...atIntervals, what: "a member to accept the token" });
 }
 
 async function addUsers({ auth }: Client): Promise<void> {
@@ -144,7 +144,7 @@ for (const makes of variants(compositions, 1)) {
   });
 }
 
-test("a data directory with authentication enabled works with both programs", {
+test("a data directory with authentication enabled works with both Quorate and etcd", {
   timeout: 600_000,
 }, async () => {
   const dataDir = join(root, "moves");

@@ -24,7 +24,7 @@ const pairs: readonly (readonly [readonly Make[], Make])[] = [
 ];
 
 for (const [old, added] of variants(pairs, 2)) {
-  test(`two members of ${added} join ${old}, then the first one leaves`, {
+  test(`two ${added} members join a cluster of ${old}, then the first member leaves`, {
     timeout: 600_000,
   }, async () => {
     await withCluster(root, old, SHORT_LOG, async (cluster) => {

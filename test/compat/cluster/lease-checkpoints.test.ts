@@ -15,7 +15,7 @@ import { atIntervals, until } from "../../support/until.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 
-test("etcd 3.7 and 3.6 apply the lease checkpoints of our leader without effect", async () => {
+test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async () => {
   const root = mkdtempSync(join(tmpdir(), "quorate-checkpoints-"));
   const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
   const cluster = await ProcessCluster.make(root, programs);
@@ -38,7 +38,10 @@ test("etcd 3.7 and 3.6 apply the lease checkpoints of our leader without effect"
     await until(isPastHalf, { ...atIntervals, what: "half of the TTL to pass" });
     const { raftIndex } = await ours.maintenance.status({});
     assert.equal((await ours.lease.leaseKeepAliveOnce(id)).ttl, 16);
-    assert.ok((await ours.maintenance.status({})).raftIndex > raftIndex, "the reset was logged");
+    assert.ok(
+      (await ours.maintenance.status({})).raftIndex > raftIndex,
+      "the reset was not logged",
+    );
 
     for (const other of others) {
       assert.deepEqual((await other.cluster.memberList({ linearizable: true })).members, members);

@@ -34,7 +34,7 @@ for (const [version, goesBack] of [
   ["3.7", true],
   ["3.6", false],
 ] as const) {
-  test(`from etcd ${version} ${goesBack ? "and back" : ""}`, async (context) => {
+  test(`a rolling migration from etcd ${version}${goesBack ? " and back" : ""} is linearizable`, async (context) => {
     const stock = stockBinaries(version)["etcd"]!;
     const directory = mkdtempSync(join(root, version));
     const cluster = await ProcessCluster.make(directory, [stock, stock, stock]);
@@ -58,7 +58,7 @@ for (const [version, goesBack] of [
         }
       }
       const isEnough = (): boolean => workload.answeredCount > OPERATIONS;
-      await until(isEnough, { ...atIntervals, what: `${OPERATIONS} answers` });
+      await until(isEnough, { ...atIntervals, what: `${OPERATIONS} operations` });
       await workload.stop();
       await workload.readAll(cluster.endpoints[0]!);
       await compareMembers(cluster);
@@ -70,6 +70,6 @@ for (const [version, goesBack] of [
     assert.equal(violation, undefined, violation?.operations.map(describe).join("\n"));
     assert.equal(findRevisionViolation(history), undefined);
     const unanswered = history.length - workload.answeredCount;
-    context.diagnostic(`${workload.answeredCount} operations answered, ${unanswered} not`);
+    context.diagnostic(`${workload.answeredCount} operations completed, ${unanswered} unknown`);
   });
 }

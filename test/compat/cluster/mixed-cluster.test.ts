@@ -29,7 +29,7 @@ const compositions: readonly (readonly Make[])[] = [
 ];
 
 for (const makes of variants(compositions, 1)) {
-  test(`${makes.join(", ")}: each member leads once, and all data are equal`, {
+  test(`${makes.join(", ")}: each member leads once, and all have the same data`, {
     timeout: 600_000,
   }, async () => {
     await withCluster(root, makes, [], async (cluster) => {
@@ -54,13 +54,13 @@ async function assertSnapshot(
   await cluster.load(7, 500);
   await cluster.restart(away);
   await cluster.assertEqual();
-  assert.ok(await away.metric("etcd_network_snapshot_receive_success"), "by a snapshot");
+  assert.ok(await away.metric("etcd_network_snapshot_receive_success"), "no snapshot");
   await cluster.load(8, 100);
   await cluster.assertEqual();
 }
 
 for (const go of variants(["3.7", "3.6"] as const, 1)) {
-  test(`our leader sends a snapshot to ${go}, and gets one back`, {
+  test(`our leader sends a snapshot to etcd ${go}, and receives one from it`, {
     timeout: 600_000,
   }, async () => {
     await withCluster(root, ["ours", go, "ours"], SHORT_LOG, async (cluster) => {

@@ -249,7 +249,7 @@ export class MixedCluster {
 export async function eventually(isDone: () => Promise<boolean>): Promise<void> {
   const deadline = performance.now() + WAIT_MS;
   for (;;) {
-    let error: unknown = new Error("still false");
+    let error: unknown = new Error("the condition is still false");
     try {
       if (await isDone()) return;
     } catch (thrown) {

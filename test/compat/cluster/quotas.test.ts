@@ -29,7 +29,7 @@ async function settled(clients: readonly Client[]): Promise<void> {
   for (const { kv } of clients) await kv.range({ key: bytes("any") });
 }
 
-test("our members enforce prefix quotas in a cluster with a Go member, and all data stay equal", async () => {
+test("Quorate enforces prefix quotas in a mixed cluster, and the members do not diverge", async () => {
   const go = stockBinaries("3.7")["etcd"]!;
   const cluster = await ProcessCluster.make(root, [OUR_ETCD, OUR_ETCD, go]);
   const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));

@@ -24,9 +24,9 @@ const clients: Readonly<Record<string, Identity | undefined>> = {
   known: authority.issue("known", { hosts: [] }),
   anonymous: undefined,
   foreign: new Authority(root, "foreign").issue("foreign", { hosts: [] }),
-  late: authority.issue("late", { hosts: [], days: -1 }),
-  "server's": authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
-  "another address's": authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
+  expired: authority.issue("late", { hosts: [], days: -1 }),
+  serverOnly: authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
+  wrongAddress: authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
 };
 
 async function admissions({ ports }: SecureMember): Promise<string[]> {
@@ -35,7 +35,7 @@ async function admissions({ ports }: SecureMember): Promise<string[]> {
     for (const [port, number] of Object.entries(ports)) {
       const kind = port === "client" ? "grpc" : "http";
       const isIn = await isAdmitted({ kind, number }, authority.cert, identity);
-      found.push(`${name} at ${port}: ${isIn ? "in" : "out"}`);
+      found.push(`${name} at ${port}: ${isIn ? "accepted" : "rejected"}`);
     }
   }
   return found;
@@ -71,7 +71,7 @@ async function hashes(cluster: SecureCluster): Promise<Set<number>> {
   }
 }
 
-test("TLS on all ports: each member leads once, and all refuse the same clients", async () => {
+test("TLS on all ports: each member leads once, and all reject the same clients", async () => {
   const [stock, older] = [stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
   const cluster = await SecureCluster.start(root, [OUR_ETCD, stock, older], authority);
   try {
@@ -84,7 +84,7 @@ test("TLS on all ports: each member leads once, and all refuse the same clients"
     }
     const [ours, ...theirs] = await Promise.all(cluster.members.map(admissions));
     for (const one of theirs) assert.deepEqual(ours, one);
-    assert.ok(ours!.includes("known at client: in"));
+    assert.ok(ours!.includes("known at client: accepted"));
   } finally {
     await cluster.close();
   }

@@ -35,7 +35,7 @@ async function fill({ kv }: Client): Promise<void> {
       return;
     }
   }
-  assert.fail("the quota is never reached");
+  assert.fail("the quota was never reached");
 }
 
 async function disarm({ maintenance }: Client): Promise<void> {
@@ -62,10 +62,10 @@ async function isHealthy({ endpoint }: ClusterMember): Promise<boolean> {
 }
 
 for (const [name, third] of [
-  ["ours", OUR_ETCD],
-  ["a Go member", stockBinaries("3.7")["etcd"]!],
+  ["Quorate", OUR_ETCD],
+  ["etcd", stockBinaries("3.7")["etcd"]!],
 ] as const) {
-  test(`an alarm that was raised and disarmed while a member was down (${name})`, async () => {
+  test(`a member recovers from an alarm that came and went while it was down (${name})`, async () => {
     const directory = mkdtempSync(join(root, "cluster-"));
     const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, third]);
     const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
@@ -99,8 +99,8 @@ for (const [name, third] of [
       await clients[2]!.maintenance.defragment();
       const isOver = async (): Promise<boolean> =>
         (await isWritable(clients[2]!)) &&
-        (await Promise.all(cluster.members.map(isHealthy))).every((one) => one);
-      await until(isOver, { ...atIntervals, what: "a put, and the health of all members" });
+        (await Promise.all(cluster.members.map(isHealthy))).every(Boolean);
+      await until(isOver, { ...atIntervals, what: "a writable, healthy cluster" });
     } finally {
       for (const client of clients) client.close();
       await cluster.close();

@@ -31,14 +31,14 @@ function certificate(): { readonly certFile: string; readonly keyFile: string } 
 const { certFile, keyFile } = certificate();
 const settings: readonly (readonly [string, readonly string[]])[] = [
   [
-    "certificates that all must show, with an allowed name",
+    "mutual TLS with an allowed CN",
     [
       ...["--peer-cert-file", certFile, "--peer-key-file", keyFile],
       ...["--peer-trusted-ca-file", certFile, "--peer-client-cert-auth"],
       ...["--peer-cert-allowed-cn", "member"],
     ],
   ],
-  ["certificates that they made themselves", ["--peer-auto-tls"]],
+  ["auto TLS", ["--peer-auto-tls"]],
 ];
 
 for (const [name, flags] of variants(settings, 1)) {

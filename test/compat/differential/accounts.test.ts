@@ -31,15 +31,18 @@ const steps = fc.oneof(
   { weight: 5, arbitrary: fc.tuple(fc.constantFrom(...USERS), wellFormed) },
 );
 
-testBoth(`${CALLS} calls of users, the same responses`, async ({ stock, ours, compare }, seed) => {
-  const [theirs, own] = await Promise.all([logIn(stock), logIn(ours)]);
-  try {
-    for (const [user, call] of fc.sample(steps, { seed, numRuns: CALLS })) {
-      const expected = await ask(theirs.get(user)!.engine, call);
-      const actual = await ask(own.get(user)!.engine, call);
-      if (!compare(`${user}: ${call.path} ${hex(call.message)}`, expected, actual)) return;
+testBoth(
+  `${CALLS} authenticated calls get the same responses`,
+  async ({ stock, ours, compare }, seed) => {
+    const [theirs, own] = await Promise.all([logIn(stock), logIn(ours)]);
+    try {
+      for (const [user, call] of fc.sample(steps, { seed, numRuns: CALLS })) {
+        const expected = await ask(theirs.get(user)!.engine, call);
+        const actual = await ask(own.get(user)!.engine, call);
+        if (!compare(`${user}: ${call.path} ${hex(call.message)}`, expected, actual)) return;
+      }
+    } finally {
+      for (const client of [...theirs.values(), ...own.values()]) client.close();
     }
-  } finally {
-    for (const client of [...theirs.values(), ...own.values()]) client.close();
-  }
-});
+  },
+);

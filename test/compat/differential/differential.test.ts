@@ -10,7 +10,7 @@ import { ask, hex } from "./responses.ts";
 
 const CALLS = 1500;
 
-testBoth(`${CALLS} calls, the same responses`, async ({ stock, ours, compare }, seed) => {
+testBoth(`${CALLS} random calls get the same responses`, async ({ stock, ours, compare }, seed) => {
   for (const one of fc.sample(calls, { seed, numRuns: CALLS })) {
     const expected = await ask(stock.client.engine, one);
     const actual = await ask(ours.client.engine, one);

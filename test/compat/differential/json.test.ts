@@ -6,13 +6,16 @@ import { type JsonCall, jsonCalls } from "./json-requests.ts";
 
 const CALLS = 1500;
 
-testBoth(`${CALLS} bodies, the same responses`, async ({ stock, ours, compare }, seed) => {
-  for (const one of fc.sample(jsonCalls, { seed, numRuns: CALLS })) {
-    const expected = await ask(stock.endpoint, one);
-    const actual = await ask(ours.endpoint, one);
-    if (!compare(`${one.path} ${one.body}`, expected, actual)) return;
-  }
-});
+testBoth(
+  `${CALLS} random JSON bodies get the same responses`,
+  async ({ stock, ours, compare }, seed) => {
+    for (const one of fc.sample(jsonCalls, { seed, numRuns: CALLS })) {
+      const expected = await ask(stock.endpoint, one);
+      const actual = await ask(ours.endpoint, one);
+      if (!compare(`${one.path} ${one.body}`, expected, actual)) return;
+    }
+  },
+);
 
 async function ask(endpoint: string, { path, body }: JsonCall): Promise<string> {
   const response = await fetch(`http://${endpoint}${path}`, { method: "POST", body });

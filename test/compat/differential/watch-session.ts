@@ -109,8 +109,8 @@ export class WatchSession {
     if (lines === undefined) this.received.set(watchId, (lines = []));
     if (created) lines.push(`created at ${header?.revision}`);
     for (const event of events) lines.push(hex(encodeEvent(event)));
-    if (canceled && !lines.at(-1)?.startsWith("cancelled")) {
-      lines.push(`cancelled: ${cancelReason} ${compactRevision}`);
+    if (canceled && !lines.at(-1)?.startsWith("canceled")) {
+      lines.push(`canceled: ${cancelReason} ${compactRevision}`);
       // Cancel as client libraries do. Otherwise etcd keeps the ID and stops responding to progress
       // requests.
       if (compactRevision > 0) this.#stream.send({ cancelRequest: { watchId } });

@@ -38,7 +38,8 @@ export async function tryFlags(
     child.once("close", (code) => {
       clearTimeout(timer);
       if (runs) resolve({ runs });
-      else if (code === null) reject(new Error(`neither runs nor ends: ${args.join(" ")} ${text}`));
+      else if (code === null)
+        reject(new Error(`neither started nor exited: ${args.join(" ")} ${text}`));
       else resolve({ runs, exit: code, error: errorIn(text.replaceAll(directory, "<DIR>")) });
     });
   });

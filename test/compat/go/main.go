@@ -1,14 +1,16 @@
-// What Go programs do with etcd's own client and its concurrency package, driven by a test: one
-// command per line of the input, answered by one line, or by as many as it takes.
+// Command go drives etcd's clientv3/concurrency package for the interoperability tests. It reads
+// one command per line and prints the response on the right.
 //
-//	lock NAME | trylock NAME | unlock     Mutex         → locked KEY REVISION | held | unlocked
-//	campaign NAME VALUE | proclaim VALUE | resign       → leads KEY REVISION | ok | ok
-//	observe NAME                                        → sees KEY VALUE, for ever
-//	contend NAME KEY TIMES     under the lock, reads KEY and writes one more       → done
-//	increment KEY TIMES        the same, in transactions of the STM                → done
-//	poll NAME MILLISECONDS     TryLock so often until it is ours → polled …, locked KEY REVISION
-//	await NAME                 TryLock once, then again after the prefix has a deletion
-//	                                                             → waiting …, locked KEY REVISION
+//	lock NAME               locked KEY REVISION
+//	trylock NAME            locked KEY REVISION, or held
+//	unlock                  unlocked
+//	campaign NAME VALUE     leads KEY REVISION
+//	proclaim VALUE, resign  ok
+//	observe NAME            sees KEY VALUE, for every change
+//	contend NAME KEY TIMES  done, after incrementing KEY under the lock
+//	increment KEY TIMES     done, after incrementing KEY in STM transactions
+//	poll NAME MILLISECONDS  polled, for every failed TryLock; then locked KEY REVISION
+//	await NAME              like poll, but prints waiting and retries only after a deletion
 package main
 
 import (
@@ -127,7 +129,7 @@ func (p *program) await(name string) {
 	<-changes
 	for !p.try(name) {
 		fmt.Println("waiting")
-		// Our own key is deleted, too, by a TryLock in vain.
+		// A failed TryLock deletes our own key, so ignore that event.
 		for gone := false; !gone; {
 			for _, event := range (<-changes).Events {
 				gone = gone || string(event.Kv.Key) != fmt.Sprintf("%s/%x", name, p.session.Lease())
@@ -144,7 +146,7 @@ func (p *program) sayLocked() {
 	fmt.Println("locked", key, found.Kvs[0].CreateRevision)
 }
 
-// Not atomic on purpose: only the lock makes it so.
+// increase is deliberately not atomic, so that lost updates reveal a broken lock.
 func (p *program) increase(key string) {
 	found, err := p.client.Get(ctx, key)
 	check(err)

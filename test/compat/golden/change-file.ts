@@ -23,5 +23,5 @@ export function changeFile(directory: string, verb: string, words: readonly stri
     writeFileSync(target, bytes);
   } else if (verb === "cut") {
     writeFileSync(target, readFileSync(source).subarray(0, -Number(third)));
-  } else throw new Error(`do: ${verb} is not known`);
+  } else throw new Error(`unknown directive: ${verb}`);
 }

@@ -115,7 +115,7 @@ test("lease ids are replaced by names, also inside encoded keys", () => {
   assert.equal(normaliser.expand("--lease=<LEASE1:upper>"), "--lease=1234567890ABCDEF");
 });
 
-test("the remaining time of a lease is hidden unless too much is missing", () => {
+test("a lease's remaining TTL is masked unless too much time has elapsed", () => {
   assert.deepEqual(
     lines(
       "granted with TTL(500s), remaining(488s)\ngranted with TTL(500s), remaining(399s)\n" +
@@ -134,7 +134,7 @@ test("the remaining time of a lease is hidden unless too much is missing", () =>
   );
 });
 
-test("a background command has its answer when it has ended", async () => {
+test("a background command's output is available after it exits", async () => {
   const background = new Background();
   const begun = await background.begin("a", async (ending) => [`ended by ${await ending()}`]);
   await background.end("a", "SIGINT");
@@ -145,14 +145,14 @@ test("a background command has its answer when it has ended", async () => {
   await assert.rejects(background.end("b"), /nothing named b/);
 });
 
-test("names in commands are expanded", () => {
+test("placeholders in commands are expanded", () => {
   assert.equal(
     normaliser.expand("127.0.0.1:<DEADPORT> <TMP>/x"),
     "127.0.0.1:21302 /dir/golden-x/x",
   );
 });
 
-test("help and usage texts are not compared between programs", () => {
+test("help and usage texts are not compared", () => {
   assert.deepEqual(lines("NAME\nUsage:\n  x\n"), ["<HELP>"]);
   assert.deepEqual(lines("Error: x\nUsage:\n  x"), ["Error: x", "<USAGE>"]);
 });
@@ -180,7 +180,7 @@ const table = [
 ];
 const replaceSize = (heading: string, cell: string) => (heading === "DB SIZE" ? "<A-SIZE>" : cell);
 
-test("tables are drawn again after cells were replaced", () => {
+test("tables are redrawn after cells are replaced", () => {
   assert.equal(tableLength(["x", ...table, "y"], 1), 6);
   assert.deepEqual(replaceInTable(table, replaceSize), [
     "+-----------------+----------+",
@@ -209,7 +209,7 @@ function answered(...answer: string[]) {
   return [{ kind: "step", number: "007", command, input: [], answer } as const];
 }
 
-test("answers are compared, except log lines and random spaces", () => {
+test("outputs are compared, except for log lines and random spaces", () => {
   const expected = answered("stdout:", "| OK", "stderr:", '| {"level":"warn","n":1}', "exit: 0");
   assert.deepEqual(
     compareTranscripts("t", expected, answered("stdout:", "| OK", "stderr:", "exit: 0"), []),

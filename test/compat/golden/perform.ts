@@ -100,7 +100,7 @@ class Stage {
     else if (verb === "revoke-leases") await this.#leases.revokeAll();
     else if (verb === "hide") this.#normaliser.hidesHashes = true;
     else if (verb === "show") this.#normaliser.hidesHashes = false;
-    else if (verb === "post" || verb === "put-until-refused") {
+    else if (verb === "post" || verb === "put-until-rejected") {
       await prepareHttp(this.#setting.clientPort, verb, words);
     } else if (verb === "etcdctl" || verb === "etcdutl") await this.#quietly(text, []);
     else if (verb === "puts") {
@@ -166,7 +166,7 @@ class Stage {
   }
 
   #learnLease(id: bigint, name: string): void {
-    if (!isWide(id)) throw new Error(`lease ${id} is not as wide in print as the others`);
+    if (!isWide(id)) throw new Error(`lease ${id} does not print at the expected width`);
     this.#normaliser.learn(id, name);
   }
 

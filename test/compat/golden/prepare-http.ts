@@ -23,7 +23,7 @@ export async function prepareHttp(
 ): Promise<void> {
   if (verb === "post") {
     const status = await post(port, first, second);
-    if (status !== 200) throw new Error(`do: post ${first} is answered ${status}`);
+    if (status !== 200) throw new Error(`do: post ${first} returned ${status}`);
     return;
   }
   const value = Buffer.alloc(Number(second), "z").toString("base64");
@@ -32,5 +32,5 @@ export async function prepareHttp(
     if ((await post(port, "/v3/kv/put", body)) !== 200) return;
     await sleep(PAUSE_MS);
   }
-  throw new Error(`do: none of ${PUTS_MAX} puts is refused`);
+  throw new Error(`do: none of ${PUTS_MAX} puts was rejected`);
 }

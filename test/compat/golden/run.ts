@@ -47,7 +47,7 @@ async function main(args: readonly string[]): Promise<void> {
   }
   const unknown = found.filter((one) => one.known === undefined).length;
   const equal = steps - found.length;
-  console.log(`\n${equal} of ${steps} equal, ${found.length - unknown} known, ${unknown} not`);
+  console.log(`\n${equal} of ${steps} equal, ${found.length - unknown} known, ${unknown} unknown`);
   if (unknown > 0) process.exitCode = 1;
 }
 

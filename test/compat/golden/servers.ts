@@ -69,7 +69,7 @@ export class Servers {
       if (at > 0) await this.#post(at, "maintenance/transfer-leadership", target);
       await sleep(LEAD_PAUSE_MS);
     }
-    throw new Error(`m${number} does not lead`);
+    throw new Error(`m${number} did not become the leader`);
   }
 
   /**
@@ -84,7 +84,7 @@ export class Servers {
     };
     for (;;) {
       const all = await Promise.all([...this.#running.keys()].map(agrees));
-      if (all.every((one) => one)) return;
+      if (all.every(Boolean)) return;
       if (performance.now() > deadline)
         throw new TimeoutError(`the cluster version did not become ${version}`);
       await sleep(100);

@@ -1,5 +1,5 @@
-// Package testserver replaces the package of this name in k8s.io/apiserver, whose tests run an etcd
-// inside their own process. It starts the program that ETCD_PROGRAM names instead.
+// Package testserver replaces the k8s.io/apiserver package of the same name. The original runs etcd
+// in the test process. This one starts the binary in ETCD_PROGRAM instead.
 package testserver
 
 import (
@@ -18,10 +18,10 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// startTimeout is long because several members may start at once on a busy machine.
+// startTimeout is long because several members may start concurrently on a busy host.
 const startTimeout = 30 * time.Second
 
-// NewTestConfig returns a configuration with free ports and a directory of its own.
+// NewTestConfig returns a configuration with free ports and a temporary data directory.
 func NewTestConfig(t testing.TB) *embed.Config {
 	config := embed.NewConfig()
 	client, peer := freeURL(t), freeURL(t)
@@ -32,7 +32,7 @@ func NewTestConfig(t testing.TB) *embed.Config {
 	return config
 }
 
-// RunEtcd starts a member, which ends with the test, and returns its client.
+// RunEtcd starts a member and returns a client for it. The member stops when the test ends.
 func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	t.Helper()
 	if config == nil {

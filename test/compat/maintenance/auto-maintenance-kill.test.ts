@@ -160,8 +160,8 @@ test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_M
     if (done.at(-1) !== "defragment") cutCount++;
     await check(killed);
   }
-  console.log(`# ${KILLS} kills, ${cutCount} before auto-maintenance had done all`);
-  assert.ok(cutCount > 0, "none of them came in time");
+  console.log(`# ${KILLS} kills, ${cutCount} before auto-maintenance had finished`);
+  assert.ok(cutCount > 0, "no kill interrupted auto-maintenance");
 });
 
 /** Checks that every file named like a backup can be restored and is complete. */
@@ -199,8 +199,8 @@ test(`${KILLS} kills during a backup leave only complete backups`, {
     if ((await checkBackups()) === 0) cutCount++;
     await check(killed);
   }
-  console.log(`# ${KILLS} kills, ${cutCount} before the backup had its name`);
-  assert.ok(cutCount > 0, "none of them came in time");
+  console.log(`# ${KILLS} kills, ${cutCount} before the backup was complete`);
+  assert.ok(cutCount > 0, "no kill interrupted a backup");
 });
 
 function reclaim(member: MemberProcess): ChildProcess {
@@ -244,6 +244,6 @@ test(`${KILLS} kills during etcdctl reclaim lose no data`, { timeout: TIMEOUT_MS
     await member.stop();
   }
   console.log(`# ${KILLS} kills, ${cutCount} runs were interrupted`);
-  assert.ok(cutCount > 0, "none of them was cut");
+  assert.ok(cutCount > 0, "no kill interrupted the command");
   assert.ok(existsSync(join(backups, "r.db")));
 });

@@ -26,7 +26,7 @@ const COMPACTED = { message: "etcdserver: mvcc: required revision has been compa
 const FUTURE = { message: "etcdserver: mvcc: required revision is a future revision" };
 const PAGE_BYTES = 4096;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-bad-days-"));
+const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
 const full = join(root, "full");
 const tools = dirname(OUR_ETCD);
 let ports: Ports;
@@ -73,7 +73,7 @@ async function noSpaceAlarms({ client }: MemberProcess): Promise<number> {
   return (await client.maintenance.alarm({ action: AlarmAction.GET })).alarms.length;
 }
 
-test("with a quota below the file's size, a member reads, deletes and compacts, but refuses puts", async () => {
+test("with a quota below the file's size, a member reads, deletes and compacts, but rejects puts", async () => {
   const key = bytes("key 1");
   const dataDir = await onCopy("quota", ["--quota-backend-bytes=1000000"], async (member) => {
     const { kv } = member.client;
@@ -100,17 +100,17 @@ test("with a quota below the file's size, a member reads, deletes and compacts, 
   }
 });
 
-test("a member runs without a quota, and with one above the advised maximum", async () => {
+test("a member runs without a quota, and with one above the recommended maximum", async () => {
   const put = async ({ client }: MemberProcess): Promise<void> => {
     await client.kv.put({ key: bytes("more"), value: bytes("1") });
   };
   await onCopy("off", ["--quota-backend-bytes=-1"], put);
-  const dataDir = await onCopy("vast", [`--quota-backend-bytes=${101 * 1024 ** 3}`], put);
+  const dataDir = await onCopy("huge", [`--quota-backend-bytes=${101 * 1024 ** 3}`], put);
   assert.match(readFileSync(`${dataDir}.log`, "utf8"), /quota.*exceeds/i);
 });
 
 test("compactions and defragmentations can be requested at the same time", async () => {
-  await onCopy("at-once", [], async ({ client }) => {
+  await onCopy("concurrent", [], async ({ client }) => {
     const { kv, maintenance } = client;
     await assert.rejects(kv.compact({ revision: revision + 1 }), FUTURE);
     const outcomes = await Promise.allSettled([
@@ -137,7 +137,7 @@ function etcdutl(...args: string[]): { status: number | null; stderr: string } {
   return { status, stderr };
 }
 
-test("defrag --data-dir of a running member is refused by all tools", async () => {
+test("defrag --data-dir rejects the directory of a running member", async () => {
   await onCopy("in-use", [], async (member, dataDir) => {
     const refused = etcdutl("--timeout=200ms", "defrag", "--data-dir", dataDir);
     assert.equal(refused.status, 2);
@@ -146,8 +146,8 @@ test("defrag --data-dir of a running member is refused by all tools", async () =
   });
 });
 
-test("defrag --data-dir of a damaged file names the page and changes nothing", () => {
-  const dataDir = join(root, "damaged");
+test("defrag --data-dir on a corrupted file names the page and changes nothing", () => {
+  const dataDir = join(root, "corrupted");
   cpSync(full, dataDir, { recursive: true });
   const path = join(dataDir, "member", "snap", "db");
   const whole = readFileSync(path);

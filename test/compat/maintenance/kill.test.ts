@@ -152,7 +152,7 @@ async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
   await until(async () => (await inUseBytes()) < fullBytes - FIRST_DELETED_BYTES);
 }
 
-test(`${KILLS} kills during a compaction: the next start completes it`, {
+test(`a compaction completes after each of ${KILLS} kills`, {
   timeout: TIMEOUT_MS,
 }, async () => {
   let cutCount = 0;
@@ -170,8 +170,8 @@ test(`${KILLS} kills during a compaction: the next start completes it`, {
     });
     if (wasCut) cutCount++;
   }
-  console.log(`# ${KILLS} kills, ${cutCount} compactions went on after the restart`);
-  assert.ok(cutCount > 0, "none of them was cut");
+  console.log(`# ${KILLS} kills, ${cutCount} compactions resumed after the restart`);
+  assert.ok(cutCount > 0, "no kill interrupted a compaction");
 });
 
 test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_MS }, async () => {
@@ -189,6 +189,6 @@ test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_
     )
       cutCount++;
   }
-  console.log(`# ${KILLS} kills, ${cutCount} defragmentations were cut`);
-  assert.ok(cutCount > 0, "none of them was cut");
+  console.log(`# ${KILLS} kills, ${cutCount} defragmentations were interrupted`);
+  assert.ok(cutCount > 0, "no kill interrupted a defragmentation");
 });

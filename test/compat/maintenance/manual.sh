@@ -1,5 +1,5 @@
-# The maintenance manual of etcd (op-guide/maintenance), command by command, in a shell as an
-# operator has it: etcdctl and etcdutl on the PATH, ETCDCTL_ENDPOINTS set, a quota of 16 MiB.
+# The commands of etcd's maintenance guide (op-guide/maintenance). Expects etcdctl and etcdutl on
+# the PATH, ETCDCTL_ENDPOINTS to be set, and a quota of 16 MiB.
 
 say() { echo "\$ $*"; "$@" 2>&1; echo "exit $?"; }
 

@@ -87,7 +87,7 @@ function withoutNumbers(line: string): string {
   return plain.replace(/N(\.N)?( [kMG]?B|%)?/g, "N");
 }
 
-test("the commands of etcd's maintenance manual have the same output", {
+test("the commands in etcd's maintenance guide have the same output", {
   timeout: 600_000,
 }, async () => {
   const stock = stockPrograms("3.7");

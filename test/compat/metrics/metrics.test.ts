@@ -45,7 +45,7 @@ function recorded(mode: string): string[] {
 }
 
 for (const mode of ["basic", "extensive"]) {
-  test(`--metrics ${mode} has every metric of etcd`, async () => {
+  test(`--metrics ${mode} has every etcd metric`, async () => {
     const flags = ["--metrics", mode, "--auto-maintenance=off"];
     const member = await MemberProcess.start(OUR_ETCD, join(root, mode), await freePorts(), flags);
     try {
@@ -73,7 +73,7 @@ test("Quorate's own metrics pass `promtool check metrics`", { skip: noPromtool }
   }
 });
 
-test("the rules of etcd's alerts find their metrics and labels", () => {
+test("the metrics and labels that etcd's alerts use exist", () => {
   const rows = new Map(recorded("extensive").map((row) => [row.split(" | ")[0], row.split(" | ")]));
   for (const [name, labels] of Object.entries(ALERT_METRICS)) {
     const row = rows.get(name);

@@ -10,8 +10,8 @@ import { findRoot } from "../../support/repository.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 import { metricRows, scrape, use } from "./use.ts";
 
-const HEAD = `# What etcd 3.7.5 has on /metrics, but what is Go's own: recorded by record.ts.
-# name | type | labels | bounds of the histogram
+const HEAD = `# The metrics of etcd 3.7.5, except the Go runtime's. Recorded by record.ts.
+# name | type | labels | histogram buckets
 `;
 const directory = mkdtempSync(join(tmpdir(), "metrics-"));
 for (const mode of ["basic", "extensive"]) {

@@ -23,7 +23,8 @@ export function debianEtcdctl(): string {
     if (!download(folder)) throw new Error("Debian's package etcd-client cannot be downloaded");
   }
   const archive = readdirSync(folder).find((name) => name.endsWith(".deb"))!;
-  if (!run("dpkg-deb", ["-x", archive, "."], folder)) throw new Error(`${archive} is no package`);
+  if (!run("dpkg-deb", ["-x", archive, "."], folder))
+    throw new Error(`${archive} is not a package`);
   return program;
 }
 
