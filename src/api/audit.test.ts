@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bytes, GuardedMember } from "../../test/integration/auth/guarded-member.ts";
+import { AuthMember, bytes } from "../../test/integration/auth/auth-member.ts";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { Errors } from "../wire/errors.ts";
 import { encodeThrottleAddRequest } from "../wire/generated/messages/quorate.ts";
@@ -16,7 +16,7 @@ import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { Audit, withAudit } from "./audit.ts";
 
-const guarded = new GuardedMember();
+const guarded = new AuthMember();
 const { member, methods, world } = guarded.served;
 let logged: string[] = [];
 const audit = new Audit({ add: (line) => void logged.push(line) }, () => 0);

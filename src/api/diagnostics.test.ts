@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../test/integration/auth/guarded-member.ts";
+import { AuthMember } from "../../test/integration/auth/auth-member.ts";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { latin1 } from "../base/latin1.ts";
@@ -101,10 +101,10 @@ test("a time series request fails if the member is down or unknown", () => {
 });
 
 test("events and activity require an administrator on both the client and the peer port", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { id, peerRequests } = guarded.served.member;
   for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
-    assert.equal(guarded.refusal("ann", path), Errors.PermissionDenied.message);
+    assert.equal(guarded.callForError("ann", path), Errors.PermissionDenied.message);
   }
   const statusOf = (report: string, memberId: bigint): number | undefined => {
     let status: number | undefined;

@@ -41,7 +41,7 @@ function tool(program: string, ...args: string[]): string {
   return output;
 }
 
-function assertSound(path: string): void {
+function assertValid(path: string): void {
   assert.equal(tool(bbolt, "check", path).trim(), "OK");
 }
 
@@ -69,7 +69,7 @@ function content(view: View): Map<string, string> {
 }
 
 /** Checks that bbolt's `compact`, which visits every bucket and key, finds the same entries. */
-function assertReadAlike(path: string, expected: Map<string, string>): void {
+function assertBboltReads(path: string, expected: Map<string, string>): void {
   const copy = newPath();
   tool(bbolt, "compact", "-o", copy, path);
   const store = open(copy);
@@ -105,8 +105,8 @@ test("after random changes, every commit passes bbolt's check, and both read the
       if (round % 5 !== 4) continue;
       const expected = content(store.db.view);
       store.retire();
-      assertSound(path);
-      assertReadAlike(path, expected);
+      assertValid(path);
+      assertBboltReads(path, expected);
       store = open(path);
       assert.deepEqual(content(store.db.view), expected);
     }
@@ -138,7 +138,7 @@ test("files written by bbolt can be read and changed", async () => {
     assert.deepEqual(store.problems(), []);
     assert.equal(store.db.view.meta.freelist, -1);
     store.retire();
-    assertSound(path);
+    assertValid(path);
     const reopened = open(path);
     const expected = new Map([...before, ["ours/a", "06"], ["ours/b", "06"]]);
     assert.deepEqual(new Map(content(reopened.db.view)), expected);
@@ -263,8 +263,8 @@ test("etcdutl accepts our database, its snapshots, and the file after a defragme
   assert.equal(await session.defragment(), null);
   assert.equal(await session.hash(), hash);
   await session.close();
-  assertSound(path);
-  assertSound(copy);
+  assertValid(path);
+  assertValid(copy);
   assert.ok(readFileSync(path).length > 0);
   const { totalKey, revision } = statusOf(path);
   assert.deepEqual({ totalKey, revision }, { totalKey: 1299, revision: 2999 });
@@ -287,17 +287,17 @@ test("we can read the file after etcdutl has defragmented or hashed it", async (
   tool(etcdutl, "defrag", "--data-dir", data);
   tool(etcdutl, "hashkv", copy);
   for (const file of [path, copy]) {
-    const again = new Session(file);
-    assert.equal(again.backend.appliedIndex, 7);
-    assert.equal(await again.hash(), hash);
+    const reopened = new Session(file);
+    assert.equal(reopened.backend.appliedIndex, 7);
+    assert.equal(await reopened.hash(), hash);
     let records = 0;
-    again.backend.scanRecords(0, 0, () => ++records > 0);
+    reopened.backend.scanRecords(0, 0, () => ++records > 0);
     assert.equal(records, 1000);
-    assert.deepEqual(again.backend.problems(), []);
-    again.putRecord(6000, 0, "more", "x");
-    await again.commit();
-    await again.close();
-    assertSound(file);
+    assert.deepEqual(reopened.backend.problems(), []);
+    reopened.putRecord(6000, 0, "more", "x");
+    await reopened.commit();
+    await reopened.close();
+    assertValid(file);
   }
 });
 

@@ -18,7 +18,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-container-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /** Runs the member as PID 1 of a new namespace. Does not need root. */
-function contain(flags: readonly string[]): ChildProcess {
+function startAsPid1(flags: readonly string[]): ChildProcess {
   const isRoot = process.getuid!() === 0;
   const namespaces = ["--pid", "--fork", "--mount-proc", "--kill-child"];
   const user = isRoot ? [] : ["--user", "--map-root-user"];
@@ -28,32 +28,32 @@ function contain(flags: readonly string[]): ChildProcess {
   });
 }
 
-async function until(container: ChildProcess, words: RegExp): Promise<void> {
+async function untilLogged(container: ChildProcess, logLine: RegExp): Promise<void> {
   let text = "";
   await new Promise<void>((resolve, reject) => {
     container.once("exit", () => reject(new Error(`the member exited: ${text.slice(-2000)}`)));
-    container.stderr!.setEncoding("utf8").on("data", (piece: string) => {
-      text += piece;
-      if (words.test(text)) resolve();
+    container.stderr!.setEncoding("utf8").on("data", (chunk: string) => {
+      text += chunk;
+      if (logLine.test(text)) resolve();
     });
   });
 }
 
 /** Sends the signal to PID 1, the only child of `unshare`, and returns the exit code. */
-async function stopped(container: ChildProcess, signal: string): Promise<number | null> {
-  const ended = new Promise<number | null>((resolve) => {
+async function stop(container: ChildProcess, signal: string): Promise<number | null> {
+  const exited = new Promise<number | null>((resolve) => {
     container.removeAllListeners("exit").once("exit", (code) => resolve(code));
   });
   const limit = setTimeout(() => container.kill("SIGKILL"), STOP_LIMIT_MS);
   spawnSync("pkill", [`-${signal}`, "--parent", String(container.pid)]);
-  const code = await ended;
+  const code = await exited;
   clearTimeout(limit);
   return code;
 }
 
 interface Stage {
   /** The log line that shows that startup has reached this stage. */
-  readonly words: RegExp;
+  readonly logLine: RegExp;
   readonly flags: (peer: string) => Promise<readonly string[]>;
 }
 
@@ -73,20 +73,20 @@ const cluster = async (peer: string): Promise<string> =>
   `m1=${peer},m2=${await silentUrl()},m3=${await silentUrl()}`;
 
 const STAGES: Readonly<Record<string, Stage>> = {
-  "is serving clients": { words: /successfully notified/, flags: async () => [] },
+  "is serving clients": { logLine: /successfully notified/, flags: async () => [] },
   "is waiting for a quorum": {
-    words: /now serving peer/,
+    logLine: /now serving peer/,
     flags: async (peer) => ["--initial-cluster", await cluster(peer)],
   },
   "is contacting the cluster to join": {
-    words: /starting an etcd server/,
+    logLine: /starting an etcd server/,
     flags: async (peer) => [
       ...["--initial-cluster-state", "existing"],
       ...["--initial-cluster", await cluster(peer)],
     ],
   },
   "is waiting for a discovery service": {
-    words: /starting an etcd server/,
+    logLine: /starting an etcd server/,
     flags: async () => [
       ...["--initial-cluster", "", "--discovery-token", "t"],
       ...["--discovery-endpoints", await silentUrl()],
@@ -94,15 +94,15 @@ const STAGES: Readonly<Record<string, Stage>> = {
   },
 };
 
-for (const [stage, { words, flags }] of Object.entries(STAGES)) {
+for (const [stage, { logLine: words, flags }] of Object.entries(STAGES)) {
   for (const signal of ["TERM", "INT"]) {
     test(`as PID 1, a member that ${stage} exits on SIG${signal}`, async () => {
       const ports = await freePorts();
       const peer = `http://127.0.0.1:${ports.peer}`;
       const dataDir = mkdtempSync(join(root, "data-"));
-      const container = contain([...memberFlags(dataDir, ports), ...(await flags(peer))]);
-      await until(container, words);
-      assert.equal(await stopped(container, signal), 0);
+      const container = startAsPid1([...memberFlags(dataDir, ports), ...(await flags(peer))]);
+      await untilLogged(container, words);
+      assert.equal(await stop(container, signal), 0);
     });
   }
 }

@@ -76,8 +76,8 @@ test("etcd 3.6 can use a data directory after a downgrade, and Quorate can use i
   await again.stop();
 });
 
-async function untilStorageVersion(client: Client, wanted: string): Promise<void> {
-  const isThere = async (): Promise<boolean> =>
-    (await client.maintenance.status()).storageVersion === wanted;
-  await until(isThere, { ...atIntervals, what: `storage version ${wanted}` });
+async function untilStorageVersion(client: Client, version: string): Promise<void> {
+  const isReached = async (): Promise<boolean> =>
+    (await client.maintenance.status()).storageVersion === version;
+  await until(isReached, { ...atIntervals, what: `storage version ${version}` });
 }

@@ -12,13 +12,13 @@ import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { scaled } from "../support/scale.ts";
 
-const RATIO_MAX = 1.05;
-const TXN_PUTS_MAX = 128;
-const TXN_BYTES_MAX = 1 << 20;
+const MAX_RATIO = 1.05;
+const MAX_TXN_PUTS = 128;
+const MAX_TXN_BYTES = 1 << 20;
 /** Enough data that the fixed size of an empty database does not matter. */
 const DATA_BYTES = 2 << 20;
-const KEYS_MIN = 8;
-const KEYS_MAX = 5000;
+const MIN_KEYS = 8;
+const MAX_KEYS = 5000;
 
 /** The size of the i-th value. */
 type Sizes = (i: number) => number;
@@ -33,9 +33,9 @@ async function measure({ kv, maintenance }: Client, count: number, sizes: Sizes)
   await maintenance.defragment({});
   for (let i = 0; i < count; ) {
     const success = [];
-    for (let bytes = 0; i < count && success.length < TXN_PUTS_MAX; i++) {
+    for (let bytes = 0; i < count && success.length < MAX_TXN_PUTS; i++) {
       bytes += sizes(i);
-      if (bytes > TXN_BYTES_MAX) break;
+      if (bytes > MAX_TXN_BYTES) break;
       const key = Buffer.from(`/registry/objects/${i}`);
       success.push({ requestPut: { key, value: new Uint8Array(sizes(i)) } });
     }
@@ -71,12 +71,12 @@ test("the database is at most 1.05 times as large as etcd's for values of 10 B t
   const ratios: number[] = [];
   const tooLarge: string[] = [];
   for (const [name, meanBytes, sizes] of cases) {
-    const count = Math.min(KEYS_MAX, Math.max(KEYS_MIN, 2 * Math.ceil(DATA_BYTES / meanBytes / 2)));
+    const count = Math.min(MAX_KEYS, Math.max(MIN_KEYS, 2 * Math.ceil(DATA_BYTES / meanBytes / 2)));
     const [etcd, ours] = await Promise.all(members.map((m) => measure(m.client, count, sizes)));
     for (const phase of ["written", "defragmented"] as const) {
       const ratio = ours![phase] / etcd![phase];
       ratios.push(ratio);
-      if (!(ratio <= RATIO_MAX)) tooLarge.push(`${name}, ${phase}: ${ratio.toFixed(3)}`);
+      if (!(ratio <= MAX_RATIO)) tooLarge.push(`${name}, ${phase}: ${ratio.toFixed(3)}`);
     }
   }
   const range = [Math.min(...ratios), Math.max(...ratios)].map((ratio) => ratio.toFixed(3));

@@ -10,7 +10,7 @@ import { after, before, test } from "node:test";
 import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { FLAG_CASES, type FlagCase } from "./flags/table.ts";
-import { type Fate, tryFlags } from "./flags/try-flags.ts";
+import { type StartupOutcome, tryFlags } from "./flags/try-flags.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-flags-"));
 let stock: string;
@@ -19,8 +19,8 @@ before(() => {
 });
 after(() => rmSync(root, { recursive: true, force: true }));
 
-function show(fate: Fate): string {
-  return fate.runs ? "runs" : `exit ${fate.exit}: ${fate.error}`;
+function show(outcome: StartupOutcome): string {
+  return outcome.runs ? "runs" : `exit ${outcome.exit}: ${outcome.error}`;
 }
 
 test("the table has every flag in etcd's help", () => {
@@ -46,11 +46,11 @@ test("the proxies have the same flags as etcd's", () => {
 });
 
 /** How many cases run concurrently. The processes mostly wait, so this can exceed the cores. */
-const AT_ONCE = 4;
+const CONCURRENCY = 4;
 
 async function differences(
   cases: readonly (readonly string[])[],
-  compare: (ours: Fate, theirs: Fate) => boolean,
+  compare: (ours: StartupOutcome, theirs: StartupOutcome) => boolean,
 ): Promise<string[]> {
   const found: string[] = [];
   const waiting = [...cases];
@@ -61,41 +61,41 @@ async function differences(
   };
   const compareOne = async (flags: readonly string[]): Promise<void> => {
     const programs = [OUR_ETCD, stock].map((program) => tryFlags(program, root, flags));
-    const [ours, theirs] = (await Promise.all(programs)) as [Fate, Fate];
+    const [ours, theirs] = (await Promise.all(programs)) as [StartupOutcome, StartupOutcome];
     if (!compare(ours, theirs)) {
       found.push(`${flags.join(" ")}\n  etcd ${show(theirs)}\n  ours ${show(ours)}`);
     }
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: CONCURRENCY }, worker));
   return found;
 }
 
 /** Batching saves startups, and batches of this size rarely contain conflicting flags. */
-const FLAGS_AT_ONCE = 12;
+const FLAGS_PER_STARTUP = 12;
 
 /**
  * Returns the flags with which Quorate or etcd fails to start. Tries all of them together, and
  * bisects on failure because flags can also conflict with each other.
  */
-async function refused(cases: readonly (readonly string[])[]): Promise<string[]> {
+async function rejected(cases: readonly (readonly string[])[]): Promise<string[]> {
   const found = await differences([cases.flat()], (ours, theirs) => ours.runs && theirs.runs);
   if (found.length === 0 || cases.length === 1) return found;
   const middle = cases.length >> 1;
-  return [...(await refused(cases.slice(0, middle))), ...(await refused(cases.slice(middle)))];
+  return [...(await rejected(cases.slice(0, middle))), ...(await rejected(cases.slice(middle)))];
 }
 
 test("a member runs with every value that etcd accepts", { timeout: 600_000 }, async () => {
   const plain = FLAG_CASES.map(({ good }) => good);
   const found: string[] = [];
-  for (let at = 0; at < plain.length; at += FLAGS_AT_ONCE) {
-    found.push(...(await refused(plain.slice(at, at + FLAGS_AT_ONCE))));
+  for (let i = 0; i < plain.length; i += FLAGS_PER_STARTUP) {
+    found.push(...(await rejected(plain.slice(i, i + FLAGS_PER_STARTUP))));
   }
   assert.equal(found.join("\n"), "");
 });
 
 /** Reduces a Go panic, with its trace and exit code 2, to the one line that we print instead. */
-function withoutPanic(fate: Fate): string {
-  return show(fate).replace("exit 2: panic: ", "exit 1: ");
+function withoutPanic(outcome: StartupOutcome): string {
+  return show(outcome).replace("exit 2: panic: ", "exit 1: ");
 }
 
 test("values that etcd rejects are rejected with the same message", {

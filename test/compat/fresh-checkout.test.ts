@@ -16,7 +16,7 @@ import { within } from "../support/until.ts";
 
 /** Includes installing and compiling. */
 const START_TIMEOUT_MS = 300_000;
-const LEFT_OUT = ["node_modules", "dist", ".git"];
+const EXCLUDED = ["node_modules", "dist", ".git"];
 
 const root = realpathSync(mkdtempSync(join(tmpdir(), "quorate-fresh-")));
 const checkout = join(root, "checkout");
@@ -29,7 +29,7 @@ before(async () => {
   const source = findRoot();
   cpSync(source, checkout, {
     recursive: true,
-    filter: (path) => !LEFT_OUT.includes(relative(source, path)),
+    filter: (path) => !EXCLUDED.includes(relative(source, path)),
   });
   mkdirSync(environment["PATH"]!);
   symlinkSync(process.execPath, join(environment["PATH"]!, "node"));
@@ -40,13 +40,13 @@ before(async () => {
   }
 });
 
-interface Started {
+interface RunningMember {
   readonly child: ChildProcess;
-  said(): string;
+  output(): string;
 }
 
 /** Runs a command in the checkout, and waits until the member is serving. */
-async function start(command: readonly string[], env: NodeJS.ProcessEnv): Promise<Started> {
+async function start(command: readonly string[], env: NodeJS.ProcessEnv): Promise<RunningMember> {
   const [program = "", ...first] = command;
   const args = [...first, ...memberFlags(join(root, "data"), ports)];
   const child = spawn(join(environment["PATH"]!, program), args, {
@@ -56,13 +56,13 @@ async function start(command: readonly string[], env: NodeJS.ProcessEnv): Promis
   });
   let text = "";
   for (const stream of [child.stdout, child.stderr]) {
-    stream.setEncoding("utf8").on("data", (piece: string) => {
-      text += piece;
+    stream.setEncoding("utf8").on("data", (chunk: string) => {
+      text += chunk;
     });
   }
   const deadline = performance.now() + START_TIMEOUT_MS;
   while (performance.now() < deadline && child.exitCode === null) {
-    if (await isServing()) return { child, said: () => text };
+    if (await isServing()) return { child, output: () => text };
     await sleep(50);
   }
   child.kill("SIGKILL");
@@ -81,36 +81,36 @@ async function isServing(): Promise<boolean> {
  * Returns the exit status as a shell shows it: 128 plus the signal's number. Waits until all of the
  * output has arrived, which may be after the exit.
  */
-async function endedBy({ child }: Started, signal: "SIGTERM" | "SIGINT"): Promise<number> {
-  const ended = new Promise<number>((resolve) => {
+async function stopWith({ child }: RunningMember, signal: "SIGTERM" | "SIGINT"): Promise<number> {
+  const exited = new Promise<number>((resolve) => {
     child.once("close", (code, by) => resolve(code ?? 128 + constants.signals[by!]));
   });
   child.kill(signal);
-  return await within(ended, `the exit after ${signal}`);
+  return await within(exited, `the exit after ${signal}`);
 }
 
 test("npm start installs, builds and runs the server, and forwards signals to it", async () => {
   const first = await start(["npm", "start", "--"], { ...environment, HOME: join(root, "home") });
-  assert.match(first.said(), /installing dependencies\s[\s\S]*building/);
-  assert.equal(await endedBy(first, "SIGTERM"), 143);
+  assert.match(first.output(), /installing dependencies\s[\s\S]*building/);
+  assert.equal(await stopWith(first, "SIGTERM"), 143);
   assert.equal(await isServing(), false);
-  assert.match(first.said(), /closed etcd server/);
+  assert.match(first.output(), /closed etcd server/);
 });
 
 test("later runs neither install nor build, and need no registry or home directory", async () => {
-  const away = { npm_config_registry: "http://127.0.0.1:1/" };
-  const second = await start(["npm", "start", "--"], { ...environment, ...away });
-  assert.doesNotMatch(second.said(), /installing|building/);
-  assert.equal(await endedBy(second, "SIGINT"), 130);
+  const noRegistry = { npm_config_registry: "http://127.0.0.1:1/" };
+  const second = await start(["npm", "start", "--"], { ...environment, ...noRegistry });
+  assert.doesNotMatch(second.output(), /installing|building/);
+  assert.equal(await stopWith(second, "SIGINT"), 130);
   assert.equal(await isServing(), false);
-  assert.match(second.said(), /closed etcd server/);
+  assert.match(second.output(), /closed etcd server/);
 });
 
 test("a second signal does not interrupt the shutdown", async () => {
   const member = await start(["node", join(checkout, "bin", "etcd")], environment);
   member.child.kill("SIGINT");
-  assert.equal(await endedBy(member, "SIGINT"), 130);
-  assert.match(member.said(), /closed etcd server/);
+  assert.equal(await stopWith(member, "SIGINT"), 130);
+  assert.match(member.output(), /closed etcd server/);
 });
 
 test("the binaries run from any directory and through symlinks, with only PATH set", () => {

@@ -28,7 +28,7 @@ import { SmallDisk } from "./small-disk.ts";
 const MIB = 1024 * 1024;
 const WRITERS = 20;
 /** More than the small disks can hold. */
-const LOAD_BYTES_MAX = 400 * MIB;
+const MAX_LOAD_BYTES = 400 * MIB;
 const VALUE = "v".repeat(8000);
 
 const root = mkdtempSync(join(tmpdir(), "quorate-full-"));
@@ -46,9 +46,9 @@ async function mount(name: string, sizeBytes: number): Promise<SmallDisk> {
 }
 
 /** Writes until the member exits. Returns the keys that it acknowledged. */
-async function writeUntilTheEnd(client: Client, prefix: string): Promise<Set<string>> {
+async function writeUntilExit(client: Client, prefix: string): Promise<Set<string>> {
   const acknowledged = new Set<string>();
-  const perWriter = LOAD_BYTES_MAX / VALUE.length / WRITERS;
+  const perWriter = MAX_LOAD_BYTES / VALUE.length / WRITERS;
   const writer = async (name: string): Promise<void> => {
     for (let at = 0; at < perWriter; at++) {
       const key = `${prefix}/${name}/${at}`;
@@ -66,12 +66,12 @@ async function writeUntilTheEnd(client: Client, prefix: string): Promise<Set<str
 }
 
 /** Writes until the member exits, which may happen before it serves any request. */
-async function load(ports: Ports, ended: Promise<unknown>): Promise<void> {
+async function load(ports: Ports, exited: Promise<unknown>): Promise<void> {
   const url = `http://127.0.0.1:${ports.client}/v3/kv/put`;
   const value = Buffer.from(VALUE).toString("base64");
   const end = new AbortController();
   const stop = (): void => end.abort();
-  ended.then(stop, stop);
+  exited.then(stop, stop);
   for (let at = 0; !end.signal.aborted; at++) {
     const body = JSON.stringify({ key: Buffer.from(`load${at}`).toString("base64"), value });
     try {
@@ -92,18 +92,18 @@ async function verify(client: Client, acknowledged: ReadonlySet<string>): Promis
 }
 
 /** Waits until a member that cannot continue has exited. Returns its last log lines. */
-async function wordsOf(member: MemberProcess, dataDir: string): Promise<string> {
+async function fatalErrorOf(member: MemberProcess, dataDir: string): Promise<string> {
   await member.ended();
   const how = member.child.exitCode ?? member.child.signalCode!;
   const text = readFileSync(`${dataDir}.log`, "utf8");
   return lastWords({ how, text });
 }
 
-function forget(dataDir: string): void {
+function removeLog(dataDir: string): void {
   rmSync(`${dataDir}.log`, { force: true });
 }
 
-interface Place {
+interface Setup {
   readonly program: string;
   /** The data directory's path as the member sees it. */
   readonly dataDir: string;
@@ -114,21 +114,21 @@ interface Place {
 }
 
 /** Fills the disk under load, frees space, and checks that a restart loses no write. */
-async function badDay(place: Place, makeRoom: () => string): Promise<string> {
-  const { program, dataDir, outside, ports, flags } = place;
+async function fillAndRecover(setup: Setup, addSpace: () => string): Promise<string> {
+  const { program, dataDir, outside, ports, flags } = setup;
   const member = await MemberProcess.start(program, dataDir, ports, flags);
-  const acknowledged = await writeUntilTheEnd(member.client, "/load");
-  const words = await wordsOf(member, dataDir);
+  const acknowledged = await writeUntilExit(member.client, "/load");
+  const message = await fatalErrorOf(member, dataDir);
   assert.ok(acknowledged.size > 100, `${acknowledged.size} writes`);
-  forget(dataDir);
+  removeLog(dataDir);
   const before = fingerprint(outside);
   assert.ok(before.length > 0);
-  const roomy = makeRoom();
-  const again = await MemberProcess.start(roomy, dataDir, ports, flags);
-  await verify(again.client, acknowledged);
-  await again.client.kv.put({ key: bytes("after"), value: bytes(VALUE) });
-  await again.stop();
-  return words;
+  const nextProgram = addSpace();
+  const restarted = await MemberProcess.start(nextProgram, dataDir, ports, flags);
+  await verify(restarted.client, acknowledged);
+  await restarted.client.kv.put({ key: bytes("after"), value: bytes(VALUE) });
+  await restarted.stop();
+  return message;
 }
 
 test("a new member reports a full disk, and starts once there is space", async () => {
@@ -138,10 +138,10 @@ test("a new member reports a full disk, and starts once there is space", async (
     const dataDir = join(disk.path, "data");
     const program = disk.wrap(OUR_ETCD, join(root, "start.sh"));
     disk.fill();
-    const words = await failedStart(dataDir, ports, [], program);
-    assert.match(words, /no space left on device; make room and start the member again$/);
+    const message = await failedStart(dataDir, ports, [], program);
+    assert.match(message, /no space left on device; make room and start the member again$/);
     disk.resize(64 * MIB);
-    forget(dataDir);
+    removeLog(dataDir);
     const member = await MemberProcess.start(program, dataDir, ports);
     await member.client.kv.put({ key: bytes("a"), value: bytes("b") });
     await member.stop();
@@ -159,18 +159,18 @@ test("an existing member reports a full disk, and starts once there is space", a
     const member = await MemberProcess.start(program, dataDir, ports);
     await member.client.kv.put({ key: bytes("a"), value: bytes("b") });
     await member.stop();
-    forget(dataDir);
+    removeLog(dataDir);
     disk.fill();
     // The WAL and the database have some free space inside, so the member may run for a while.
-    const ended = failedStart(dataDir, ports, [], program);
-    await load(ports, ended);
-    const words = await ended;
-    assert.match(words, /no space left on device; make room and start the member again$/);
+    const exited = failedStart(dataDir, ports, [], program);
+    await load(ports, exited);
+    const message = await exited;
+    assert.match(message, /no space left on device; make room and start the member again$/);
     disk.resize(128 * MIB);
-    forget(dataDir);
-    const again = await MemberProcess.start(program, dataDir, ports);
-    await verify(again.client, new Set(["a"]));
-    await again.stop();
+    removeLog(dataDir);
+    const restarted = await MemberProcess.start(program, dataDir, ports);
+    await verify(restarted.client, new Set(["a"]));
+    await restarted.stop();
   } finally {
     disk.unmount();
   }
@@ -181,7 +181,7 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
   try {
     const dataDir = join(disk.path, "data");
     const program = disk.wrap(OUR_ETCD, join(root, "load.sh"));
-    const words = await badDay(
+    const message = await fillAndRecover(
       {
         ...{ program, dataDir, outside: join(disk.outside, "data"), flags: [] },
         ports: await freePorts(),
@@ -191,7 +191,7 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
         return program;
       },
     );
-    assert.match(words, /^write \S+: no space left on device; make room and start the member/);
+    assert.match(message, /^write \S+: no space left on device; make room and start the member/);
   } finally {
     disk.unmount();
   }
@@ -204,12 +204,12 @@ test("no write is lost if only the database's disk fills up", async () => {
     const program = disk.wrap(OUR_ETCD, join(root, "database.sh"));
     const flags = ["--wal-dir", join(root, "database-wal")];
     const outside = join(disk.outside, "data");
-    const place = { program, dataDir, outside, flags, ports: await freePorts() };
-    const words = await badDay(place, () => {
+    const setup = { program, dataDir, outside, flags, ports: await freePorts() };
+    const message = await fillAndRecover(setup, () => {
       disk.resize(512 * MIB);
       return program;
     });
-    assert.match(words, /member\/snap\/db: no space left on device; make room/);
+    assert.match(message, /member\/snap\/db: no space left on device; make room/);
   } finally {
     disk.unmount();
   }
@@ -250,14 +250,14 @@ test("a read-only file system is reported, and the data is left unchanged", asyn
     const member = await MemberProcess.start(program, dataDir, ports);
     await member.client.kv.put({ key: bytes("a"), value: bytes("b") });
     await member.stop();
-    forget(dataDir);
+    removeLog(dataDir);
     disk.setReadOnly(true);
-    const words = await refused(dataDir, ports, [], program, join(disk.outside, "data"));
-    assert.match(words, /read-only file system; make the file system writable$/);
+    const message = await refused(dataDir, ports, [], program, join(disk.outside, "data"));
+    assert.match(message, /read-only file system; make the file system writable$/);
     disk.setReadOnly(false);
-    const again = await MemberProcess.start(program, dataDir, ports);
-    await verify(again.client, new Set(["a"]));
-    await again.stop();
+    const restarted = await MemberProcess.start(program, dataDir, ports);
+    await verify(restarted.client, new Set(["a"]));
+    await restarted.stop();
   } finally {
     disk.unmount();
   }
@@ -279,9 +279,9 @@ test("no write is lost if a file reaches the size limit", { timeout: 600_000 }, 
   const tiny = limited(join(root, "tiny.sh"), 1024);
   assert.match(await failedStart(dataDir, ports, [], tiny), /file too large/);
   const program = limited(join(root, "limited.sh"), 100 * 1024);
-  const place = { program, dataDir, outside: dataDir, ports, flags: [] };
-  const words = await badDay(place, () => OUR_ETCD);
-  assert.match(words, /^\S+ \S+: file too large/);
+  const setup = { program, dataDir, outside: dataDir, ports, flags: [] };
+  const message = await fillAndRecover(setup, () => OUR_ETCD);
+  assert.match(message, /^\S+ \S+: file too large/);
 });
 
 test("the log check accepts exactly one fatal line", () => {

@@ -46,10 +46,10 @@ async function numberAt(client: Client, key: string): Promise<number> {
 }
 
 /** Resolves when a second client is queued behind the holder. */
-async function untilTwo(client: Client, prefix: string): Promise<void> {
+async function untilQueued(client: Client, prefix: string): Promise<void> {
   const range = { key: bytes(`${prefix}/`), rangeEnd: bytes(`${prefix}0`), countOnly: true };
-  const areTwo = async (): Promise<boolean> => (await client.kv.range(range)).count === 2;
-  await until(areTwo, { ...atIntervals, what: `two keys under ${prefix}/` });
+  const isQueued = async (): Promise<boolean> => (await client.kv.range(range)).count === 2;
+  await until(isQueued, { ...atIntervals, what: `two keys under ${prefix}/` });
 }
 
 const servers = { ours: OUR_ETCD, stock: stockBinaries("3.7")["etcd"]! };
@@ -63,29 +63,29 @@ for (const [name, etcd] of Object.entries(servers)) {
       const go = await startGo(member);
       const session = await open(client);
       const lock = new Candidate(session, "lock");
-      const [said, key, revision] = (await go.ask("lock lock")).split(" ");
-      assert.deepEqual([said, key], ["locked", `lock/${go.lease}`]);
+      const [status, key, revision] = (await go.request("lock lock")).split(" ");
+      assert.deepEqual([status, key], ["locked", `lock/${go.lease}`]);
       assert.equal(await lock.tryEnter(), false);
       const ours = lock.enter();
-      await untilTwo(client, "lock");
-      assert.equal(await go.ask("unlock"), "unlocked");
+      await untilQueued(client, "lock");
+      assert.equal(await go.request("unlock"), "unlocked");
       await ours;
       assert.equal(text(lock.key), `lock/${session.name}`);
       assert.ok(lock.revision > Number(revision));
-      assert.equal(await go.ask("trylock lock"), "held");
+      assert.equal(await go.request("trylock lock"), "held");
       go.send("lock lock");
-      await untilTwo(client, "lock");
+      await untilQueued(client, "lock");
       const before = lock.revision;
       await lock.leave();
       const [, , again] = (await go.next()).split(" ");
       assert.ok(Number(again) > before);
-      await go.ask("unlock");
+      await go.request("unlock");
     });
 
     test("two clients never hold the lock at the same time under contention", async () => {
       const programs = [await startGo(member), await startGo(member)];
       const sessions = [await open(client), await open(client)];
-      const go = programs.map((one) => one.ask(`contend busy counter ${TIMES}`));
+      const go = programs.map((peer) => peer.request(`contend busy counter ${TIMES}`));
       const ours = sessions.map(async (session) => {
         const lock = new Candidate(session, "busy");
         for (let i = 0; i < TIMES; i++) {
@@ -112,20 +112,20 @@ for (const [name, etcd] of Object.entries(servers)) {
       watching.send("observe election");
       const goSees = async (): Promise<string> => (await watching.next()).split(" ")[2]!;
 
-      assert.match(await go.ask("campaign election go"), /^leads election\/[0-9a-f]+ \d+$/);
+      assert.match(await go.request("campaign election go"), /^leads election\/[0-9a-f]+ \d+$/);
       assert.deepEqual([await seen(), await goSees()], ["go", "go"]);
       assert.equal(text((await firstInQueue(client, "election"))!.value), "go");
-      assert.equal(await go.ask("proclaim go2"), "ok");
+      assert.equal(await go.request("proclaim go2"), "ok");
       assert.deepEqual([await seen(), await goSees()], ["go2", "go2"]);
       const campaign = election.enter(bytes("ours"));
-      await untilTwo(client, "election");
-      assert.equal(await go.ask("resign"), "ok");
+      await untilQueued(client, "election");
+      assert.equal(await go.request("resign"), "ok");
       await campaign;
       assert.deepEqual([await seen(), await goSees()], ["ours", "ours"]);
       await election.proclaim(bytes("ours2"));
       assert.deepEqual([await seen(), await goSees()], ["ours2", "ours2"]);
       go.send("campaign election go3");
-      await untilTwo(client, "election");
+      await untilQueued(client, "election");
       await election.leave();
       assert.match(await go.next(), /^leads /);
       assert.deepEqual([await seen(), await goSees()], ["go3", "go3"]);
@@ -135,7 +135,7 @@ for (const [name, etcd] of Object.entries(servers)) {
 
     test("concurrent transactions of both clients lose no update", async () => {
       const programs = [await startGo(member), await startGo(member)];
-      const go = programs.map((one) => one.ask(`increment stm ${TIMES}`));
+      const go = programs.map((peer) => peer.request(`increment stm ${TIMES}`));
       const ours = [0, 1].map(async () => {
         for (let i = 0; i < TIMES; i++) {
           await transact(client, async (stm) => {

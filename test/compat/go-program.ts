@@ -44,7 +44,7 @@ export class GoProgram {
     return value;
   }
 
-  async ask(command: string): Promise<string> {
+  async request(command: string): Promise<string> {
     this.send(command);
     return this.next();
   }
@@ -52,8 +52,8 @@ export class GoProgram {
   /** Kills the program, as in a crash. Its session remains until the lease expires. */
   async kill(): Promise<void> {
     if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
-    const ended = new Promise((resolve) => this.#child.once("exit", resolve));
+    const exited = new Promise((resolve) => this.#child.once("exit", resolve));
     this.#child.kill("SIGKILL");
-    await ended;
+    await exited;
   }
 }

@@ -11,7 +11,7 @@ import { stockBinaries } from "../../tools/stock.ts";
 
 const TESTS = 146;
 /** h2spec opens one stream more than the limit, so a low limit keeps the test fast. */
-const STREAMS_MAX = 100;
+const MAX_STREAMS = 100;
 const RUN_TIMEOUT_MS = 600_000;
 
 /** Returns what the program printed, whatever its exit status. */
@@ -28,7 +28,7 @@ test("the server passes h2spec --strict", async () => {
     log: silentLogger,
     methods: new Map(),
     http: () => undefined,
-    limits: { concurrentStreamsMax: STREAMS_MAX },
+    limits: { concurrentStreamsMax: MAX_STREAMS },
   });
   await server.listen(["http://127.0.0.1:0"]);
   const port = server.addresses[0]!.split(":")[1]!;

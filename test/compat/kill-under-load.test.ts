@@ -17,7 +17,7 @@ import { atIntervals, until } from "../support/until.ts";
 
 const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? scaled(8, 25));
 /** Above --snapshot-count, so that kills also hit snapshots. */
-const KILL_AFTER_WRITES_MAX = 4000;
+const MAX_WRITES_BEFORE_KILL = 4000;
 /** Far more than the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + ROUNDS * 20_000;
 const WRITERS = 40;
@@ -99,10 +99,10 @@ test("no acknowledged write is lost after kill -9", { timeout: TIMEOUT_MS }, asy
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
     await verify(member.client, expected);
     const writer = new Writer(expected);
-    const running = Array.from({ length: WRITERS }, (_, at) =>
-      writer.run(member.client, `w${at}`, random),
+    const running = Array.from({ length: WRITERS }, (_, i) =>
+      writer.run(member.client, `w${i}`, random),
     );
-    const killAfterWrites = 1 + random.below(KILL_AFTER_WRITES_MAX);
+    const killAfterWrites = 1 + random.below(MAX_WRITES_BEFORE_KILL);
     await until(() => writer.acknowledged >= killAfterWrites, atIntervals);
     const killed = member.kill();
     writer.stop();

@@ -38,7 +38,7 @@ function openssl(...args: string[]): void {
   execFileSync("openssl", args, { stdio: "ignore", cwd: root });
 }
 
-function makeAuthority(name: string): void {
+function makeCa(name: string): void {
   const request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "3650"];
   openssl(...request, "-keyout", `${name}.key`, "-out", `${name}.crt`, "-subj", `/CN=${name}`);
 }
@@ -51,8 +51,8 @@ function issue(name: string, subject: string, usage: string, names: string, by =
     "keyUsage=critical,digitalSignature,keyEncipherment\nbasicConstraints=CA:false\n";
   writeFileSync(file(`${name}.ext`), `${extensions}extendedKeyUsage=${usage}\n${more}`);
   const sign = ["x509", "-req", "-in", `${name}.csr`, "-days", "365", "-CAcreateserial"];
-  const authority = ["-CA", `${by}.crt`, "-CAkey", `${by}.key`, "-extfile", `${name}.ext`];
-  openssl(...sign, ...authority, "-out", `${name}.crt`);
+  const ca = ["-CA", `${by}.crt`, "-CAkey", `${by}.key`, "-extfile", `${name}.ext`];
+  openssl(...sign, ...ca, "-out", `${name}.crt`);
 }
 
 function revoke(name: string): void {
@@ -68,8 +68,8 @@ function revoke(name: string): void {
 }
 
 before(() => {
-  makeAuthority("etcd-ca");
-  makeAuthority("foreign-ca");
+  makeCa("etcd-ca");
+  makeCa("foreign-ca");
   const names = "DNS:localhost,DNS:node1,IP:127.0.0.1,IP:0:0:0:0:0:0:0:1";
   issue("server", "/CN=node1", "serverAuth,clientAuth", names);
   issue("peer", "/CN=node1", "serverAuth,clientAuth", names);
@@ -125,32 +125,32 @@ async function startMember(program: string, name: string): Promise<Member> {
   }
 }
 
-interface Question {
+interface Probe {
   readonly host?: string;
-  readonly authority?: string;
+  readonly ca?: string;
   readonly identity?: string;
   /** How long a rejected command retries. Default: 3 s. */
   readonly timeout?: string;
 }
 
-const questions: Readonly<Record<string, Question>> = {
+const probes: Readonly<Record<string, Probe>> = {
   "the probe's certificate": { identity: "healthcheck-client", timeout: "60s" },
   "a revoked certificate": { identity: "revoked" },
   "no certificate": {},
   "a server from an unknown CA": {
-    authority: "foreign-ca",
+    ca: "foreign-ca",
     identity: "healthcheck-client",
   },
   "a server at another address": { host: "127.0.0.2", identity: "healthcheck-client" },
 };
 
-interface Ended {
+interface CommandResult {
   readonly stdout: string;
   readonly stderr: string;
   readonly status: number | null;
 }
 
-function run(program: string, args: readonly string[]): Promise<Ended> {
+function run(program: string, args: readonly string[]): Promise<CommandResult> {
   return new Promise((resolve) => {
     const child = execFile(program, args, { env: BARE_ENVIRONMENT }, (_, stdout, stderr) =>
       resolve({ stdout, stderr, status: child.exitCode }),
@@ -159,8 +159,8 @@ function run(program: string, args: readonly string[]): Promise<Ended> {
 }
 
 /** Returns what a user and a script see: the last error, the response and the exit code. */
-async function ask(program: string, port: number, question: Question): Promise<string[]> {
-  const { host = "127.0.0.1", authority = "etcd-ca", identity, timeout = "3s" } = question;
+async function runProbe(program: string, port: number, probe: Probe): Promise<string[]> {
+  const { host = "127.0.0.1", ca: authority = "etcd-ca", identity, timeout = "3s" } = probe;
   const own =
     identity === undefined
       ? []
@@ -173,7 +173,7 @@ async function ask(program: string, port: number, question: Question): Promise<s
   // With TLS 1.3, a client learns that its certificate was rejected only after the handshake. Go's
   // client is already writing by then.
   const isLate = /error reading server preface|write tcp/.test(error);
-  const why = isLate ? "rejected after the handshake" : error;
+  const reason = isLate ? "rejected after the handshake" : error;
   const response = (
     stdout +
     stderr
@@ -183,28 +183,30 @@ async function ask(program: string, port: number, question: Question): Promise<s
   )
     .replaceAll(String(port), "PORT")
     .replace(/took = \S+/, "took");
-  return [why, response, `exit ${status}`];
+  return [reason, response, `exit ${status}`];
 }
 
 test("with kubeadm's flags, every client and server combination gives the same result", async () => {
   const { etcd, etcdctl } = stockBinaries("3.7") as { etcd: string; etcdctl: string };
   const members = [await startMember(etcd, "stock"), await startMember(OUR_ETCD, "ours")];
-  for (const [name, question] of Object.entries(questions)) {
-    const [wanted, ...others] = await Promise.all(
+  for (const [name, probe] of Object.entries(probes)) {
+    const [expected, ...others] = await Promise.all(
       members.flatMap(({ port }) =>
-        [etcdctl, OUR_ETCDCTL].map((program) => ask(program, port, question)),
+        [etcdctl, OUR_ETCDCTL].map((program) => runProbe(program, port, probe)),
       ),
     );
-    for (const response of others) assert.deepEqual(response, wanted, name);
-    assert.equal(wanted!.at(-1), name === "the probe's certificate" ? "exit 0" : "exit 1");
+    for (const response of others) assert.deepEqual(response, expected, name);
+    assert.equal(expected!.at(-1), name === "the probe's certificate" ? "exit 0" : "exit 1");
   }
   for (const { log } of members) {
-    const refused = readFileSync(log, "utf8")
+    const rejections = readFileSync(log, "utf8")
       .split("\n")
       .filter((line) => line.includes("rejected connection on client endpoint"))
       .map((line) => (JSON.parse(line) as { error: string }).error);
-    assert.ok(refused.includes("tls: client didn't provide a certificate"));
-    assert.ok(refused.includes("remote error: tls: bad certificate"));
-    assert.ok(refused.some((error) => /^transport: certificate serial \w+ revoked$/.test(error)));
+    assert.ok(rejections.includes("tls: client didn't provide a certificate"));
+    assert.ok(rejections.includes("remote error: tls: bad certificate"));
+    assert.ok(
+      rejections.some((error) => /^transport: certificate serial \w+ revoked$/.test(error)),
+    );
   }
 });

@@ -18,7 +18,7 @@ const START_MS = 120_000;
 test("large transactions work at each member of a mixed cluster, and all members agree", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "quorate-large-"));
   const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
-  const cluster = await ProcessCluster.make(directory, programs);
+  const cluster = await ProcessCluster.create(directory, programs);
   t.after(async () => {
     await cluster.close();
     rmSync(directory, { recursive: true, force: true });

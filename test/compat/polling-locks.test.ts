@@ -38,22 +38,22 @@ async function appliedIndex(): Promise<number> {
   return (await member.client.maintenance.status()).raftAppliedIndex;
 }
 
-function leftOf(lease: string): Promise<number> {
+function remainingTtl(lease: string): Promise<number> {
   const request = { id: BigInt(`0x${lease}`) };
   return member.client.lease.leaseTimeToLive(request).then(({ ttl }) => ttl);
 }
 
 /** Resolves when the lease's remaining TTL increases, which means that it was renewed. */
 async function untilRenewed(lease: string): Promise<void> {
-  for (let left = await leftOf(lease), next = left; next <= left; ) {
+  for (let left = await remainingTtl(lease), next = left; next <= left; ) {
     left = next;
-    next = await leftOf(lease);
+    next = await remainingTtl(lease);
   }
 }
 
 test("each failed TryLock in Go adds a put and a delete to the log", async () => {
   holder = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
-  assert.match(await holder.ask("lock job"), /^locked /);
+  assert.match(await holder.request("lock job"), /^locked /);
   const poller = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
   waiters.push(poller);
   const applied = await appliedIndex();
@@ -72,7 +72,7 @@ test("each failed TryLock in Go adds a put and a delete to the log", async () =>
 test("a waiter that watches adds nothing to the log, and neither does our tryLock", async () => {
   const waiter = await GoProgram.start(program, member.endpoint, TTL_SECONDS);
   waiters.push(waiter);
-  assert.equal(await waiter.ask("await job"), "waiting");
+  assert.equal(await waiter.request("await job"), "waiting");
   const session = await Session.open(member.client);
   const ours = new Candidate(session, "job");
   const applied = await appliedIndex();
@@ -94,10 +94,14 @@ test("a waiter gets the lock after the holder has died and its lease has expired
   await holder.kill();
   // Read the remaining time first, then the lock: while the lease is alive, no other client may
   // hold it.
-  for (let left = await leftOf(holder.lease); left > 0; left = await leftOf(holder.lease)) {
+  for (
+    let left = await remainingTtl(holder.lease);
+    left > 0;
+    left = await remainingTtl(holder.lease)
+  ) {
     const wasLocked: boolean = isLocked;
-    if ((await leftOf(holder.lease)) > 0) assert.equal(wasLocked, false);
+    if ((await remainingTtl(holder.lease)) > 0) assert.equal(wasLocked, false);
   }
   assert.match(await locked, new RegExp(`^locked job/${waiter!.lease} \\d+$`));
-  assert.equal(await leftOf(holder.lease), -1);
+  assert.equal(await remainingTtl(holder.lease), -1);
 });

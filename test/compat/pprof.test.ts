@@ -18,8 +18,8 @@ function top(url: string): Promise<string> {
   const tool = spawn("go", ["tool", "pprof", "-top", url], { env });
   let text = "";
   for (const stream of [tool.stdout, tool.stderr]) {
-    stream.setEncoding("utf8").on("data", (piece: string) => {
-      text += piece;
+    stream.setEncoding("utf8").on("data", (chunk: string) => {
+      text += chunk;
     });
   }
   return new Promise((resolve, reject) => {

@@ -17,21 +17,21 @@ const root = mkdtempSync(join(tmpdir(), "quorate-restore-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /** Runs our etcdutl in this process. */
-async function ours(...words: string[]): Promise<string> {
+async function ours(...args: string[]): Promise<string> {
   const console = new MemoryConsole();
   const world = { console, disk: new NodeDisk(), clock: new NodeClock() };
-  assert.equal(await runEtcdutl(words, world), 0, console.errors);
+  assert.equal(await runEtcdutl(args, world), 0, console.errors);
   return console.output.toString();
 }
 
-function stock(...words: string[]): string {
-  const result = spawnSync(programs.etcdutl, words, { encoding: "utf8" });
+function stock(...args: string[]): string {
+  const result = spawnSync(programs.etcdutl, args, { encoding: "utf8" });
   assert.equal(result.status, 0, result.stderr);
   return result.stdout;
 }
 
 async function makeBackup(): Promise<{ etcd: StockEtcd; backup: string }> {
-  const etcd = await StockEtcd.make(programs, root);
+  const etcd = await StockEtcd.create(programs, root);
   await etcd.start();
   for (let round = 0; round < 3; round++) {
     for (let key = 0; key < 10; key++)
@@ -54,11 +54,11 @@ describe("a backup of etcd 3.7", () => {
     assert.equal(status, stock("snapshot", "status", backup, "-w", "json"));
     const revision = JSON.parse(status).revision as number;
     const hashes: string[] = [];
-    for (let at = 9; at <= revision; at++) {
-      hashes.push(await ours("hashkv", backup, "--rev", String(at)));
+    for (let rev = 9; rev <= revision; rev++) {
+      hashes.push(await ours("hashkv", backup, "--rev", String(rev)));
     }
-    for (let at = 9; at <= revision; at++) {
-      assert.equal(hashes[at - 9], stock("hashkv", backup, "--rev", String(at)));
+    for (let rev = 9; rev <= revision; rev++) {
+      assert.equal(hashes[rev - 9], stock("hashkv", backup, "--rev", String(rev)));
     }
   });
 

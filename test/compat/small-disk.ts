@@ -29,12 +29,12 @@ export class SmallDisk {
       [...(isRoot ? ["-m"] : ["-Urm"]), "sh", "-c", script, path, String(sizeBytes)],
       { stdio: ["pipe", "pipe", "pipe"] },
     );
-    const said = await new Promise<string>((resolve, reject) => {
+    const output = await new Promise<string>((resolve, reject) => {
       holder.once("error", reject);
       holder.stdout!.once("data", (data) => resolve(String(data)));
       holder.stderr!.once("data", (data) => reject(new Error(`mount: ${data}`)));
     });
-    assert.equal(said, "mounted\n");
+    assert.equal(output, "mounted\n");
     return new SmallDisk(path, holder);
   }
 

@@ -14,9 +14,9 @@ interface StockPrograms {
 }
 
 /** Returns that version of the server, with etcdctl and etcdutl 3.7. */
-export function stockPrograms(set: "3.6" | "3.7"): StockPrograms {
+export function stockPrograms(version: "3.6" | "3.7"): StockPrograms {
   const { etcdctl, etcdutl } = stockBinaries("3.7");
-  return { etcd: stockBinaries(set)["etcd"]!, etcdctl: etcdctl!, etcdutl: etcdutl! };
+  return { etcd: stockBinaries(version)["etcd"]!, etcdctl: etcdctl!, etcdutl: etcdutl! };
 }
 
 export class StockEtcd {
@@ -28,7 +28,7 @@ export class StockEtcd {
   #output = "";
 
   /** Uses free ports and a data directory under `root`. */
-  static async make(programs: StockPrograms, root: string): Promise<StockEtcd> {
+  static async create(programs: StockPrograms, root: string): Promise<StockEtcd> {
     return new StockEtcd(programs, mkdtempSync(join(root, "data-")), await freePorts());
   }
 
@@ -65,9 +65,9 @@ export class StockEtcd {
 
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     const child = this.#process!;
-    const ended = new Promise((resolve) => child.once("exit", resolve));
+    const exited = new Promise((resolve) => child.once("exit", resolve));
     child.kill(signal);
-    await ended;
+    await exited;
   }
 
   ctl(input: string | undefined, ...args: string[]): string {

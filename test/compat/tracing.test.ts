@@ -13,7 +13,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 test("etcd's traces match the golden file", async () => {
   const collector = await TestCollector.start();
-  const etcd = await StockEtcd.make(stockPrograms("3.7"), root);
+  const etcd = await StockEtcd.create(stockPrograms("3.7"), root);
   await etcd.start(
     ...["--enable-distributed-tracing", "--distributed-tracing-address", collector.address],
     ...["--distributed-tracing-sampling-rate=1000000", "--distributed-tracing-instance-id=m1"],

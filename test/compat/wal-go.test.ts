@@ -62,7 +62,7 @@ function append(wal: Wal, entries: WalEntry[], term: number, vote: bigint): Prom
 }
 
 /** Derives an id as etcd does: the first eight bytes of a digest of the URLs and the token. */
-function firstId(...parts: (string | Uint8Array)[]): bigint {
+function deriveId(...parts: (string | Uint8Array)[]): bigint {
   const digest = createHash("sha1");
   for (const part of parts) digest.update(part);
   return digest.digest().readBigUInt64BE(0);
@@ -71,7 +71,7 @@ function firstId(...parts: (string | Uint8Array)[]): bigint {
 for (const version of ["3.7", "3.6"] as const) {
   describe(`the WAL of etcd ${version}`, () => {
     it("can be read after a kill, and both etcd and Quorate can append to it", async () => {
-      const etcd = await StockEtcd.make(programs[version], root);
+      const etcd = await StockEtcd.create(programs[version], root);
       await etcd.start("--snapshot-count", "20");
       const large = "x".repeat(1_400_000);
       for (let number = 0; number < 50; number++) etcd.ctl(large, "put", `large${number}`);
@@ -86,7 +86,7 @@ for (const version of ["3.7", "3.6"] as const) {
       assert.deepEqual(keys.slice(-2), ["large49", "last"]);
       assert.equal(keys.length, 51);
       const { nodeID } = decodeMetadata(contents.metadata);
-      assert.equal(nodeID, firstId(etcd.peerUrl, "etcd-cluster"));
+      assert.equal(nodeID, deriveId(etcd.peerUrl, "etcd-cluster"));
       const snapshots = validSnapshots(disk, etcd.walDirectory);
       assert.ok(snapshots.length >= 2);
       const newest = snapshots.at(-1)!;
@@ -117,7 +117,7 @@ for (const version of ["3.7", "3.6"] as const) {
 
 describe("our .snap file", () => {
   it("is enough for etcd 3.6 to start, in place of its own", async () => {
-    const etcd = await StockEtcd.make(programs["3.6"], root);
+    const etcd = await StockEtcd.create(programs["3.6"], root);
     await etcd.start("--snapshot-count", "10");
     for (let number = 0; number < 30; number++) etcd.ctl(undefined, "put", `k${number}`, "v");
     await etcd.stop();
@@ -148,11 +148,11 @@ describe("our .snap file", () => {
 
 describe("our WAL", () => {
   it("is enough for etcd 3.7 to start, in many small segments", async () => {
-    const etcd = await StockEtcd.make(programs["3.7"], root);
-    const nodeID = firstId(etcd.peerUrl, "etcd-cluster");
+    const etcd = await StockEtcd.create(programs["3.7"], root);
+    const nodeID = deriveId(etcd.peerUrl, "etcd-cluster");
     const idBytes = new Uint8Array(8);
     new DataView(idBytes.buffer).setBigUint64(0, nodeID);
-    const clusterID = firstId(idBytes);
+    const clusterID = deriveId(idBytes);
     disk.makeDirectory(`${etcd.dataDir}/member/snap`);
     const options = {
       ...{ disk, clock, log: silentLogger, directory: etcd.walDirectory },
@@ -181,7 +181,7 @@ describe("our WAL", () => {
   });
 
   it("is repaired the same way by etcd and Quorate if its last write is torn", async () => {
-    const etcd = await StockEtcd.make(programs["3.7"], root);
+    const etcd = await StockEtcd.create(programs["3.7"], root);
     await etcd.start();
     for (let number = 0; number < 5; number++) etcd.ctl("y".repeat(3000), "put", `k${number}`);
     await etcd.stop("SIGKILL");

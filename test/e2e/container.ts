@@ -81,7 +81,7 @@ for (const size of process.argv[3] === undefined ? [1, 3] : [Number(process.argv
   const directory = mkdtempSync(join(tmpdir(), "quorate-container-"));
   const containers = Array.from({ length: size }, (_, at) => contain(directory, at));
   const programs = containers.map(({ program }) => program);
-  const cluster = await ProcessCluster.make(directory, programs);
+  const cluster = await ProcessCluster.create(directory, programs);
   const client = new Client({ endpoints: cluster.endpoints });
   try {
     await tell(cluster, client);

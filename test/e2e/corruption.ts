@@ -32,7 +32,7 @@ const REPAIRED = "replaced the corrupted database";
 console.log(`seed ${seed}`);
 const random = new SimRandom(seed);
 const directory = mkdtempSync(join(tmpdir(), "quorate-corruption-"));
-const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
+const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
 const victim = cluster.members[0]!;
 const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
 const [victimClient, writer] = clients as [Client, Client];
@@ -42,7 +42,8 @@ const count = (what: string): void => void (counts[what] = (counts[what] ?? 0) +
 const keyOf = (n: number): Buffer => Buffer.from(`key/${n}`);
 /** From 100 bytes to 6 kB, so that there are leaves with and without overflow pages. */
 const valueFor = (n: number): Buffer => Buffer.alloc(100 + ((n * 997) % 6000) * (n % 2), `${n},`);
-const logOf = ({ place }: ClusterMember): string => readFileSync(`${place.dataDir}.log`, "utf8");
+const logOf = ({ config: place }: ClusterMember): string =>
+  readFileSync(`${place.dataDir}.log`, "utf8");
 
 let isOver = false;
 let longestPutMs = 0;
@@ -76,7 +77,7 @@ async function read(): Promise<void> {
 }
 
 function damage(): string {
-  const path = join(victim.place.dataDir, "member", "snap", "db");
+  const path = join(victim.config.dataDir, "member", "snap", "db");
   const bytes = readFileSync(path);
   const { pageCount } = readMetas({
     sizeBytes: () => bytes.length,
@@ -96,7 +97,7 @@ async function injectFault(): Promise<void> {
   if (random.oneIn(4)) {
     await victim.untilHealthy(performance.now() + TIMEOUT_MS);
     // Only the leader accepts this request.
-    const request = { targetID: victim.place.id };
+    const request = { targetID: victim.config.id };
     await Promise.allSettled(clients.map(({ maintenance }) => maintenance.moveLeader(request)));
   }
   const isLive = random.oneIn(2);

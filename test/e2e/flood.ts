@@ -16,7 +16,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
-import { type MemberPlace, ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { type MemberConfig, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { endWithTest } from "../support/end-with-test.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { atIntervals, until } from "../support/until.ts";
@@ -126,7 +126,7 @@ function reportMinutes(
 ): NodeJS.Timeout {
   let [seconds, fileBytes, reported] = [0, 0, 0];
   return setInterval(() => {
-    for (const { place } of cluster.members) {
+    for (const { config: place } of cluster.members) {
       fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
     }
     if (++seconds % 60 !== 0) return;
@@ -138,7 +138,7 @@ function reportMinutes(
 
 async function flood(name: string, load: Flood): Promise<boolean> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-flood-"));
-  const cluster = await ProcessCluster.make(directory, Array(load.members).fill(OUR_ETCD));
+  const cluster = await ProcessCluster.create(directory, Array(load.members).fill(OUR_ETCD));
   for (const member of cluster.members) {
     member.start([`--quota-backend-bytes=${load.quotaBytes}`]);
   }
@@ -174,7 +174,8 @@ async function flood(name: string, load: Flood): Promise<boolean> {
         `files ${(await sizesOf(cluster)).map(toMib)} MiB; ${alarms.length} alarms`,
     );
     for (const [message, count] of errors) console.log(`  ${count} × ${message}`);
-    for (const { place } of cluster.members) console.log(`  ${place.name}: ${actionsOf(place)}`);
+    for (const { config: place } of cluster.members)
+      console.log(`  ${place.name}: ${actionsOf(place)}`);
     return errors.size === 0 && alarms.length === 0 && isSmall;
   } finally {
     client.close();
@@ -197,7 +198,7 @@ function sizesOf({ endpoints }: ProcessCluster): Promise<number[]> {
 }
 
 /** Returns what auto-maintenance has done, as "12 × compact done, 1 × disarm done". */
-function actionsOf({ dataDir }: MemberPlace): string {
+function actionsOf({ dataDir }: MemberConfig): string {
   const log = readFileSync(`${dataDir}.log`, "utf8");
   const counts = new Map<string, number>();
   const lines = log.matchAll(/"msg":"auto-maintenance","action":"([a-z]+)".*?"result":"([^"]+)"/g);

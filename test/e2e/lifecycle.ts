@@ -68,7 +68,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     const { hosts } = cluster;
     await hosts.run(n3, LOSE_DISK);
     hosts.endpoints = [n1, n2];
-    await cluster.writer.makesProgress();
+    await cluster.writer.untilProgress();
     const id = `$(etcdctl member list | grep -F //${addressOf(n3)}:2380 | cut -d, -f1)`;
     await hosts.run(n1, `id=${id}; until etcdctl member remove $id; do sleep 1; done`);
     await cluster.expectStatus("DEGRADED", "no-fault-tolerance");
@@ -236,7 +236,7 @@ async function restoreWithout(
   await hosts.run(absent, KILL);
   hosts.offline.add(absent);
   await restore(cluster, { reusesToken });
-  await writer.makesProgress();
+  await writer.untilProgress();
   hosts.offline.delete(absent);
   hosts.endpoints = HOST_NAMES.filter((host) => host !== absent);
   await hosts.run(

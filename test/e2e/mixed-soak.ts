@@ -27,7 +27,7 @@ const ALERT = /members have diverged|database is corrupted|alarm raised/;
 console.log(`seed ${seed}`);
 const random = new SimRandom(seed);
 const directory = mkdtempSync(join(tmpdir(), "quorate-mixed-soak-"));
-const cluster = await ProcessCluster.make(directory, [
+const cluster = await ProcessCluster.create(directory, [
   OUR_ETCD,
   OUR_ETCD,
   stockBinaries("3.7")["etcd"]!,
@@ -82,7 +82,7 @@ try {
     await restartOne();
     counts.restarts++;
   }
-  for (const { place } of cluster.members) {
+  for (const { config: place } of cluster.members) {
     const [alert] = ALERT.exec(readFileSync(`${place.dataDir}.log`, "utf8")) ?? [];
     assert.equal(alert, undefined, `see ${place.dataDir}.log`);
   }

@@ -44,7 +44,7 @@ const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const port = await freePort();
 const tlsPort = await freePort();
-const cluster = await ProcessCluster.make(folder, Array(3).fill(OUR_ETCD));
+const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
 const authority = new Authority(folder, "authority");
 const seen = new Set<string>();
@@ -120,7 +120,7 @@ async function fillStore(): Promise<void> {
 /** Returns the members with the leader first. */
 async function leaderFirst(): Promise<ClusterMember[]> {
   const { leader } = await client.maintenance.status({});
-  const rank = ({ place }: ClusterMember): number => Number(place.id !== leader);
+  const rank = ({ config: place }: ClusterMember): number => Number(place.id !== leader);
   return [...cluster.members].sort((a, b) => rank(a) - rank(b));
 }
 
@@ -182,7 +182,7 @@ async function changeLeaders(): Promise<void> {
   await untilFiring("EtcdFrequentLeaderChanges", "the leader changes again and again", async () => {
     const [leader, next] = await leaderFirst();
     const own = new Client({ endpoints: [leader!.endpoint] });
-    await own.maintenance.moveLeader({ targetID: next!.place.id }).finally(() => own.close());
+    await own.maintenance.moveLeader({ targetID: next!.config.id }).finally(() => own.close());
     await sleep(1000);
   });
 }
@@ -235,7 +235,7 @@ async function criticalFaults(): Promise<void> {
   };
   await untilFiring("EtcdRequestsFailing", "writes are rejected", rejectedWrites);
   await untilFiring("EtcdMostRequestsFailing", "most writes are rejected", rejectedWrites);
-  const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.place.id };
+  const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.config.id };
   await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
   await untilFiring("EtcdMemberDiverged", "the alarm CORRUPT");
   await cluster.members[1]!.stop();

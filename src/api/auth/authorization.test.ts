@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bytes, GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
 import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
 import { AuthStore } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -40,16 +40,16 @@ test("a watch is canceled by every kind of permission revocation", () => {
     [Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" })],
     [Auth.RoleRevokePermission, revokePermission("a", "b")],
   ] as const) {
-    const guarded = new GuardedMember();
+    const guarded = new AuthMember();
     const { call, responses } = guarded.watch("ann", { key: bytes("a") });
     assert.equal(responses[0]?.canceled, false);
-    guarded.done("root", path, request);
+    guarded.mustCall("root", path, request);
     assert.match(String(call.error?.message), /of the user have changed/, path);
   }
 });
 
 test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { call } = guarded.watch("ann", { key: bytes("a") });
   const { authStore } = guarded.served.member.state;
   const records = { get: () => undefined, put() {}, delete() {}, forEach() {} };
@@ -63,14 +63,14 @@ test("installing a snapshot invalidates all tokens and cancels unauthorized watc
 });
 
 test("an administrator's token with an outdated auth revision is rejected", () => {
-  const { auth } = new GuardedMember().served.member;
+  const { auth } = new AuthMember().served.member;
   assert.equal(auth.refuseNonAdmin(auth.self), null);
   const outdated = { ...auth.self, authRevision: auth.self.authRevision - 1 };
   assert.equal(auth.refuseNonAdmin(outdated), Errors.AuthOldRevision);
 });
 
 test("a login fails if the password changes before its log entry is applied", () => {
-  const { served } = new GuardedMember();
+  const { served } = new AuthMember();
   const { authStore } = served.member.state;
   const { logIn } = authStore;
   authStore.logIn = (name, token) => {
@@ -84,20 +84,20 @@ test("a login fails if the password changes before its log entry is applied", ()
 });
 
 test("a lagging or leaderless member still rejects calls without the required role", (t) => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { member } = guarded.served;
   t.mock.getter(member.reads, "isReady", () => false);
   t.mock.method(member.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
-  assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
+  assert.equal(guarded.callForError("ann", Paths.Admin.Writers), DENIED);
   t.mock.getter(member.status, "hasLeader", () => false);
   t.mock.getter(member.reads, "mayBeStale", () => false);
-  assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
-  assert.equal(guarded.refusal("", Paths.Admin.Writers), Errors.UserEmpty.message);
+  assert.equal(guarded.callForError("ann", Paths.Admin.Writers), DENIED);
+  assert.equal(guarded.callForError("", Paths.Admin.Writers), Errors.UserEmpty.message);
 });
 
 test("forbidden reads, locks and alarm changes are rejected before they reach the log", () => {
-  const guarded = new GuardedMember();
-  guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+  const guarded = new AuthMember();
+  guarded.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
   guarded.permit("ann", PermissionType.WRITE, ["w", "x"]);
   const key = bytes("z");
   const entryCount = guarded.entries.length;
@@ -107,7 +107,7 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
     [Paths.Lock.Lock, encodeLockRequest({ name: bytes("w"), lease: LEASE })],
     [Paths.Maintenance.Alarm, encodeAlarmRequest({ action: 1, alarm: 1 })],
   ] as const) {
-    assert.equal(guarded.refusal("ann", path, request), DENIED, path);
+    assert.equal(guarded.callForError("ann", path, request), DENIED, path);
   }
   assert.equal(guarded.entries.length, entryCount);
 
@@ -118,14 +118,14 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
 });
 
 /** Returns a member whose lease has `count` keys that ann may write, and then the key "z". */
-function withLease(count: number): GuardedMember {
-  const guarded = new GuardedMember();
-  guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+function withLease(count: number): AuthMember {
+  const guarded = new AuthMember();
+  guarded.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
   for (let from = 0; from < count; from += 100) {
     const success = Array.from({ length: Math.min(100, count - from) }, (_, at) => ({
       requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
     }));
-    guarded.done("root", KV.Txn, encodeTxnRequest({ success }));
+    guarded.mustCall("root", KV.Txn, encodeTxnRequest({ success }));
   }
   assert.equal(guarded.put("root", "z", { lease: LEASE }), "");
   return guarded;
@@ -134,7 +134,11 @@ function withLease(count: number): GuardedMember {
 test("a lease cannot be revoked without permission on its last key, regardless of key count", () => {
   for (const count of [2, 1500]) {
     const request = encodeLeaseRevokeRequest({ id: LEASE });
-    assert.equal(withLease(count).refusal("ann", Lease.LeaseRevoke, request), DENIED, `${count}`);
+    assert.equal(
+      withLease(count).callForError("ann", Lease.LeaseRevoke, request),
+      DENIED,
+      `${count}`,
+    );
   }
 });
 
@@ -142,6 +146,6 @@ test("revoking a permission invalidates the cached check of a lease's keys", () 
   const guarded = withLease(100);
   guarded.permit("ann", PermissionType.READWRITE, ["z", "zz"]);
   assert.equal(guarded.put("ann", "a", { lease: LEASE }), "");
-  guarded.done("root", Auth.RoleRevokePermission, revokePermission("z", "zz"));
+  guarded.mustCall("root", Auth.RoleRevokePermission, revokePermission("z", "zz"));
   assert.equal(guarded.put("ann", "a", { lease: LEASE }), DENIED);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
 import { METHOD_RIGHTS } from "../../server/admission/method-rights.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -13,7 +13,7 @@ test("every method has a row in method-rights.ts", () => {
 });
 
 test("every method has a handler in its service in src/api/", () => {
-  const { methods } = new GuardedMember().served;
+  const { methods } = new AuthMember().served;
   const missing = [...METHODS.keys()].filter((path) => !methods.has(path));
   assert.deepEqual(missing, []);
 });
@@ -22,7 +22,7 @@ test("every method has a handler in its service in src/api/", () => {
 const SELF_ONLY_METHODS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
 
 /** Calls a method with an empty request and returns its error. */
-function callForError(guarded: GuardedMember, user: string, path: string): RpcError | undefined {
+function callForError(guarded: AuthMember, user: string, path: string): RpcError | undefined {
   if (METHODS.get(path)!.kind === "unary") return guarded.call(user, path).error;
   const call = new FakeStream(() => {}, guarded.metadata(user));
   guarded.served.listen(path, new Uint8Array(0), call);
@@ -31,7 +31,7 @@ function callForError(guarded: GuardedMember, user: string, path: string): RpcEr
 }
 
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   for (const [path, right] of METHOD_RIGHTS) {
     if (right === "messages") continue;
     const [anonymous, user] = ["", "ann"].map((name) => callForError(guarded, name, path));
@@ -45,7 +45,7 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
 });
 
 test("an invalid token is rejected by all methods that require authentication", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   guarded.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
   for (const [path, right] of METHOD_RIGHTS) {
     if (right === "messages") continue;
@@ -55,7 +55,7 @@ test("an invalid token is rejected by all methods that require authentication", 
 });
 
 test("streams that open without authentication check permissions on each message", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { responses } = guarded.watch("", { key: Buffer.from("a") });
   assert.equal(responses[0]!.canceled, true);
   assert.match(responses[0]!.cancelReason, /code = InvalidArgument desc = .* user name is empty$/);

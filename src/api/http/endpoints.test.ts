@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { served } from "../../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Member } from "../../server/member/member.ts";
@@ -76,8 +76,8 @@ test("metrics omit key and client names with authentication or possible DNS rebi
   assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
   const rebound = await fetchPath("/metrics", "", "GET", open.member, true);
   assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
-  const guarded = new GuardedMember();
-  guarded.done("ann", Paths.KV.Put, request);
+  const guarded = new AuthMember();
+  guarded.mustCall("ann", Paths.KV.Put, request);
   const redacted = await scrape(guarded.served.member);
   assert.match(redacted, /^quorate_prefix_keys\{prefix="\(other\)"\} 1$/m);
   assert.doesNotMatch(redacted, /api|address="(?!\(other)/);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
 import { served } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
@@ -18,12 +18,12 @@ const { LeaseGrant, LeaseRevoke } = Paths.Lease;
 const grantOf = (id: number): Uint8Array => encodeLeaseGrantRequest({ id: BigInt(id), ttl: 9e9 });
 
 test("a user who hoards empty leases is rejected, and other users are not", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { member, world } = guarded.served;
   guarded.addUser("mallory", "password", undefined, "root");
   guarded.logIn("mallory", "password");
   member.memory.emptyLeasesMax = 10;
-  for (let id = 1; id <= 10; id++) guarded.done("mallory", LeaseGrant, grantOf(id));
+  for (let id = 1; id <= 10; id++) guarded.mustCall("mallory", LeaseGrant, grantOf(id));
 
   // Grants that are still in flight count too.
   const calls = Array.from({ length: 1000 }, (_, at) =>
@@ -31,16 +31,16 @@ test("a user who hoards empty leases is rejected, and other users are not", () =
   );
   assert.ok(world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
   assert.equal(member.state.leases.count, 10 + EMPTY_LEASE_ALLOWANCE);
-  assert.equal(guarded.refusal("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+  assert.equal(guarded.callForError("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
 
   for (let id = 2000; id < 2010 + EMPTY_LEASE_ALLOWANCE; id++) {
-    guarded.done("ann", LeaseGrant, grantOf(id));
+    guarded.mustCall("ann", LeaseGrant, grantOf(id));
     assert.equal(guarded.put("ann", `a${id}`, { lease: BigInt(id) }), "");
   }
 
-  guarded.done("mallory", LeaseRevoke, encodeLeaseRevokeRequest({ id: 100n }));
-  guarded.done("mallory", LeaseGrant, grantOf(0));
-  assert.equal(guarded.refusal("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+  guarded.mustCall("mallory", LeaseRevoke, encodeLeaseRevokeRequest({ id: 100n }));
+  guarded.mustCall("mallory", LeaseGrant, grantOf(0));
+  assert.equal(guarded.callForError("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
 });
 
 test("the estimated size of an empty lease matches the measured heap", () => {

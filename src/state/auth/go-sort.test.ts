@@ -20,7 +20,7 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
     for (let id = 0; id < size; id++) {
       items.push({ key: cases.next(keys), id });
       goSort(items, isLess);
-      for (const item of items) cases.note(`${item.id}.`);
+      for (const item of items) cases.record(`${item.id}.`);
     }
   }
   assert.equal(cases.takeDigest(), 1852766190);
@@ -44,7 +44,7 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
     }
     goSort(items, isLess);
     assert.ok(items.every((item, at) => at === 0 || items[at - 1]!.key <= item.key));
-    for (const item of items) cases.note(`${item.id}.`);
+    for (const item of items) cases.record(`${item.id}.`);
   }
   assert.equal(cases.takeDigest(), 3544526752);
 });

@@ -40,7 +40,7 @@ test("results match etcd's interval tree, even for inverted ranges", () => {
       if (cases.next(12) === 0) to = "";
       const isCovered = ranges.covers(from, to);
       if (isCovered) covered++;
-      cases.note(`${isCovered}${ranges.has(from)}`);
+      cases.record(`${isCovered}${ranges.has(from)}`);
     }
   }
   assert.deepEqual([cases.takeDigest(), covered], [2127388572, 12322]);

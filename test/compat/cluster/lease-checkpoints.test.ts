@@ -18,7 +18,7 @@ const HEALTHY_WITHIN_MS = 60_000;
 test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async () => {
   const root = mkdtempSync(join(tmpdir(), "quorate-checkpoints-"));
   const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
-  const cluster = await ProcessCluster.make(root, programs);
+  const cluster = await ProcessCluster.create(root, programs);
   const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
   try {
     for (const member of cluster.members) member.start(["--election-timeout=3000"]);

@@ -30,34 +30,34 @@ const root = mkdtempSync(join(tmpdir(), "quorate-migration-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /** A 3.6 cluster cannot be migrated back, because its cluster version has risen by then. */
-for (const [version, goesBack] of [
+for (const [version, rollsBack] of [
   ["3.7", true],
   ["3.6", false],
 ] as const) {
-  test(`a rolling migration from etcd ${version}${goesBack ? " and back" : ""} is linearizable`, async (context) => {
+  test(`a rolling migration from etcd ${version}${rollsBack ? " and back" : ""} is linearizable`, async (context) => {
     const stock = stockBinaries(version)["etcd"]!;
     const directory = mkdtempSync(join(root, version));
-    const cluster = await ProcessCluster.make(directory, [stock, stock, stock]);
+    const cluster = await ProcessCluster.create(directory, [stock, stock, stock]);
     const workload = new Workload("migrated", KEYS);
     try {
       for (const member of cluster.members) member.start(FLAGS);
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
       const random = new Lcg(1);
       for (const endpoint of cluster.endpoints) {
-        for (let at = 0; at < CLIENTS_PER_MEMBER; at++) {
+        for (let i = 0; i < CLIENTS_PER_MEMBER; i++) {
           workload.run(endpoint, new Lcg(random.below(2 ** 30)));
         }
       }
-      for (const program of goesBack ? [OUR_ETCD, stock] : [OUR_ETCD]) {
+      for (const program of rollsBack ? [OUR_ETCD, stock] : [OUR_ETCD]) {
         for (const member of cluster.members) {
-          const target = workload.answeredCount + OPERATIONS_BETWEEN_REPLACEMENTS;
-          await until(() => workload.answeredCount >= target, atIntervals);
+          const target = workload.completedCount + OPERATIONS_BETWEEN_REPLACEMENTS;
+          await until(() => workload.completedCount >= target, atIntervals);
           await member.stop("SIGTERM");
           member.start(FLAGS, program);
           await cluster.untilHealthy(HEALTHY_WITHIN_MS);
         }
       }
-      const isEnough = (): boolean => workload.answeredCount > OPERATIONS;
+      const isEnough = (): boolean => workload.completedCount > OPERATIONS;
       await until(isEnough, { ...atIntervals, what: `${OPERATIONS} operations` });
       await workload.stop();
       await workload.readAll(cluster.endpoints[0]!);
@@ -69,7 +69,7 @@ for (const [version, goesBack] of [
     const violation = findViolation(history);
     assert.equal(violation, undefined, violation?.operations.map(describe).join("\n"));
     assert.equal(findRevisionViolation(history), undefined);
-    const unanswered = history.length - workload.answeredCount;
-    context.diagnostic(`${workload.answeredCount} operations completed, ${unanswered} unknown`);
+    const unknown = history.length - workload.completedCount;
+    context.diagnostic(`${workload.completedCount} operations completed, ${unknown} unknown`);
   });
 }

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { scaled, variants } from "../../support/scale.ts";
 import {
-  type Make,
+  type Flavor,
   type MixedCluster,
   type MixedMember,
   SHORT_LOG,
@@ -19,7 +19,7 @@ const OPERATIONS = scaled(400, 1000);
 const root = mkdtempSync(join(tmpdir(), "quorate-mixed-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const compositions: readonly (readonly Make[])[] = [
+const compositions: readonly (readonly Flavor[])[] = [
   ["ours", "3.7", "3.6"],
   ["ours", "ours", "3.7"],
   ["ours", "3.7", "3.7"],
@@ -28,11 +28,11 @@ const compositions: readonly (readonly Make[])[] = [
   ["ours", "ours", "ours"],
 ];
 
-for (const makes of variants(compositions, 1)) {
-  test(`${makes.join(", ")}: each member leads once, and all have the same data`, {
+for (const flavors of variants(compositions, 1)) {
+  test(`${flavors.join(", ")}: each member leads once, and all have the same data`, {
     timeout: 600_000,
   }, async () => {
-    await withCluster(root, makes, [], async (cluster) => {
+    await withCluster(root, flavors, [], async (cluster) => {
       let seed = 1;
       for (const member of cluster.members) {
         await cluster.makeLeader(member);
@@ -47,23 +47,23 @@ for (const makes of variants(compositions, 1)) {
 async function assertSnapshot(
   cluster: MixedCluster,
   leader: MixedMember,
-  away: MixedMember,
+  absent: MixedMember,
 ): Promise<void> {
   await cluster.makeLeader(leader);
-  await away.stop();
+  await absent.stop();
   await cluster.load(7, 500);
-  await cluster.restart(away);
+  await cluster.restart(absent);
   await cluster.assertEqual();
-  assert.ok(await away.metric("etcd_network_snapshot_receive_success"), "no snapshot");
+  assert.ok(await absent.metric("etcd_network_snapshot_receive_success"), "no snapshot");
   await cluster.load(8, 100);
   await cluster.assertEqual();
 }
 
-for (const go of variants(["3.7", "3.6"] as const, 1)) {
-  test(`our leader sends a snapshot to etcd ${go}, and receives one from it`, {
+for (const version of variants(["3.7", "3.6"] as const, 1)) {
+  test(`our leader sends a snapshot to etcd ${version}, and receives one from it`, {
     timeout: 600_000,
   }, async () => {
-    await withCluster(root, ["ours", go, "ours"], SHORT_LOG, async (cluster) => {
+    await withCluster(root, ["ours", version, "ours"], SHORT_LOG, async (cluster) => {
       const [first, second, third] = cluster.members as [MixedMember, MixedMember, MixedMember];
       await cluster.load(6, 500);
       await assertSnapshot(cluster, first, second);
@@ -75,10 +75,10 @@ for (const go of variants(["3.7", "3.6"] as const, 1)) {
 
 test("each member survives kill -9 under load", { timeout: 600_000 }, async () => {
   await withCluster(root, ["ours", "3.7", "ours"], SHORT_LOG, async (cluster) => {
-    for (const [at, member] of cluster.members.entries()) {
+    for (const [index, member] of cluster.members.entries()) {
       await member.stop("SIGKILL");
       await cluster.leader();
-      await cluster.load(at, 200);
+      await cluster.load(index, 200);
       await cluster.restart(member);
       await cluster.assertEqual();
     }

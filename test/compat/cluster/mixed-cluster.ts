@@ -12,7 +12,7 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
 
-export type Make = "ours" | "3.7" | "3.6";
+export type Flavor = "ours" | "3.7" | "3.6";
 
 const WAIT_MS = 60_000;
 const POLL_MS = 50;
@@ -23,7 +23,7 @@ export const SHORT_LOG: readonly string[] = [
 
 export class MixedMember {
   readonly name: string;
-  readonly make: Make;
+  readonly flavor: Flavor;
   readonly dataDir: string;
   readonly ports: Ports;
   /** A learner serves only a few methods, such as Status. */
@@ -31,9 +31,15 @@ export class MixedMember {
   readonly peerUrl: string;
   #process: MemberProcess | null = null;
 
-  constructor(name: string, make: Make, directory: string, ports: Ports, scheme: "http" | "https") {
+  constructor(
+    name: string,
+    flavor: Flavor,
+    directory: string,
+    ports: Ports,
+    scheme: "http" | "https",
+  ) {
     this.name = name;
-    this.make = make;
+    this.flavor = flavor;
     this.dataDir = join(directory, name);
     this.ports = ports;
     this.peerUrl = `${scheme}://127.0.0.1:${ports.peer}`;
@@ -56,7 +62,7 @@ export class MixedMember {
   }
 
   async start(initial: string, state: "new" | "existing", flags: readonly string[]): Promise<void> {
-    const program = this.make === "ours" ? OUR_ETCD : stockBinaries(this.make)["etcd"]!;
+    const program = this.flavor === "ours" ? OUR_ETCD : stockBinaries(this.flavor)["etcd"]!;
     this.#process = await MemberProcess.start(program, this.dataDir, this.ports, [
       ...["--name", this.name, "--initial-cluster", initial, "--initial-cluster-state", state],
       ...["--listen-peer-urls", this.peerUrl, "--initial-advertise-peer-urls", this.peerUrl],
@@ -79,7 +85,7 @@ export class MixedMember {
   }
 
   /** Resolves when the process has exited by itself, as a removed member does. */
-  async ended(): Promise<void> {
+  async exited(): Promise<void> {
     const running = this.#process;
     this.#process = null;
     await running?.ended();
@@ -105,11 +111,11 @@ export class MixedCluster {
   /** Starts a new cluster and waits for all members. Any `--peer-…` flag enables peer TLS. */
   static async start(
     directory: string,
-    makes: readonly Make[],
+    flavors: readonly Flavor[],
     flags: readonly string[] = [],
   ): Promise<MixedCluster> {
     const cluster = new MixedCluster(directory, flags);
-    for (const make of makes) cluster.members.push(await cluster.#place(make));
+    for (const flavor of flavors) cluster.members.push(await cluster.#createMember(flavor));
     const initial = cluster.initialCluster;
     await Promise.all(cluster.members.map((member) => member.start(initial, "new", flags)));
     return cluster;
@@ -137,8 +143,8 @@ export class MixedCluster {
   }
 
   /** Adds a member, as a voter or as a learner. */
-  async add(make: Make, isLearner = false): Promise<MixedMember> {
-    const member = await this.#place(make);
+  async add(flavor: Flavor, isLearner = false): Promise<MixedMember> {
+    const member = await this.#createMember(flavor);
     const client = this.connect();
     try {
       // The leader rejects the change until the members have been connected for a few seconds.
@@ -226,8 +232,8 @@ export class MixedCluster {
         return { hash, compactRevision };
       }),
     );
-    for (const [at, hash] of hashes.entries()) {
-      assert.deepEqual(hash, hashes[0], `${this.#voters[at]!.make} at revision ${revision}`);
+    for (const [index, hash] of hashes.entries()) {
+      assert.deepEqual(hash, hashes[0], `${this.#voters[index]!.flavor} at revision ${revision}`);
     }
   }
 
@@ -235,11 +241,11 @@ export class MixedCluster {
     await Promise.all(this.members.map((member) => member.stop("SIGKILL")));
   }
 
-  async #place(make: Make): Promise<MixedMember> {
+  async #createMember(flavor: Flavor): Promise<MixedMember> {
     const name = `m${this.#count++}`;
     const isSecure = this.#flags.some((flag) => flag.startsWith("--peer-"));
     const scheme = isSecure ? "https" : "http";
-    return new MixedMember(name, make, this.#directory, await freePorts(), scheme);
+    return new MixedMember(name, flavor, this.#directory, await freePorts(), scheme);
   }
 
   #count = 1;
@@ -263,11 +269,11 @@ export async function eventually(isDone: () => Promise<boolean>): Promise<void> 
 /** Runs `work` with a cluster in a new directory under `root`, then closes the cluster. */
 export async function withCluster(
   root: string,
-  makes: readonly Make[],
+  flavors: readonly Flavor[],
   flags: readonly string[],
   work: (cluster: MixedCluster) => Promise<void>,
 ): Promise<void> {
-  const cluster = await MixedCluster.start(mkdtempSync(join(root, "c-")), makes, flags);
+  const cluster = await MixedCluster.start(mkdtempSync(join(root, "c-")), flavors, flags);
   try {
     await work(cluster);
   } finally {

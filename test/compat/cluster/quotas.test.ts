@@ -25,24 +25,24 @@ const put = ({ kv }: Client, key: string): Promise<unknown> =>
   kv.put({ key: bytes(key), value: bytes("v") });
 
 /** Waits until all members have applied the change. */
-async function settled(clients: readonly Client[]): Promise<void> {
+async function awaitApplied(clients: readonly Client[]): Promise<void> {
   for (const { kv } of clients) await kv.range({ key: bytes("any") });
 }
 
 test("Quorate enforces prefix quotas in a mixed cluster, and the members do not diverge", async () => {
-  const go = stockBinaries("3.7")["etcd"]!;
-  const cluster = await ProcessCluster.make(root, [OUR_ETCD, OUR_ETCD, go]);
+  const stock = stockBinaries("3.7")["etcd"]!;
+  const cluster = await ProcessCluster.create(root, [OUR_ETCD, OUR_ETCD, stock]);
   const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
   try {
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-    const [one, two, ofGo] = clients as [Client, Client, Client];
-    await ofGo.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":2") });
-    await settled(clients);
-    await put(one, "/jobs/1");
-    await put(two, "/jobs/2");
-    await settled(clients);
-    for (const ours of [one, two]) {
+    const [first, second, etcd] = clients as [Client, Client, Client];
+    await etcd.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":2") });
+    await awaitApplied(clients);
+    await put(first, "/jobs/1");
+    await put(second, "/jobs/2");
+    await awaitApplied(clients);
+    for (const ours of [first, second]) {
       await assert.rejects(put(ours, "/jobs/3"), ({ message }: Error) => FULL.test(message));
       const requestPut = encodePutRequest({ key: bytes("/jobs/3"), value: bytes("v") });
       const txn = ours.kv.txn({ success: [{ requestPut }] });
@@ -51,27 +51,27 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
       await put(ours, "/other/1");
     }
     // etcd does not check quotas, so it accepts this put, and our members apply it.
-    await put(ofGo, "/jobs/3");
-    await settled(clients);
+    await put(etcd, "/jobs/3");
+    await awaitApplied(clients);
     await compareMembers(cluster);
 
     // The quotas still apply after a restart, whichever member leads.
-    for (const at of [0, 1]) {
-      const member: ClusterMember = cluster.members[at]!;
+    for (const index of [0, 1]) {
+      const member: ClusterMember = cluster.members[index]!;
       await member.stop();
       member.start();
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-      await assert.rejects(put(clients[at]!, "/jobs/4"), ({ message }: Error) =>
+      await assert.rejects(put(clients[index]!, "/jobs/4"), ({ message }: Error) =>
         FULL.test(message),
       );
     }
-    await ofGo.kv.deleteRange({ key: bytes("/jobs/"), rangeEnd: bytes("/jobs0") });
-    await settled(clients);
-    await put(one, "/jobs/4");
-    await ofGo.kv.deleteRange({ key: bytes("quorate.io/quotas//jobs/") });
-    await settled(clients);
-    for (const key of ["/jobs/5", "/jobs/6", "/jobs/7"]) await put(two, key);
-    await settled(clients);
+    await etcd.kv.deleteRange({ key: bytes("/jobs/"), rangeEnd: bytes("/jobs0") });
+    await awaitApplied(clients);
+    await put(first, "/jobs/4");
+    await etcd.kv.deleteRange({ key: bytes("quorate.io/quotas//jobs/") });
+    await awaitApplied(clients);
+    for (const key of ["/jobs/5", "/jobs/6", "/jobs/7"]) await put(second, key);
+    await awaitApplied(clients);
     await compareMembers(cluster);
   } finally {
     for (const client of clients) client.close();

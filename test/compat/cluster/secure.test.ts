@@ -19,14 +19,14 @@ const OPERATIONS = 200;
 const root = mkdtempSync(join(tmpdir(), "quorate-secure-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const authority = new Authority(root);
+const ca = new Authority(root);
 const clients: Readonly<Record<string, Identity | undefined>> = {
-  known: authority.issue("known", { hosts: [] }),
+  known: ca.issue("known", { hosts: [] }),
   anonymous: undefined,
   foreign: new Authority(root, "foreign").issue("foreign", { hosts: [] }),
-  expired: authority.issue("late", { hosts: [], days: -1 }),
-  serverOnly: authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
-  wrongAddress: authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
+  expired: ca.issue("late", { hosts: [], days: -1 }),
+  serverOnly: ca.issue("servers", { hosts: [], usages: ["serverAuth"] }),
+  wrongAddress: ca.issue("elsewhere", { hosts: ["10.1.2.3"] }),
 };
 
 async function admissions({ ports }: SecureMember): Promise<string[]> {
@@ -34,27 +34,27 @@ async function admissions({ ports }: SecureMember): Promise<string[]> {
   for (const [name, identity] of Object.entries(clients)) {
     for (const [port, number] of Object.entries(ports)) {
       const kind = port === "client" ? "grpc" : "http";
-      const isIn = await isAdmitted({ kind, number }, authority.cert, identity);
-      found.push(`${name} at ${port}: ${isIn ? "accepted" : "rejected"}`);
+      const isAccepted = await isAdmitted({ kind, number }, ca.cert, identity);
+      found.push(`${name} at ${port}: ${isAccepted ? "accepted" : "rejected"}`);
     }
   }
   return found;
 }
 
 async function makeLeader(cluster: SecureCluster, member: SecureMember): Promise<void> {
-  const [wanted, ...others] = [member, ...cluster.members].map((one) => cluster.connect(one));
+  const [target, ...others] = [member, ...cluster.members].map((peer) => cluster.connect(peer));
   try {
-    const id = (await wanted!.maintenance.status()).header!.memberId;
+    const id = (await target!.maintenance.status()).header!.memberId;
     await eventually(async () => {
       for (const client of others) {
         const { leader, header } = await client.maintenance.status();
         if (leader !== header!.memberId || leader === id) continue;
         await client.maintenance.moveLeader({ targetID: id });
       }
-      return (await wanted!.maintenance.status()).leader === id;
+      return (await target!.maintenance.status()).leader === id;
     });
   } finally {
-    for (const client of [wanted!, ...others]) client.close();
+    for (const client of [target!, ...others]) client.close();
   }
 }
 
@@ -64,7 +64,7 @@ async function hashes(cluster: SecureCluster): Promise<Set<number>> {
     // A linearizable read makes each member apply everything that was written.
     const responses = await Promise.all(all.map(({ kv }) => kv.range({ key: Buffer.from("x") })));
     const revision = responses[0]!.header!.revision;
-    const found = await Promise.all(all.map((one) => one.maintenance.hashKV({ revision })));
+    const found = await Promise.all(all.map((client) => client.maintenance.hashKV({ revision })));
     return new Set(found.map(({ hash }) => hash));
   } finally {
     for (const client of all) client.close();
@@ -73,7 +73,7 @@ async function hashes(cluster: SecureCluster): Promise<Set<number>> {
 
 test("TLS on all ports: each member leads once, and all reject the same clients", async () => {
   const [stock, older] = [stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
-  const cluster = await SecureCluster.start(root, [OUR_ETCD, stock, older], authority);
+  const cluster = await SecureCluster.start(root, [OUR_ETCD, stock, older], ca);
   try {
     for (const [seed, member] of cluster.members.entries()) {
       await makeLeader(cluster, member);
@@ -83,7 +83,7 @@ test("TLS on all ports: each member leads once, and all reject the same clients"
       assert.equal((await hashes(cluster)).size, 1);
     }
     const [ours, ...theirs] = await Promise.all(cluster.members.map(admissions));
-    for (const one of theirs) assert.deepEqual(ours, one);
+    for (const stockResult of theirs) assert.deepEqual(ours, stockResult);
     assert.ok(ours!.includes("known at client: accepted"));
   } finally {
     await cluster.close();

@@ -17,17 +17,17 @@ import { atIntervals, until } from "../../support/until.ts";
 const HEALTHY_WITHIN_MS = 60_000;
 const QUOTA_FLAG = `--quota-backend-bytes=${8 * 1024 * 1024}`;
 const VALUE = new Uint8Array(512 * 1024);
-const PUTS_MAX = 100;
+const MAX_PUTS = 100;
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const flagsOf = ({ place }: ClusterMember): string[] =>
+const flagsOf = ({ config: place }: ClusterMember): string[] =>
   place.program === OUR_ETCD ? [QUOTA_FLAG, "--auto-maintenance=off"] : [QUOTA_FLAG];
 
 async function fill({ kv }: Client): Promise<void> {
-  for (let put = 0; put < PUTS_MAX; put++) {
+  for (let put = 0; put < MAX_PUTS; put++) {
     try {
       await kv.put({ key: bytes("filled"), value: VALUE });
     } catch (error) {
@@ -67,40 +67,44 @@ for (const [name, third] of [
 ] as const) {
   test(`a member recovers from an alarm that came and went while it was down (${name})`, async () => {
     const directory = mkdtempSync(join(root, "cluster-"));
-    const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, third]);
+    const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, third]);
     const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
     try {
       for (const member of cluster.members) member.start(flagsOf(member));
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-      const [one, two, away] = cluster.members as [ClusterMember, ClusterMember, ClusterMember];
-      await away.stop();
+      const [first, second, absent] = cluster.members as [
+        ClusterMember,
+        ClusterMember,
+        ClusterMember,
+      ];
+      await absent.stop();
       // The stopped member may have been the leader, so allow time for an election.
       const deadline = performance.now() + HEALTHY_WITHIN_MS;
-      for (const member of [one, two]) await member.untilHealthy(deadline);
+      for (const member of [first, second]) await member.untilHealthy(deadline);
       await fill(clients[0]!);
       const listed = await clients[1]!.maintenance.alarm({ action: AlarmAction.GET });
       assert.equal(listed.alarms[0]!.alarm, AlarmType.NOSPACE);
-      assert.equal(await isHealthy(two), false);
+      assert.equal(await isHealthy(second), false);
 
       const { header } = await clients[0]!.kv.range({ key: bytes("filled"), countOnly: true });
       await clients[0]!.kv.compact({ revision: header!.revision, physical: true });
       for (const client of clients.slice(0, 2)) await client.maintenance.defragment();
       await disarm(clients[0]!);
-      assert.equal(await isHealthy(one), true);
+      assert.equal(await isHealthy(first), true);
 
-      away.start(flagsOf(away));
-      await away.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+      absent.start(flagsOf(absent));
+      await absent.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
       const { kvs } = await clients[2]!.kv.range({ key: bytes("filled") });
       assert.equal(kvs[0]!.value.length, VALUE.length);
       // Its file has not been defragmented, so it may have raised its own alarm while catching up,
       // or may do so on the next put.
       const { alarms } = await clients[2]!.maintenance.alarm({ action: AlarmAction.GET });
-      assert.ok(alarms.every(({ memberID }) => memberID === away.place.id));
+      assert.ok(alarms.every(({ memberID }) => memberID === absent.config.id));
       await clients[2]!.maintenance.defragment();
-      const isOver = async (): Promise<boolean> =>
+      const isRecovered = async (): Promise<boolean> =>
         (await isWritable(clients[2]!)) &&
         (await Promise.all(cluster.members.map(isHealthy))).every(Boolean);
-      await until(isOver, { ...atIntervals, what: "a writable, healthy cluster" });
+      await until(isRecovered, { ...atIntervals, what: "a writable, healthy cluster" });
     } finally {
       for (const client of clients) client.close();
       await cluster.close();

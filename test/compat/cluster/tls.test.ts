@@ -43,14 +43,14 @@ const settings: readonly (readonly [string, readonly string[]])[] = [
 
 for (const [name, flags] of variants(settings, 1)) {
   test(`${name}: each member leads once and sends a snapshot`, { timeout: 600_000 }, async () => {
-    const makes = ["ours", "3.7", "3.6"] as const;
-    await withCluster(root, makes, [...SHORT_LOG, ...flags], async (cluster) => {
-      for (const [at, member] of cluster.members.entries()) {
+    const flavors = ["ours", "3.7", "3.6"] as const;
+    await withCluster(root, flavors, [...SHORT_LOG, ...flags], async (cluster) => {
+      for (const [index, member] of cluster.members.entries()) {
         await cluster.makeLeader(member);
-        const away = cluster.members[(at + 1) % makes.length]!;
-        await away.stop();
-        await cluster.load(at, 400);
-        await cluster.restart(away);
+        const absent = cluster.members[(index + 1) % flavors.length]!;
+        await absent.stop();
+        await cluster.load(index, 400);
+        await cluster.restart(absent);
         await cluster.assertEqual();
       }
     });

@@ -3,18 +3,18 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { testBoth } from "./both.ts";
 import { history } from "./history.ts";
 import { calls } from "./requests.ts";
-import { ask, hex } from "./responses.ts";
+import { describeCall, hex } from "./responses.ts";
+import { testBoth } from "./server-pair.ts";
 
 const CALLS = 1500;
 
 testBoth(`${CALLS} random calls get the same responses`, async ({ stock, ours, compare }, seed) => {
-  for (const one of fc.sample(calls, { seed, numRuns: CALLS })) {
-    const expected = await ask(stock.client.engine, one);
-    const actual = await ask(ours.client.engine, one);
-    const input = `${one.path} ${hex(one.message)}`;
+  for (const call of fc.sample(calls, { seed, numRuns: CALLS })) {
+    const expected = await describeCall(stock.client.engine, call);
+    const actual = await describeCall(ours.client.engine, call);
+    const input = `${call.path} ${hex(call.message)}`;
     if (!compare(input, expected, actual)) return;
   }
   assert.deepEqual(await history(ours.client), await history(stock.client));

@@ -2,7 +2,7 @@
 // every form that JSON clients use, and some invalid values.
 
 import fc from "fast-check";
-import { oddly } from "./oddly.ts";
+import { withEdgeCases } from "./edge-cases.ts";
 
 export interface JsonCall {
   readonly path: string;
@@ -12,7 +12,7 @@ export interface JsonCall {
 const KEYS = ["a", "b", "ab", "\xff", "k\xfb\xff", ""];
 
 /** Standard or URL-safe base64, with or without padding, and occasionally invalid. */
-const key = oddly(
+const key = withEdgeCases(
   fc
     .tuple(fc.constantFrom(...KEYS), fc.constantFrom("base64", "base64url" as const), fc.boolean())
     .map(([text, encoding, isPadded]) => {
@@ -34,7 +34,7 @@ const key = oddly(
   ),
   8,
 );
-const number = oddly(
+const number = withEdgeCases(
   fc.tuple(fc.nat(30), fc.constantFrom('"', "")).map(([n, quote]) => `${quote}${n}${quote}`),
   fc.constantFrom(
     ..."-1 1.0 1e1 1.5 null true 1e400 -0 01 +1 9223372036854775807 9223372036854775808".split(" "),
@@ -44,13 +44,13 @@ const number = oddly(
   ),
   6,
 );
-const bool = oddly(
+const bool = withEdgeCases(
   fc.constantFrom("true", "false"),
   fc.constantFrom('"true"', "1", "null", '""'),
   6,
 );
 const enumOf = (...names: string[]) =>
-  oddly(
+  withEdgeCases(
     fc.constantFrom(...names.map((name) => `"${name}"`), ...names.map((_, at) => `${at}`)),
     fc.constantFrom(
       '"NONE_SUCH"',
@@ -68,7 +68,7 @@ const enumOf = (...names: string[]) =>
 type Fields = Readonly<Record<string, fc.Arbitrary<string>>>;
 
 const camel = (name: string): string =>
-  name.replace(/_(\w)/g, (_, one: string) => one.toUpperCase());
+  name.replace(/_(\w)/g, (_, letter: string) => letter.toUpperCase());
 
 /**
  * Returns an object with some of the fields, each in its .proto or JSON spelling, sometimes twice.
@@ -77,11 +77,11 @@ function object(fields: Fields, always: readonly string[] = []): fc.Arbitrary<st
   const members = Object.entries(fields).map(([name, value]) =>
     fc
       .tuple(value, fc.boolean(), always.includes(name) ? fc.constant(true) : fc.boolean())
-      .map(([text, isCamel, isThere]) =>
-        isThere ? [`"${isCamel ? camel(name) : name}":${text}`] : [],
+      .map(([text, isCamel, isPresent]) =>
+        isPresent ? [`"${isCamel ? camel(name) : name}":${text}`] : [],
       ),
   );
-  const extra = oddly(
+  const extra = withEdgeCases(
     fc.constant<string[]>([]),
     fc.constantFrom(['"unknown":1'], ['"key":"Yg=="'], ['"KEY":"Yg=="'], ['"":{}']),
     20,
@@ -104,7 +104,7 @@ const range: Fields = {
 const put: Fields = {
   key,
   value: key,
-  lease: oddly(fc.constant('"0"'), number, 3),
+  lease: withEdgeCases(fc.constant('"0"'), number, 3),
   prev_kv: bool,
 };
 const deletion: Fields = { key, range_end: key, prev_kv: bool };
@@ -124,9 +124,9 @@ const op = fc.oneof(
   object(deletion, ["key"]).map((text) => `{"request_delete_range":${text}}`),
   fc.constantFrom("{}", "null", '{"request_txn":{}}'),
 );
-const list = (one: fc.Arbitrary<string>, maxLength: number): fc.Arbitrary<string> =>
-  oddly(
-    fc.array(one, { maxLength }).map((all) => `[${all.join(",")}]`),
+const list = (element: fc.Arbitrary<string>, maxLength: number): fc.Arbitrary<string> =>
+  withEdgeCases(
+    fc.array(element, { maxLength }).map((all) => `[${all.join(",")}]`),
     fc.constantFrom("null", "{}", "[[]]", '""'),
     15,
   );
@@ -147,7 +147,7 @@ const wellFormed = fc.oneof(
 );
 
 /** Truncated, followed by extra text, or with one character replaced. */
-const damaged = fc
+const corrupted = fc
   .tuple(wellFormed, fc.nat(), fc.constantFrom(...'cut tail { } [ , : " \\ \0 x'.split(" ")))
   .map(([{ path, body }, where, how]): JsonCall => {
     const at = where % (body.length + 1);
@@ -156,4 +156,4 @@ const damaged = fc
     return { path, body: body.slice(0, at) + how + body.slice(at + 1) };
   });
 
-export const jsonCalls: fc.Arbitrary<JsonCall> = oddly(wellFormed, damaged, 5);
+export const jsonCalls: fc.Arbitrary<JsonCall> = withEdgeCases(wellFormed, corrupted, 5);

@@ -27,7 +27,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { concatBytes } from "../../../src/wire/protobuf/writer.ts";
 import { deleteRange, LEASES, put, range, txn } from "../../model/arbitraries.ts";
-import { oddly } from "./oddly.ts";
+import { withEdgeCases } from "./edge-cases.ts";
 
 export interface Call {
   readonly path: string;
@@ -35,23 +35,27 @@ export interface Call {
 }
 
 /** Numbers above all revisions of a run, and numbers that overflow in a careless implementation. */
-const ODD_NUMBERS = [-1, -7, 2 ** 31, 2 ** 53 - 1, -(2 ** 53) + 1];
-const SHOWN_REVISIONS = 400;
+const EDGE_NUMBERS = [-1, -7, 2 ** 31, 2 ** 53 - 1, -(2 ** 53) + 1];
+const MAX_REVISION = 400;
 /** Longer than a run, so that no lease expires. */
 const LEASE_TTL_SECONDS = 3600;
-const LEASE_TTL_MAX_SECONDS = 9_000_000_000;
+const MAX_LEASE_TTL_SECONDS = 9_000_000_000;
 
 /** How many typical values to draw for each edge case. */
-const USUAL = 12;
-const number = (usual: number): fc.Arbitrary<number> =>
-  oddly(fc.integer({ min: 0, max: usual }), fc.constantFrom(...ODD_NUMBERS), USUAL);
+const TYPICAL_WEIGHT = 12;
+const number = (typicalMax: number): fc.Arbitrary<number> =>
+  withEdgeCases(
+    fc.integer({ min: 0, max: typicalMax }),
+    fc.constantFrom(...EDGE_NUMBERS),
+    TYPICAL_WEIGHT,
+  );
 const enumOf = (count: number): fc.Arbitrary<number> =>
-  oddly(fc.nat(count - 1), fc.constantFrom(count, 77, -1), USUAL);
+  withEdgeCases(fc.nat(count - 1), fc.constantFrom(count, 77, -1), TYPICAL_WEIGHT);
 const alarm = enumOf(3) as fc.Arbitrary<AlarmType>;
 const lease = fc.constantFrom(...LEASES, 0n, 5n, -1n, 2n ** 63n - 1n, -(2n ** 63n));
 
-const oddRange = fc
-  .tuple(range, number(SHOWN_REVISIONS), number(3), enumOf(3), enumOf(5), number(40), fc.boolean())
+const edgeCaseRange = fc
+  .tuple(range, number(MAX_REVISION), number(3), enumOf(3), enumOf(5), number(40), fc.boolean())
   .map(([request, revision, limit, sortOrder, sortTarget, minModRevision, serializable]) => ({
     ...request,
     ...{ revision, limit, minModRevision, serializable },
@@ -64,7 +68,7 @@ const call = <T>(
   encode: (request: T) => Uint8Array,
   request: fc.Arbitrary<T>,
 ): fc.Arbitrary<Call> =>
-  request.map((one) => ({ path: `/etcdserverpb.${path}`, message: encode(one) }));
+  request.map((value) => ({ path: `/etcdserverpb.${path}`, message: encode(value) }));
 
 const kvCalls = [
   call("KV/Put", encodePutRequest, put),
@@ -73,21 +77,25 @@ const kvCalls = [
   call("KV/Txn", encodeTxnRequest, txn),
   call("KV/Txn", encodeTxnRequest, txn),
   call("KV/Range", encodeRangeRequest, range),
-  call("KV/Range", encodeRangeRequest, oddRange),
+  call("KV/Range", encodeRangeRequest, edgeCaseRange),
 ];
 
 const rareCalls = [
   call(
     "KV/Compact",
     encodeCompactionRequest,
-    fc.record({ revision: number(SHOWN_REVISIONS), physical: fc.constant(true) }),
+    fc.record({ revision: number(MAX_REVISION), physical: fc.constant(true) }),
   ),
   call(
     "Lease/LeaseGrant",
     encodeLeaseGrantRequest,
     fc.record({
       id: lease.filter((id) => id !== 0n),
-      ttl: oddly(fc.constant(LEASE_TTL_SECONDS), fc.constant(LEASE_TTL_MAX_SECONDS + 1), USUAL),
+      ttl: withEdgeCases(
+        fc.constant(LEASE_TTL_SECONDS),
+        fc.constant(MAX_LEASE_TTL_SECONDS + 1),
+        TYPICAL_WEIGHT,
+      ),
     }),
   ),
   call("Lease/LeaseRevoke", encodeLeaseRevokeRequest, fc.record({ id: lease })),
@@ -103,7 +111,7 @@ const rareCalls = [
     // Never activates an alarm, because a member that rejects writes leaves little to compare.
     fc.record({ action: fc.constantFrom(AlarmAction.GET, AlarmAction.DEACTIVATE), alarm }),
   ),
-  call("Maintenance/HashKV", encodeHashKVRequest, fc.record({ revision: number(SHOWN_REVISIONS) })),
+  call("Maintenance/HashKV", encodeHashKVRequest, fc.record({ revision: number(MAX_REVISION) })),
 ];
 
 export const wellFormed: fc.Arbitrary<Call> = fc.oneof(
@@ -114,10 +122,12 @@ export const wellFormed: fc.Arbitrary<Call> = fc.oneof(
 /** Field 999, once as a varint and once as bytes. */
 const UNKNOWN_FIELDS = [Uint8Array.of(0xb8, 0x3e, 5), Uint8Array.of(0xba, 0x3e, 2, 1, 2)];
 
-const merged = fc.oneof(...kvCalls.map((one) => fc.tuple(one, one))).map(([first, second]) => ({
-  path: first.path,
-  message: concatBytes([first.message, second.message]),
-}));
+const merged = fc
+  .oneof(...kvCalls.map((calls) => fc.tuple(calls, calls)))
+  .map(([first, second]) => ({
+    path: first.path,
+    message: concatBytes([first.message, second.message]),
+  }));
 
 const extended = fc
   .tuple(wellFormed, fc.constantFrom(...UNKNOWN_FIELDS), fc.boolean())
@@ -132,17 +142,17 @@ const extended = fc
  * - Alarm, because etcd panics on an unknown action.
  * - HashKV, because it echoes the requested revision, and we round numbers above 2^53.
  */
-const UNDAMAGED = /LeaseGrant|Alarm|HashKV/;
-const damaged = fc
+const NEVER_CORRUPTED = /LeaseGrant|Alarm|HashKV/;
+const corrupted = fc
   .tuple(
-    wellFormed.filter(({ path }) => !UNDAMAGED.test(path)),
+    wellFormed.filter(({ path }) => !NEVER_CORRUPTED.test(path)),
     fc.nat(),
     fc.nat(255),
     fc.boolean(),
   )
-  .map(([{ path, message }, where, byte, isCut]): Call => {
+  .map(([{ path, message }, where, byte, isTruncated]): Call => {
     const at = message.length === 0 ? 0 : where % message.length;
-    if (isCut) return { path, message: message.subarray(0, at) };
+    if (isTruncated) return { path, message: message.subarray(0, at) };
     const changed = Uint8Array.from(message);
     changed[at] = byte;
     return { path, message: changed };
@@ -152,5 +162,5 @@ export const calls: fc.Arbitrary<Call> = fc.oneof(
   { weight: 8, arbitrary: wellFormed },
   { weight: 1, arbitrary: merged },
   { weight: 1, arbitrary: extended },
-  { weight: 2, arbitrary: damaged },
+  { weight: 2, arbitrary: corrupted },
 );

@@ -11,11 +11,11 @@ import type { Call } from "./requests.ts";
 const HEADER_TAG = 0x0a;
 /** A timeout counts as a difference. */
 const CALL_TIMEOUT_MS = 5_000;
-const TIME_LEFT = "Lease/LeaseTimeToLive";
+const TIME_TO_LIVE = "Lease/LeaseTimeToLive";
 /** For a request that cannot be decoded, each protobuf library words the reason differently. */
 const UNREADABLE = /error unmarshalling request/;
 
-export async function ask(caller: CallEngine, { path, message }: Call): Promise<string> {
+export async function describeCall(caller: CallEngine, { path, message }: Call): Promise<string> {
   const method = {
     path,
     effect: "write",
@@ -24,7 +24,7 @@ export async function ask(caller: CallEngine, { path, message }: Call): Promise<
   } as const;
   try {
     const response = await caller.unary(method, message, { timeoutMs: CALL_TIMEOUT_MS });
-    return path.endsWith(TIME_LEFT) ? timeToLiveText(response) : responseText(response);
+    return path.endsWith(TIME_TO_LIVE) ? timeToLiveText(response) : responseText(response);
   } catch (error) {
     if (!(error instanceof RpcError)) throw error;
     const text = UNREADABLE.test(error.message) ? "unreadable" : error.message;

@@ -73,10 +73,10 @@ export class WatchSession {
    */
   async #settle(): Promise<void> {
     for (let attempt = 0; attempt < SETTLE_ATTEMPTS; attempt++) {
-      const beganMs = performance.now();
+      const startMs = performance.now();
       await sleep(SETTLE_MS);
       await this.#client.kv.range({ key: Buffer.from("settled"), serializable: true });
-      if (performance.now() - beganMs < SETTLE_MS + LATE_MS) return;
+      if (performance.now() - startMs < SETTLE_MS + LATE_MS) return;
     }
   }
 
@@ -92,18 +92,18 @@ export class WatchSession {
   async #listen(): Promise<void> {
     try {
       for (
-        let one = await this.#stream.next();
-        one !== undefined;
-        one = await this.#stream.next()
+        let response = await this.#stream.next();
+        response !== undefined;
+        response = await this.#stream.next()
       ) {
-        this.#note(one);
+        this.#record(response);
       }
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
     }
   }
 
-  #note(response: WatchResponse): void {
+  #record(response: WatchResponse): void {
     const { watchId, created, canceled, cancelReason, compactRevision, events, header } = response;
     let lines = this.received.get(watchId);
     if (lines === undefined) this.received.set(watchId, (lines = []));

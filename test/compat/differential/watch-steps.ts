@@ -19,9 +19,9 @@ export type WatchStep =
   | { readonly kind: "delete"; readonly request: DeleteRangeRequestInit }
   | { readonly kind: "txn"; readonly request: TxnRequestInit }
   | { readonly kind: "compact"; readonly back: number }
-  | { readonly kind: "create"; readonly back: number | undefined; readonly request: Created }
+  | { readonly kind: "create"; readonly back: number | undefined; readonly request: CreateRequest }
   | { readonly kind: "control"; readonly request: WatchRequestInit };
-type Created = Exclude<WatchRequestInit["createRequest"], Uint8Array | undefined>;
+type CreateRequest = Exclude<WatchRequestInit["createRequest"], Uint8Array | undefined>;
 
 const ids = [0, 0, 0, 0, 1, 2, 3, 7, -1, -5];
 

@@ -2,7 +2,7 @@
 // same order.
 
 import fc from "fast-check";
-import { testBoth } from "./both.ts";
+import { testBoth } from "./server-pair.ts";
 import { WatchSession } from "./watch-session.ts";
 import { watchSteps } from "./watch-steps.ts";
 

@@ -8,13 +8,13 @@ export interface FlagCase {
 }
 
 function takes(name: string, good: string, bad?: string): FlagCase {
-  const one = { name, good: [`--${name}=${good}`] };
-  return bad === undefined ? one : { ...one, bad };
+  const flagCase = { name, good: [`--${name}=${good}`] };
+  return bad === undefined ? flagCase : { ...flagCase, bad };
 }
 
 const NOT_A_NUMBER = "12x";
 const NOT_A_DURATION = "5";
-const NOT_A_TRUTH = "maybe";
+const NOT_A_BOOLEAN = "maybe";
 
 /** `<DIR>` stands for the test's directory. */
 export const FLAG_CASES: readonly FlagCase[] = [
@@ -23,7 +23,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("auth-token-ttl", "100", NOT_A_NUMBER),
   takes("auto-compaction-mode", "revision", "sometimes"),
   takes("auto-compaction-retention", "2", "soon"),
-  takes("auto-tls", "true", NOT_A_TRUTH),
+  takes("auto-tls", "true", NOT_A_BOOLEAN),
   takes("backend-batch-interval", "50ms", NOT_A_DURATION),
   takes("backend-batch-limit", "500", NOT_A_NUMBER),
   takes("backend-bbolt-freelist-type", "array"),
@@ -33,7 +33,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("cert-file", "<DIR>/x"),
   takes("cipher-suites", "TLS_AES_128_GCM_SHA256", "TLS_NO_SUCH"),
   takes("client-cert-allowed-hostname", "a"),
-  takes("client-cert-auth", "true", NOT_A_TRUTH),
+  takes("client-cert-auth", "true", NOT_A_BOOLEAN),
   takes("client-cert-file", "<DIR>/x"),
   takes("client-crl-file", "<DIR>/x"),
   takes("client-key-file", "<DIR>/x"),
@@ -50,8 +50,8 @@ export const FLAG_CASES: readonly FlagCase[] = [
   // Even when empty, this flag counts as a second bootstrap method, which etcd rejects.
   { name: "discovery-endpoints", good: [], bad: "" },
   takes("discovery-fallback", "exit", "maybe"),
-  takes("discovery-insecure-skip-tls-verify", "false", NOT_A_TRUTH),
-  takes("discovery-insecure-transport", "true", NOT_A_TRUTH),
+  takes("discovery-insecure-skip-tls-verify", "false", NOT_A_BOOLEAN),
+  takes("discovery-insecure-transport", "true", NOT_A_BOOLEAN),
   takes("discovery-keepalive-time", "2s", NOT_A_DURATION),
   takes("discovery-keepalive-timeout", "6s", NOT_A_DURATION),
   takes("discovery-key", "<DIR>/x"),
@@ -67,12 +67,12 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("distributed-tracing-service-name", "x"),
   takes("downgrade-check-time", "1s", NOT_A_DURATION),
   takes("election-timeout", "2000", "60000"),
-  takes("enable-distributed-tracing", "true", NOT_A_TRUTH),
-  takes("enable-grpc-gateway", "false", NOT_A_TRUTH),
-  takes("enable-log-rotation", "false", NOT_A_TRUTH),
-  takes("enable-pprof", "true", NOT_A_TRUTH),
+  takes("enable-distributed-tracing", "true", NOT_A_BOOLEAN),
+  takes("enable-grpc-gateway", "false", NOT_A_BOOLEAN),
+  takes("enable-log-rotation", "false", NOT_A_BOOLEAN),
+  takes("enable-pprof", "true", NOT_A_BOOLEAN),
   takes("feature-gates", "CompactHashCheck=false", "NoSuchGate=true"),
-  takes("force-new-cluster", "false", NOT_A_TRUTH),
+  takes("force-new-cluster", "false", NOT_A_BOOLEAN),
   takes("grpc-keepalive-interval", "1m", NOT_A_DURATION),
   takes("grpc-keepalive-min-time", "1s", NOT_A_DURATION),
   takes("grpc-keepalive-timeout", "5s", NOT_A_DURATION),
@@ -82,7 +82,7 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("initial-cluster", "m1=http://127.0.0.1:1", "m1"),
   takes("initial-cluster-state", "new", "old"),
   takes("initial-cluster-token", "x"),
-  takes("initial-election-tick-advance", "false", NOT_A_TRUTH),
+  takes("initial-election-tick-advance", "false", NOT_A_BOOLEAN),
   takes("key-file", "<DIR>/x"),
   takes("listen-client-http-urls", "", "http://example.com:1"),
   takes("listen-client-urls", "http://127.0.0.1:0", "http://example.com:1"),
@@ -99,34 +99,34 @@ export const FLAG_CASES: readonly FlagCase[] = [
   takes("max-snapshots", "3", "-1"),
   takes("max-txn-ops", "1000", "-1"),
   takes("max-wals", "3", "-1"),
-  takes("memory-mlock", "true", NOT_A_TRUTH),
+  takes("memory-mlock", "true", NOT_A_BOOLEAN),
   takes("metrics", "extensive", "some"),
   takes("name", "m1"),
   takes("peer-auto-tls", "true"),
   takes("peer-cert-allowed-cn", "a"),
   takes("peer-cert-allowed-hostname", "a"),
   takes("peer-cert-file", ""),
-  takes("peer-client-cert-auth", "false", NOT_A_TRUTH),
+  takes("peer-client-cert-auth", "false", NOT_A_BOOLEAN),
   takes("peer-client-cert-file", ""),
   takes("peer-client-key-file", ""),
   takes("peer-crl-file", ""),
   takes("peer-key-file", ""),
-  takes("peer-skip-client-san-verification", "false", NOT_A_TRUTH),
+  takes("peer-skip-client-san-verification", "false", NOT_A_BOOLEAN),
   takes("peer-trusted-ca-file", ""),
-  takes("pre-vote", "false", NOT_A_TRUTH),
+  takes("pre-vote", "false", NOT_A_BOOLEAN),
   takes("quota-backend-bytes", "100000000", NOT_A_NUMBER),
   takes("raft-read-timeout", "6s", NOT_A_DURATION),
   takes("raft-write-timeout", "6s", NOT_A_DURATION),
   takes("self-signed-cert-validity", "2", "-1"),
   takes("snapshot-catchup-entries", "100", "-1"),
   takes("snapshot-count", "100", "-1"),
-  takes("socket-reuse-address", "true", NOT_A_TRUTH),
-  takes("socket-reuse-port", "true", NOT_A_TRUTH),
-  takes("strict-reconfig-check", "false", NOT_A_TRUTH),
+  takes("socket-reuse-address", "true", NOT_A_BOOLEAN),
+  takes("socket-reuse-port", "true", NOT_A_BOOLEAN),
+  takes("strict-reconfig-check", "false", NOT_A_BOOLEAN),
   takes("tls-max-version", "TLS1.3", "TLS1.0"),
   takes("tls-min-version", "TLS1.3", "TLS1.0"),
   takes("trusted-ca-file", "<DIR>/x"),
-  takes("unsafe-no-fsync", "true", NOT_A_TRUTH),
+  takes("unsafe-no-fsync", "true", NOT_A_BOOLEAN),
   takes("v2-deprecation", "write-only", "not-yet"),
   takes("wal-dir", "<DIR>/wal"),
   takes("warning-apply-duration", "1s", NOT_A_DURATION),

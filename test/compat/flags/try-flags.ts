@@ -7,7 +7,9 @@ import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
 /** Whether the member runs, or the error with which it exited. */
-export type Fate = { readonly runs: true } | { readonly runs: false; exit: number; error: string };
+export type StartupOutcome =
+  | { readonly runs: true }
+  | { readonly runs: false; exit: number; error: string };
 
 const DEADLINE_MS = 120_000;
 const READY = "ready to serve client requests";
@@ -16,7 +18,7 @@ export async function tryFlags(
   program: string,
   root: string,
   flags: readonly string[],
-): Promise<Fate> {
+): Promise<StartupOutcome> {
   const directory = mkdtempSync(join(root, "try-"));
   mkdirSync(join(directory, "wal"), { mode: 0o700 });
   const given = flags.map((flag) => flag.replaceAll("<DIR>", directory));
@@ -26,8 +28,8 @@ export async function tryFlags(
     let text = "";
     let runs = false;
     for (const stream of [child.stdout, child.stderr]) {
-      stream.setEncoding("utf8").on("data", (piece: string) => {
-        text += piece;
+      stream.setEncoding("utf8").on("data", (chunk: string) => {
+        text += chunk;
         if (!text.includes(READY)) return;
         runs = true;
         child.kill("SIGKILL");

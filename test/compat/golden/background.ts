@@ -9,28 +9,28 @@ type Run = (ending: () => Promise<string | undefined>) => Promise<string[]>;
 
 interface Command {
   readonly end: (signal: string | undefined) => void;
-  readonly answer: Promise<string[]>;
+  readonly output: Promise<string[]>;
 }
 
 export class Background {
   readonly #commands = new Map<string, Command>();
 
   /** Resolves when the command is running, or has already exited. */
-  async begin(name: string, run: Run): Promise<{ readonly answer: Promise<string[]> }> {
+  async begin(name: string, run: Run): Promise<{ readonly output: Promise<string[]> }> {
     let end: (signal: string | undefined) => void = () => {};
-    const signalled = new Promise<string | undefined>((resolve) => {
+    const signaled = new Promise<string | undefined>((resolve) => {
       end = resolve;
     });
-    let answer: Promise<string[]> = Promise.resolve([]);
+    let output: Promise<string[]> = Promise.resolve([]);
     await new Promise<void>((resolve) => {
-      answer = run(() => {
+      output = run(() => {
         resolve();
-        return signalled;
+        return signaled;
       });
-      answer.then(() => resolve(), resolve);
+      output.then(() => resolve(), resolve);
     });
-    this.#commands.set(name, { end, answer });
-    return { answer };
+    this.#commands.set(name, { end, output });
+    return { output };
   }
 
   /**
@@ -41,7 +41,7 @@ export class Background {
     const command = this.#commands.get(name);
     if (command === undefined) throw new Error(`nothing named ${name} is in the background`);
     command.end(signal);
-    await command.answer;
+    await command.output;
     this.#commands.delete(name);
   }
 

@@ -27,31 +27,34 @@ export function compareTranscripts(
   actual: readonly Item[],
   known: readonly KnownDifference[],
 ): Difference[] {
-  const answers = new Map(
+  const steps = new Map(
     actual.flatMap((item) => (item.kind === "step" ? [[item.number, item] as const] : [])),
   );
   return expected.flatMap((item) => {
     if (item.kind !== "step") return [];
-    const other = answers.get(item.number);
-    if (other !== undefined && sameAnswer(item, other)) return [];
+    const other = steps.get(item.number);
+    if (other !== undefined && sameOutput(item, other)) return [];
     const number = Number(item.number);
     const entry = known.find(
-      (one) => one.transcript === transcript && number >= one.first && number <= one.last,
+      (candidate) =>
+        candidate.transcript === transcript &&
+        number >= candidate.first &&
+        number <= candidate.last,
     );
-    const { command, answer } = item;
+    const { command, output: answer } = item;
     return [
       {
         ...{ transcript, number: item.number, command },
         expected: answer,
-        actual: other?.answer ?? ["not performed"],
+        actual: other?.output ?? ["not performed"],
         known: entry?.reason,
       },
     ];
   });
 }
 
-function sameAnswer(a: Step, b: Step): boolean {
-  return comparable(a.answer).join("\n") === comparable(b.answer).join("\n");
+function sameOutput(a: Step, b: Step): boolean {
+  return comparable(a.output).join("\n") === comparable(b.output).join("\n");
 }
 
 /** Log lines are ignored, because their text, caller and number differ between implementations. */
@@ -60,13 +63,13 @@ const LOG_LINE = /^\| (?:\{"level":"|<TS><0x09>(?:debug|info|warn|error)<0x09>)/
 /** Go prints one or two spaces between protobuf fields, depending on a hash of the binary. */
 const MESSAGE_TEXT = /^\| (?:memberID:\S+ +alarm:|Error: marshal unsupported for type )/;
 
-function comparable(answer: readonly string[]): string[] {
+function comparable(output: readonly string[]): string[] {
   let part = "";
-  return answer.flatMap((line) => {
+  return output.flatMap((line) => {
     if (!line.startsWith("|")) part = line;
     else if (LOG_LINE.test(line)) return [];
     if (MESSAGE_TEXT.test(line)) return [line.replace(/ {2,}/g, " ")];
-    return [part.startsWith("body") ? withoutChance(line) : line];
+    return [part.startsWith("body") ? withoutRandomSpaces(line) : line];
   });
 }
 
@@ -74,7 +77,7 @@ function comparable(answer: readonly string[]): string[] {
  * Go's protobuf library randomly adds a space after the commas of its JSON, and a space or U+00A0
  * after `proto:`. The choice depends on a hash of the binary.
  */
-function withoutChance(line: string): string {
+function withoutRandomSpaces(line: string): string {
   const text = line.replace(/(proto:)(?:<U\+00A0>| )/g, "$1 ");
   if (!/^\| [[{]/.test(text)) return text.replace(/ {2,}/g, " ");
   return text.replace(/("(?:[^"\\]|\\.)*")|\s+/g, (_, quoted?: string) => quoted ?? "");
@@ -98,24 +101,30 @@ export function staleKnown(
   found: readonly Difference[],
   performed: readonly string[],
 ): KnownDifference[] {
-  const excuses = (entry: KnownDifference, { transcript, number }: Difference) =>
+  const covers = (entry: KnownDifference, { transcript, number }: Difference) =>
     transcript === entry.transcript &&
     Number(number) >= entry.first &&
     Number(number) <= entry.last;
   return known.filter(
-    (entry) => performed.includes(entry.transcript) && !found.some((one) => excuses(entry, one)),
+    (entry) =>
+      performed.includes(entry.transcript) &&
+      !found.some((difference) => covers(entry, difference)),
   );
 }
 
 /** Formats the difference like a patch. */
-export function showDifference(one: Difference): string {
-  const head = `${one.transcript} ${one.number}: $ ${one.command}`;
-  const expected = new Set(one.expected);
-  const actual = new Set(one.actual);
+export function showDifference(difference: Difference): string {
+  const head = `${difference.transcript} ${difference.number}: $ ${difference.command}`;
+  const expected = new Set(difference.expected);
+  const actual = new Set(difference.actual);
   const lines = [
-    ...one.expected.filter((line) => !actual.has(line)).map((line) => `  - ${line}`),
-    ...one.actual.filter((line) => !expected.has(line)).map((line) => `  + ${line}`),
+    ...difference.expected.filter((line) => !actual.has(line)).map((line) => `  - ${line}`),
+    ...difference.actual.filter((line) => !expected.has(line)).map((line) => `  + ${line}`),
   ];
   const order = lines.length === 0 ? ["  (the same lines in another order)"] : lines;
-  return [head, ...(one.known === undefined ? [] : [`  known: ${one.known}`]), ...order].join("\n");
+  return [
+    head,
+    ...(difference.known === undefined ? [] : [`  known: ${difference.known}`]),
+    ...order,
+  ].join("\n");
 }

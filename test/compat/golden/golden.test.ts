@@ -11,7 +11,7 @@ import { choosePrograms } from "./programs.ts";
 import { readKnown } from "./run.ts";
 import { startsWithTimeout, TimeoutError } from "./timeouts.ts";
 import type { Item } from "./transcript.ts";
-import { listTranscripts, performAll, readTranscript } from "./transcripts.ts";
+import { listTranscripts, readTranscript, runTranscripts } from "./transcripts.ts";
 
 const hasGo = spawnSync("go", ["version"]).status === 0;
 const combinations = hasGo ? variants(["etcdctl,etcdutl", "", "etcd"], 1) : [""];
@@ -36,7 +36,7 @@ async function replay(names: readonly string[], stock: string): Promise<Failure[
     const report = unknown.map(showDifference).join("\n\n");
     failures.push({ transcript, report, isTimeout: startsWithTimeout(unknown) });
   };
-  await performAll(names, programs, compare, (transcript, error) => {
+  await runTranscripts(names, programs, compare, (transcript, error) => {
     const report = `${transcript}: ${(error as Error).stack}`;
     failures.push({ transcript, report, isTimeout: error instanceof TimeoutError });
   });

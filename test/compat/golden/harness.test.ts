@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Background } from "./background.ts";
 import { compareTranscripts, parseKnown, showDifference, staleKnown } from "./compare.ts";
+import { bytesOfBlock, decodeLoosely, escapeLine } from "./escape.ts";
 import { chooseIdentity } from "./member.ts";
-import { Normaliser } from "./normalise.ts";
+import { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
 import { startsWithTimeout } from "./timeouts.ts";
 import { parseTranscript, showTranscript, splitWords } from "./transcript.ts";
-import { bytesOfBlock, decodeLoosely, visible } from "./visible.ts";
 
 const text = [
   "# etcdctl put",
@@ -42,7 +42,7 @@ test("a transcript is written back as it was read", () => {
   const step = items[2];
   assert.ok(step?.kind === "step");
   assert.deepEqual(step.input, ["stdin:", "| x"]);
-  assert.deepEqual(step.answer, ["stdout:", "| OK", "stderr:", "exit: 0"]);
+  assert.deepEqual(step.output, ["stdout:", "| OK", "stderr:", "exit: 0"]);
   assert.equal(showTranscript(items), text);
 });
 
@@ -54,21 +54,21 @@ test("words are split as by a shell", () => {
 
 test("invisible characters are escaped and restored", () => {
   const bytes = Buffer.from([0x61, 0x00, 0xff, 0xc3, 0xa9, 0x09, 0x20]);
-  const shown = visible(decodeLoosely(bytes));
+  const shown = escapeLine(decodeLoosely(bytes));
   assert.equal(shown, "a<0x00><0xff>\u00e9<0x09><SP>");
   assert.deepEqual(bytesOfBlock([`| ${shown}<NO-NEWLINE>`]), bytes);
   assert.deepEqual(bytesOfBlock(["| a", "|", "| b"]), Buffer.from("a\n\nb\n"));
 });
 
 const identity = chooseIdentity(21301);
-const normaliser = new Normaliser({
+const normalizer = new Normalizer({
   directory: "/dir/golden-x",
   clientPorts: [21300],
   peerPorts: [21301],
   deadPort: 21302,
   ...identity,
 });
-const lines = (output: string) => normaliser.lines(Buffer.from(output));
+const lines = (output: string) => normalizer.lines(Buffer.from(output));
 
 test("ids have 16 digits", () => {
   assert.equal(identity.memberIds[0]!.toString(16).length, 16);
@@ -99,7 +99,7 @@ test("ids, ports, times, sizes and paths are replaced, revisions are not", () =>
 
 test("lease ids are replaced by names, also inside encoded keys", () => {
   const id = 0x1234567890abcdefn;
-  normaliser.learn(id, "LEASE1");
+  normalizer.register(id, "LEASE1");
   const key = Buffer.from("el/1234567890abcdef");
   const hex = key.toString("hex").replace(/../g, "\\x$&");
   const other = `{"key":"${Buffer.from("el/1234567890abcdee").toString("base64")}"}`;
@@ -112,7 +112,7 @@ test("lease ids are replaced by names, also inside encoded keys", () => {
       other,
     ],
   );
-  assert.equal(normaliser.expand("--lease=<LEASE1:upper>"), "--lease=1234567890ABCDEF");
+  assert.equal(normalizer.expand("--lease=<LEASE1:upper>"), "--lease=1234567890ABCDEF");
 });
 
 test("a lease's remaining TTL is masked unless too much time has elapsed", () => {
@@ -136,18 +136,18 @@ test("a lease's remaining TTL is masked unless too much time has elapsed", () =>
 
 test("a background command's output is available after it exits", async () => {
   const background = new Background();
-  const begun = await background.begin("a", async (ending) => [`ended by ${await ending()}`]);
+  const started = await background.begin("a", async (ending) => [`ended by ${await ending()}`]);
   await background.end("a", "SIGINT");
-  assert.deepEqual(await begun.answer, ["ended by SIGINT"]);
+  assert.deepEqual(await started.output, ["ended by SIGINT"]);
   const short = await background.begin("b", async () => ["ended before"]);
   await background.end("b");
-  assert.deepEqual(await short.answer, ["ended before"]);
+  assert.deepEqual(await short.output, ["ended before"]);
   await assert.rejects(background.end("b"), /nothing named b/);
 });
 
 test("placeholders in commands are expanded", () => {
   assert.equal(
-    normaliser.expand("127.0.0.1:<DEADPORT> <TMP>/x"),
+    normalizer.expand("127.0.0.1:<DEADPORT> <TMP>/x"),
     "127.0.0.1:21302 /dir/golden-x/x",
   );
 });
@@ -165,9 +165,9 @@ test("a missing newline at the end of an output is marked", () => {
 test("hashes of files are hidden only on request", () => {
   const output = '{"hash":123}\n';
   assert.deepEqual(lines(output), ['{"hash":123}']);
-  normaliser.hidesHashes = true;
+  normalizer.hidesHashes = true;
   assert.deepEqual(lines(output), ['{"hash":<HASH>}']);
-  normaliser.hidesHashes = false;
+  normalizer.hidesHashes = false;
 });
 
 const table = [
@@ -204,24 +204,24 @@ test("messages are printed by field numbers", () => {
   assert.equal(protobufLines(Buffer.from([0x08, 0x81, 0x00])), undefined);
 });
 
-function answered(...answer: string[]) {
+function stepWith(...output: string[]) {
   const command = "etcdctl put a b";
-  return [{ kind: "step", number: "007", command, input: [], answer } as const];
+  return [{ kind: "step", number: "007", command, input: [], answer: output } as const];
 }
 
 test("outputs are compared, except for log lines and random spaces", () => {
-  const expected = answered("stdout:", "| OK", "stderr:", '| {"level":"warn","n":1}', "exit: 0");
+  const expected = stepWith("stdout:", "| OK", "stderr:", '| {"level":"warn","n":1}', "exit: 0");
   assert.deepEqual(
-    compareTranscripts("t", expected, answered("stdout:", "| OK", "stderr:", "exit: 0"), []),
+    compareTranscripts("t", expected, stepWith("stdout:", "| OK", "stderr:", "exit: 0"), []),
     [],
   );
-  const [found] = compareTranscripts("t", expected, answered("stdout:", "| KO", "exit: 0"), []);
+  const [found] = compareTranscripts("t", expected, stepWith("stdout:", "| KO", "exit: 0"), []);
   assert.equal(found!.known, undefined);
   assert.match(showDifference(found!), /^t 007: \$ etcdctl put a b\n {2}- \| OK/);
-  const spaced = answered("status: 200", "body:", '| {"a":"b, c", "d":1}');
-  const tight = answered("status: 200", "body:", '| {"a":"b, c","d":1}');
+  const spaced = stepWith("status: 200", "body:", '| {"a":"b, c", "d":1}');
+  const tight = stepWith("status: 200", "body:", '| {"a":"b, c","d":1}');
   assert.deepEqual(compareTranscripts("t", spaced, tight, []), []);
-  const other = answered("status: 200", "body:", '| {"a":"b,c","d":1}');
+  const other = stepWith("status: 200", "body:", '| {"a":"b,c","d":1}');
   assert.equal(compareTranscripts("t", spaced, other, []).length, 1);
 });
 
@@ -230,13 +230,13 @@ test("known differences apply only to their steps", () => {
     "# Known\n\n- `t 006-007` (etcdctl, etcd): because\n  of this\n- `u 001` (etcdutl): x\n",
   );
   assert.deepEqual(
-    known.map((one) => [one.transcript, one.first, one.last, one.reason]),
+    known.map((entry) => [entry.transcript, entry.first, entry.last, entry.reason]),
     [
       ["t", 6, 7, "because of this"],
       ["u", 1, 1, "x"],
     ],
   );
-  const [found] = compareTranscripts("t", answered("exit: 0"), answered("exit: 1"), known);
+  const [found] = compareTranscripts("t", stepWith("exit: 0"), stepWith("exit: 1"), known);
   assert.equal(found!.known, "because of this");
   assert.deepEqual(staleKnown(known, [found!], ["t", "u"]), [known[1]]);
   assert.deepEqual(staleKnown(known, [], ["t"]), [known[0]]);

@@ -4,23 +4,23 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
-const LOOK_MS = 50;
+const POLL_MS = 50;
 /** All threads must have been idle for this long. */
-const STILL_MS = 200;
+const IDLE_MS = 200;
 /** Stop waiting after this time, even if the program is still busy. */
-const LIMIT_MS = 15_000;
+const TIMEOUT_MS = 15_000;
 
 /** Waits at least `minMs`, then resolves when the process is idle or has exited. */
-export async function untilIdle(pid: number, leastMs: number): Promise<void> {
-  await sleep(leastMs);
-  const deadline = performance.now() + LIMIT_MS;
+export async function untilIdle(pid: number, minMs: number): Promise<void> {
+  await sleep(minMs);
+  const deadline = performance.now() + TIMEOUT_MS;
   let last = activityOf(pid);
-  let stillSince = performance.now();
-  while (performance.now() < deadline && performance.now() - stillSince < STILL_MS) {
-    await sleep(LOOK_MS);
+  let idleSince = performance.now();
+  while (performance.now() < deadline && performance.now() - idleSince < IDLE_MS) {
+    await sleep(POLL_MS);
     const now = activityOf(pid);
     if (now === undefined) return;
-    if (now !== last || now.includes("R")) stillSince = performance.now();
+    if (now !== last || now.includes("R")) idleSince = performance.now();
     last = now;
   }
 }

@@ -26,7 +26,7 @@ export class Leases {
   async granted(before: readonly bigint[]): Promise<bigint> {
     const deadline = performance.now() + TIMEOUT_MS;
     for (;;) {
-      const [id, ...more] = (await this.ids()).filter((one) => !before.includes(one));
+      const [id, ...more] = (await this.ids()).filter((leaseId) => !before.includes(leaseId));
       if (more.length > 0) throw new Error(`${more.length + 1} leases were granted, not one`);
       if (id !== undefined) return id;
       if (performance.now() > deadline) throw new TimeoutError("no lease was granted");
@@ -49,7 +49,7 @@ export class Leases {
   async #post(method: string, body: object): Promise<Readonly<Record<string, unknown>>> {
     const path = `/v3/lease/${method}`;
     const options = { port: this.#port, method: "POST", path, headers: [], timeoutMs: TIMEOUT_MS };
-    const answer = await request({ ...options, body: JSON.stringify(body) });
-    return JSON.parse(answer.body.toString("utf8"));
+    const response = await request({ ...options, body: JSON.stringify(body) });
+    return JSON.parse(response.body.toString("utf8"));
   }
 }

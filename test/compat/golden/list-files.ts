@@ -4,19 +4,21 @@ import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 
 /** `$ files .db .part`: lists the files of the folder with one of these extensions. */
-export function listFiles(directory: string, endings: readonly string[]): string[] {
-  const names = readdirSync(directory).filter((name) => endings.some((end) => name.endsWith(end)));
+export function listFiles(directory: string, extensions: readonly string[]): string[] {
+  const names = readdirSync(directory).filter((name) =>
+    extensions.some((end) => name.endsWith(end)),
+  );
   return ["files:", ...names.sort().map((name) => `| ${name}  ${mode(join(directory, name))}`)];
 }
 
 /** `$ tree r1`: lists everything under the directory. */
 export function listTree(directory: string): string[] {
   const lines: string[] = [];
-  const visit = (path: string, shown: string): void => {
-    lines.push(`| ${shown}/  ${mode(path)}`);
+  const visit = (path: string, label: string): void => {
+    lines.push(`| ${label}/  ${mode(path)}`);
     const entries = readdirSync(path, { withFileTypes: true });
     entries.sort((a, b) => (a.name < b.name ? -1 : 1));
-    const prefix = shown === "" ? "" : `${shown}/`;
+    const prefix = label === "" ? "" : `${label}/`;
     for (const entry of entries) {
       if (!entry.isFile()) continue;
       lines.push(`| ${prefix}${entry.name}  ${mode(join(path, entry.name))}`);

@@ -9,7 +9,7 @@ import { request } from "./raw-http.ts";
 const TIMEOUT_MS = 5000;
 /** Gives the backend time to commit, so that the number of puts is the same each time. */
 const PAUSE_MS = 250;
-const PUTS_MAX = 40;
+const MAX_PUTS = 40;
 
 async function post(port: number, path: string, body: string): Promise<number> {
   const options = { port, method: "POST", path, headers: [], body, timeoutMs: TIMEOUT_MS };
@@ -28,9 +28,9 @@ export async function prepareHttp(
   }
   const value = Buffer.alloc(Number(second), "z").toString("base64");
   const body = JSON.stringify({ key: Buffer.from(first).toString("base64"), value });
-  for (let puts = 0; puts < PUTS_MAX; puts++) {
+  for (let puts = 0; puts < MAX_PUTS; puts++) {
     if ((await post(port, "/v3/kv/put", body)) !== 200) return;
     await sleep(PAUSE_MS);
   }
-  throw new Error(`do: none of ${PUTS_MAX} puts was rejected`);
+  throw new Error(`do: none of ${MAX_PUTS} puts was rejected`);
 }

@@ -13,7 +13,7 @@ interface HttpRequest {
   readonly timeoutMs: number;
 }
 
-export interface HttpAnswer {
+export interface HttpResponse {
   readonly status: number;
   readonly reason: string;
   readonly headers: readonly (readonly [string, string])[];
@@ -21,18 +21,18 @@ export interface HttpAnswer {
 }
 
 /** Rejects on a timeout or a response that is not HTTP. */
-export function request(options: HttpRequest): Promise<HttpAnswer> {
+export function request(options: HttpRequest): Promise<HttpResponse> {
   return new Promise((resolve, reject) => {
     const socket = connect(options.port, "127.0.0.1");
     let received = Buffer.alloc(0);
     const timer = setTimeout(() => socket.destroy(new TimeoutError("timeout")), options.timeoutMs);
     const settle = (closed: boolean): void => {
-      const answer = parse(received, options.method === "HEAD", closed);
-      if (answer === undefined) {
+      const response = parse(received, options.method === "HEAD", closed);
+      if (response === undefined) {
         if (closed) reject(new Error("connection closed"));
         return;
       }
-      resolve(answer);
+      resolve(response);
       socket.destroy();
     };
     socket.on("connect", () => socket.write(head(options)));
@@ -61,7 +61,7 @@ function head({ method, path, headers, body, port }: HttpRequest): string {
 }
 
 /** Returns undefined while the response is incomplete. */
-function parse(bytes: Buffer, withoutBody: boolean, closed: boolean): HttpAnswer | undefined {
+function parse(bytes: Buffer, withoutBody: boolean, closed: boolean): HttpResponse | undefined {
   const end = bytes.indexOf("\r\n\r\n");
   if (end < 0) return undefined;
   const [first = "", ...rest] = bytes.subarray(0, end).toString("latin1").split("\r\n");

@@ -4,10 +4,10 @@
 //   node --import ./tools/register.js test/compat/golden/record.ts [PATTERN]
 
 import { stockPrograms } from "./programs.ts";
-import { listTranscripts, performAll, writeTranscript } from "./transcripts.ts";
+import { listTranscripts, runTranscripts, writeTranscript } from "./transcripts.ts";
 
 const pattern = new RegExp(process.argv[2] ?? "");
-await performAll(listTranscripts(pattern), stockPrograms(), (name, items) => {
+await runTranscripts(listTranscripts(pattern), stockPrograms(), (name, items) => {
   writeTranscript(name, items);
   console.log(`${name}: ${items.filter((item) => item.kind === "step").length} steps`);
 });

@@ -4,23 +4,23 @@
 //     > Origin: http://h         headers; lines that are not headers are the body
 //     > {"key":"Zm9v"}
 
-import type { Normaliser } from "./normalise.ts";
-import { type HttpAnswer, request } from "./raw-http.ts";
-import { option, type Setting } from "./run-program.ts";
+import type { Normalizer } from "./normalize.ts";
+import { type HttpResponse, request } from "./raw-http.ts";
+import { option, type StepContext } from "./run-program.ts";
 import { type Step, splitWords } from "./transcript.ts";
 
 const TIMEOUT_MS = 5000;
 
 export async function performHttp(
   step: Step,
-  setting: Setting,
-  normaliser: Normaliser,
+  setting: StepContext,
+  normalizer: Normalizer,
 ): Promise<string[]> {
   const [method = "", path = ""] = splitWords(step.command);
   const given = step.input.filter((line) => line.startsWith("> ") || line === ">");
   const headers: (readonly [string, string])[] = [];
   let body: string | undefined;
-  for (const line of given.map((one) => normaliser.expand(one.slice(2)))) {
+  for (const line of given.map((input) => normalizer.expand(input.slice(2)))) {
     const header = /^([A-Z][\w-]*): (.*)$/.exec(line);
     if (header === null || body !== undefined) body = (body ?? "") + line;
     else headers.push([header[1]!, header[2]!]);
@@ -29,11 +29,11 @@ export async function performHttp(
   if (times !== undefined) body = repeatedBody(times);
   const port = option(step, "port") === "peer" ? setting.peerPort : setting.clientPort;
   try {
-    const options = { port, method, path: normaliser.expand(path), headers, body };
+    const options = { port, method, path: normalizer.expand(path), headers, body };
     const timeoutSeconds = option(step, "timeout");
     const timeoutMs = timeoutSeconds === undefined ? TIMEOUT_MS : Number(timeoutSeconds) * 1000;
-    const answer = await request({ ...options, timeoutMs });
-    return answerOf(answer, step, path, normaliser);
+    const response = await request({ ...options, timeoutMs });
+    return outputOf(response, step, path, normalizer);
   } catch (error) {
     return [`status: none (${(error as Error).message})`];
   }
@@ -47,27 +47,37 @@ function repeatedBody(times: string): string {
   return template.replace("@", unit.repeat(Number(count)));
 }
 
-function answerOf(answer: HttpAnswer, step: Step, path: string, normaliser: Normaliser): string[] {
-  const lines = [`status: ${answer.status} ${answer.reason}`.trimEnd()];
-  for (const [name, value] of answer.headers) {
-    let shown = normaliser.line(value);
+function outputOf(
+  response: HttpResponse,
+  step: Step,
+  path: string,
+  normalizer: Normalizer,
+): string[] {
+  const lines = [`status: ${response.status} ${response.reason}`.trimEnd()];
+  for (const [name, value] of response.headers) {
+    let shown = normalizer.line(value);
     if (name === "Date") shown = "<DATE>";
-    else if (name === "Content-Length" && answer.status === 200) shown = "<LEN>";
+    else if (name === "Content-Length" && response.status === 200) shown = "<LEN>";
     lines.push(`header: ${name}: ${shown}`);
   }
-  return [...lines, ...bodyLines(answer, step, path, normaliser)];
+  return [...lines, ...bodyLines(response, step, path, normalizer)];
 }
 
-function bodyLines(answer: HttpAnswer, step: Step, path: string, normaliser: Normaliser): string[] {
+function bodyLines(
+  response: HttpResponse,
+  step: Step,
+  path: string,
+  normalizer: Normalizer,
+): string[] {
   const block = (label: string, lines: readonly string[]) => [
     label,
     ...lines.map((line) => (line === "" ? "|" : `| ${line}`)),
   ];
-  const { body } = answer;
-  if (path === "/metrics" && answer.status === 200 && body.length > 0) {
+  const { body } = response;
+  if (path === "/metrics" && response.status === 200 && body.length > 0) {
     return block("body:", ["<METRICS>"]);
   }
-  if (option(step, "show") === "keys" && answer.status === 200) {
+  if (option(step, "show") === "keys" && response.status === 200) {
     return block("body (keys):", Object.keys(JSON.parse(body.toString("utf8"))).sort());
   }
   if (/^\/(livez|readyz)/.test(path) && body.includes("[")) {
@@ -77,7 +87,7 @@ function bodyLines(answer: HttpAnswer, step: Step, path: string, normaliser: Nor
     checks.sort((a, b) => (a.slice(3) < b.slice(3) ? -1 : 1));
     const rest = all.filter((line) => !line.startsWith("["));
     const sorted = Buffer.from([...checks, ...rest].join(""));
-    return block("body (checks sorted):", normaliser.lines(sorted));
+    return block("body (checks sorted):", normalizer.lines(sorted));
   }
-  return block("body:", normaliser.lines(body));
+  return block("body:", normalizer.lines(body));
 }

@@ -1,12 +1,12 @@
 // Runs one command of a transcript with its environment and input, and returns its output lines.
 
 import { type ChildProcess, spawn } from "node:child_process";
+import { bytesOfBlock, unescapeWord } from "./escape.ts";
 import { untilIdle } from "./idle.ts";
-import type { Normaliser } from "./normalise.ts";
+import type { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
 import { isRule } from "./tables.ts";
 import { type Step, splitWords } from "./transcript.ts";
-import { bytesOfBlock, invisible } from "./visible.ts";
 
 /** The command line of each program: its path and first arguments. */
 export interface Programs {
@@ -15,7 +15,7 @@ export interface Programs {
   readonly etcdutl: readonly string[];
 }
 
-export interface Setting {
+export interface StepContext {
   readonly directory: string;
   readonly clientPort: number;
   readonly peerPort: number;
@@ -26,7 +26,7 @@ const TIMEOUT_SECONDS = 40;
 /** Minimum waits for a long-running command: to start, and then to receive each change. */
 const SETTLE_MS = 1500;
 const ARRIVE_MS = 400;
-const LEFT_BEHIND_MS = 5000;
+const PIPE_CLOSE_MS = 5000;
 
 export interface Hooks {
   /** Called when the command has exited, before its output is normalized. */
@@ -42,12 +42,12 @@ export interface Hooks {
 export async function runProgram(
   step: Step,
   programs: Programs,
-  setting: Setting,
-  normaliser: Normaliser,
+  context: StepContext,
+  normalizer: Normalizer,
   hooks: Hooks = {},
 ): Promise<string[]> {
-  const words = splitWords(step.command).map((word) => invisible(normaliser.expand(word)));
-  const environment: Record<string, string> = { ...setting.environment };
+  const words = splitWords(step.command).map((word) => unescapeWord(normalizer.expand(word)));
+  const environment: Record<string, string> = { ...context.environment };
   while (/^[A-Z_]+=/.test(words[0] ?? "")) {
     const [name = "", ...value] = words.shift()!.split("=");
     environment[name] = value.join("=");
@@ -55,7 +55,7 @@ export async function runProgram(
   const program = words.shift();
   if (program !== "etcdctl" && program !== "etcdutl") throw new Error(`no program ${program}`);
   if (program === "etcdctl" && !words.some((word) => word.startsWith("--endpoints"))) {
-    environment["ETCDCTL_ENDPOINTS"] ??= `127.0.0.1:${setting.clientPort}`;
+    environment["ETCDCTL_ENDPOINTS"] ??= `127.0.0.1:${context.clientPort}`;
   }
   // A login is CPU-intensive, so it may exceed etcdctl's default timeouts on a busy host.
   if (program === "etcdctl" && words.some((word) => word.startsWith("--user"))) {
@@ -65,10 +65,10 @@ export async function runProgram(
     }
   }
   const signal = option(step, "signal");
-  const meanwhile = async (pid: number) => {
+  const runConcurrentSteps = async (pid: number) => {
     await hooks.settled?.();
-    for (const other of meanwhileOf(step)) {
-      await runProgram(other, programs, setting, normaliser);
+    for (const other of concurrentStepsOf(step)) {
+      await runProgram(other, programs, context, normalizer);
       await untilIdle(pid, ARRIVE_MS);
     }
     await untilIdle(pid, ARRIVE_MS);
@@ -77,23 +77,23 @@ export async function runProgram(
   const result = await execute({
     command: [...programs[program], ...words],
     environment,
-    directory: setting.directory,
-    input: inputOf(step, normaliser),
+    directory: context.directory,
+    input: inputOf(step, normalizer),
     timeoutMs: Number(option(step, "timeout") ?? TIMEOUT_SECONDS) * 1000,
-    ending: hooks.ending ?? (signal === undefined ? undefined : meanwhile),
+    ending: hooks.ending ?? (signal === undefined ? undefined : runConcurrentSteps),
   });
   await hooks.beforeLines?.();
-  return answerOf(result, step, words.includes("protobuf"), normaliser);
+  return outputOf(result, step, words.includes("protobuf"), normalizer);
 }
 
 /** Parses `during: etcdctl put a 1` or `during: txn put a 1; del b`. */
-function meanwhileOf(step: Step): Step[] {
+function concurrentStepsOf(step: Step): Step[] {
   return step.input
     .filter((line) => line.startsWith("during: "))
     .map((line) => {
       const text = line.slice("during: ".length);
       const operations = /^txn (.*)$/.exec(text)?.[1]?.split("; ") ?? [];
-      const stdin = ["stdin:", "|", ...operations.map((one) => `| ${one}`), "|", "|"];
+      const stdin = ["stdin:", "|", ...operations.map((operation) => `| ${operation}`), "|", "|"];
       const isTxn = operations.length > 0;
       const command = isTxn ? "etcdctl txn" : text;
       return { kind: "step", number: "", command, input: isTxn ? stdin : [], answer: [] };
@@ -109,7 +109,7 @@ export function option(step: Step, name: string): string | undefined {
  * Builds the input from `stdin:` and its lines, or from `stdin-times: 3 abc` for long repeated
  * text. A line `|* 129 put k%03d x` stands for 129 numbered lines.
  */
-function inputOf(step: Step, normaliser: Normaliser): Buffer {
+function inputOf(step: Step, normalizer: Normalizer): Buffer {
   const times = option(step, "stdin-times");
   if (times !== undefined) {
     const [count = "", text = ""] = times.split(" ");
@@ -121,7 +121,7 @@ function inputOf(step: Step, normaliser: Normaliser): Buffer {
   if (block.length === 0) return Buffer.alloc(0);
   const lines = block.flatMap((line) => {
     const repeated = /^\|\* (\d+) (.*)$/.exec(line);
-    if (repeated === null) return [normaliser.expand(line)];
+    if (repeated === null) return [normalizer.expand(line)];
     return Array.from(
       { length: Number(repeated[1]) },
       (_, n) => `| ${repeated[2]!.replace("%03d", String(n).padStart(3, "0"))}`,
@@ -169,7 +169,7 @@ function execute(options: Execution): Promise<Result> {
       setTimeout(() => {
         child.stdout.destroy();
         child.stderr.destroy();
-      }, LEFT_BEHIND_MS).unref();
+      }, PIPE_CLOSE_MS).unref();
     });
     child.on("close", (code, signal) => {
       clearTimeout(timer);
@@ -192,11 +192,11 @@ async function interrupt(
   if (signal !== undefined) child.kill(signal as NodeJS.Signals);
 }
 
-function answerOf(result: Result, step: Step, protobuf: boolean, normaliser: Normaliser): string[] {
+function outputOf(result: Result, step: Step, protobuf: boolean, normalizer: Normalizer): string[] {
   const show = option(step, "show") ?? "";
-  const decoded = protobuf ? decodedBlock(result.stdout, normaliser) : undefined;
-  const stdout = decoded ?? block("stdout", shaped(result.stdout, show, normaliser));
-  const stderr = block("stderr", shaped(result.stderr, show, normaliser));
+  const decoded = protobuf ? decodedBlock(result.stdout, normalizer) : undefined;
+  const stdout = decoded ?? block("stdout", format(result.stdout, show, normalizer));
+  const stderr = block("stderr", format(result.stderr, show, normalizer));
   return [...stdout, ...stderr, `exit: ${result.exit}`];
 }
 
@@ -204,7 +204,7 @@ function block(label: string, lines: readonly string[]): string[] {
   return [`${label}:`, ...lines.map((line) => (line === "" ? "|" : `| ${line}`))];
 }
 
-function decodedBlock(bytes: Buffer, normaliser: Normaliser): string[] | undefined {
+function decodedBlock(bytes: Buffer, normalizer: Normalizer): string[] | undefined {
   if (bytes.length === 0) return undefined;
   const whole = protobufLines(bytes);
   const ended = bytes.at(-1) === 10 ? protobufLines(bytes.subarray(0, -1)) : undefined;
@@ -213,18 +213,18 @@ function decodedBlock(bytes: Buffer, normaliser: Normaliser): string[] | undefin
   const label = `stdout (protobuf${whole === undefined ? " + newline" : ""}, by field numbers)`;
   return block(
     label,
-    lines.map((line) => normaliser.line(line)),
+    lines.map((line) => normalizer.line(line)),
   );
 }
 
 /** Formats output according to the step's `show:` line. */
-function shaped(bytes: Buffer, show: string, normaliser: Normaliser): string[] {
+function format(bytes: Buffer, show: string, normalizer: Normalizer): string[] {
   if (show === "help") {
     const isHelp = bytes.includes("Usage") || bytes.includes("Available Commands");
-    return isHelp ? ["<HELP>"] : normaliser.lines(bytes);
+    return isHelp ? ["<HELP>"] : normalizer.lines(bytes);
   }
-  if (show === "options") return normaliser.lines(withoutDescriptions(bytes));
-  const lines = normaliser.lines(bytes);
+  if (show === "options") return normalizer.lines(withoutDescriptions(bytes));
+  const lines = normalizer.lines(bytes);
   if (show === "sorted") return sortEntries(lines);
   const head = /^head (\d+)$/.exec(show);
   if (head === null || lines.length <= Number(head[1])) return lines;

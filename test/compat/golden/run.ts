@@ -18,12 +18,12 @@ import {
   staleKnown,
 } from "./compare.ts";
 import { choosePrograms, type ProgramName } from "./programs.ts";
-import { folder, listTranscripts, performAll, readTranscript } from "./transcripts.ts";
+import { folder, listTranscripts, readTranscript, runTranscripts } from "./transcripts.ts";
 
 /** Returns the known differences that apply to these Quorate binaries. */
 export function readKnown(ours: ReadonlySet<ProgramName>): KnownDifference[] {
   const all = parseKnown(readFileSync(join(folder, "known-differences.md"), "utf8"));
-  return all.filter((one) => one.programs.some((name) => ours.has(name as ProgramName)));
+  return all.filter((entry) => entry.programs.some((name) => ours.has(name as ProgramName)));
 }
 
 async function main(args: readonly string[]): Promise<void> {
@@ -33,19 +33,21 @@ async function main(args: readonly string[]): Promise<void> {
   const found: Difference[] = [];
   let steps = 0;
   const names = listTranscripts(new RegExp(pattern));
-  await performAll(names, programs, (name, actual) => {
+  await runTranscripts(names, programs, (name, actual) => {
     const differences = compareTranscripts(name, readTranscript(name), actual, known);
     const count = actual.filter((item) => item.kind === "step").length;
     steps += count;
     found.push(...differences);
     console.log(`${name}: ${count - differences.length} of ${count} equal`);
   });
-  const shown = args.includes("--known") ? found : found.filter((one) => one.known === undefined);
-  for (const one of shown) console.log(`\n${showDifference(one)}`);
+  const shown = args.includes("--known")
+    ? found
+    : found.filter((entry) => entry.known === undefined);
+  for (const entry of shown) console.log(`\n${showDifference(entry)}`);
   for (const { transcript, first } of staleKnown(known, found, names)) {
     console.log(`\n${transcript} ${first}: a known difference that no longer occurs`);
   }
-  const unknown = found.filter((one) => one.known === undefined).length;
+  const unknown = found.filter((entry) => entry.known === undefined).length;
   const equal = steps - found.length;
   console.log(`\n${equal} of ${steps} equal, ${found.length - unknown} known, ${unknown} unknown`);
   if (unknown > 0) process.exitCode = 1;

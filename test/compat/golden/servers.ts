@@ -11,9 +11,9 @@ const LEAD_ATTEMPTS = 30;
 const LEAD_PAUSE_MS = 300;
 const VERSION_MS = 30_000;
 
-type Answer = Readonly<Record<string, unknown>>;
+type JsonResponse = Readonly<Record<string, unknown>>;
 
-interface ServersParts {
+interface ServersOptions {
   readonly program: readonly string[];
   readonly directory: string;
   readonly environment: NodeJS.ProcessEnv;
@@ -23,23 +23,23 @@ interface ServersParts {
 }
 
 export class Servers {
-  readonly #parts: ServersParts;
+  readonly #options: ServersOptions;
   readonly #running = new Map<number, GoldenMember>();
 
-  constructor(parts: ServersParts) {
-    this.#parts = parts;
+  constructor(options: ServersOptions) {
+    this.#options = options;
   }
 
   clientPort(number: number): number {
-    return this.#parts.clientPorts[number - 1]!;
+    return this.#options.clientPorts[number - 1]!;
   }
 
   /** Starts a single server. */
   async start(
     number: number,
-    given: { readonly flags?: readonly string[]; readonly directory?: string },
+    overrides: { readonly flags?: readonly string[]; readonly directory?: string },
   ): Promise<void> {
-    const member = await this.#spawn(number, [number], "new", given.flags, given.directory);
+    const member = await this.#spawn(number, [number], "new", overrides.flags, overrides.directory);
     await member.ready();
   }
 
@@ -59,13 +59,13 @@ export class Servers {
 
   /** Moves leadership to this member. @throws Error when that fails */
   async lead(number: number): Promise<void> {
-    const { memberIds } = this.#parts.identity;
-    const wanted = memberIds[number - 1]!;
+    const { memberIds } = this.#options.identity;
+    const targetId = memberIds[number - 1]!;
     for (let attempt = 0; attempt < LEAD_ATTEMPTS; attempt++) {
       const { leader = "0" } = await this.#post(1, "maintenance/status", {});
-      if (BigInt(leader as string) === wanted) return;
+      if (BigInt(leader as string) === targetId) return;
       const at = memberIds.indexOf(BigInt(leader as string)) + 1;
-      const target = { targetID: String(wanted) };
+      const target = { targetID: String(targetId) };
       if (at > 0) await this.#post(at, "maintenance/transfer-leadership", target);
       await sleep(LEAD_PAUSE_MS);
     }
@@ -79,7 +79,7 @@ export class Servers {
   async untilVersion(version: string): Promise<void> {
     const deadline = performance.now() + VERSION_MS;
     const agrees = async (number: number): Promise<boolean> => {
-      const { etcdcluster, storage } = await this.#ask(number, "GET", "/version");
+      const { etcdcluster, storage } = await this.#request(number, "GET", "/version");
       return etcdcluster === version && storage === version;
     };
     for (;;) {
@@ -117,8 +117,8 @@ export class Servers {
     flags: readonly string[] = [],
     dataDirectory: string = `srv/m${number}`,
   ): Promise<GoldenMember> {
-    const { program, directory, environment, identity } = this.#parts;
-    const peerPort = (one: number): number => this.#parts.peerPorts[one - 1]!;
+    const { program, directory, environment, identity } = this.#options;
+    const peerPort = (n: number): number => this.#options.peerPorts[n - 1]!;
     const clientPort = this.clientPort(number);
     for (const port of [clientPort, peerPort(number)]) await assertFree(port);
     const member = new GoldenMember({
@@ -127,19 +127,24 @@ export class Servers {
       peerPort: peerPort(number),
       token: identity.token,
       dataDirectory: join(directory, dataDirectory),
-      initialCluster: cluster.map((one) => `m${one}=http://127.0.0.1:${peerPort(one)}`).join(","),
+      initialCluster: cluster.map((n) => `m${n}=http://127.0.0.1:${peerPort(n)}`).join(","),
     });
     this.#running.set(number, member);
     return member;
   }
 
-  #post(number: number, path: string, body: object): Promise<Answer> {
-    return this.#ask(number, "POST", `/v3/${path}`, JSON.stringify(body));
+  #post(number: number, path: string, body: object): Promise<JsonResponse> {
+    return this.#request(number, "POST", `/v3/${path}`, JSON.stringify(body));
   }
 
-  async #ask(number: number, method: string, path: string, body?: string): Promise<Answer> {
+  async #request(
+    number: number,
+    method: string,
+    path: string,
+    body?: string,
+  ): Promise<JsonResponse> {
     const port = this.clientPort(number);
-    const answer = await request({ port, method, path, headers: [], body, timeoutMs: 5000 });
-    return JSON.parse(answer.body.toString("utf8")) as Answer;
+    const response = await request({ port, method, path, headers: [], body, timeoutMs: 5000 });
+    return JSON.parse(response.body.toString("utf8")) as JsonResponse;
   }
 }

@@ -24,18 +24,18 @@ export interface Step {
   readonly command: string;
   /** The lines between the command and its output. */
   readonly input: readonly string[];
-  readonly answer: readonly string[];
+  readonly output: readonly string[];
 }
 
 /** A comment, an empty line, or a `do:` line. */
-interface Other {
+interface Directive {
   readonly kind: "comment" | "do";
   readonly text: string;
 }
 
-export type Item = Step | Other;
+export type Item = Step | Directive;
 
-const ANSWER = /^(?:stdout|stderr|exit|status|header|body|files|tree)\b/;
+const OUTPUT_START = /^(?:stdout|stderr|exit|status|header|body|files|tree)\b/;
 
 export function parseTranscript(text: string): Item[] {
   const items: Item[] = [];
@@ -61,14 +61,14 @@ export function parseTranscript(text: string): Item[] {
 function parseStep(number: string, block: readonly string[]): Step {
   const [first = "", ...rest] = block;
   if (!first.startsWith("$ ")) throw new Error(`step ${number} has no command`);
-  const found = rest.findIndex((line) => ANSWER.test(line));
+  const found = rest.findIndex((line) => OUTPUT_START.test(line));
   const split = found < 0 ? rest.length : found;
   return {
     kind: "step",
     number,
     command: first.slice(2),
     input: rest.slice(0, split),
-    answer: rest.slice(split),
+    output: rest.slice(split),
   };
 }
 
@@ -81,7 +81,7 @@ export function showTranscript(items: readonly Item[]): string {
       count++;
       const number = String(count).padStart(3, "0");
       parts.push(
-        ["", `=== ${number}`, `$ ${item.command}`, ...item.input, ...item.answer].join("\n"),
+        ["", `=== ${number}`, `$ ${item.command}`, ...item.input, ...item.output].join("\n"),
       );
     } else {
       const text = item.kind === "do" ? `do: ${item.text}` : item.text;

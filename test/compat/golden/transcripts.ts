@@ -3,12 +3,12 @@
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRoot } from "../../support/repository.ts";
-import { perform } from "./perform.ts";
 import type { Programs } from "./run-program.ts";
+import { runTranscript } from "./run-transcript.ts";
 import { type Item, parseTranscript, showTranscript } from "./transcript.ts";
 
 /** How many transcripts run in parallel. They mostly wait for timeouts, not for the CPU. */
-const AT_ONCE = Number(process.env["QUORATE_GOLDEN_JOBS"] ?? 6);
+const CONCURRENCY = Number(process.env["QUORATE_GOLDEN_JOBS"] ?? 6);
 
 /** Transcripts that take minutes, longest first. They are started before the others. */
 const LONGEST = ["ctl-member", "ctl-watch", "ctl-cluster", "ctl-global", "ctl-lock-elect-mirror"];
@@ -32,7 +32,7 @@ export function writeTranscript(name: string, items: readonly Item[]): void {
 }
 
 /** Runs the transcripts concurrently, and calls `done` or `failed` for each in any order. */
-export async function performAll(
+export async function runTranscripts(
   names: readonly string[],
   programs: Programs,
   done: (name: string, items: Item[]) => void,
@@ -48,11 +48,11 @@ export async function performAll(
     for (let next = waiting.shift(); next !== undefined; next = waiting.shift()) {
       const [name, items] = next;
       try {
-        done(name, await perform(items, programs));
+        done(name, await runTranscript(items, programs));
       } catch (error) {
         failed(name, error);
       }
     }
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: CONCURRENCY }, worker));
 }

@@ -53,15 +53,15 @@ const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess
  * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
  * the duration was measured.
  */
-const isToGoOn = (kill: number, cutCount: number): boolean =>
-  kill < KILLS || (cutCount === 0 && kill < KILLS + MORE_KILLS);
+const needsAnotherRound = (kill: number, interrupted: number): boolean =>
+  kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
 
 async function fill({ client }: MemberProcess): Promise<void> {
-  for (let at = 1; at < REVISIONS; ) {
+  for (let i = 1; i < REVISIONS; ) {
     const puts: Promise<unknown>[] = [];
-    for (; at < REVISIONS && puts.length < 500; at++) {
-      const key = Buffer.from(`key ${(at * 7919) % KEYS}`);
-      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (at % 1500), at) }));
+    for (; i < REVISIONS && puts.length < 500; i++) {
+      const key = Buffer.from(`key ${(i * 7919) % KEYS}`);
+      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (i % 1500), i) }));
     }
     await Promise.all(puts);
   }
@@ -108,15 +108,15 @@ async function check(dataDir: string): Promise<number> {
   return compactRevision;
 }
 
-function forget(): void {
+function removeRoundFiles(): void {
   for (const path of [killed, `${killed}.log`, backups]) {
     rmSync(path, { recursive: true, force: true });
   }
 }
 
 /** Copies the data to a directory without files from the previous round. */
-function fresh(): string {
-  forget();
+function freshCopy(): string {
+  removeRoundFiles();
   cpSync(full, killed, { recursive: true });
   mkdirSync(backups);
   return killed;
@@ -145,23 +145,23 @@ async function waitForMaintenance(member: MemberProcess): Promise<void> {
 }
 
 test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_MS }, async () => {
-  const first = await start(fresh(), AUTO_MAINTENANCE);
-  const beganMs = performance.now();
+  const first = await start(freshCopy(), AUTO_MAINTENANCE);
+  const startMs = performance.now();
   await waitForMaintenance(first);
-  const wholeMs = performance.now() - beganMs;
+  const durationMs = performance.now() - startMs;
   await first.stop();
   assert.ok((await check(killed)) > 0);
-  let cutCount = 0;
-  for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
-    const member = await start(fresh(), AUTO_MAINTENANCE);
-    await pause(random.spread(kill, KILLS, wholeMs));
+  let interrupted = 0;
+  for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
+    const member = await start(freshCopy(), AUTO_MAINTENANCE);
+    await pause(random.spread(kill, KILLS, durationMs));
     const done = await actionsOf(member);
     await member.kill();
-    if (done.at(-1) !== "defragment") cutCount++;
+    if (done.at(-1) !== "defragment") interrupted++;
     await check(killed);
   }
-  console.log(`# ${KILLS} kills, ${cutCount} before auto-maintenance had finished`);
-  assert.ok(cutCount > 0, "no kill interrupted auto-maintenance");
+  console.log(`# ${KILLS} kills, ${interrupted} before auto-maintenance had finished`);
+  assert.ok(interrupted > 0, "no kill interrupted auto-maintenance");
 });
 
 /** Checks that every file named like a backup can be restored and is complete. */
@@ -169,15 +169,15 @@ async function checkBackups(): Promise<number> {
   const names = readdirSync(backups).filter((name) => name.endsWith(".db"));
   for (const name of names) {
     const dataDir = join(root, "restored");
-    const at = ["--data-dir", dataDir];
-    const args = ["snapshot", "restore", join(backups, name), ...at];
+    const target = ["--data-dir", dataDir];
+    const args = ["snapshot", "restore", join(backups, name), ...target];
     const restored = spawnSync(join(BIN, "etcdutl"), args, { encoding: "utf8" });
     assert.equal(restored.status, 0, restored.stderr);
-    const doctor = spawnSync(join(BIN, "etcdutl"), ["hashkv", join(dataDir, "member/snap/db")], {
+    const hashkv = spawnSync(join(BIN, "etcdutl"), ["hashkv", join(dataDir, "member/snap/db")], {
       encoding: "utf8",
     });
-    const [hash] = doctor.stdout.split(",");
-    assert.equal(Number(hash), await expectedHash(-1), doctor.stdout);
+    const [hash] = hashkv.stdout.split(",");
+    assert.equal(Number(hash), await expectedHash(-1), hashkv.stdout);
     rmSync(dataDir, { recursive: true });
   }
   return names.length;
@@ -187,20 +187,20 @@ test(`${KILLS} kills during a backup leave only complete backups`, {
   timeout: TIMEOUT_MS,
 }, async () => {
   const flags = [...OFF, "--backup-dir", backups, "--backup-interval", "1h"];
-  await start(fresh(), flags).then(async (member) => {
+  await start(freshCopy(), flags).then(async (member) => {
     while ((await checkBackups()) === 0) await pause(50);
     await member.stop();
   });
-  let cutCount = 0;
-  for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
-    const member = await start(fresh(), flags);
+  let interrupted = 0;
+  for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
+    const member = await start(freshCopy(), flags);
     await pause(random.spread(kill, KILLS, 800));
     await member.kill();
-    if ((await checkBackups()) === 0) cutCount++;
+    if ((await checkBackups()) === 0) interrupted++;
     await check(killed);
   }
-  console.log(`# ${KILLS} kills, ${cutCount} before the backup was complete`);
-  assert.ok(cutCount > 0, "no kill interrupted a backup");
+  console.log(`# ${KILLS} kills, ${interrupted} before the backup was complete`);
+  assert.ok(interrupted > 0, "no kill interrupted a backup");
 });
 
 function reclaim(member: MemberProcess): ChildProcess {
@@ -216,34 +216,34 @@ function reclaim(member: MemberProcess): ChildProcess {
   return spawn(join(BIN, "etcdctl"), args, { stdio: "ignore", env: BARE_ENVIRONMENT });
 }
 
-const ended = (child: ChildProcess): Promise<number | null> =>
+const exitCodeOf = (child: ChildProcess): Promise<number | null> =>
   child.exitCode !== null
     ? Promise.resolve(child.exitCode)
     : new Promise((resolve) => child.once("exit", (code) => resolve(code)));
 
 test(`${KILLS} kills during etcdctl reclaim lose no data`, { timeout: TIMEOUT_MS }, async () => {
-  let member = await start(fresh(), OFF);
-  const beganMs = performance.now();
-  assert.equal(await ended(reclaim(member)), 0);
-  const wholeMs = performance.now() - beganMs;
+  let member = await start(freshCopy(), OFF);
+  const startMs = performance.now();
+  assert.equal(await exitCodeOf(reclaim(member)), 0);
+  const durationMs = performance.now() - startMs;
   await member.stop();
   assert.equal(await check(killed), REVISIONS);
-  let cutCount = 0;
-  for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
-    member = await start(fresh(), OFF);
+  let interrupted = 0;
+  for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
+    member = await start(freshCopy(), OFF);
     const command = reclaim(member);
-    await pause(random.spread(kill, KILLS, wholeMs));
+    await pause(random.spread(kill, KILLS, durationMs));
     if (kill % 2 === 0) await member.kill();
     else command.kill("SIGKILL");
-    if ((await ended(command)) !== 0) cutCount++;
+    if ((await exitCodeOf(command)) !== 0) interrupted++;
     if (kill % 2 === 1) await member.kill();
     await check(killed);
     // An uninterrupted rerun must succeed.
     member = await start(killed, OFF);
-    assert.equal(await ended(reclaim(member)), 0);
+    assert.equal(await exitCodeOf(reclaim(member)), 0);
     await member.stop();
   }
-  console.log(`# ${KILLS} kills, ${cutCount} runs were interrupted`);
-  assert.ok(cutCount > 0, "no kill interrupted the command");
+  console.log(`# ${KILLS} kills, ${interrupted} runs were interrupted`);
+  assert.ok(interrupted > 0, "no kill interrupted the command");
   assert.ok(existsSync(join(backups, "r.db")));
 });

@@ -33,7 +33,7 @@ const FLAGS = [
   "--compaction-sleep-interval",
   "5ms",
 ];
-const ENDED = /finished scheduled compaction/;
+const FINISHED = /finished scheduled compaction/;
 const RESUMED = /resume scheduled compaction/;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
@@ -53,11 +53,11 @@ async function start(dataDir: string): Promise<MemberProcess> {
 }
 
 async function fill({ client }: MemberProcess): Promise<void> {
-  for (let at = 1; at < REVISIONS; ) {
+  for (let i = 1; i < REVISIONS; ) {
     const puts: Promise<unknown>[] = [];
-    for (; at < REVISIONS && puts.length < 500; at++) {
-      const key = Buffer.from(`key ${(at * 7919) % KEYS}`);
-      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (at % 900), at) }));
+    for (; i < REVISIONS && puts.length < 500; i++) {
+      const key = Buffer.from(`key ${(i * 7919) % KEYS}`);
+      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (i % 900), i) }));
     }
     await Promise.all(puts);
   }
@@ -73,8 +73,8 @@ async function hashOf({ client }: MemberProcess): Promise<number> {
  * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
  * the duration was measured.
  */
-const isToGoOn = (kill: number, cutCount: number): boolean =>
-  kill < KILLS || (cutCount === 0 && kill < KILLS + MORE_KILLS);
+const needsAnotherRound = (kill: number, interrupted: number): boolean =>
+  kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
 
 function logOf(dataDir: string): string {
   return existsSync(`${dataDir}.log`) ? readFileSync(`${dataDir}.log`, "utf8") : "";
@@ -97,17 +97,17 @@ before(async () => {
   cpSync(full, compacted, { recursive: true });
   member = await start(compacted);
   fullBytes = (await member.client.maintenance.status()).dbSizeInUse;
-  let beganMs = performance.now();
+  let startMs = performance.now();
   await member.client.kv.compact({ revision: COMPACT_AT, physical: true });
-  compactionMs = performance.now() - beganMs;
+  compactionMs = performance.now() - startMs;
   expectedHash = await hashOf(member);
   await member.stop();
   const defragmented = join(root, "defragmented");
   cpSync(compacted, defragmented, { recursive: true });
   member = await start(defragmented);
-  beganMs = performance.now();
+  startMs = performance.now();
   await member.client.maintenance.defragment();
-  defragmentationMs = performance.now() - beganMs;
+  defragmentationMs = performance.now() - startMs;
   assert.equal(await hashOf(member), expectedHash);
   await member.stop();
   checkFile(defragmented);
@@ -134,13 +134,13 @@ async function killAndCheck(
   const isHalfway = /"defragmenting"/.test(log) && !/"finished defragmenting directory"/.test(log);
   rmSync(`${dataDir}.log`);
   member = await start(dataDir);
-  const wasCut = (await finish(member, dataDir)) || isHalfway;
+  const wasInterrupted = (await finish(member, dataDir)) || isHalfway;
   assert.equal(await hashOf(member), expectedHash);
   await member.stop();
   checkFile(dataDir);
   rmSync(dataDir, { recursive: true });
   rmSync(`${dataDir}.log`);
-  return wasCut;
+  return wasInterrupted;
 }
 
 const compact = ({ client }: MemberProcess): Promise<unknown> =>
@@ -155,28 +155,28 @@ async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
 test(`a compaction completes after each of ${KILLS} kills`, {
   timeout: TIMEOUT_MS,
 }, async () => {
-  let cutCount = 0;
-  for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
+  let interrupted = 0;
+  for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const delayMs = random.spread(kill, KILLS, compactionMs);
     const delay = kill < KILLS ? () => pause(delayMs) : untilFirstDeletions;
-    const wasCut = await killAndCheck(full, compact, delay, async (member, dataDir) => {
+    const wasInterrupted = await killAndCheck(full, compact, delay, async (member, dataDir) => {
       // The kill may have come before the compaction was in the log.
       await compact(member).catch((error: Error) => {
         assert.equal(error.message, "etcdserver: mvcc: required revision has been compacted");
       });
       const wasResumed = RESUMED.test(logOf(dataDir));
-      while (wasResumed && !ENDED.test(logOf(dataDir))) await pause(5);
+      while (wasResumed && !FINISHED.test(logOf(dataDir))) await pause(5);
       return wasResumed;
     });
-    if (wasCut) cutCount++;
+    if (wasInterrupted) interrupted++;
   }
-  console.log(`# ${KILLS} kills, ${cutCount} compactions resumed after the restart`);
-  assert.ok(cutCount > 0, "no kill interrupted a compaction");
+  console.log(`# ${KILLS} kills, ${interrupted} compactions resumed after the restart`);
+  assert.ok(interrupted > 0, "no kill interrupted a compaction");
 });
 
 test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_MS }, async () => {
-  let cutCount = 0;
-  for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
+  let interrupted = 0;
+  for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const delayMs = random.spread(kill, KILLS, defragmentationMs);
     const begin = ({ client }: MemberProcess): Promise<unknown> => client.maintenance.defragment();
     if (
@@ -187,8 +187,8 @@ test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_
         async () => false,
       )
     )
-      cutCount++;
+      interrupted++;
   }
-  console.log(`# ${KILLS} kills, ${cutCount} defragmentations were interrupted`);
-  assert.ok(cutCount > 0, "no kill interrupted a defragmentation");
+  console.log(`# ${KILLS} kills, ${interrupted} defragmentations were interrupted`);
+  assert.ok(interrupted > 0, "no kill interrupted a defragmentation");
 });

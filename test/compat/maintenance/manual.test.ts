@@ -47,7 +47,7 @@ async function run(name: string, etcd: string, tools: string): Promise<string> {
     });
     assert.equal(status, 0, stderr);
     await checkRestored(etcd, join(directory, "restored"));
-    return normalised(stdout);
+    return normalize(stdout);
   } finally {
     await member.stop();
   }
@@ -70,7 +70,7 @@ async function checkRestored(etcd: string, dataDir: string): Promise<void> {
 }
 
 /** Removes numbers, sizes, the column widths that depend on them, and log lines. */
-function normalised(text: string): string {
+function normalize(text: string): string {
   return text
     .split("\n")
     .filter((line) => !/^\{|^\d{4}-\d\d-\d\d|^\s*$/.test(line))

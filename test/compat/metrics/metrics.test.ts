@@ -13,7 +13,7 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { metricRows, scrape, use } from "./use.ts";
+import { exerciseMetrics, metricRows, scrape } from "./workload.ts";
 
 /**
  * The metrics that etcd's contrib/mixin alerts use, with the labels that they aggregate by. Two
@@ -49,7 +49,7 @@ for (const mode of ["basic", "extensive"]) {
     const flags = ["--metrics", mode, "--auto-maintenance=off"];
     const member = await MemberProcess.start(OUR_ETCD, join(root, mode), await freePorts(), flags);
     try {
-      await use(member);
+      await exerciseMetrics(member);
       assert.deepEqual(metricRows(await scrape(member.endpoint)), recorded(mode));
     } finally {
       await member.stop();
@@ -63,7 +63,7 @@ test("Quorate's own metrics pass `promtool check metrics`", { skip: noPromtool }
   const flags = [`--backup-dir=${join(root, "backups")}`, `--audit-log=${join(root, "audit.log")}`];
   const member = await MemberProcess.start(OUR_ETCD, join(root, "lint"), await freePorts(), flags);
   try {
-    await use(member);
+    await exerciseMetrics(member);
     const lines = (await scrape(member.endpoint)).match(/^(# \w+ )?quorate_.*\n/gm) ?? [];
     assert.ok(lines.length > 100, `only ${lines.length} lines were scraped`);
     const lint = spawnSync("promtool", ["check", "metrics"], { input: lines.join("") });

@@ -8,7 +8,7 @@ import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 import { stockPrograms } from "../stock-etcd.ts";
-import { metricRows, scrape, use } from "./use.ts";
+import { exerciseMetrics, metricRows, scrape } from "./workload.ts";
 
 const HEAD = `# The metrics of etcd 3.7.5, except the Go runtime's. Recorded by record.ts.
 # name | type | labels | histogram buckets
@@ -23,7 +23,7 @@ for (const mode of ["basic", "extensive"]) {
     await freePorts(),
     flags,
   );
-  await use(member);
+  await exerciseMetrics(member);
   const rows = metricRows(await scrape(member.endpoint));
   await member.stop();
   const path = join(findRoot(), "test", "compat", "metrics", `${mode}.txt`);

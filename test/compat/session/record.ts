@@ -6,8 +6,8 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRoot } from "../../support/repository.ts";
-import { perform } from "../golden/perform.ts";
 import { ourPrograms, stockPrograms } from "../golden/programs.ts";
+import { runTranscript } from "../golden/run-transcript.ts";
 import { type Item, parseTranscript, showTranscript } from "../golden/transcript.ts";
 import { debianEtcdctl } from "./debian.ts";
 
@@ -27,7 +27,7 @@ export async function record(
     etcdctl: client === "3.7" ? stock.etcdctl : [debianEtcdctl()],
     etcdutl: stock.etcdutl,
   };
-  return perform(items, programs);
+  return runTranscript(items, programs);
 }
 
 if (process.argv[1] !== undefined && /session[\\/]record\.[jt]s$/.test(process.argv[1])) {

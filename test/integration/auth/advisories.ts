@@ -25,20 +25,20 @@ import {
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
-import { bytes, GuardedMember } from "./guarded-member.ts";
+import { AuthMember, bytes } from "./fixture-member.ts";
 
 interface Advisory {
   readonly name: string;
   /** Runs the attack. Throws when it succeeds. */
   readonly attempt: () => void;
   /** Each function injects a bug and returns a function that removes it. */
-  readonly mistakes: Readonly<Record<string, () => () => void>>;
+  readonly mutants: Readonly<Record<string, () => () => void>>;
 }
 
 const DENIED = "etcdserver: permission denied";
 
-function txn(guarded: GuardedMember, user: string, op: RequestOpInit): string {
-  return guarded.refusal(user, Paths.KV.Txn, encodeTxnRequest({ success: [op] }));
+function txn(fixture: AuthMember, user: string, op: RequestOpInit): string {
+  return fixture.callForError(user, Paths.KV.Txn, encodeTxnRequest({ success: [op] }));
 }
 
 const put = (key: string, rest: PutRequestInit = {}): RequestOpInit => ({
@@ -47,7 +47,7 @@ const put = (key: string, rest: PutRequestInit = {}): RequestOpInit => ({
 const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [op] } });
 
 /** Injects a bug that lets anyone call the method. */
-function open(path: string): () => () => void {
+function unprotect(path: string): () => () => void {
   return () => {
     const table = METHOD_RIGHTS as Map<string, Right>;
     const right = table.get(path)!;
@@ -60,25 +60,28 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-33413: methods that skip authorization",
     attempt() {
-      const guarded = new GuardedMember();
+      const fixture = new AuthMember();
       const promote = encodeMemberPromoteRequest({ id: 1n });
-      assert.equal(guarded.refusal("ann", Paths.Cluster.MemberPromote, promote), DENIED);
-      assert.equal(guarded.refusal("ann", Paths.Cluster.MemberList), "");
-      assert.equal(guarded.refusal("", Paths.Cluster.MemberList), "etcdserver: user name is empty");
+      assert.equal(fixture.callForError("ann", Paths.Cluster.MemberPromote, promote), DENIED);
+      assert.equal(fixture.callForError("ann", Paths.Cluster.MemberList), "");
+      assert.equal(
+        fixture.callForError("", Paths.Cluster.MemberList),
+        "etcdserver: user name is empty",
+      );
       // The same request over the peer port.
       let status = 0;
-      guarded.served.member.peerRequests.handle(
+      fixture.served.member.peerRequests.handle(
         { method: "POST", path: "/members/promote/1" },
         (response) => {
           status = response.status;
         },
       );
-      guarded.run(2000);
+      fixture.run(2000);
       assert.equal(status, 500);
     },
-    mistakes: {
-      "a cluster method were unprotected": open(Paths.Cluster.MemberPromote),
-      "MemberList were unprotected": open(Paths.Cluster.MemberList),
+    mutants: {
+      "a cluster method were unprotected": unprotect(Paths.Cluster.MemberPromote),
+      "MemberList were unprotected": unprotect(Paths.Cluster.MemberList),
       "peer requests needed no token": () =>
         replace(Authentication.prototype, "refuseNonAdminCall", () => () => null),
     },
@@ -86,12 +89,12 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-33343: a nested transaction bypasses RBAC",
     attempt() {
-      const guarded = new GuardedMember();
-      assert.equal(txn(guarded, "ann", nested(put("secret"))), DENIED);
-      assert.equal(txn(guarded, "ann", nested(nested(put("secret")))), DENIED);
-      assert.equal(txn(guarded, "ann", nested({ requestRange: { key: bytes("secret") } })), DENIED);
+      const fixture = new AuthMember();
+      assert.equal(txn(fixture, "ann", nested(put("secret"))), DENIED);
+      assert.equal(txn(fixture, "ann", nested(nested(put("secret")))), DENIED);
+      assert.equal(txn(fixture, "ann", nested({ requestRange: { key: bytes("secret") } })), DENIED);
     },
-    mistakes: {
+    mutants: {
       "nested transactions were not checked": () =>
         replace(TxnWalker.prototype, "visitNested", (visitNested) => {
           return function (this: TxnWalker): boolean {
@@ -103,22 +106,26 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-44283: a put in a transaction reads the old value and takes over a lease",
     attempt() {
-      const guarded = new GuardedMember();
-      const { state } = guarded.served.member;
-      guarded.done("root", Paths.Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 600 }));
-      assert.equal(guarded.put("root", "secret", { lease: 7n }), "");
+      const fixture = new AuthMember();
+      const { state } = fixture.served.member;
+      fixture.mustCall(
+        "root",
+        Paths.Lease.LeaseGrant,
+        encodeLeaseGrantRequest({ id: 7n, ttl: 600 }),
+      );
+      assert.equal(fixture.put("root", "secret", { lease: 7n }), "");
       for (const op of [put("a", { lease: 7n }), nested(put("a", { lease: 7n }))]) {
-        assert.equal(txn(guarded, "ann", op), DENIED);
+        assert.equal(txn(fixture, "ann", op), DENIED);
       }
       assert.equal(state.leases.find(7n)!.slots.size, 1);
       // A user with only write permission must not see the old value.
-      guarded.permit("ann", PermissionType.WRITE, ["a", "b"]);
-      guarded.logIn("ann", "ann-password");
-      assert.equal(txn(guarded, "ann", put("a")), "");
-      assert.equal(txn(guarded, "ann", put("a", { prevKv: true })), DENIED);
-      assert.equal(txn(guarded, "ann", nested(put("a", { prevKv: true }))), DENIED);
+      fixture.permit("ann", PermissionType.WRITE, ["a", "b"]);
+      fixture.logIn("ann", "ann-password");
+      assert.equal(txn(fixture, "ann", put("a")), "");
+      assert.equal(txn(fixture, "ann", put("a", { prevKv: true })), DENIED);
+      assert.equal(txn(fixture, "ann", nested(put("a", { prevKv: true }))), DENIED);
     },
-    mistakes: {
+    mutants: {
       "the lease's keys were not checked": () =>
         replace(Authorizer.prototype, "checkAttach", () => () => null),
       "a put needed only write permission": () =>
@@ -132,18 +139,18 @@ export const advisories: readonly Advisory[] = [
   {
     name: "GHSA-xg4h-6gfc-h4m8: permission for one key allows watching all keys after it",
     attempt() {
-      const guarded = new GuardedMember();
+      const fixture = new AuthMember();
       for (const rangeEnd of ["\0", "z"]) {
         const create = { key: bytes("a"), rangeEnd: bytes(rangeEnd) };
-        const [response] = guarded.watch("ann", create).responses;
+        const [response] = fixture.watch("ann", create).responses;
         assert.equal(response!.canceled, true);
         assert.ok(response!.cancelReason.endsWith(DENIED));
       }
-      const [allowed] = guarded.watch("ann", { key: bytes("a") }).responses;
+      const [allowed] = fixture.watch("ann", { key: bytes("a") }).responses;
       assert.equal(allowed!.canceled, false);
     },
-    mistakes: {
-      "an open-ended range were treated as a single key": () =>
+    mutants: {
+      unprotect: () =>
         replace(PermissionChecker.prototype, "checkKeys", (checkKeys) => {
           return function (this: PermissionChecker, who, access, key, rangeEnd) {
             return checkKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);
@@ -155,13 +162,13 @@ export const advisories: readonly Advisory[] = [
     name: "nested transactions bypass the quota",
     attempt() {
       const quotaBackendBytes = 1 << 20;
-      const guarded = new GuardedMember({ quotaBackendBytes });
+      const fixture = new AuthMember({ quotaBackendBytes });
       const large = put("a", { value: new Uint8Array(quotaBackendBytes) });
-      assert.match(txn(guarded, "ann", large), /database space exceeded$/);
-      assert.match(txn(guarded, "ann", { requestTxn: { failure: [large] } }), /space exceeded$/);
-      assert.equal(guarded.served.member.status.revision, 1);
+      assert.match(txn(fixture, "ann", large), /database space exceeded$/);
+      assert.match(txn(fixture, "ann", { requestTxn: { failure: [large] } }), /space exceeded$/);
+      assert.equal(fixture.served.member.status.revision, 1);
     },
-    mistakes: {
+    mutants: {
       "nested operations had no cost": () =>
         replace(TxnWalker.prototype, "nestedCostBytes", (costBytes) => {
           return function (this: TxnWalker): number {
@@ -174,21 +181,27 @@ export const advisories: readonly Advisory[] = [
     name: "CVE-2021-28235: passwords and tokens in logs",
     attempt() {
       const lines: string[] = [];
-      const note = (...parts: unknown[]): void => void lines.push(JSON.stringify(parts));
-      const log: Logger = { debug: note, info: note, warn: note, error: note, named: () => log };
-      const guarded = new GuardedMember({}, log);
-      const token = guarded.logIn("ann", "ann-password");
-      guarded.logIn("ann", "wrong-password");
+      const record = (...parts: unknown[]): void => void lines.push(JSON.stringify(parts));
+      const log: Logger = {
+        debug: record,
+        info: record,
+        warn: record,
+        error: record,
+        named: () => log,
+      };
+      const fixture = new AuthMember({}, log);
+      const token = fixture.logIn("ann", "ann-password");
+      fixture.logIn("ann", "wrong-password");
       const change = { name: "ann", password: "new-password" };
-      guarded.done(
+      fixture.mustCall(
         "root",
         Paths.Auth.UserChangePassword,
         encodeAuthUserChangePasswordRequest(change),
       );
       // The server must not keep a password for a user created with `noPassword`, either.
       const add = { name: "bo", password: "no-password", options: { noPassword: true } };
-      guarded.done("root", Paths.Auth.UserAdd, encodeAuthUserAddRequest(add));
-      const entries = guarded.entries.map((entry) => Buffer.from(entry).toString("latin1"));
+      fixture.mustCall("root", Paths.Auth.UserAdd, encodeAuthUserAddRequest(add));
+      const entries = fixture.entries.map((entry) => Buffer.from(entry).toString("latin1"));
       assert.ok(entries.some((entry) => entry.includes("bo")));
       for (const text of [...entries, ...lines]) {
         assert.doesNotMatch(text, /-password/);
@@ -196,7 +209,7 @@ export const advisories: readonly Advisory[] = [
         assert.ok(!text.includes(token));
       }
     },
-    mistakes: {
+    mutants: {
       "the raft log held passwords instead of hashes": () =>
         replace(Authentication.prototype, "hashPassword", () => (_call, password, done) => {
           done(Buffer.from(password).toString("base64"));

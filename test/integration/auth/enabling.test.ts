@@ -12,14 +12,14 @@ import { SimClient } from "../../simulation/cluster/sim-client.ts";
 import { drawPlan } from "../../simulation/cluster/swarm.ts";
 import { Workload } from "../../simulation/cluster/workload.ts";
 
-const LIMIT_MS = 10_000;
+const TIMEOUT_MS = 10_000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /** Writes a new key after each response. */
 class Writer {
   readonly accepted: string[] = [];
-  readonly refusals: string[] = [];
-  isOver = false;
+  readonly errors: string[] = [];
+  isStopped = false;
   readonly #client: SimClient;
   #count = 0;
 
@@ -35,8 +35,8 @@ class Writer {
     const request = encodePutRequest({ key: bytes(key) });
     this.#client.send(`put ${key}`, "/etcdserverpb.KV/Put", request, (result) => {
       if (result instanceof Uint8Array) this.accepted.push(key);
-      else this.refusals.push(result?.message ?? "no response");
-      if (!this.isOver) this.#next();
+      else this.errors.push(result?.message ?? "no response");
+      if (!this.isStopped) this.#next();
     });
   }
 }
@@ -46,7 +46,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   const cluster = new SimCluster({ ...plan, clientCount: 0 });
   const workload = new Workload(cluster);
   for (const node of cluster.nodes) cluster.start(node);
-  assert.ok(cluster.runUntil(() => cluster.nodes.every(({ isReady }) => isReady), LIMIT_MS));
+  assert.ok(cluster.runUntil(() => cluster.nodes.every(({ isReady }) => isReady), TIMEOUT_MS));
   const users = [1, 2, 3].map((number) => new Writer(cluster, number, "root"));
   const anonymous = [4, 5, 6].map((number) => new Writer(cluster, number, ""));
   cluster.runFor(80);
@@ -58,7 +58,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
       isDone = result instanceof Uint8Array;
     });
     assert.ok(
-      cluster.runUntil(() => isDone, LIMIT_MS),
+      cluster.runUntil(() => isDone, TIMEOUT_MS),
       name,
     );
   }
@@ -72,20 +72,20 @@ test("no acknowledged write is lost while authentication is enabled", () => {
     anonymous.map(({ accepted }) => accepted.length),
     before,
   );
-  for (const { refusals } of anonymous) {
+  for (const { errors: refusals } of anonymous) {
     assert.deepEqual([...new Set(refusals)], [Errors.UserEmpty.message]);
   }
-  for (const [at, { accepted, refusals }] of users.entries()) {
-    assert.ok(accepted.length > usersBefore[at]!);
+  for (const [index, { accepted, errors: refusals }] of users.entries()) {
+    assert.ok(accepted.length > usersBefore[index]!);
     // These requests were sent without a user before authentication was enabled.
     assert.ok(refusals.every((text) => text === Errors.UserEmpty.message));
     assert.ok(refusals.length <= 1);
   }
-  for (const writer of [...users, ...anonymous]) writer.isOver = true;
+  for (const writer of [...users, ...anonymous]) writer.isStopped = true;
   // A follower may not have applied yet what another member has acknowledged.
   const { member } = cluster.nodes[0]!;
   const acknowledgedIndex = cluster.oracle.index;
-  assert.ok(cluster.runUntil(() => member!.status.appliedIndex >= acknowledgedIndex, LIMIT_MS));
+  assert.ok(cluster.runUntil(() => member!.status.appliedIndex >= acknowledgedIndex, TIMEOUT_MS));
   for (const { accepted } of [...users, ...anonymous]) {
     assert.ok(accepted.length > 0);
     for (const key of accepted) assert.notEqual(member!.mvcc.index.findText(key), -1, key);

@@ -11,7 +11,7 @@ export class GoCases {
     return (this.#seed >>> 8) % limit;
   }
 
-  note(text: string): void {
+  record(text: string): void {
     for (let at = 0; at < text.length; at++) {
       this.#digest = Math.imul(this.#digest ^ text.charCodeAt(at), 0x01000193) >>> 0;
     }

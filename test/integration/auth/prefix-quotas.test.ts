@@ -9,7 +9,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { bytes, GuardedMember } from "./guarded-member.ts";
+import { AuthMember, bytes } from "./fixture-member.ts";
 
 const { KV, Lock } = Paths;
 const DENIED = "etcdserver: permission denied";
@@ -24,47 +24,47 @@ const ifLeader = (key: string, value = ""): Uint8Array =>
     success: [{ requestPut: { key: bytes(key), value: bytes(value) } }],
   });
 
-function guardedBy(limits: string): GuardedMember {
-  const guarded = new GuardedMember();
-  guarded.addUser("mallory", "mallory-password", undefined, "root");
-  guarded.logIn("mallory", "mallory-password");
-  assert.equal(guarded.put("root", "quorate.io/quotas/a/q/", { value: bytes(limits) }), "");
-  return guarded;
+function memberWithQuota(limits: string): AuthMember {
+  const fixture = new AuthMember();
+  fixture.addUser("mallory", "mallory-password", undefined, "root");
+  fixture.logIn("mallory", "mallory-password");
+  assert.equal(fixture.put("root", "quorate.io/quotas/a/q/", { value: bytes(limits) }), "");
+  return fixture;
 }
 
 test("transactions whose comparison fails consume no quota", () => {
   for (const limits of [`:${KEYS}`, "10K"]) {
-    const guarded = guardedBy(limits);
+    const fixture = memberWithQuota(limits);
     for (let i = 0; i < KEYS + 1; i++) {
-      guarded.done("ann", KV.Txn, ifLeader(`a/q/${i}`, "v".repeat(200)));
+      fixture.mustCall("ann", KV.Txn, ifLeader(`a/q/${i}`, "v".repeat(200)));
     }
-    assert.equal(guarded.put("ann", "a/q/real"), "");
+    assert.equal(fixture.put("ann", "a/q/real"), "");
   }
 });
 
 test("an unauthorized user's rejected puts consume no quota", () => {
-  const guarded = guardedBy(`:${KEYS}`);
-  for (let i = 0; i < KEYS + 1; i++) assert.equal(guarded.put("mallory", `a/q/${i}`), DENIED);
-  assert.equal(guarded.put("ann", "a/q/real"), "");
+  const fixture = memberWithQuota(`:${KEYS}`);
+  for (let i = 0; i < KEYS + 1; i++) assert.equal(fixture.put("mallory", `a/q/${i}`), DENIED);
+  assert.equal(fixture.put("ann", "a/q/real"), "");
 });
 
 test("an exhausted quota reveals neither keys nor sizes to an unauthorized user", () => {
-  const guarded = guardedBy("1K:1");
-  assert.equal(guarded.put("ann", "a/q/secret", { value: new Uint8Array(500) }), "");
-  assert.match(guarded.put("ann", "a/q/other"), /exceeded: 1 of 1 keys/);
+  const fixture = memberWithQuota("1K:1");
+  assert.equal(fixture.put("ann", "a/q/secret", { value: new Uint8Array(500) }), "");
+  assert.match(fixture.put("ann", "a/q/other"), /exceeded: 1 of 1 keys/);
   for (const key of ["a/q/secret", "a/q/other"]) {
     for (const size of [1, 500, 5000]) {
-      assert.equal(guarded.put("mallory", key, { value: new Uint8Array(size) }), DENIED);
+      assert.equal(fixture.put("mallory", key, { value: new Uint8Array(size) }), DENIED);
       const txn = ifLeader(key, "v".repeat(size));
-      assert.equal(guarded.refusal("mallory", KV.Txn, txn), DENIED);
+      assert.equal(fixture.callForError("mallory", KV.Txn, txn), DENIED);
       // A large transaction takes a different path, which checks its keys incrementally.
       const large = ifLeader(key, "v".repeat(20_000 + size));
-      assert.equal(guarded.refusal("mallory", KV.Txn, large), DENIED);
+      assert.equal(fixture.callForError("mallory", KV.Txn, large), DENIED);
     }
   }
   const lock = encodeLockRequest({ name: bytes("a/q") });
-  assert.equal(guarded.refusal("mallory", Lock.Lock, lock), DENIED);
-  assert.match(guarded.refusal("ann", KV.Txn, ifLeader("a/q/more")), /exceeded: 1 of 1 keys/);
+  assert.equal(fixture.callForError("mallory", Lock.Lock, lock), DENIED);
+  assert.match(fixture.callForError("ann", KV.Txn, ifLeader("a/q/more")), /exceeded: 1 of 1 keys/);
   const large = ifLeader("a/q/secret", "v".repeat(20_000));
-  assert.match(guarded.refusal("ann", KV.Txn, large), /exceeded: \d+ of 1024 bytes/);
+  assert.match(fixture.callForError("ann", KV.Txn, large), /exceeded: \d+ of 1024 bytes/);
 });

@@ -33,7 +33,7 @@ async function write(etcd: Etcd, name: string, isOver: () => boolean): Promise<n
 
 test("idempotent writes survive a leader failure, and creates apply at most once", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "quorate-leader-"));
-  const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
+  const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
   t.after(async () => {
     await cluster.close();
     rmSync(directory, { recursive: true });

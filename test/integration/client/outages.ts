@@ -56,7 +56,7 @@ export const OUTAGES: readonly Outage[] = [
       const deaf = cluster.members[leader]!;
       // The receiver of a stream dials it.
       const mute = cluster.members[(leader + 1) % MEMBERS]!;
-      mute.cutDialsOf(deaf);
+      mute.blockDialsFrom(deaf);
     },
   },
   linkTo("to one member", "cut", 1),
@@ -140,12 +140,14 @@ export class OutageWorld {
 
   static async start(flags: readonly string[] = [], etcd: string = OUR_ETCD): Promise<OutageWorld> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-outages-"));
-    const cluster = await ProcessCluster.make(directory, Array(MEMBERS).fill(etcd));
+    const cluster = await ProcessCluster.create(directory, Array(MEMBERS).fill(etcd));
     for (const member of cluster.members) member.start(flags);
     await cluster.untilHealthy(performance.now() + START_MS);
     const ports = await Promise.all(cluster.members.map(freePort));
     const links = await Promise.all(
-      cluster.members.map(({ place }, index) => LinkProxy.listen(ports[index]!, place.clientPort)),
+      cluster.members.map(({ config: place }, index) =>
+        LinkProxy.listen(ports[index]!, place.clientPort),
+      ),
     );
     const program = await connect(ports.map((port) => `127.0.0.1:${port}`));
     const writers = await Promise.all(cluster.endpoints.map((item) => connect(item)));

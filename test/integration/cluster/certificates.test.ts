@@ -14,7 +14,7 @@ import { atIntervals, until } from "../../support/until.ts";
 import { SecureCluster, type SecureMember } from "./secure-cluster.ts";
 
 /** How many new connections to make to each member between two steps. */
-const NEWCOMERS = 5;
+const NEW_CONNECTIONS = 5;
 const POLL_MS = 20;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-certificates-"));
@@ -26,20 +26,26 @@ class Writers {
   readonly #cluster: SecureCluster;
   readonly #running: Promise<void>[];
   /** How many new connections have completed a put, by member. */
-  readonly #newcomers = new Map<string, number>();
+  readonly #newConnections = new Map<string, number>();
   #isStopped = false;
 
   constructor(cluster: SecureCluster) {
     this.#cluster = cluster;
-    this.#running = cluster.members.flatMap((member) => [this.#stay(member), this.#come(member)]);
+    this.#running = cluster.members.flatMap((member) => [
+      this.#writeOnOneConnection(member),
+      this.#writeOnNewConnections(member),
+    ]);
   }
 
   /** Resolves when each member has served several connections opened after this call. */
   async settled(): Promise<void> {
-    const wanted = this.#cluster.members.map(({ name }) => [name, this.#countOf(name) + NEWCOMERS]);
+    const targets = this.#cluster.members.map(({ name }) => [
+      name,
+      this.#countOf(name) + NEW_CONNECTIONS,
+    ]);
     const isSettled = (): boolean => {
       assert.deepEqual(this.failures, []);
-      return wanted.every(([name, count]) => this.#countOf(String(name)) >= Number(count));
+      return targets.every(([name, count]) => this.#countOf(String(name)) >= Number(count));
     };
     await until(isSettled, { ...atIntervals, what: "new connections to each member" });
   }
@@ -50,21 +56,21 @@ class Writers {
   }
 
   #countOf(name: string): number {
-    return this.#newcomers.get(name) ?? 0;
+    return this.#newConnections.get(name) ?? 0;
   }
 
-  async #stay(member: SecureMember): Promise<void> {
+  async #writeOnOneConnection(member: SecureMember): Promise<void> {
     const client = this.#cluster.connect(member);
     while (!this.#isStopped) await this.#put(client, member);
     client.close();
   }
 
-  async #come(member: SecureMember): Promise<void> {
+  async #writeOnNewConnections(member: SecureMember): Promise<void> {
     while (!this.#isStopped) {
       const client = this.#cluster.connect(member);
       await this.#put(client, member);
       client.close();
-      this.#newcomers.set(member.name, this.#countOf(member.name) + 1);
+      this.#newConnections.set(member.name, this.#countOf(member.name) + 1);
     }
   }
 
@@ -86,17 +92,17 @@ test("no request fails during a CA rotation, and the old CA is rejected afterwar
     await writers.settled();
     writeFileSync(cluster.trustedFile, old.cert + next.cert);
     await writers.settled();
-    cluster.show(next);
+    cluster.installCertificates(next);
     await writers.settled();
     writeFileSync(cluster.trustedFile, next.cert);
     await writers.settled();
     await writers.stop();
     assert.deepEqual(writers.failures, []);
 
-    const late = old.issue("late", { hosts: [] });
+    const stale = old.issue("late", { hosts: [] });
     for (const { ports } of cluster.members) {
       const port = { kind: "grpc", number: ports.client } as const;
-      assert.equal(await isAdmitted(port, next.cert, late), false);
+      assert.equal(await isAdmitted(port, next.cert, stale), false);
     }
 
     // The members must also accept each other's certificates when they reconnect.

@@ -1,4 +1,4 @@
-// The faults that rounds.test.ts injects into a cluster of processes.
+// The faults that random-faults.test.ts injects into a cluster of processes.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Lcg } from "../../support/mixed-load.ts";
@@ -10,42 +10,42 @@ const PAUSE_MS = [50, 2500] as const;
 interface Fault {
   readonly name: string;
   /** Injects the fault and resolves after its duration. `restore` then repairs the cluster. */
-  readonly strike: (cluster: ProcessCluster, random: Lcg) => Promise<void>;
+  readonly inject: (cluster: ProcessCluster, random: Lcg) => Promise<void>;
 }
 
 export const FAULTS: readonly Fault[] = [
   {
     name: "kill one member",
-    strike: async ({ members }, random) => {
+    inject: async ({ members }, random) => {
       await pick(members, random).stop();
       await pause(random);
     },
   },
   {
     name: "kill two members",
-    strike: async ({ members }, random) => {
-      const spared = pick(members, random);
-      await Promise.all(members.filter((m) => m !== spared).map((member) => member.stop()));
+    inject: async ({ members }, random) => {
+      const survivor = pick(members, random);
+      await Promise.all(members.filter((m) => m !== survivor).map((member) => member.stop()));
       await pause(random);
     },
   },
   {
     name: "kill all members",
-    strike: async ({ members }, random) => {
+    inject: async ({ members }, random) => {
       await Promise.all(members.map((member) => member.stop()));
       await pause(random);
     },
   },
   {
     name: "stop one member gracefully",
-    strike: async ({ members }, random) => {
+    inject: async ({ members }, random) => {
       await pick(members, random).stop("SIGTERM");
       await pause(random);
     },
   },
   {
     name: "pause one member",
-    strike: async ({ members }, random) => {
+    inject: async ({ members }, random) => {
       const member = pick(members, random);
       member.signal("SIGSTOP");
       await pause(random);
@@ -55,15 +55,15 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: "isolate one member",
-    strike: async (cluster, random) => {
-      const lonely = pick(cluster.members, random);
-      for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+    inject: async (cluster, random) => {
+      const isolated = pick(cluster.members, random);
+      for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
       await pause(random);
     },
   },
   {
     name: "partition two members from each other",
-    strike: async (cluster, random) => {
+    inject: async (cluster, random) => {
       const middle = pick(cluster.members, random);
       const [a, b] = cluster.members.filter((member) => member !== middle);
       cluster.cut(a!, b!);
@@ -72,23 +72,23 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: "block one member's dials to another",
-    strike: async ({ members }, random) => {
+    inject: async ({ members }, random) => {
       const from = pick(members, random);
       const to = pick(
         members.filter((member) => member !== from),
         random,
       );
-      to.cutDialsOf(from);
+      to.blockDialsFrom(from);
       await pause(random);
     },
   },
   {
     name: "isolate and kill one member",
-    strike: async (cluster, random) => {
-      const lonely = pick(cluster.members, random);
-      for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+    inject: async (cluster, random) => {
+      const isolated = pick(cluster.members, random);
+      for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
       await pause(random);
-      await lonely.stop();
+      await isolated.stop();
     },
   },
 ];

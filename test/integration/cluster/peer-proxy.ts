@@ -10,20 +10,20 @@
 import { connect, createServer, type Server, type Socket } from "node:net";
 
 /** Limits how much of a request the proxy reads to find the sender's name. */
-const HEAD_BYTES_MAX = 16 * 1024;
+const MAX_HEAD_BYTES = 16 * 1024;
 const SENDER = /^x-server-from: *([0-9a-f]+)\r$/im;
 
-interface Cable {
+interface Link {
   /** The dialing member's ID. Undefined until a request includes it. */
   from: bigint | undefined;
-  readonly inner: Socket;
-  readonly outer: Socket;
+  readonly upstream: Socket;
+  readonly downstream: Socket;
 }
 
 export class PeerProxy {
   readonly #server: Server;
   readonly #targetPort: number;
-  readonly #cables = new Set<Cable>();
+  readonly #links = new Set<Link>();
   readonly #waiting = new Set<Socket>();
   readonly #cutFrom = new Set<bigint>();
 
@@ -44,15 +44,15 @@ export class PeerProxy {
   /** Cuts all connections that `from` dials. */
   cut(from: bigint): void {
     this.#cutFrom.add(from);
-    for (const cable of this.#cables) if (cable.from === from) this.#silence(cable);
+    for (const link of this.#links) if (link.from === from) this.#silence(link);
   }
 
   /** Leaves the sender's side open, so that the peer appears silent, as behind a failed switch. */
-  #silence(cable: Cable): void {
-    cable.inner.destroy();
-    cable.outer.unpipe();
-    this.#cables.delete(cable);
-    this.#waiting.add(cable.outer);
+  #silence(link: Link): void {
+    link.upstream.destroy();
+    link.downstream.unpipe();
+    this.#links.delete(link);
+    this.#waiting.add(link.downstream);
   }
 
   heal(): void {
@@ -64,55 +64,55 @@ export class PeerProxy {
   close(): void {
     this.#server.close();
     this.heal();
-    for (const { inner, outer } of this.#cables) {
+    for (const { upstream: inner, downstream: outer } of this.#links) {
       inner.destroy();
       outer.destroy();
     }
   }
 
-  #accept(outer: Socket): void {
+  #accept(downstream: Socket): void {
     let head = "";
-    outer.on("error", () => {});
-    outer.on("close", () => this.#waiting.delete(outer));
+    downstream.on("error", () => {});
+    downstream.on("close", () => this.#waiting.delete(downstream));
     const onData = (bytes: Buffer): void => {
       head += bytes.toString("latin1");
-      if (!head.includes("\r\n\r\n") && head.length < HEAD_BYTES_MAX) return;
-      outer.off("data", onData);
-      outer.pause();
-      this.#connect(outer, head, senderOf(head));
+      if (!head.includes("\r\n\r\n") && head.length < MAX_HEAD_BYTES) return;
+      downstream.off("data", onData);
+      downstream.pause();
+      this.#connect(downstream, head, senderOf(head));
     };
-    outer.on("data", onData);
+    downstream.on("data", onData);
   }
 
-  #connect(outer: Socket, head: string, from: bigint | undefined): void {
+  #connect(downstream: Socket, head: string, from: bigint | undefined): void {
     if (from !== undefined && this.#cutFrom.has(from)) {
-      this.#waiting.add(outer);
+      this.#waiting.add(downstream);
       return;
     }
-    const inner = connect(this.#targetPort, "127.0.0.1");
-    const cable: Cable = { from, inner, outer };
-    this.#cables.add(cable);
+    const upstream = connect(this.#targetPort, "127.0.0.1");
+    const link: Link = { from, upstream, downstream };
+    this.#links.add(link);
     const end = (): void => {
-      if (!this.#cables.delete(cable)) return;
-      inner.destroy();
-      outer.destroy();
+      if (!this.#links.delete(link)) return;
+      upstream.destroy();
+      downstream.destroy();
     };
-    inner.on("error", end).on("close", end);
-    outer.on("close", end);
-    inner.write(head, "latin1");
-    inner.setNoDelay(true);
-    outer.setNoDelay(true);
-    inner.pipe(outer);
-    if (from !== undefined) outer.pipe(inner);
-    else outer.on("data", (bytes) => this.#forward(cable, bytes)).resume();
+    upstream.on("error", end).on("close", end);
+    downstream.on("close", end);
+    upstream.write(head, "latin1");
+    upstream.setNoDelay(true);
+    downstream.setNoDelay(true);
+    upstream.pipe(downstream);
+    if (from !== undefined) downstream.pipe(upstream);
+    else downstream.on("data", (bytes) => this.#forward(link, bytes)).resume();
   }
 
   /** Some requests lack X-Server-From, so later requests on the connection are inspected too. */
-  #forward(cable: Cable, bytes: Buffer): void {
-    if (!this.#cables.has(cable)) return;
-    cable.from ??= senderOf(bytes.toString("latin1"));
-    if (cable.from !== undefined && this.#cutFrom.has(cable.from)) this.#silence(cable);
-    else cable.inner.write(bytes);
+  #forward(link: Link, bytes: Buffer): void {
+    if (!this.#links.has(link)) return;
+    link.from ??= senderOf(bytes.toString("latin1"));
+    if (link.from !== undefined && this.#cutFrom.has(link.from)) this.#silence(link);
+    else link.upstream.write(bytes);
   }
 }
 

@@ -14,13 +14,13 @@ import { PeerProxy } from "./peer-proxy.ts";
 const TOKEN = "test-cluster";
 const LOG_TAIL_CHARACTERS = 3000;
 /** Longer timeouts, because etcd's defaults cause spurious elections on a busy host. */
-export const CALM_FLAGS: readonly string[] = [
+export const RELAXED_TIMEOUT_FLAGS: readonly string[] = [
   "--heartbeat-interval=300",
   "--election-timeout=3000",
 ];
 const POLL_MS = 20;
 
-export interface MemberPlace {
+export interface MemberConfig {
   readonly name: string;
   readonly id: bigint;
   readonly dataDir: string;
@@ -35,11 +35,11 @@ export class ProcessCluster {
   readonly members: readonly ClusterMember[];
 
   /** Prepares a cluster without starting it. `programs` lists each member's etcd binary. */
-  static async make(directory: string, programs: readonly string[]): Promise<ProcessCluster> {
+  static async create(directory: string, programs: readonly string[]): Promise<ProcessCluster> {
     const ports = await Promise.all(programs.flatMap(() => [0, 0, 0]).map(freePort));
-    const places = programs.map((program, at): MemberPlace => {
-      const [clientPort, peerPort, proxyPort] = ports.slice(3 * at);
-      const name = `m${at + 1}`;
+    const configs = programs.map((program, index): MemberConfig => {
+      const [clientPort, peerPort, proxyPort] = ports.slice(3 * index);
+      const name = `m${index + 1}`;
       const id = memberIdOf([urlOf(proxyPort!)], TOKEN);
       const dataDir = join(directory, name);
       return {
@@ -47,8 +47,8 @@ export class ProcessCluster {
         ...{ clientPort: clientPort!, peerPort: peerPort!, proxyPort: proxyPort! },
       };
     });
-    const initial = places.map(({ name, proxyPort }) => `${name}=${urlOf(proxyPort)}`).join(",");
-    const members = places.map((place) => new ClusterMember(place, initial));
+    const initial = configs.map(({ name, proxyPort }) => `${name}=${urlOf(proxyPort)}`).join(",");
+    const members = configs.map((config) => new ClusterMember(config, initial));
     for (const member of members) await member.openProxy();
     return new ProcessCluster(members);
   }
@@ -63,12 +63,12 @@ export class ProcessCluster {
 
   /** Cuts the connections between two members in both directions. */
   cut(a: ClusterMember, b: ClusterMember): void {
-    a.cutDialsOf(b);
-    b.cutDialsOf(a);
+    a.blockDialsFrom(b);
+    b.blockDialsFrom(a);
   }
 
   heal(): void {
-    for (const member of this.members) member.healCables();
+    for (const member of this.members) member.healLinks();
   }
 
   /** Resolves when every member serves a linearizable read. */
@@ -83,19 +83,19 @@ export class ProcessCluster {
 }
 
 export class ClusterMember {
-  readonly place: MemberPlace;
+  readonly config: MemberConfig;
   readonly #initialCluster: string;
   #proxy: PeerProxy | undefined;
   #child: ChildProcess | undefined;
-  #ended: Promise<void> = Promise.resolve();
+  #exited: Promise<void> = Promise.resolve();
 
-  constructor(place: MemberPlace, initialCluster: string) {
-    this.place = place;
+  constructor(config: MemberConfig, initialCluster: string) {
+    this.config = config;
     this.#initialCluster = initialCluster;
   }
 
   get endpoint(): string {
-    return `127.0.0.1:${this.place.clientPort}`;
+    return `127.0.0.1:${this.config.clientPort}`;
   }
 
   get isRunning(): boolean {
@@ -108,20 +108,20 @@ export class ClusterMember {
   }
 
   async openProxy(): Promise<void> {
-    this.#proxy = await PeerProxy.listen(this.place.proxyPort, this.place.peerPort);
+    this.#proxy = await PeerProxy.listen(this.config.proxyPort, this.config.peerPort);
   }
 
-  cutDialsOf(other: ClusterMember): void {
-    this.#proxy!.cut(other.place.id);
+  blockDialsFrom(other: ClusterMember): void {
+    this.#proxy!.cut(other.config.id);
   }
 
-  healCables(): void {
+  healLinks(): void {
     this.#proxy!.heal();
   }
 
   /** Starts the member on its data directory, optionally with a different binary than before. */
-  start(flags: readonly string[] = [], program: string = this.place.program): void {
-    const { name, dataDir, clientPort, peerPort, proxyPort } = this.place;
+  start(flags: readonly string[] = [], program: string = this.config.program): void {
+    const { name, dataDir, clientPort, peerPort, proxyPort } = this.config;
     const log = openSync(`${dataDir}.log`, "a");
     const client = urlOf(clientPort);
     const args = [
@@ -129,12 +129,12 @@ export class ClusterMember {
       ...["--listen-client-urls", client, "--advertise-client-urls", client],
       ...["--listen-peer-urls", urlOf(peerPort), "--initial-advertise-peer-urls", urlOf(proxyPort)],
       ...["--initial-cluster", this.#initialCluster, "--initial-cluster-token", TOKEN],
-      ...[...CALM_FLAGS, ...flags],
+      ...[...RELAXED_TIMEOUT_FLAGS, ...flags],
     ];
     const child = spawn(program, args, { stdio: ["ignore", log, log], env: BARE_ENVIRONMENT });
     closeSync(log);
     this.#child = child;
-    this.#ended = new Promise((resolve) => child.once("exit", () => resolve()));
+    this.#exited = new Promise((resolve) => child.once("exit", () => resolve()));
   }
 
   signal(signal: NodeJS.Signals): void {
@@ -146,25 +146,25 @@ export class ClusterMember {
     if (!this.isRunning) return;
     this.#child!.kill("SIGCONT");
     this.#child!.kill(signal);
-    await within(this.#ended, `the exit of ${this.place.name} after ${signal}`);
+    await within(this.#exited, `the exit of ${this.config.name} after ${signal}`);
   }
 
   /** Resolves when the process has exited by itself. */
-  async untilEnded(): Promise<void> {
-    await within(this.#ended, `${this.place.name}'s own exit`);
+  async untilExited(): Promise<void> {
+    await within(this.#exited, `${this.config.name}'s own exit`);
   }
 
   async untilHealthy(deadline: number): Promise<void> {
     const client = new Client({ endpoints: [this.endpoint] });
     try {
       for (;;) {
-        if (!this.isRunning) throw new Error(`${this.place.name} has exited: ${this.#lastWords()}`);
+        if (!this.isRunning) throw new Error(`${this.config.name} has exited: ${this.#logTail()}`);
         try {
           await client.kv.range({ key: Buffer.from("health") }, { timeoutMs: 1000 });
           return;
         } catch (error) {
           if (performance.now() > deadline) {
-            throw new Error(`${this.place.name} is not healthy (${error}): ${this.#lastWords()}`);
+            throw new Error(`${this.config.name} is not healthy (${error}): ${this.#logTail()}`);
           }
           await sleep(POLL_MS);
         }
@@ -179,8 +179,8 @@ export class ClusterMember {
     this.#proxy?.close();
   }
 
-  #lastWords(): string {
-    return readFileSync(`${this.place.dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
+  #logTail(): string {
+    return readFileSync(`${this.config.dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
   }
 }
 

@@ -9,12 +9,12 @@ import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import type { Authority, Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
-import { CALM_FLAGS } from "./process-cluster.ts";
+import { RELAXED_TIMEOUT_FLAGS } from "./process-cluster.ts";
 
 const LOG_TAIL_CHARACTERS = 3000;
 
 /** The certificate files that a process presents. Tests replace their contents. */
-interface Shown {
+interface CertFiles {
   readonly certFile: string;
   readonly keyFile: string;
 }
@@ -29,7 +29,7 @@ export class SecureMember {
   readonly name: string;
   readonly program: string;
   readonly ports: SecurePorts;
-  readonly shown: Shown;
+  readonly certFiles: CertFiles;
   readonly #directory: string;
   #child: ChildProcess | undefined;
 
@@ -38,7 +38,7 @@ export class SecureMember {
     this.name = name;
     this.program = program;
     this.ports = ports;
-    this.shown = shownIn(directory, name);
+    this.certFiles = certFilesIn(directory, name);
   }
 
   get endpoint(): string {
@@ -54,7 +54,7 @@ export class SecureMember {
   }
 
   start(initialCluster: string, flags: readonly string[]): void {
-    const { certFile, keyFile } = this.shown;
+    const { certFile, keyFile } = this.certFiles;
     const log = openSync(join(this.#directory, `${this.name}.log`), "a");
     const args = [
       ...["--name", this.name, "--data-dir", join(this.#directory, this.name)],
@@ -72,9 +72,9 @@ export class SecureMember {
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     const child = this.#child;
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
-    const ended = new Promise((resolve) => child.once("exit", resolve));
+    const exited = new Promise((resolve) => child.once("exit", resolve));
     child.kill(signal);
-    await within(ended, `the exit of ${this.name} after ${signal}`);
+    await within(exited, `the exit of ${this.name} after ${signal}`);
   }
 }
 
@@ -82,7 +82,7 @@ export class SecureCluster {
   readonly members: readonly SecureMember[];
   readonly trustedFile: string;
   /** The certificate files of the clients. */
-  readonly shown: Shown;
+  readonly certFiles: CertFiles;
   readonly #flags: readonly string[];
 
   /**
@@ -91,7 +91,7 @@ export class SecureCluster {
   static async start(
     directory: string,
     programs: readonly string[],
-    authority: Authority,
+    ca: Authority,
     flags: readonly string[] = [],
   ): Promise<SecureCluster> {
     const members: SecureMember[] = [];
@@ -100,8 +100,8 @@ export class SecureCluster {
       members.push(new SecureMember(directory, `m${members.length + 1}`, program, ports));
     }
     const cluster = new SecureCluster(directory, members, flags);
-    copyFileSync(authority.certFile, cluster.trustedFile);
-    cluster.show(authority);
+    copyFileSync(ca.certFile, cluster.trustedFile);
+    cluster.installCertificates(ca);
     for (const member of members) cluster.restart(member);
     try {
       for (const member of members) await cluster.untilHealthy(member);
@@ -119,22 +119,22 @@ export class SecureCluster {
   ) {
     this.members = members;
     this.trustedFile = join(directory, "trusted.crt");
-    this.shown = shownIn(directory, "client");
+    this.certFiles = certFilesIn(directory, "client");
     this.#flags = [
       ...["--client-cert-auth", "--trusted-ca-file", this.trustedFile],
       ...["--peer-client-cert-auth", "--peer-trusted-ca-file", this.trustedFile],
-      ...[...CALM_FLAGS, ...flags],
+      ...[...RELAXED_TIMEOUT_FLAGS, ...flags],
     ];
   }
 
   /** Replaces all member and client certificates with new ones from this CA. */
-  show(authority: Authority): void {
-    const place = (identity: Identity, shown: Shown): void => {
-      copyFileSync(identity.certFile, shown.certFile);
-      copyFileSync(identity.keyFile, shown.keyFile);
+  installCertificates(ca: Authority): void {
+    const install = (identity: Identity, certFiles: CertFiles): void => {
+      copyFileSync(identity.certFile, certFiles.certFile);
+      copyFileSync(identity.keyFile, certFiles.keyFile);
     };
-    for (const { name, shown } of this.members) place(authority.issue(name), shown);
-    place(authority.issue("client", { hosts: [], usages: ["clientAuth"] }), this.shown);
+    for (const { name, certFiles } of this.members) install(ca.issue(name), certFiles);
+    install(ca.issue("client", { hosts: [], usages: ["clientAuth"] }), this.certFiles);
   }
 
   restart(member: SecureMember): void {
@@ -146,8 +146,8 @@ export class SecureCluster {
   connect(member: SecureMember): Client {
     const tls: ClientTls = {
       ca: () => readFileSync(this.trustedFile),
-      cert: () => readFileSync(this.shown.certFile),
-      key: () => readFileSync(this.shown.keyFile),
+      cert: () => readFileSync(this.certFiles.certFile),
+      key: () => readFileSync(this.certFiles.keyFile),
     };
     return new Client({ endpoints: [member.endpoint], tls });
   }
@@ -169,6 +169,6 @@ export class SecureCluster {
   }
 }
 
-function shownIn(directory: string, name: string): Shown {
+function certFilesIn(directory: string, name: string): CertFiles {
   return { certFile: join(directory, `${name}.crt`), keyFile: join(directory, `${name}.key`) };
 }

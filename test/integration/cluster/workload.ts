@@ -17,9 +17,9 @@ const CALL_TIMEOUT_MS = 2500;
 /** Keeps a client of a dead member from retrying in a busy loop. */
 const PAUSE_AFTER_FAILURE_MS = 30;
 const PAUSE_MS = 3;
-const LAST_READ_ATTEMPTS = 12;
+const FINAL_READ_ATTEMPTS = 12;
 
-interface Answered {
+interface Completion {
   readonly action: Action;
   readonly revision: number;
 }
@@ -38,7 +38,7 @@ export class Workload {
     this.#keys = keys;
   }
 
-  get answeredCount(): number {
+  get completedCount(): number {
     return this.history.filter(({ returnedAt }) => returnedAt !== Infinity).length;
   }
 
@@ -54,12 +54,13 @@ export class Workload {
   /** Reads all keys at the end and adds the reads to the history. */
   async readAll(endpoint: string): Promise<void> {
     const client = new Client({ endpoints: [endpoint] });
-    for (let at = 0; at < this.#keys; at++) await this.#readAtLast(client, this.#keyAt(at));
+    for (let index = 0; index < this.#keys; index++)
+      await this.#finalRead(client, this.#keyAt(index));
     client.close();
   }
 
-  #keyAt(at: number): string {
-    return `${this.#prefix}/${at}`;
+  #keyAt(index: number): string {
+    return `${this.#prefix}/${index}`;
   }
 
   async #client(endpoint: string, random: Lcg): Promise<void> {
@@ -67,20 +68,20 @@ export class Workload {
     const seen = new Map<string, Value>();
     while (!this.#isStopped) {
       const key = this.#keyAt(random.below(this.#keys));
-      const dice = random.below(10);
-      let isAnswered: boolean;
-      if (dice < 4) isAnswered = await this.#read(client, key, false, seen);
-      else if (dice < 7) isAnswered = await this.#write(client, key);
-      else if (dice < 8) isAnswered = await this.#delete(client, key);
-      else isAnswered = await this.#swap(client, key, seen.get(key) ?? null);
-      await pause(isAnswered ? PAUSE_MS : PAUSE_AFTER_FAILURE_MS);
+      const roll = random.below(10);
+      let succeeded: boolean;
+      if (roll < 4) succeeded = await this.#read(client, key, false, seen);
+      else if (roll < 7) succeeded = await this.#write(client, key);
+      else if (roll < 8) succeeded = await this.#delete(client, key);
+      else succeeded = await this.#swap(client, key, seen.get(key) ?? null);
+      await pause(succeeded ? PAUSE_MS : PAUSE_AFTER_FAILURE_MS);
     }
     client.close();
   }
 
   /** Retries, because a failed read proves nothing and a busy host may cause timeouts. */
-  async #readAtLast(client: Client, key: string): Promise<void> {
-    for (let attempt = 1; attempt < LAST_READ_ATTEMPTS; attempt++) {
+  async #finalRead(client: Client, key: string): Promise<void> {
+    for (let attempt = 1; attempt < FINAL_READ_ATTEMPTS; attempt++) {
       if (await this.#read(client, key, false)) return;
     }
     await this.#read(client, key, true);
@@ -88,7 +89,7 @@ export class Workload {
 
   #read(client: Client, key: string, mustRespond: boolean, seen?: Map<string, Value>) {
     const unknown: Action = { kind: "read", found: undefined, modRevision: 0 };
-    const call = async (): Promise<Answered> => {
+    const call = async (): Promise<Completion> => {
       const { header, kvs } = await client.kv.range({ key: bytes(key) }, options);
       const kv = kvs[0];
       const found = kv === undefined ? null : Buffer.from(kv.value).toString();
@@ -129,7 +130,7 @@ export class Workload {
   async #record(
     key: string,
     unknown: Action,
-    call: () => Promise<Answered>,
+    call: () => Promise<Completion>,
     mustRespond = false,
   ): Promise<boolean> {
     const calledAt = performance.now();

@@ -21,7 +21,7 @@ import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 
-interface Copy {
+interface Installation {
   readonly folder: string;
   readonly programs: string;
   /** Runs etcdctl. */
@@ -31,7 +31,7 @@ interface Copy {
 }
 
 /** Copies bin/ and the given bundles to an empty directory. */
-function copyWith(t: TestContext, ...bundles: string[]): Copy {
+function copyWith(t: TestContext, ...bundles: string[]): Installation {
   const folder = mkdtempSync(join(tmpdir(), "quorate-code-"));
   t.after(() => rmSync(folder, { recursive: true }));
   cpSync(join(findRoot(), "bin"), join(folder, "bin"), { recursive: true });

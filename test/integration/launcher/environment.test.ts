@@ -10,7 +10,7 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { programPath } from "../../support/programs.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { scripted } from "../process/scripted.ts";
+import { writeWrapperScript } from "../process/wrapper-script.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-environment-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -28,7 +28,7 @@ test("NODE_OPTIONS and similar variables neither open a debugger nor disable che
     }, 100).unref();
     setInterval(() => process.emitWarning("a test"), 100).unref();`,
   );
-  const program = scripted(
+  const program = writeWrapperScript(
     join(root, "etcd"),
     `export NODE_TLS_REJECT_UNAUTHORIZED=0 NODE_OPTIONS="--inspect=127.0.0.1:0 --require ${hook}"`,
   );
@@ -38,8 +38,10 @@ test("NODE_OPTIONS and similar variables neither open a debugger nor disable che
   const isLogged = (): boolean => log().some((line) => line.includes('"message":"a test"'));
   await until(isLogged, { ...atIntervals, what: "Node's warning in the log" });
   await member.stop();
-  const strange = log().filter((line) => !/^\{.*\}$|^Starting inspector on .* failed/.test(line));
-  assert.deepEqual(strange, []);
+  const unexpected = log().filter(
+    (line) => !/^\{.*\}$|^Starting inspector on .* failed/.test(line),
+  );
+  assert.deepEqual(unexpected, []);
   assert.deepEqual(JSON.parse(readFileSync(seen, "utf8")), {
     unchecked: "unset",
     inspector: "closed",
@@ -49,18 +51,18 @@ test("NODE_OPTIONS and similar variables neither open a debugger nor disable che
 test("the member explains what to do when executable memory is denied", async () => {
   // Simulates a unit with MemoryDenyWriteExecute=yes, in which V8 aborts unless it is jitless.
   const abort = '[ "$NODE_OPTIONS" = --jitless ] || kill -KILL $$';
-  scripted(join(root, "node"), abort, `'${process.execPath}'`);
+  writeWrapperScript(join(root, "node"), abort, `'${process.execPath}'`);
   const run = (options: string): ReturnType<typeof spawnSync> => {
     const PATH = `${root}:${process.env["PATH"]}`;
     const env = { ...process.env, PATH, INVOCATION_ID: "1", NODE_OPTIONS: options };
     return spawnSync(OUR_ETCD, ["--version"], { env, encoding: "utf8" });
   };
-  const refused = run("");
-  assert.deepEqual([refused.status, refused.stdout], [1, ""]);
-  assert.match(String(refused.stderr), /^etcd: .*MemoryDenyWriteExecute=yes.*--jitless.*\n$/);
-  const slow = run("--jitless");
-  assert.equal(slow.status, 0);
-  assert.match(String(slow.stdout), /^etcd Version: /);
+  const denied = run("");
+  assert.deepEqual([denied.status, denied.stdout], [1, ""]);
+  assert.match(String(denied.stderr), /^etcd: .*MemoryDenyWriteExecute=yes.*--jitless.*\n$/);
+  const jitless = run("--jitless");
+  assert.equal(jitless.status, 0);
+  assert.match(String(jitless.stdout), /^etcd Version: /);
 });
 
 test("the binaries report an unsupported Node.js version in one line", () => {

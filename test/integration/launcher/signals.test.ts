@@ -7,13 +7,15 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { scripted, startLogged } from "../process/scripted.ts";
+import { startLogged, writeWrapperScript } from "../process/wrapper-script.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-early-signals-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test("a SIGHUP that was ignored at startup stays ignored, as nohup expects", async () => {
-  const { member, log } = await startLogged(scripted(join(root, "nohup"), "trap '' HUP INT TERM"));
+  const { member, log } = await startLogged(
+    writeWrapperScript(join(root, "nohup"), "trap '' HUP INT TERM"),
+  );
   member.child.kill("SIGHUP");
   await member.client.kv.put({ key: bytes("after"), value: bytes("SIGHUP") });
   // SIGINT and SIGTERM stop etcd even if the shell ignores them, as for "etcd &" in a script.
@@ -26,7 +28,7 @@ test("a debugger opened by an early SIGUSR1 is closed before clients are served"
   // Node.js runs this file before the entry point, which simulates an early signal.
   writeFileSync(early, `process.kill(process.pid, "SIGUSR1");`);
   const node = `'${process.execPath}' --inspect-port=0 --require '${early}' '${OUR_ETCD}'`;
-  const { member, log } = await startLogged(scripted(join(root, "early"), "", node));
+  const { member, log } = await startLogged(writeWrapperScript(join(root, "early"), "", node));
   const [, address] = /Debugger listening on ws:\/\/(\S+?)\//.exec(log()) ?? [];
   assert.ok(address !== undefined, log());
   await assert.rejects(fetch(`http://${address}/json`), /fetch failed/);

@@ -28,12 +28,12 @@ const dataDir = join(root, "data");
 const ports = await freePorts();
 
 const first = await MemberProcess.start(etcd!, dataDir, ports, ["--snapshot-count", "5"]);
-for (let at = 1; at <= 12; at++) await put(first.client, "often", `${at}`);
+for (let i = 1; i <= 12; i++) await put(first.client, "often", `${i}`);
 await first.client.kv.compact({ revision: 8, physical: true });
 await first.stop();
 
-const late = ["--backend-batch-interval", "1h", "--backend-batch-limit", "100000"];
-const second = await MemberProcess.start(etcd!, dataDir, ports, late);
+const rareCommits = ["--backend-batch-interval", "1h", "--backend-batch-limit", "100000"];
+const second = await MemberProcess.start(etcd!, dataDir, ports, rareCommits);
 await second.client.lease.leaseGrant({ id: 77n, ttl: LEASE_SECONDS });
 await put(second.client, "leased", "yes", 77n);
 await put(second.client, "gone", "soon");

@@ -63,11 +63,12 @@ class Writer {
 
   /** Stops expecting the writes after a runbook's recovery point. */
   forgetAfter(revision: number): void {
-    for (const [key, at] of this.acknowledged) if (at > revision) this.acknowledged.delete(key);
+    for (const [key, writeRevision] of this.acknowledged)
+      if (writeRevision > revision) this.acknowledged.delete(key);
   }
 
   /** Waits for another acknowledged write. */
-  async makesProgress(): Promise<void> {
+  async untilProgress(): Promise<void> {
     const { size } = this.acknowledged;
     await until(() => this.acknowledged.size > size, { ...POLLING, what: "a successful write" });
   }
@@ -98,7 +99,7 @@ export class LifecycleCluster {
   token = "main";
   readonly #seenBackups = new Set<string>();
   /** The number of keys that every backup taken from now on must have. */
-  #keyCountMin = 0;
+  #minKeyCount = 0;
 
   async start(): Promise<void> {
     const { hosts } = this;
@@ -129,7 +130,7 @@ export class LifecycleCluster {
       user === "root" ? (["n1", "etc/etcd/pki/root"] as const) : (["ca", "etcd-ca/shop"] as const);
     const ca = read("n1", "etc/etcd/pki/ca.crt");
     return new Client({
-      endpoints: hosts.map((one) => this.hosts.endpoint(one)),
+      endpoints: hosts.map((name) => this.hosts.endpoint(name)),
       tls: { ca, cert: read(host, `${base}.crt`), key: read(host, `${base}.key`) },
     });
   }
@@ -158,7 +159,7 @@ export class LifecycleCluster {
 
   /** The checks after every step. */
   async check(): Promise<void> {
-    await this.writer.makesProgress();
+    await this.writer.untilProgress();
     let revision = 0;
     for (const host of HOST_NAMES) {
       const expected = new Map(this.writer.acknowledged);
@@ -171,7 +172,7 @@ export class LifecycleCluster {
       HOST_NAMES.map((host) => this.#checkBackup(host, revision)),
     );
     // The accidental-delete steps briefly remove the catalog.
-    this.#keyCountMin = Math.min(...keyCounts) - CATALOG.size;
+    this.#minKeyCount = Math.min(...keyCounts) - CATALOG.size;
     await this.#awaitStatus(
       "HEALTHY",
       (code, output) =>
@@ -219,12 +220,12 @@ export class LifecycleCluster {
     );
     let name: string | undefined;
     const findBackup = (): boolean => {
-      for (const one of readdirSync(hosts.path(host, "var/backups/etcd"))) {
-        const [, backupRevision, keyCount] = /-r(\d+)-k(\d+)\.db$/.exec(one) ?? [];
-        if (keyCount === undefined || this.#seenBackups.has(one)) continue;
-        this.#seenBackups.add(one);
-        assert.ok(Number(keyCount) >= this.#keyCountMin, `${one} on ${host} lacks keys`);
-        if (ids.every((id) => one.includes(id)) && Number(backupRevision) >= revision) name = one;
+      for (const file of readdirSync(hosts.path(host, "var/backups/etcd"))) {
+        const [, backupRevision, keyCount] = /-r(\d+)-k(\d+)\.db$/.exec(file) ?? [];
+        if (keyCount === undefined || this.#seenBackups.has(file)) continue;
+        this.#seenBackups.add(file);
+        assert.ok(Number(keyCount) >= this.#minKeyCount, `${file} on ${host} lacks keys`);
+        if (ids.every((id) => file.includes(id)) && Number(backupRevision) >= revision) name = file;
       }
       return name !== undefined;
     };
@@ -239,7 +240,9 @@ export class LifecycleCluster {
     const login = { username: "auditor", password: "secret", dialTimeoutMs: POLLING.waitMs };
     const content = await readContent(new Client({ endpoints: [...etcd.endpoints], ...login }));
     assert.ok(name!.includes(`-r${content.revision}-`), `${name} has revision ${content.revision}`);
-    const expected = [...this.writer.acknowledged].filter(([, at]) => at <= content.revision);
+    const expected = [...this.writer.acknowledged].filter(
+      ([, writeRevision]) => writeRevision <= content.revision,
+    );
     assertContains(content, new Map(expected), `${name} on ${host}`);
     return content.keys.size;
   }

@@ -31,12 +31,12 @@ const idOf = (from: Fields, field: number): string =>
   Buffer.from((from.get(field)?.[0] ?? "") as Uint8Array).toString("hex");
 
 function attributesOf(from: Fields, field: number): string {
-  const shown = messages(from, field).map((pair) => {
+  const pairs = messages(from, field).map((pair) => {
     const [[kind, [value]]] = [...messages(pair, 2)[0]!] as [[number, (Uint8Array | number)[]]];
     const text = kind === 1 ? `"${Buffer.from(value as Uint8Array)}"` : String(value);
     return `${textOf(pair, 1)}=${kind === 2 ? value === 1 : text}`;
   });
-  return shown.sort().join(" ");
+  return pairs.sort().join(" ");
 }
 
 interface CollectedSpan {
@@ -57,9 +57,9 @@ export class TestCollector {
     this.#server = server;
     this.address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
     server.on("stream", async (stream) => {
-      const parts: Buffer[] = [];
-      for await (const part of stream) parts.push(part);
-      this.#add(fieldsOf(Buffer.concat(parts).subarray(5)));
+      const chunks: Buffer[] = [];
+      for await (const chunk of stream) chunks.push(chunk);
+      this.#add(fieldsOf(Buffer.concat(chunks).subarray(5)));
       stream.respond({ "content-type": "application/grpc" }, { waitForTrailers: true });
       stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
       stream.end(Buffer.alloc(5));

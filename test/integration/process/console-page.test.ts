@@ -5,7 +5,7 @@ import { gunzipSync } from "node:zlib";
 import { consoleHandler } from "../../../src/daemon/console-page.ts";
 import type { HttpRequest, HttpResponse } from "../../../src/wire/rpc.ts";
 
-interface Asked {
+interface PageRequest {
   readonly mode?: "read" | "write";
   readonly method?: string;
   readonly path?: string;
@@ -13,9 +13,9 @@ interface Asked {
   readonly from?: string;
 }
 
-async function ask(asked: Asked = {}): Promise<HttpResponse | undefined> {
-  const { mode = "read", method = "GET", path = "/console", from = "127.0.0.1:1" } = asked;
-  const header = (name: string): string | undefined => asked.headers?.[name];
+async function getPage(options: PageRequest = {}): Promise<HttpResponse | undefined> {
+  const { mode = "read", method = "GET", path = "/console", from = "127.0.0.1:1" } = options;
+  const header = (name: string): string | undefined => options.headers?.[name];
   const request: HttpRequest = {
     ...{ method, path, query: new URLSearchParams(), header, remoteAddress: from },
   };
@@ -25,7 +25,7 @@ async function ask(asked: Asked = {}): Promise<HttpResponse | undefined> {
 const headersOf = (response: HttpResponse | undefined) => new Map(response!.headers);
 
 test("the page runs only its own script, and no other page may frame it", async () => {
-  const response = await ask();
+  const response = await getPage();
   const headers = headersOf(response);
   const text = String(response!.body);
   const [, script] = /<script>([\s\S]*)<\/script>/.exec(text)!;
@@ -42,37 +42,37 @@ test("the page runs only its own script, and no other page may frame it", async 
 });
 
 test("the page is under 150 kB compressed, and supports conditional requests", async () => {
-  const plain = String((await ask())!.body);
-  const response = await ask({ headers: { "accept-encoding": "deflate, gzip" } });
+  const plain = String((await getPage())!.body);
+  const response = await getPage({ headers: { "accept-encoding": "deflate, gzip" } });
   const headers = headersOf(response);
   assert.equal(headers.get("Content-Encoding"), "gzip");
   assert.ok(response!.body.length < 150_000, `${response!.body.length} bytes`);
   assert.equal(gunzipSync(response!.body as Uint8Array).toString(), plain);
   const tag = headers.get("ETag")!;
   const known = { "accept-encoding": "gzip", "if-none-match": `"other", ${tag}` };
-  const again = await ask({ headers: known });
+  const again = await getPage({ headers: known });
   assert.equal(again!.status, 304);
   assert.equal(again!.body.length, 0);
-  assert.equal((await ask({ headers: { "if-none-match": tag } }))!.status, 200);
+  assert.equal((await getPage({ headers: { "if-none-match": tag } }))!.status, 200);
 });
 
 test("without authentication, editing requires a local client and --console=write", async () => {
-  const offersChanges = async (asked: Asked): Promise<boolean> =>
-    String((await ask(asked))!.body).includes('data-changes="here"');
-  assert.equal(await offersChanges({}), false);
+  const allowsEditing = async (options: PageRequest): Promise<boolean> =>
+    String((await getPage(options))!.body).includes('data-changes="here"');
+  assert.equal(await allowsEditing({}), false);
   const mode = "write";
-  assert.equal(await offersChanges({ mode }), true);
-  assert.equal(await offersChanges({ mode, from: "[::1]:1" }), true);
-  assert.equal(await offersChanges({ mode, from: "@" }), true);
-  assert.equal(await offersChanges({ mode, from: "192.0.2.1:1" }), false);
-  assert.equal(await offersChanges({ mode, from: "[2001:db8::127.0.0.1]:1" }), false);
+  assert.equal(await allowsEditing({ mode }), true);
+  assert.equal(await allowsEditing({ mode, from: "[::1]:1" }), true);
+  assert.equal(await allowsEditing({ mode, from: "@" }), true);
+  assert.equal(await allowsEditing({ mode, from: "192.0.2.1:1" }), false);
+  assert.equal(await allowsEditing({ mode, from: "[2001:db8::127.0.0.1]:1" }), false);
   const headers = { "x-forwarded-for": "192.0.2.1" };
-  assert.equal(await offersChanges({ mode, headers }), false);
+  assert.equal(await allowsEditing({ mode, headers }), false);
 });
 
 test("the handler ignores other paths", async () => {
   assert.equal(consoleHandler("off"), undefined);
-  assert.equal(await ask({ path: "/consoles" }), undefined);
-  assert.equal((await ask({ path: "/console/" }))!.status, 307);
-  assert.equal((await ask({ method: "POST" }))!.status, 405);
+  assert.equal(await getPage({ path: "/consoles" }), undefined);
+  assert.equal((await getPage({ path: "/console/" }))!.status, 307);
+  assert.equal((await getPage({ method: "POST" }))!.status, 405);
 });

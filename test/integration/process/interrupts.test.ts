@@ -21,14 +21,14 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-function etcdctl(endpoint: string, ...words: string[]) {
-  const child = spawn(OUR_ETCDCTL, ["--endpoints", endpoint, ...words]);
+function etcdctl(endpoint: string, ...args: string[]) {
+  const child = spawn(OUR_ETCDCTL, ["--endpoints", endpoint, ...args]);
   const out = collect(child.stdout);
   const err = collect(child.stderr);
-  const ended = new Promise<string>((resolve) => {
+  const exited = new Promise<string>((resolve) => {
     child.once("close", (code, signal) => resolve(`${signal ?? code} ${err()}`));
   });
-  return { child, ended, out, err };
+  return { child, ended: exited, out, err };
 }
 
 function collect(stream: ChildProcess["stdout"]): () => string {
@@ -40,7 +40,7 @@ function collect(stream: ChildProcess["stdout"]): () => string {
 }
 
 /** Returns the number of keys under the lock's prefix, which is the holder plus the waiters. */
-async function inLine(): Promise<number> {
+async function queueLength(): Promise<number> {
   const range = { key: Buffer.from("l/"), rangeEnd: Buffer.from("l0"), countOnly: true };
   return (await member.client.kv.range(range)).count;
 }
@@ -50,14 +50,14 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
     const holder = etcdctl(member.endpoint, "lock", "l");
     await until(() => holder.out() !== "", atIntervals);
     const waiter = etcdctl(member.endpoint, "lock", "l");
-    await until(async () => (await inLine()) === 2, atIntervals);
+    await until(async () => (await queueLength()) === 2, atIntervals);
     waiter.child.kill(signal);
     // The log also shows the call that the signal interrupted.
     assert.match(await waiter.ended, /^1 .*Error: context canceled\n$/s);
-    assert.equal(await inLine(), 1);
+    assert.equal(await queueLength(), 1);
     holder.child.kill(signal);
     assert.equal(await holder.ended, "0 ");
-    assert.equal(await inLine(), 0);
+    assert.equal(await queueLength(), 0);
   });
 }
 

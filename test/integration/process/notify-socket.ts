@@ -49,10 +49,10 @@ export class NotifySocket {
   constructor(name: string) {
     this.#descriptor = socket(AF_UNIX, SOCK_DGRAM, 0);
     const address = unixAddress(name);
-    const truth = new Uint8Array(Int32Array.of(1).buffer);
+    const enabled = new Uint8Array(Int32Array.of(1).buffer);
     const isBound =
       bind(this.#descriptor, address, address.length) === 0 &&
-      setsockopt(this.#descriptor, SOL_SOCKET, SO_PASSCRED, truth, truth.length) === 0;
+      setsockopt(this.#descriptor, SOL_SOCKET, SO_PASSCRED, enabled, enabled.length) === 0;
     if (!isBound) throw new Error(`cannot listen on ${name}`);
     this.#timer = setInterval(() => this.#drain(), POLL_MS);
   }
@@ -64,7 +64,7 @@ export class NotifySocket {
 
   async #find(line: RegExp): Promise<Notification> {
     for (;;) {
-      const found = this.received.find(({ lines }) => lines.some((one) => line.test(one)));
+      const found = this.received.find(({ lines }) => lines.some((text) => line.test(text)));
       if (found !== undefined) return found;
       await new Promise<void>((resolve) => this.#waiting.push(resolve));
     }
@@ -92,6 +92,6 @@ export class NotifySocket {
     }
     const waiting = this.#waiting;
     this.#waiting = [];
-    for (const look of waiting) look();
+    for (const wake of waiting) wake();
   }
 }

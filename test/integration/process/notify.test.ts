@@ -11,7 +11,7 @@ import { JournalSink } from "../../../src/daemon/telemetry/logger.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 import { NotifySocket } from "./notify-socket.ts";
-import { scripted } from "./scripted.ts";
+import { writeWrapperScript } from "./wrapper-script.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-notify-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -22,7 +22,7 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
     const manager = new NotifySocket(name);
     const dataDir = mkdtempSync(join(root, "data-"));
     const environment = `export NOTIFY_SOCKET='${name}' WATCHDOG_USEC=200000 WATCHDOG_PID=$$`;
-    const program = scripted(join(dataDir, "unit"), environment);
+    const program = writeWrapperScript(join(dataDir, "unit"), environment);
     const member = await MemberProcess.start(program, join(dataDir, "m"), await freePorts());
     await manager.until(/^READY=1$/);
     await manager.until(/^WATCHDOG=1$/);
@@ -31,13 +31,13 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
     manager.close();
     const states = manager.received.flatMap(({ lines }) => lines);
     const order = [/^EXTEND_TIMEOUT_USEC=\d+$/, /^READY=1$/, /^WATCHDOG=1$/, /^STOPPING=1$/];
-    const places = order.map((line) => states.findIndex((one) => line.test(one)));
+    const positions = order.map((line) => states.findIndex((state) => line.test(state)));
     assert.deepEqual(
-      places,
-      places.toSorted((a, b) => a - b),
+      positions,
+      positions.toSorted((a, b) => a - b),
       states.join(" "),
     );
-    assert.ok(!places.includes(-1), states.join(" "));
+    assert.ok(!positions.includes(-1), states.join(" "));
     for (const { pid, lines } of manager.received) {
       assert.equal(pid, member.child.pid, `${lines} did not come from the main process`);
     }
@@ -51,10 +51,10 @@ for (const proxy of ["gateway", "grpc-proxy"]) {
     const name = join(root, proxy);
     const manager = new NotifySocket(name);
     after(() => manager.close());
-    const words = [proxy, "start", `--listen-addr=127.0.0.1:${await freePort()}`];
-    words.push(`--endpoints=127.0.0.1:${await freePort()}`);
+    const args = [proxy, "start", `--listen-addr=127.0.0.1:${await freePort()}`];
+    args.push(`--endpoints=127.0.0.1:${await freePort()}`);
     const env = { ...process.env, NOTIFY_SOCKET: name };
-    const child = spawn(OUR_ETCD, words, { env, stdio: "ignore" });
+    const child = spawn(OUR_ETCD, args, { env, stdio: "ignore" });
     after(() => child.kill());
     assert.equal((await manager.until(/^READY=1$/)).pid, child.pid);
   });
@@ -70,8 +70,8 @@ test("watchdog messages are sent only if systemd expects them from this process"
 
 test("systemd's journal gets each log line with its priority", async () => {
   const path = join(root, "journal");
-  const refused: string[] = [];
-  const fallback = { write: (line: string) => refused.push(line), flush() {} };
+  const fallbackLines: string[] = [];
+  const fallback = { write: (line: string) => fallbackLines.push(line), flush() {} };
   assert.throws(
     () => new JournalSink(path, fallback),
     /^Error: can't find journal \(dial unixgram/,
@@ -86,5 +86,5 @@ test("systemd's journal gets each log line with its priority", async () => {
   ]);
   journal.close();
   sink.write("a plain text line\n");
-  assert.deepEqual(refused, ["a plain text line\n"]);
+  assert.deepEqual(fallbackLines, ["a plain text line\n"]);
 });

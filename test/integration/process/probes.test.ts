@@ -7,14 +7,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { freePort } from "../../support/ports.ts";
-import { ServedProcess } from "../security/served-process.ts";
+import { InProcessMember } from "../security/in-process-member.ts";
 
 test("a member responds to probes while it waits for a quorum", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-probes-"));
   const [peer, client, metrics] = [await freePort(), await freePort(), await freePort()];
   const [absent, missing] = [await freePort(), await freePort()];
   const url = (port: number): string => `http://127.0.0.1:${port}`;
-  const stop = await ServedProcess.begin([
+  const stop = await InProcessMember.startWithoutQuorum([
     `--data-dir=${join(folder, "m1")}`,
     "--name=m1",
     `--listen-peer-urls=${url(peer)}`,
@@ -31,17 +31,17 @@ test("a member responds to probes while it waits for a quorum", async (t) => {
     await stop();
     rmSync(folder, { recursive: true });
   });
-  const ask = async (path: string): Promise<string> => {
+  const probe = async (path: string): Promise<string> => {
     const response = await fetch(`${url(metrics)}${path}`);
     return `${response.status} ${await response.text()}`;
   };
-  assert.equal(await ask("/livez"), "200 ok\n");
-  assert.equal(await ask("/livez/"), "404 404 page not found\n");
+  assert.equal(await probe("/livez"), "200 ok\n");
+  assert.equal(await probe("/livez/"), "404 404 page not found\n");
   // Cross-origin pages must not be able to read this port.
   const { headers } = await fetch(`${url(metrics)}/metrics`);
   assert.equal(headers.get("access-control-allow-origin"), null);
-  assert.equal(await ask("/health?serializable=true"), '200 {"health":"true","reason":""}');
-  assert.equal(await ask("/health"), '503 {"health":"false","reason":"RAFT NO LEADER"}\n');
-  assert.match(await ask("/metrics"), /\netcd_server_has_leader 0\n/);
-  assert.match(await ask("/readyz"), /^503 .*\[-\]linearizable_read failed: etcdserver: /s);
+  assert.equal(await probe("/health?serializable=true"), '200 {"health":"true","reason":""}');
+  assert.equal(await probe("/health"), '503 {"health":"false","reason":"RAFT NO LEADER"}\n');
+  assert.match(await probe("/metrics"), /\netcd_server_has_leader 0\n/);
+  assert.match(await probe("/readyz"), /^503 .*\[-\]linearizable_read failed: etcdserver: /s);
 });

@@ -7,17 +7,17 @@ import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { startLogged } from "./scripted.ts";
+import { startLogged } from "./wrapper-script.ts";
 
 /** Signals that a Go program ignores. */
-const HARMLESS = [
+const IGNORED_SIGNALS = [
   ...(["SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM"] as const),
   ...(["SIGPROF", "SIGXCPU", "SIGPWR", "SIGIO"] as const),
 ];
 
 test("signals that etcd ignores have no effect", async () => {
   const { member, log } = await startLogged(OUR_ETCD);
-  for (const signal of HARMLESS) {
+  for (const signal of IGNORED_SIGNALS) {
     member.child.kill(signal);
     await member.client.kv.put({ key: bytes("after"), value: bytes(signal) });
   }
@@ -33,14 +33,14 @@ test("signals that etcdctl ignores do not end a watch", async () => {
   watch.stdout.on("data", (text: Buffer) => {
     output += text;
   });
-  for (const signal of ["start", ...HARMLESS]) {
+  for (const signal of ["start", ...IGNORED_SIGNALS]) {
     if (signal !== "start") watch.kill(signal as NodeJS.Signals);
     // The watch may begin after the first puts.
-    const sees = async (): Promise<boolean> => {
+    const hasEvent = async (): Promise<boolean> => {
       await member.client.kv.put({ key: bytes("k"), value: bytes(signal) });
       return output.includes(signal) || watch.signalCode !== null;
     };
-    await until(sees, atIntervals);
+    await until(hasEvent, atIntervals);
     assert.equal(watch.signalCode, null);
   }
   watch.kill();

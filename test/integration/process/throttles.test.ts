@@ -10,14 +10,14 @@ import { SecureCluster } from "../cluster/secure-cluster.ts";
 
 test("a throttle on a certificate name also covers the JSON gateway", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-throttles-"));
-  const authority = new Authority(folder, "authority");
-  const cluster = await SecureCluster.start(folder, [OUR_ETCD], authority);
+  const issuer = new Authority(folder, "authority");
+  const cluster = await SecureCluster.start(folder, [OUR_ETCD], issuer);
   t.after(async () => {
     await cluster.close();
     rmSync(folder, { recursive: true, force: true });
   });
   const clientNamed = (name: string) => {
-    const { certFile, keyFile } = authority.issue(name, { hosts: [], usages: ["clientAuth"] });
+    const { certFile, keyFile } = issuer.issue(name, { hosts: [], usages: ["clientAuth"] });
     const [ca, cert, key] = [cluster.trustedFile, certFile, keyFile].map((file) =>
       readFileSync(file),
     );
@@ -26,7 +26,7 @@ test("a throttle on a certificate name also covers the JSON gateway", async (t) 
       new Promise((resolve, reject) => {
         const url = `${cluster.members[0]!.endpoint}/v3/${method}`;
         request(url, { ...options, agent: false }, (response) => {
-          response.toArray().then((parts) => resolve(parts.join("")), reject);
+          response.toArray().then((chunks) => resolve(chunks.join("")), reject);
         })
           .on("error", reject)
           .end(JSON.stringify(body));

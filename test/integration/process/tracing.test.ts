@@ -10,7 +10,7 @@ import { after, test } from "node:test";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { freePorts } from "../../support/ports.ts";
-import { ServedProcess } from "../security/served-process.ts";
+import { InProcessMember } from "../security/in-process-member.ts";
 import { makeTracedCalls, TestCollector, TRACES } from "./collector.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-tracing-"));
@@ -20,7 +20,7 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
   const collector = await TestCollector.start();
   const ports = await freePorts();
   const [url, peer] = [ports.client, ports.peer].map((port) => `http://127.0.0.1:${port}`);
-  const member = await ServedProcess.start([
+  const member = await InProcessMember.start([
     ...["--data-dir", mkdtempSync(join(root, "data-")), "--initial-cluster", `default=${peer}`],
     ...["--listen-client-urls", url!, "--advertise-client-urls", url!, "--unsafe-no-fsync"],
     ...["--listen-peer-urls", peer!, "--initial-advertise-peer-urls", peer!],

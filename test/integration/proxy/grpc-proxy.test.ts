@@ -91,12 +91,12 @@ test("the gateway forwards connections and skips a member that is down", async (
   }, atIntervals);
   gateway.close();
   second.close();
-  const circle = new Gateway({
+  const loop = new Gateway({
     ...{ endpoints: [`127.0.0.1:${port}`], retryDelayMs: 1000, log: silentLogger },
   });
   const expected = { message: /should not resolve to the gateway listen addr/ };
-  await assert.rejects(circle.listen(`localhost:${port}`), expected);
-  circle.close();
+  await assert.rejects(loop.listen(`localhost:${port}`), expected);
+  loop.close();
   await assert.rejects(fetch(`http://${address}/health`));
 });
 
@@ -141,22 +141,22 @@ test("watchers are coalesced into one upstream watcher, and each sees every chan
   const watchers: Watcher[] = [];
   const begin = async (startRevision: number): Promise<void> => {
     const watcher = client.watcher({ ...range, startRevision });
-    const one = { from: startRevision, revisions: [] as number[] };
+    const entry = { from: startRevision, revisions: [] as number[] };
     watchers.push(watcher);
     void (async () => {
       for await (const { events } of watcher) {
-        for (const { kv } of events) one.revisions.push(kv!.modRevision);
+        for (const { kv } of events) entry.revisions.push(kv!.modRevision);
       }
     })();
     const { header } = await watcher.created;
-    seen.push({ ...one, from: startRevision === 0 ? header!.revision + 1 : startRevision });
+    seen.push({ ...entry, from: startRevision === 0 ? header!.revision + 1 : startRevision });
   };
   for (let n = 50; n < 150; n++) {
     if (n % 10 === 0) void begin(n % 20 === 0 ? 0 : revisions[(n * 7) % revisions.length]!);
     revisions.push(await put(n));
   }
   const last = revisions.at(-1)!;
-  await until(() => seen.length === 10 && seen.every((one) => one.revisions.at(-1) === last));
+  await until(() => seen.length === 10 && seen.every((entry) => entry.revisions.at(-1) === last));
   for (const { from, revisions: got } of seen) {
     assert.deepEqual(
       got,
@@ -244,11 +244,11 @@ test("a watch stream reports progress and rejects the same requests as a member"
 
 test("proxies with the same resolver prefix list each other as members", async () => {
   const resolver = { resolverPrefix: "proxies", resolverTtlSeconds: 5 };
-  const [one, address] = await proxyWith(resolver);
+  const [first, address] = await proxyWith(resolver);
   const [, other] = await proxyWith(resolver);
   const expected = [address, other].sort();
   await until(async () => {
-    const { members } = await one.cluster.memberList();
+    const { members } = await first.cluster.memberList();
     return `${members.flatMap(({ clientURLs }) => clientURLs).sort()}` === `${expected}`;
   }, atIntervals);
 });
@@ -258,58 +258,58 @@ test("a leasing proxy serves reads from its cache until another proxy writes", a
     /^grpc_server_started_total\{grpc_method="Txn".* (\d+)$/m.exec(
       await page(`${member.endpoint}/metrics`),
     )?.[1];
-  const [one] = await proxyWith({ leasingPrefix: "leases/" });
+  const [first] = await proxyWith({ leasingPrefix: "leases/" });
   const [other] = await proxyWith({ leasingPrefix: "leases/" });
   const read = async (client: Client): Promise<string> =>
     text((await client.kv.range({ key: bytes("leased") })).kvs[0]!.value);
-  await one.kv.put({ key: bytes("leased"), value: bytes("1") });
+  await first.kv.put({ key: bytes("leased"), value: bytes("1") });
   // Reads go to the members until the proxy has established its session.
   await until(async () => {
-    await read(one);
+    await read(first);
     return (await member.client.kv.range({ key: bytes("leases/leased") })).count === 1;
   }, atIntervals);
   const before = await readsOf();
-  for (let n = 0; n < 10; n++) assert.equal(await read(one), "1");
+  for (let n = 0; n < 10; n++) assert.equal(await read(first), "1");
   assert.equal(await readsOf(), before);
   await other.kv.put({ key: bytes("leased"), value: bytes("2") });
-  assert.equal(await read(one), "2");
-  await one.kv.txn({ success: [{ requestPut: { key: bytes("leased"), value: bytes("3") } }] });
-  assert.deepEqual([await read(one), await read(other)], ["3", "3"]);
+  assert.equal(await read(first), "2");
+  await first.kv.txn({ success: [{ requestPut: { key: bytes("leased"), value: bytes("3") } }] });
+  assert.deepEqual([await read(first), await read(other)], ["3", "3"]);
   const { deleted } = await other.kv.deleteRange({
     key: bytes("lease"),
     rangeEnd: bytes("leasee"),
   });
   assert.equal(deleted, 1);
-  assert.equal((await one.kv.range({ key: bytes("leased") })).count, 0);
+  assert.equal((await first.kv.range({ key: bytes("leased") })).count, 0);
 });
 
 test("watches, leases and reads resume after a full outage", async () => {
   const ports = await freePorts();
   const start = (): Promise<MemberProcess> =>
     MemberProcess.start(OUR_ETCD, join(root, "m2"), ports);
-  let alone = await start();
-  const [client] = await proxyWith({ endpoints: [alone.endpoint] });
+  let single = await start();
+  const [client] = await proxyWith({ endpoints: [single.endpoint] });
   const { id } = await client.lease.leaseGrant({ ttl: 60 });
   const renewals = await client.lease.leaseKeepAlive();
   const watcher = client.watcher({ key: bytes("a") });
   const change = watcher.next();
   await watcher.created;
-  await alone.kill();
+  await single.kill();
   renewals.send({ id });
   const read = client.kv.range({ key: bytes("a") });
   const abandoned = client.kv.put({ key: bytes("b"), value: bytes("1") }, { timeoutMs: 100 });
   await assert.rejects(abandoned, { code: Code.DeadlineExceeded });
   // The proxy drops the abandoned put within 500 ms. Nothing outside the proxy shows when it has.
   await new Promise((resolve) => setTimeout(resolve, 1000));
-  alone = await start();
+  single = await start();
   assert.equal((await read).count, 0);
   assert.equal((await renewals.next())!.ttl, 60);
   renewals.cancel();
-  await alone.client.kv.put({ key: bytes("a"), value: bytes("2") });
+  await single.client.kv.put({ key: bytes("a"), value: bytes("2") });
   assert.equal(text((await change)!.events[0]!.kv!.value), "2");
   watcher.close();
-  assert.equal((await alone.client.kv.range({ key: bytes("b") })).count, 0);
-  await alone.stop();
+  assert.equal((await single.client.kv.range({ key: bytes("b") })).count, 0);
+  await single.stop();
 });
 
 test("--experimental-enable-grpc-logging logs requests and responses", async () => {
@@ -413,38 +413,38 @@ test("after a full outage, the gateway uses the first member that recovers", asy
 
 /** Starts a member with the user root. Authentication is not enabled yet. */
 async function memberWithRoot(name: string): Promise<MemberProcess> {
-  const guarded = await MemberProcess.start(OUR_ETCD, join(root, name), await freePorts());
-  after(() => guarded.stop());
-  await guarded.client.auth.userAdd({ name: "root", password: "words" });
-  await guarded.client.auth.userGrantRole({ user: "root", role: "root" });
-  return guarded;
+  const upstream = await MemberProcess.start(OUR_ETCD, join(root, name), await freePorts());
+  after(() => upstream.stop());
+  await upstream.client.auth.userAdd({ name: "root", password: "words" });
+  await upstream.client.auth.userGrantRole({ user: "root", role: "root" });
+  return upstream;
 }
 
 test("a proxy is healthy when its members require authentication", async () => {
-  const guarded = await memberWithRoot("healthy");
-  await guarded.client.auth.authEnable();
-  const [, address] = await proxyWith({ endpoints: [guarded.endpoint] });
+  const upstream = await memberWithRoot("healthy");
+  await upstream.client.auth.authEnable();
+  const [, address] = await proxyWith({ endpoints: [upstream.endpoint] });
   await until(async () => (await fetch(`http://${address}/health`)).ok, atIntervals);
 });
 
 test("after authentication is enabled, a leasing proxy serves nothing to unauthenticated clients", async () => {
-  const guarded = await memberWithRoot("leasing");
-  const [client] = await proxyWith({ endpoints: [guarded.endpoint], leasingPrefix: "leases/" });
+  const upstream = await memberWithRoot("leasing");
+  const [client] = await proxyWith({ endpoints: [upstream.endpoint], leasingPrefix: "leases/" });
   const [before, secret] = [{ key: bytes("before") }, { key: bytes("secret") }];
   await until(async () => {
     await client.kv.range(before);
-    return (await guarded.client.kv.range({ key: bytes("leases/before") })).count === 1;
+    return (await upstream.client.kv.range({ key: bytes("leases/before") })).count === 1;
   }, atIntervals);
-  await guarded.client.auth.authEnable();
+  await upstream.client.auth.authEnable();
   const { token } = await client.auth.authenticate({ name: "root", password: "words" });
   await client.kv.range(secret, { token });
   await assert.rejects(client.kv.range(secret), { message: /user name is empty/ });
-  const isRefused = (): Promise<boolean> =>
+  const isRejected = (): Promise<boolean> =>
     client.kv.range(before).then(
       () => false,
       () => true,
     );
-  await until(isRefused, atIntervals);
+  await until(isRejected, atIntervals);
 });
 
 test("a canceled watcher does not block progress notifications", async () => {
@@ -493,16 +493,16 @@ test("thousands of pipelined watch requests do not end the stream", async () => 
 });
 
 test("a proxied watch continues after its token has become invalid", async () => {
-  const guarded = await memberWithRoot("token");
-  await guarded.client.auth.authEnable();
+  const upstream = await memberWithRoot("token");
+  await upstream.client.auth.authEnable();
   const port = await freePort();
-  const link = await LinkProxy.listen(port, Number(guarded.endpoint.split(":").at(-1)));
+  const link = await LinkProxy.listen(port, Number(upstream.endpoint.split(":").at(-1)));
   const [, address] = await proxyWith({ endpoints: [`127.0.0.1:${port}`] });
   const login = { username: "root", password: "words" };
   const client = new Client({ endpoints: [address], ...login });
-  const direct = new Client({ endpoints: [guarded.endpoint], ...login });
+  const direct = new Client({ endpoints: [upstream.endpoint], ...login });
   after(() => {
-    for (const one of [client, direct, link]) one.close();
+    for (const each of [client, direct, link]) each.close();
   });
   const watcher = client.watcher({ key: bytes("k") });
   const change = watcher.next();

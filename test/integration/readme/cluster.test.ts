@@ -24,8 +24,8 @@ const started: ChildProcess[] = [];
 
 after(async () => {
   for (const child of started) {
-    const ended = new Promise((resolve) => child.once("exit", resolve));
-    if (child.kill("SIGTERM")) await ended;
+    const exited = new Promise((resolve) => child.once("exit", resolve));
+    if (child.kill("SIGTERM")) await exited;
   }
   rmSync(root, { recursive: true, force: true });
 });
@@ -40,23 +40,23 @@ test("the README's commands add a fourth member to its cluster", async () => {
   ]);
   const [add, run, promote] = readCommands(port);
   // A membership change is not idempotent, so the command must not time out before its response.
-  const patience = { ETCDCTL_COMMAND_TIMEOUT: "60s" };
-  const env = { ...process.env, ...patience, ETCDCTL_ENDPOINTS: `127.0.0.1:${port}` };
+  const timeout = { ETCDCTL_COMMAND_TIMEOUT: "60s" };
+  const env = { ...process.env, ...timeout, ETCDCTL_ENDPOINTS: `127.0.0.1:${port}` };
 
   const added = await retry(add!, env);
   // One ID in 16 has fewer than 16 digits, and etcdctl pads it with spaces.
   const [, id] = /^Member +(\w+) added as learner/.exec(added)!;
   start(join(repository, "bin", "etcd"), [...run!.slice(1), "--data-dir", join(root, "m4")]);
-  const promoteIt = promote!.map((word) => (word === "ID" ? id! : word));
-  assert.match(await retry(promoteIt, env), /promoted/);
+  const promoteWithId = promote!.map((word) => (word === "ID" ? id! : word));
+  assert.match(await retry(promoteWithId, env), /promoted/);
 });
 
 /** Returns the README's commands as argument lists, with the ports shifted to start at `port`. */
 function readCommands(port: number): string[][] {
   const page = readFileSync(join(repository, "docs/getting-started.md"), "utf8");
   const [, text] = /```sh\n([^`]*member add.*?)```/s.exec(page)!;
-  const moved = text!.replace(/127\.0\.0\.1:(\d+)/g, (_, shown) => {
-    return `127.0.0.1:${Number(shown) - FIRST_PORT + port}`;
+  const moved = text!.replace(/127\.0\.0\.1:(\d+)/g, (_, documented) => {
+    return `127.0.0.1:${Number(documented) - FIRST_PORT + port}`;
   });
   const lines = moved.replaceAll("\\\n", "").replace(/#.*/g, "").trim().split("\n");
   return lines.map((line) => line.trim().split(/\s+/));

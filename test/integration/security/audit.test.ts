@@ -13,33 +13,33 @@ import { isAdmitted } from "../../support/net/admission.ts";
 import { Authority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
-import { ServedProcess } from "./served-process.ts";
+import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-audit-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const authority = new Authority(root);
-const admin = authority.issue("root", { hosts: [] });
+const ca = new Authority(root);
+const admin = ca.issue("root", { hosts: [] });
 const SECRET = "secret-7";
 
 type Line = Readonly<Record<string, unknown>>;
 
 /** Starts a member that writes `audit.log`, makes some calls, stops it and returns the lines. */
 async function linesOf(use: (port: number, client: Client) => Promise<void>): Promise<Line[]> {
-  const server = authority.issue("server");
+  const server = ca.issue("server");
   const ports = await freePorts();
   const url = `https://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
   const path = join(root, "audit.log");
-  const member = await ServedProcess.start([
+  const member = await InProcessMember.start([
     ...["--data-dir", join(root, "data"), "--initial-cluster", `default=${peer}`],
     ...["--listen-client-urls", url, "--advertise-client-urls", url, "--unsafe-no-fsync"],
     ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
     ...["--cert-file", server.certFile, "--key-file", server.keyFile, "--bcrypt-cost", "4"],
-    ...["--client-cert-auth", "--trusted-ca-file", authority.certFile, "--audit-log", path],
+    ...["--client-cert-auth", "--trusted-ca-file", ca.certFile, "--audit-log", path],
   ]);
   const { cert, key } = admin;
-  const client = new Client({ endpoints: [url], tls: { ca: authority.cert, cert, key } });
+  const client = new Client({ endpoints: [url], tls: { ca: ca.cert, cert, key } });
   try {
     await use(ports.client, client);
   } finally {
@@ -57,8 +57,8 @@ async function linesOf(use: (port: number, client: Client) => Promise<void>): Pr
 
 function putOverJson(port: number, { cert, key }: Identity): Promise<void> {
   return new Promise((resolve, reject) => {
-    const where = { port, host: "127.0.0.1", path: "/v3/kv/put", method: "POST", agent: false };
-    const call = request({ ...where, ca: authority.cert, cert, key }, (response) => {
+    const target = { port, host: "127.0.0.1", path: "/v3/kv/put", method: "POST", agent: false };
+    const call = request({ ...target, ca: ca.cert, cert, key }, (response) => {
       response.resume().on("end", resolve);
     });
     call.on("error", reject);
@@ -94,7 +94,7 @@ test("audit records have the caller, keys and result, but no values or passwords
     watcher.close();
     await within(response, "the end of the watch");
     const foreign = new Authority(root, "foreign").issue("eve", { hosts: [] });
-    assert.equal(await isAdmitted({ kind: "http", number: port }, authority.cert, foreign), false);
+    assert.equal(await isAdmitted({ kind: "http", number: port }, ca.cert, foreign), false);
   });
 
   const find = (method: string, nth = 0): Line =>
@@ -112,8 +112,8 @@ test("audit records have the caller, keys and result, but no values or passwords
   assert.deepEqual([txn["user"], txn["certificate"], txn["code"]], ["root", "root", "OK"]);
   const ops = [{ request_put: { key: "k" } }, { request_range: { key: "k" } }];
   assert.deepEqual(txn["request"], { success: ops });
-  const refused = find("/Authenticate");
-  assert.deepEqual([refused["request"], refused["code"]], [{ name: "ann" }, "InvalidArgument"]);
+  const rejected = find("/Authenticate");
+  assert.deepEqual([rejected["request"], rejected["code"]], [{ name: "ann" }, "InvalidArgument"]);
   assert.equal(find("/Authenticate", 1)["code"], "OK");
   assert.deepEqual(find("/Put", 1)["request"], { key_base64: "/w==" });
   assert.deepEqual(find("Health/Check"), {});

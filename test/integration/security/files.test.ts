@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { freePorts } from "../../support/ports.ts";
-import { ServedProcess } from "./served-process.ts";
+import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-files-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -27,7 +27,7 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
   const dataDir = join(root, "data");
   const ports = await freePorts();
   const [client, peer] = [`https://127.0.0.1:${ports.client}`, `https://127.0.0.1:${ports.peer}`];
-  const member = await ServedProcess.start([
+  const member = await InProcessMember.start([
     ...["--data-dir", dataDir, "--auto-tls", "--peer-auto-tls", "--snapshot-count", "5"],
     ...["--listen-client-urls", client, "--advertise-client-urls", client],
     ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
@@ -63,7 +63,7 @@ test("a data directory that other users can read triggers etcd's warning", async
   }
   const ports = await freePorts();
   const [client, peer] = [`http://127.0.0.1:${ports.client}`, `http://127.0.0.1:${ports.peer}`];
-  const member = await ServedProcess.start([
+  const member = await InProcessMember.start([
     ...["--data-dir", dataDir, "--initial-cluster", `default=${peer}`],
     ...["--listen-client-urls", client, "--advertise-client-urls", client],
     ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],

@@ -21,16 +21,16 @@ const HOUR_MS = 3_600_000;
 /** Returns the most handshakes that start in one event-loop iteration while many are queued. */
 async function longestBurst(): Promise<number> {
   const queue = new HandshakeQueue(new SteppedClock());
-  let begun = 0;
-  const steps = { begin: () => begun++, refuse() {} };
+  let started = 0;
+  const steps = { begin: () => started++, refuse() {} };
   for (let count = 0; count < FLOOD; count++) {
     queue.ready(queue.add({ remoteAddress: "10.0.0.1" } as Socket, steps));
   }
-  let longest = begun;
-  while (begun < FLOOD) {
-    const before = begun;
+  let longest = started;
+  while (started < FLOOD) {
+    const before = started;
     await new Promise((resolve) => setImmediate(resolve));
-    longest = Math.max(longest, begun - before);
+    longest = Math.max(longest, started - before);
   }
   return longest;
 }
@@ -51,7 +51,7 @@ async function silentAfterAnHour(t: TestContext): Promise<number> {
   await target.until(() => target.server.connectionCount === FLOOD);
   target.clock.pass(HOUR_MS);
   // The clients see the closed connections only in a later event-loop iteration.
-  for (let turn = 0; turn < 1000 && closed < FLOOD; turn++) {
+  for (let iteration = 0; iteration < 1000 && closed < FLOOD; iteration++) {
     await new Promise((resolve) => setImmediate(resolve));
   }
   return target.server.connectionCount;

@@ -25,7 +25,7 @@ type Fields = readonly (readonly [string, string])[];
 const CONNECTION_BYTES = 20 * 1024;
 /** Compiled code and other one-time allocations. */
 const NOISE_BYTES = 512 * 1024;
-const OVERCHARGE_MAX = 8;
+const MAX_OVERCHARGE = 8;
 
 const HELLO = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
 
@@ -153,7 +153,7 @@ for (const [name, connections, build] of CASES) {
     t.diagnostic(report);
     const unchargedBytes = connections * CONNECTION_BYTES + NOISE_BYTES;
     assert.ok(measuredBytes <= held.usedBytes + unchargedBytes, report);
-    assert.ok(held.usedBytes <= OVERCHARGE_MAX * measuredBytes, report);
+    assert.ok(held.usedBytes <= MAX_OVERCHARGE * measuredBytes, report);
   });
 }
 

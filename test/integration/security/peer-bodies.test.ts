@@ -8,7 +8,7 @@ import { type Node, portOf, raw, startNode } from "../../support/net/peers.ts";
 
 const MIB = 1024 * 1024;
 /** Far above what any request needs, and quick to send. */
-const SENT_BYTES_MAX = 64 * MIB;
+const MAX_SENT_BYTES = 64 * MIB;
 
 let node: Node;
 before(async () => {
@@ -23,7 +23,7 @@ function flood(path: string): Promise<number> {
     const chunk = `${MIB.toString(16)}\r\n${"x".repeat(MIB)}\r\n`;
     let sentBytes = 0;
     const send = (): void => {
-      if (sentBytes >= SENT_BYTES_MAX || socket.destroyed) {
+      if (sentBytes >= MAX_SENT_BYTES || socket.destroyed) {
         socket.destroy();
         return;
       }
@@ -44,7 +44,7 @@ test("an oversized body is rejected, and an endless one is disconnected", async 
   assert.deepEqual([response.status, response.headers.connection], [400, "close"]);
   for (const path of ["/leases", "/leases/internal", "/members/hashkv"]) {
     const sentBytes = await flood(path);
-    assert.ok(sentBytes < SENT_BYTES_MAX, `${path} accepted ${sentBytes} bytes`);
+    assert.ok(sentBytes < MAX_SENT_BYTES, `${path} accepted ${sentBytes} bytes`);
   }
 });
 
@@ -53,10 +53,10 @@ test("the check detects a mutant without a limit", async (t) => {
   t.mock.method(
     RequestBodies.prototype,
     "read",
-    function (this: RequestBodies, ...parts: Parameters<typeof read>) {
-      const [exchange, , done] = parts;
+    function (this: RequestBodies, ...args: Parameters<typeof read>) {
+      const [exchange, , done] = args;
       read.call(this, exchange, Number.POSITIVE_INFINITY, done);
     },
   );
-  assert.equal(await flood("/leases"), SENT_BYTES_MAX);
+  assert.equal(await flood("/leases"), MAX_SENT_BYTES);
 });

@@ -10,27 +10,27 @@ import { TlsAcceptor } from "../../../src/net/tls/acceptor.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { Authority, type Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
-import { ServedProcess } from "./served-process.ts";
+import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-ports-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const authority = new Authority(root);
+const ca = new Authority(root);
 const foreign = new Authority(root, "foreign");
-const server = authority.issue("node1");
+const server = ca.issue("node1");
 /** Issued like kubeadm's: for client use only, without host names. */
-const healthcheck = authority.issue("healthcheck", { hosts: [], usages: ["clientAuth"] });
-const revoked = authority.issue("revoked", { hosts: [] });
-authority.revoke(revoked);
+const healthcheck = ca.issue("healthcheck", { hosts: [], usages: ["clientAuth"] });
+const revoked = ca.issue("revoked", { hosts: [] });
+ca.revoke(revoked);
 
 const clients: Readonly<Record<string, Identity | undefined>> = {
   healthcheck,
   anonymous: undefined,
   foreign: foreign.issue("foreign", { hosts: [] }),
   revoked,
-  expired: authority.issue("expired", { hosts: [], days: -1 }),
-  serverOnly: authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
-  wrongAddress: authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
+  expired: ca.issue("expired", { hosts: [], days: -1 }),
+  serverOnly: ca.issue("servers", { hosts: [], usages: ["serverAuth"] }),
+  wrongAddress: ca.issue("elsewhere", { hosts: ["10.1.2.3"] }),
 };
 
 interface Ports {
@@ -67,13 +67,13 @@ function flags(ports: Ports, more: readonly string[] = []): string[] {
     `--peer-cert-file=${server.certFile}`,
     "--peer-client-cert-auth=true",
     `--peer-key-file=${server.keyFile}`,
-    `--peer-trusted-ca-file=${authority.certFile}`,
+    `--peer-trusted-ca-file=${ca.certFile}`,
     "--snapshot-count=10000",
-    `--trusted-ca-file=${authority.certFile}`,
+    `--trusted-ca-file=${ca.certFile}`,
     "--watch-progress-notify-interval=5s",
     `--listen-client-http-urls=${url(ports.http)}`,
-    `--client-crl-file=${authority.crlFile}`,
-    `--peer-crl-file=${authority.crlFile}`,
+    `--client-crl-file=${ca.crlFile}`,
+    `--peer-crl-file=${ca.crlFile}`,
     ...more,
   ];
 }
@@ -85,14 +85,14 @@ async function admissions(ports: Ports): Promise<Record<string, string>> {
     const open: string[] = [];
     for (const [port, number] of Object.entries(ports)) {
       const kind = port === "client" ? "grpc" : "http";
-      if (await isAdmitted({ kind, number }, authority.cert, identity)) open.push(port);
+      if (await isAdmitted({ kind, number }, ca.cert, identity)) open.push(port);
     }
     found[name] = open.join(" ");
   }
   return found;
 }
 
-const WANTED: Readonly<Record<string, string>> = {
+const EXPECTED: Readonly<Record<string, string>> = {
   healthcheck: "client http metrics peer",
   anonymous: "",
   foreign: "",
@@ -105,9 +105,9 @@ const WANTED: Readonly<Record<string, string>> = {
 
 test("each port admits exactly the clients that it should", async () => {
   const ports = await freePorts();
-  const member = await ServedProcess.start(flags(ports));
+  const member = await InProcessMember.start(flags(ports));
   try {
-    assert.deepEqual(await admissions(ports), WANTED);
+    assert.deepEqual(await admissions(ports), EXPECTED);
   } finally {
     await member.stop();
   }
@@ -125,9 +125,9 @@ test("the check detects a mutant that uses the revocation list for one port only
     },
   );
   const ports = await freePorts();
-  const member = await ServedProcess.start(flags(ports));
+  const member = await InProcessMember.start(flags(ports));
   try {
-    assert.notDeepEqual(await admissions(ports), WANTED);
+    assert.notDeepEqual(await admissions(ports), EXPECTED);
   } finally {
     await member.stop();
   }

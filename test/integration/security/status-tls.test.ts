@@ -37,9 +37,9 @@ function as({ certFile, keyFile }: Identity): string[] {
 }
 
 function status(endpoint: string, ...flags: string[]): Promise<{ out: string; code: number }> {
-  const words = ["status", `--endpoints=${endpoint}`, ...flags];
+  const args = ["status", `--endpoints=${endpoint}`, ...flags];
   return new Promise((resolve) => {
-    execFile(programPath("etcdctl"), words, { env: BARE_ENVIRONMENT }, (error, out) => {
+    execFile(programPath("etcdctl"), args, { env: BARE_ENVIRONMENT }, (error, out) => {
       resolve({ out, code: Number(error?.code ?? 0) });
     });
   });

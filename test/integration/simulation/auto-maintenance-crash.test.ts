@@ -10,7 +10,7 @@ import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const ROUNDS = Number(process.env["AUTO_MAINTENANCE_CRASHES"] ?? 25);
-const LIMIT_MS = 600_000;
+const TIMEOUT_MS = 600_000;
 const OPTIONS = autoMaintenanceOptions(1 << 20);
 
 /** Writes until auto-maintenance has started. */
@@ -18,12 +18,12 @@ function fill(
   cluster: SmallCluster,
   member: Member,
   values: Map<string, string>,
-  at: number,
+  round: number,
 ): void {
   for (let i = 0; !member.maintenance.auto.isRunning; i++) {
     assert.ok(i < 10_000, "auto-maintenance never started");
     const key = `k${i % 40}`;
-    const value = `${at}.${i} `.padEnd(600, "v");
+    const value = `${round}.${i} `.padEnd(600, "v");
     cluster.put(member, key, value);
     assert.ok(cluster.awaitResponses());
     values.set(key, value);
@@ -34,7 +34,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
   const cluster = new SmallCluster(7, 1, OPTIONS);
   const random = cluster.world.random.fork("crashes");
   const values = new Map<string, string>();
-  const caught = new Map<string, number>();
+  const crashesByPhase = new Map<string, number>();
   let hashed = 0;
   let member = cluster.start(1);
   assert.ok(cluster.awaitReady());
@@ -44,8 +44,8 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     if (round % 2 === 1) cluster.world.runUntil(() => stateOf(member).inflight, 500);
     cluster.world.runFor(random.below(10) / (round % 2 === 0 ? 1 : 10));
     const { inflight, compacting } = stateOf(member);
-    const what = `${inflight ? "defragment" : ""}${compacting ? "compact" : ""}`;
-    caught.set(what, (caught.get(what) ?? 0) + 1);
+    const phase = `${inflight ? "defragment" : ""}${compacting ? "compact" : ""}`;
+    crashesByPhase.set(phase, (crashesByPhase.get(phase) ?? 0) + 1);
     const { revision, appliedIndex } = member.status;
     const expected = hashOf(member.state, revision).hash;
     // Only the process that compacted to a revision knows the hash of that revision.
@@ -59,22 +59,22 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
       [],
     );
     // The compaction is also a log entry, and determines which revisions are hashed.
-    assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, LIMIT_MS));
+    assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, TIMEOUT_MS));
     const { hash } = hashOf(member.state, revision);
     assert.ok(!isHashed || hash === expected, `round ${round}: HashKV changed`);
     let problems: string[] | undefined;
     member.backend.commit(() => {
       problems = member.backend.problems();
     });
-    assert.ok(cluster.world.runUntil(() => problems !== undefined, LIMIT_MS));
+    assert.ok(cluster.world.runUntil(() => problems !== undefined, TIMEOUT_MS));
     assert.deepEqual(problems, [], `round ${round}: invalid pages`);
     for (const [key, value] of values) {
       assert.equal(cluster.read(member, key)?.slice(0, 20), value.slice(0, 20));
     }
   }
   assert.ok(hashed > 0, "no hashes were compared");
-  assert.ok((caught.get("compact") ?? 0) > 0, "no crash hit a compaction");
-  assert.ok((caught.get("defragment") ?? 0) > 0, "no crash hit a defragmentation");
+  assert.ok((crashesByPhase.get("compact") ?? 0) > 0, "no crash hit a compaction");
+  assert.ok((crashesByPhase.get("defragment") ?? 0) > 0, "no crash hit a defragmentation");
   assert.deepEqual(cluster.failures, [], "a write was rejected");
 });
 

@@ -11,12 +11,12 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { actionsOf } from "./three-stories.ts";
+import { actionsOf } from "./growth-workload.ts";
 
 const MIB = 1024 ** 2;
 const HOUR_MS = 3600_000;
 const DAY_MS = 24 * HOUR_MS;
-const LIMIT_MS = 600_000;
+const TIMEOUT_MS = 600_000;
 const VALUE_BYTES = 600;
 const KEYS = 40;
 const OPTIONS = autoMaintenanceOptions(MIB);
@@ -44,7 +44,7 @@ function fill(cluster: SmallCluster, member: Member, count: number): void {
 }
 
 /** Checks that every member has a small, valid database and no NOSPACE alarm. */
-function assertCared(cluster: SmallCluster): void {
+function assertMaintained(cluster: SmallCluster): void {
   for (const member of cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
     assert.ok(member.backend.sizeBytes < MIB, `${member.backend.sizeBytes}`);
@@ -59,19 +59,19 @@ test("if the leader fails during an action, the next leader continues auto-maint
     const leader = awaitLeader(cluster);
     for (let i = 0; !leader.maintenance.auto.isRunning && i < 5000; i++) fill(cluster, leader, 1);
     if (leader.maintenance.auto.isRunning) caught++;
-    const at = cluster.numberOf(leader);
-    cluster.crash(at);
+    const node = cluster.numberOf(leader);
+    cluster.crash(node);
     const next = awaitLeader(cluster);
     assert.notEqual(next, leader);
     fill(cluster, next, 200);
-    cluster.start(at);
+    cluster.start(node);
     assert.ok(cluster.awaitEqual());
     cluster.world.runFor(HOUR_MS / 10);
   }
   assert.ok(caught >= 3, `only ${caught} crashes hit an action`);
   cluster.world.runFor(HOUR_MS);
   assert.deepEqual(cluster.failures, []);
-  assertCared(cluster);
+  assertMaintained(cluster);
   const { revision } = awaitLeader(cluster).status;
   const hashes = cluster.running.map(({ state }) => hashOf(state, revision));
   for (const hash of hashes) assert.deepEqual(hash, hashes[0]);
@@ -80,21 +80,21 @@ test("if the leader fails during an action, the next leader continues auto-maint
 test("a member that was down is defragmented after it restarts", () => {
   const cluster = startedCluster(32, 3);
   const leader = awaitLeader(cluster);
-  const away = cluster.running.find((member) => member !== leader)!;
-  const at = cluster.numberOf(away);
+  const absent = cluster.running.find((member) => member !== leader)!;
+  const node = cluster.numberOf(absent);
   fill(cluster, leader, 1000);
-  cluster.crash(at);
+  cluster.crash(node);
   for (let hour = 0; hour < 6; hour++) {
     fill(cluster, awaitLeader(cluster), 300);
     cluster.world.runFor(HOUR_MS);
   }
   const others = cluster.running;
   for (const member of others) assert.ok(actionsOf(member, "defragment") >= 1);
-  cluster.start(at);
+  cluster.start(node);
   assert.ok(cluster.awaitEqual());
   cluster.world.runFor(2 * HOUR_MS);
   assert.deepEqual(cluster.failures, []);
-  assertCared(cluster);
+  assertMaintained(cluster);
 });
 
 test("auto-maintenance and an operator's cron job do not interfere", () => {
@@ -102,17 +102,17 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
   const member = awaitLeader(cluster);
   const results: string[] = [];
   for (let hour = 0; hour < 24; hour++) {
-    for (let part = 0; part < 4; part++) {
+    for (let quarter = 0; quarter < 4; quarter++) {
       fill(cluster, member, 150);
       cluster.world.runFor(HOUR_MS / 4);
     }
     const body = encodeCompactionRequest({ revision: member.status.revision });
-    const note = (error: { message: string } | null): void => {
+    const record = (error: { message: string } | null): void => {
       results.push(error?.message ?? "done");
     };
-    const waiter = { fail: note, settle: note.bind(null, null) };
+    const waiter = { fail: record, settle: record.bind(null, null) };
     member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
-    member.backend.defragment(note);
+    member.backend.defragment(record);
     // Keep writing while both are in progress.
     fill(cluster, member, 300);
   }
@@ -122,7 +122,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
   const failed = member.maintenance.auto.events.filter(({ result }) => result.startsWith("failed"));
   assert.deepEqual(failed, []);
   assert.ok(actionsOf(member, "compact") >= 1);
-  assertCared(cluster);
+  assertMaintained(cluster);
 });
 
 /** Opens a watcher for all keys whose client has stopped reading. */
@@ -130,7 +130,7 @@ function stalledWatcher(member: Member) {
   const watcher = {
     heldFrom: member.status.revision + 1,
     responses: 0,
-    isCancelled: false,
+    isCanceled: false,
     /** The client reads again. */
     resume(): void {
       sink.queuedBytes = 0;
@@ -153,7 +153,7 @@ function stalledWatcher(member: Member) {
     },
   };
   const stream = member.watch.openStream(sink, () => {
-    watcher.isCancelled = true;
+    watcher.isCanceled = true;
   });
   member.watch.create(stream, { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 });
   sink.queuedBytes = 1e9;
@@ -170,17 +170,17 @@ test("a watcher that blocks compaction for days is reported and misses no events
   }
   cluster.world.runFor(3 * DAY_MS);
   const warnings = member.maintenance.auto.events.filter(({ action }) => action === "warn");
-  const wanted = new RegExp(`a watcher still needs history from revision ${watcher.heldFrom}`);
+  const expected = new RegExp(`a watcher still needs history from revision ${watcher.heldFrom}`);
   assert.ok(
-    warnings.length >= 3 && warnings.every(({ reason }) => wanted.test(reason)),
+    warnings.length >= 3 && warnings.every(({ reason }) => expected.test(reason)),
     `${warnings}`,
   );
   assert.ok(member.mvcc.compactRevision < watcher.heldFrom);
   watcher.resume();
   cluster.world.runFor(HOUR_MS);
-  assert.ok(watcher.responses > 0 && !watcher.isCancelled);
+  assert.ok(watcher.responses > 0 && !watcher.isCanceled);
   assert.equal(member.watch.lag().watchers, 0);
-  assertCared(cluster);
+  assertMaintained(cluster);
   assert.deepEqual(cluster.failures, []);
 });
 
@@ -195,28 +195,28 @@ test("a watcher that is stalled for days does not block writes", () => {
   assert.deepEqual(cluster.failures, []);
   watcher.resume();
   cluster.world.runFor(HOUR_MS);
-  assert.ok(watcher.isCancelled, "the watcher was not canceled");
-  assertCared(cluster);
+  assert.ok(watcher.isCanceled, "the watcher was not canceled");
+  assertMaintained(cluster);
 });
 
 test("if live data exceeds the quota, puts are rejected and a warning names the largest prefixes", () => {
   const cluster = startedCluster(35, 1);
   const member = awaitLeader(cluster);
-  for (let at = 0; at < 500; at++) cluster.put(member, `/big/${at}`, "v".repeat(VALUE_BYTES));
-  for (let at = 0; at < 100; at++) cluster.put(member, `/small/${at}`, "v".repeat(100));
+  for (let i = 0; i < 500; i++) cluster.put(member, `/big/${i}`, "v".repeat(VALUE_BYTES));
+  for (let i = 0; i < 100; i++) cluster.put(member, `/small/${i}`, "v".repeat(100));
   assert.ok(cluster.awaitResponses());
   cluster.crash(1);
-  const again = cluster.start(1, { quotaBackendBytes: MIB / 8 });
+  const restarted = cluster.start(1, { quotaBackendBytes: MIB / 8 });
   assert.ok(cluster.awaitReady());
   awaitLeader(cluster);
   // Wait until the replayed entries are on disk.
   cluster.world.runFor(1000);
-  cluster.put(again, "/big/more", "v");
+  cluster.put(restarted, "/big/more", "v");
   assert.ok(cluster.awaitResponses());
   assert.match(cluster.failures.at(-1)!, /database space exceeded/);
-  assert.ok(cluster.world.runUntil(() => again.maintenance.auto.events.length > 0, LIMIT_MS));
+  assert.ok(cluster.world.runUntil(() => restarted.maintenance.auto.events.length > 0, TIMEOUT_MS));
   cluster.world.runFor(HOUR_MS);
-  const warnings = again.maintenance.auto.events.filter(({ action }) => action === "warn");
+  const warnings = restarted.maintenance.auto.events.filter(({ action }) => action === "warn");
   assert.ok(warnings.length > 0);
   for (const { reason } of warnings) {
     assert.match(

@@ -46,7 +46,7 @@ function errorOfPage(member: Member, revision: number): string | undefined {
 
 /** Watches from the revision. The returned state shows whether the watcher was canceled. */
 function watchFrom(member: Member, startRevision: number) {
-  const state = { isCancelled: false, leave: (): void => member.watch.closeStream(stream) };
+  const state = { isCanceled: false, close: (): void => member.watch.closeStream(stream) };
   const sink = {
     buffer: new Uint8Array(0),
     queuedBytes: 0,
@@ -58,7 +58,7 @@ function watchFrom(member: Member, startRevision: number) {
     whenDrained(): void {},
   };
   const stream = member.watch.openStream(sink, () => {
-    state.isCancelled = true;
+    state.isCanceled = true;
   });
   const all = { from: "", to: undefined };
   member.watch.create(stream, { ...all, flags: 0, startRevision, id: 0 });
@@ -69,22 +69,22 @@ test("at 80% of the quota, a returned revision stays readable on every member fo
   const cluster = startedCluster(41, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   fillTo(cluster, 0.6);
-  const named = cluster.running.map((member) => ({ member, revision: member.status.revision }));
+  const returned = cluster.running.map((member) => ({ member, revision: member.status.revision }));
   fillTo(cluster, 0.8);
   for (let minute = 0; minute < 4; minute++) {
     cluster.world.runFor(MINUTE_MS);
-    for (const { member, revision } of named) {
+    for (const { member, revision } of returned) {
       assert.equal(errorOfPage(member, revision), undefined, `page after ${minute + 1} min`);
       const { state } = watchFrom(member, revision + 1);
       cluster.world.runFor(100);
-      assert.equal(state.isCancelled, false, `watch after ${minute + 1} min`);
-      state.leave();
+      assert.equal(state.isCanceled, false, `watch after ${minute + 1} min`);
+      state.close();
     }
   }
   cluster.world.runFor(15 * MINUTE_MS);
   for (const member of cluster.running) {
     assert.ok(
-      member.mvcc.compactRevision >= named[0]!.revision,
+      member.mvcc.compactRevision >= returned[0]!.revision,
       "the revision was never compacted",
     );
     assert.ok(usageOf(member) < 0.5);
@@ -101,11 +101,11 @@ test("a lagging watcher can resume from its revision after reconnecting", () => 
   sink.queuedBytes = 1e9;
   fillTo(cluster, 0.8);
   cluster.world.runFor(20 * MINUTE_MS);
-  state.leave();
+  state.close();
   cluster.world.runFor(MINUTE_MS);
-  const again = watchFrom(member!, next);
+  const resumed = watchFrom(member!, next);
   cluster.world.runFor(1000);
-  assert.equal(again.state.isCancelled, false);
+  assert.equal(resumed.state.isCanceled, false);
   cluster.world.runFor(20 * MINUTE_MS);
   assert.ok(
     member!.mvcc.compactRevision > next,
@@ -136,15 +136,15 @@ test("under a write flood, every member stays below 75% of the quota and keeps r
   const cluster = startedCluster(44, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   // The quota would be full in 100 seconds.
-  const named: number[] = [];
+  const returned: number[] = [];
   for (let i = 0; i < 3000; i++) {
     cluster.put(cluster.leader!, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));
     cluster.world.runFor(100);
-    named.push(cluster.leader!.status.revision);
+    returned.push(cluster.leader!.status.revision);
     for (const member of cluster.running) {
       assert.ok(usageOf(member) < 0.75, `${usageOf(member)} of the quota after ${i} puts`);
       assert.equal(
-        errorOfPage(member, named.at(-200) ?? 0),
+        errorOfPage(member, returned.at(-200) ?? 0),
         undefined,
         "the last 20 seconds were compacted",
       );

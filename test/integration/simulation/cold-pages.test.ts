@@ -15,25 +15,25 @@ import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { ServedMember } from "../../simulation/watch/served-member.ts";
 import { SimWorld } from "../../simulation/world.ts";
 
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
-const keyOf = (at: number): Buffer => Buffer.from(`key ${String(at).padStart(5, "0")}`);
-const largeBytes = (at: number): number => 10_000 + ((at * 7919) % 90_000);
-const summary = (one?: { key: Uint8Array; value: Uint8Array; modRevision: number }): string =>
-  one === undefined ? "none" : `${Buffer.from(one.key)} ${one.modRevision} ${crc32(one.value)}`;
+const keyOf = (i: number): Buffer => Buffer.from(`key ${String(i).padStart(5, "0")}`);
+const largeBytes = (i: number): number => 10_000 + ((i * 7919) % 90_000);
+const summary = (item?: { key: Uint8Array; value: Uint8Array; modRevision: number }): string =>
+  item === undefined ? "none" : `${Buffer.from(item.key)} ${item.modRevision} ${crc32(item.value)}`;
 
 /** A call whose transport pulls the response chunk by chunk. */
-class FlowCall extends FakeUnary {
+class PullCall extends FakeUnary {
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
-    const parts: Buffer[] = [];
-    let leftBytes = sizeBytes;
+    const chunks: Buffer[] = [];
+    let remainingBytes = sizeBytes;
     const take = (): void => {
-      parts.push(Buffer.from(source.next(150_000)));
-      leftBytes -= parts.at(-1)!.length;
-      if (leftBytes > 0) source.whenReady!(take);
+      chunks.push(Buffer.from(source.next(150_000)));
+      remainingBytes -= chunks.at(-1)!.length;
+      if (remainingBytes > 0) source.whenReady!(take);
       else {
         source.close();
-        this.buffer = Buffer.concat(parts);
+        this.buffer = Buffer.concat(chunks);
         this.send();
       }
     };
@@ -43,18 +43,18 @@ class FlowCall extends FakeUnary {
 }
 
 /** A member with two versions of each key. */
-class Bench {
+class Fixture {
   readonly world = new SimWorld(1);
   readonly machine = this.world.machine(1n);
   served = this.#start();
 
-  constructor(keys: number, sizeOf: (at: number) => number) {
+  constructor(keys: number, sizeOf: (i: number) => number) {
     // Disable the simulated OS page cache, so that every page misses once.
     this.machine.disk.cachedPages.has = () => false;
-    for (let at = 0; at < 2 * keys; at++) {
-      const put = { key: keyOf((at * 37) % keys), value: Buffer.alloc(sizeOf(at), `${at},`) };
+    for (let i = 0; i < 2 * keys; i++) {
+      const put = { key: keyOf((i * 37) % keys), value: Buffer.alloc(sizeOf(i), `${i},`) };
       const call = this.served.call(Paths.KV.Put, kv.encodePutRequest(put));
-      if (at % 20 === 19) this.until(() => call.isDone);
+      if (i % 20 === 19) this.until(() => call.isDone);
     }
   }
 
@@ -86,7 +86,7 @@ class Bench {
   }
 
   /** Returns a checksum of the response. */
-  ask(path: string, request: Uint8Array, call = new FakeUnary()): number {
+  call(path: string, request: Uint8Array, call = new FakeUnary()): number {
     this.served.call(path, request, call);
     this.until(() => call.isDone);
     assert.ifError(call.error);
@@ -95,32 +95,36 @@ class Bench {
 
   stream(request: kv.RangeRequestInit): unknown {
     const messages: Uint8Array[] = [];
-    const call = new FakeStream((one) => messages.push(one));
+    const call = new FakeStream((item) => messages.push(item));
     this.served.listen(Paths.KV.RangeStream, kv.encodeRangeRequest(request), call);
     this.until(() => call.hasEnded);
-    const parts = messages.map((one) => txn.decodeRangeStreamResponse(one).rangeResponse!);
-    return [parts.flatMap(({ kvs }) => kvs.map(summary)), parts.at(-1)!.count, parts.at(-1)!.more];
+    const chunks = messages.map((item) => txn.decodeRangeStreamResponse(item).rangeResponse!);
+    return [
+      chunks.flatMap(({ kvs }) => kvs.map(summary)),
+      chunks.at(-1)!.count,
+      chunks.at(-1)!.more,
+    ];
   }
 
   watch(startRevision: number, meanwhile = (): unknown => 0, keys = all): unknown {
     const messages: Uint8Array[] = [];
-    const call = new FakeStream((one) => messages.push(one));
+    const call = new FakeStream((item) => messages.push(item));
     const createRequest = { ...keys, startRevision, prevKv: true };
     const request = watch.encodeWatchRequest({ createRequest });
     this.served.open(Paths.Watch.Watch, call).onMessage(request, 0, request.length);
     this.until(() => messages.length > 0);
     meanwhile();
     this.until(() => this.served.member.watch.oldestNeeded() === Infinity);
-    const events = messages.flatMap((one) => watch.decodeWatchResponse(one).events);
-    return events.map((one) => `${summary(one.kv)} after ${summary(one.prevKv)}`);
+    const events = messages.flatMap((item) => watch.decodeWatchResponse(item).events);
+    return events.map((item) => `${summary(item.kv)} after ${summary(item.prevKv)}`);
   }
 
   compact(revision = this.served.member.status.revision): number {
-    return this.ask(Paths.KV.Compact, txn.encodeCompactionRequest({ revision, physical: true }));
+    return this.call(Paths.KV.Compact, txn.encodeCompactionRequest({ revision, physical: true }));
   }
 }
 
-function requestsOf(bench: Bench, keys: number): (() => unknown)[] {
+function requestsOf(fixture: Fixture, keys: number): (() => unknown)[] {
   const revision = 1.5 * keys;
   const ranges: kv.RangeRequestInit[] = [
     all,
@@ -129,9 +133,9 @@ function requestsOf(bench: Bench, keys: number): (() => unknown)[] {
     { ...all, limit: 9, sortTarget: kv.SortTarget.VALUE },
   ];
   const value = { target: txn.CompareTarget.VALUE, result: txn.CompareResult.GREATER };
-  const compare = [{ key: keyOf(5) }, all].map((one) => ({ ...one, ...value, value: all.key }));
+  const compare = [{ key: keyOf(5) }, all].map((item) => ({ ...item, ...value, value: all.key }));
   const reads = ranges.map((requestRange) => ({ requestRange })).reverse();
-  const put = (at: number) => ({ key: keyOf(at), prevKv: true, ignoreValue: true });
+  const put = (i: number) => ({ key: keyOf(i), prevKv: true, ignoreValue: true });
   const writes = [
     { requestPut: put(7) },
     { requestRange: { key: keyOf(8) } },
@@ -139,51 +143,56 @@ function requestsOf(bench: Bench, keys: number): (() => unknown)[] {
     { requestDeleteRange: { key: keyOf(10), rangeEnd: keyOf(15), prevKv: true } },
   ];
   const remove = (request: kv.DeleteRangeRequestInit) => () =>
-    bench.ask(Paths.KV.DeleteRange, kv.encodeDeleteRangeRequest(request));
-  const hashKv = () => bench.ask(Paths.Maintenance.HashKV, NOTHING);
-  const hash = () => bench.ask(Paths.Maintenance.Hash, NOTHING);
+    fixture.call(Paths.KV.DeleteRange, kv.encodeDeleteRangeRequest(request));
+  const hashKv = () => fixture.call(Paths.Maintenance.HashKV, EMPTY);
+  const hash = () => fixture.call(Paths.Maintenance.Hash, EMPTY);
   return [
     ...ranges.flatMap((range) => [
-      () => bench.ask(Paths.KV.Range, kv.encodeRangeRequest(range)),
-      () => bench.ask(Paths.KV.Range, kv.encodeRangeRequest(range), new FlowCall()),
-      () => bench.stream(range),
+      () => fixture.call(Paths.KV.Range, kv.encodeRangeRequest(range)),
+      () => fixture.call(Paths.KV.Range, kv.encodeRangeRequest(range), new PullCall()),
+      () => fixture.stream(range),
     ]),
-    () => bench.ask(Paths.KV.Txn, txn.encodeTxnRequest({ compare, success: reads })),
-    () => bench.ask(Paths.KV.Txn, txn.encodeTxnRequest({ success: writes })),
-    () => bench.ask(Paths.KV.Put, kv.encodePutRequest(put(1))),
+    () => fixture.call(Paths.KV.Txn, txn.encodeTxnRequest({ compare, success: reads })),
+    () => fixture.call(Paths.KV.Txn, txn.encodeTxnRequest({ success: writes })),
+    () => fixture.call(Paths.KV.Put, kv.encodePutRequest(put(1))),
     remove({ key: keyOf(2), prevKv: true }),
-    () => bench.watch(0, remove({ key: keyOf(16), rangeEnd: keyOf(20) })),
-    () => bench.watch(0, remove({ key: keyOf(25), rangeEnd: keyOf(keys - 10) })),
-    () => bench.watch(revision),
-    ...[hash, hashKv, () => bench.compact(revision), hashKv],
-    ...[() => bench.ask(Paths.Maintenance.Defragment, NOTHING), hash, () => bench.compact(), hash],
+    () => fixture.watch(0, remove({ key: keyOf(16), rangeEnd: keyOf(20) })),
+    () => fixture.watch(0, remove({ key: keyOf(25), rangeEnd: keyOf(keys - 10) })),
+    () => fixture.watch(revision),
+    ...[hash, hashKv, () => fixture.compact(revision), hashKv],
+    ...[
+      () => fixture.call(Paths.Maintenance.Defragment, EMPTY),
+      hash,
+      () => fixture.compact(),
+      hash,
+    ],
   ];
 }
 
 for (const [name, keys, sizeOf] of [
-  ["small values", 4200, (at: number) => 10 + (at % 90)],
+  ["small values", 4200, (i: number) => 10 + (i % 90)],
   ["large values", 40, largeBytes],
 ] as const) {
   test(`${name}: responses are the same with a cold page cache`, () => {
     const [warm, cold] = [false, true].map((isCold) => {
-      const bench = new Bench(keys, sizeOf);
-      return requestsOf(bench, keys).map((request) => {
-        bench.restart(isCold);
+      const fixture = new Fixture(keys, sizeOf);
+      return requestsOf(fixture, keys).map((request) => {
+        fixture.restart(isCold);
         const result = request();
-        assert.deepEqual(bench.served.member.backend.problems(), []);
+        assert.deepEqual(fixture.served.member.backend.problems(), []);
         return result;
       });
     });
-    for (const [at, result] of warm!.entries()) assert.deepEqual(cold![at], result, `step ${at}`);
+    for (const [i, result] of warm!.entries()) assert.deepEqual(cold![i], result, `step ${i}`);
   });
 }
 
 test("one step of HashKV, a watcher or a compaction reads at most a few megabytes", () => {
-  const bench = new Bench(60, () => 100_000);
-  bench.restart(false);
-  const { backend } = bench.served.member;
+  const fixture = new Fixture(60, () => 100_000);
+  fixture.restart(false);
+  const { backend } = fixture.served.member;
   const scan = backend.scanRecords.bind(backend);
-  let mostBytes = 0;
+  let maxBytes = 0;
   backend.scanRecords = (main, sub, visit, memory) => {
     let bytes = 0;
     const count: typeof visit = (...record) => {
@@ -191,68 +200,68 @@ test("one step of HashKV, a watcher or a compaction reads at most a few megabyte
       return visit(...record);
     };
     scan(main, sub, count, memory);
-    mostBytes = Math.max(mostBytes, bytes);
+    maxBytes = Math.max(maxBytes, bytes);
   };
   for (const request of [
-    () => bench.ask(Paths.Maintenance.HashKV, NOTHING),
-    () => bench.watch(1, undefined, { ...all, key: Buffer.from("other") }),
-    () => bench.compact(),
+    () => fixture.call(Paths.Maintenance.HashKV, EMPTY),
+    () => fixture.watch(1, undefined, { ...all, key: Buffer.from("other") }),
+    () => fixture.compact(),
   ]) {
-    mostBytes = 0;
+    maxBytes = 0;
     request();
-    assert.ok(mostBytes > 0 && mostBytes < 5e6, `${request}: ${mostBytes}`);
+    assert.ok(maxBytes > 0 && maxBytes < 5e6, `${request}: ${maxBytes}`);
   }
 });
 
 test("a compaction waits for a transaction that will read an old revision", () => {
-  const bench = new Bench(40, largeBytes);
-  bench.restart(true);
+  const fixture = new Fixture(40, largeBytes);
+  fixture.restart(true);
   const success = [0, 41].map((revision) => ({ requestRange: { ...all, revision } }));
-  const { backend } = bench.served.member;
+  const { backend } = fixture.served.member;
   const slowDisk = mock.method(backend, "afterPrefetch", () => {}, { times: 1 });
-  const call = bench.served.call(Paths.KV.Txn, txn.encodeTxnRequest({ success }));
-  bench.until(() => slowDisk.mock.callCount() > 0);
-  bench.ask(Paths.KV.Compact, txn.encodeCompactionRequest({ revision: 81 }));
-  bench.world.runFor(1000);
+  const call = fixture.served.call(Paths.KV.Txn, txn.encodeTxnRequest({ success }));
+  fixture.until(() => slowDisk.mock.callCount() > 0);
+  fixture.call(Paths.KV.Compact, txn.encodeCompactionRequest({ revision: 81 }));
+  fixture.world.runFor(1000);
   slowDisk.mock.calls[0]!.arguments[0]!();
-  bench.until(() => call.isDone);
+  fixture.until(() => call.isDone);
   assert.equal(txn.decodeTxnResponse(call.response!).responses[1]!.responseRange!.count, 40);
 });
 
 test("a range fails if a snapshot install revokes its revision while it is being sized", () => {
-  const bench = new Bench(40, largeBytes);
-  bench.restart(true);
+  const fixture = new Fixture(40, largeBytes);
+  fixture.restart(true);
   const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
-  const call = bench.served.call(Paths.KV.Range, request, new FlowCall());
-  for (const revoke of bench.served.member.mvcc.pins.revocable) revoke();
-  bench.until(() => call.isDone);
+  const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
+  for (const revoke of fixture.served.member.mvcc.pins.revocable) revoke();
+  fixture.until(() => call.isDone);
   assert.ok(call.error !== undefined);
 });
 
 test("a put does not wait behind the page fetches of earlier reads", () => {
-  const bench = new Bench(400, () => 4000);
-  bench.restart(true);
-  bench.machine.disk.writeMs = [10, 11];
-  const reads = Array.from({ length: 399 }, (_, at) =>
-    bench.served.call(Paths.KV.Range, kv.encodeRangeRequest({ key: keyOf(at), revision: 401 })),
+  const fixture = new Fixture(400, () => 4000);
+  fixture.restart(true);
+  fixture.machine.disk.writeMs = [10, 11];
+  const reads = Array.from({ length: 399 }, (_, i) =>
+    fixture.served.call(Paths.KV.Range, kv.encodeRangeRequest({ key: keyOf(i), revision: 401 })),
   );
-  bench.until(() => reads.some((call) => call.isDone));
-  const fetched = mock.method(bench.machine.disk.cachedPages, "add");
-  for (const at of [100, 200]) {
-    bench.ask(Paths.KV.Put, kv.encodePutRequest({ key: keyOf(at), prevKv: true }));
+  fixture.until(() => reads.some((call) => call.isDone));
+  const fetched = mock.method(fixture.machine.disk.cachedPages, "add");
+  for (const i of [100, 200]) {
+    fixture.call(Paths.KV.Put, kv.encodePutRequest({ key: keyOf(i), prevKv: true }));
   }
   const before = fetched.mock.callCount();
-  bench.until(() => reads.every((call) => call.isDone));
+  fixture.until(() => reads.every((call) => call.isDone));
   assert.ok(before < fetched.mock.callCount() / 2, `${before} of ${fetched.mock.callCount()}`);
 });
 
 test("Hash does not reread earlier pages after a cache miss", () => {
-  const bench = new Bench(40, largeBytes);
+  const fixture = new Fixture(40, largeBytes);
   const [hashKv, hash] = [Paths.Maintenance.HashKV, Paths.Maintenance.Hash].map((path) => {
-    bench.restart(true);
-    bench.machine.disk.waitedCount = 0;
-    bench.ask(path, NOTHING);
-    return bench.machine.disk.waitedCount;
+    fixture.restart(true);
+    fixture.machine.disk.waitedCount = 0;
+    fixture.call(path, EMPTY);
+    return fixture.machine.disk.waitedCount;
   });
   assert.ok(hash! < 2 * hashKv!, `${hash} reads, and ${hashKv} for HashKV`);
 });

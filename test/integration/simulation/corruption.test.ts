@@ -23,7 +23,7 @@ const TARGET = "<value 100>";
 /** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
 const LARGE = { readAtStartBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
 
-function filled(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
+function filledCluster(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
   const cluster = SmallCluster.started(1, size, { ...LARGE, ...options });
   cluster.put(cluster.leader!, "old", "<superseded>");
   cluster.put(cluster.leader!, "old", "new");
@@ -34,27 +34,27 @@ function filled(size: number, options: Partial<MemberOptions> = {}): SmallCluste
   return cluster;
 }
 
-const diskOf = (cluster: SmallCluster, at: number): SimDisk =>
-  cluster.world.machine(BigInt(at)).disk;
+const diskOf = (cluster: SmallCluster, node: number): SimDisk =>
+  cluster.world.machine(BigInt(node)).disk;
 const followerOf = (cluster: SmallCluster): number =>
   cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
 
-function assertRepaired(cluster: SmallCluster, at: number): void {
+function assertRepaired(cluster: SmallCluster, node: number): void {
   const isRepaired = (): boolean =>
-    diskOf(cluster, at).exists(`${DATABASE}.corrupted`) &&
-    !cluster.member(at).status.isQuarantined &&
-    cluster.member(at).scrubber.lastCompletedMs > 0;
+    diskOf(cluster, node).exists(`${DATABASE}.corrupted`) &&
+    !cluster.member(node).status.isQuarantined &&
+    cluster.member(node).scrubber.lastCompletedMs > 0;
   assert.ok(cluster.until(isRepaired), "the member was not repaired");
   assert.ok(cluster.awaitReady());
-  cluster.put(cluster.member(at), "after", "repair");
+  cluster.put(cluster.member(node), "after", "repair");
   assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
   assert.deepEqual(cluster.failures, []);
-  assert.equal(cluster.read(cluster.member(at), "key100"), valueFor(100));
+  assert.equal(cluster.read(cluster.member(node), "key100"), valueFor(100));
   assert.equal(new Set(cluster.running.map(({ state }) => hashOf(state, 0).hash)).size, 1);
   assert.deepEqual(cluster.leader!.status.alarms, []);
 }
 
-const DAMAGE: Record<string, (disk: SimDisk) => void> = {
+const CORRUPTIONS: Record<string, (disk: SimDisk) => void> = {
   "a flipped bit in a value": (disk) => flipBitIn(disk, TARGET, 1001),
   "a flipped bit in a key": (disk) => flipBitIn(disk, "key100", 4),
   "a flipped bit in history": (disk) => flipBitIn(disk, "<superseded>"),
@@ -63,101 +63,101 @@ const DAMAGE: Record<string, (disk: SimDisk) => void> = {
   "a zeroed page": (disk) => zeroPagesWith(disk, TARGET),
 };
 
-for (const [what, damage] of Object.entries(DAMAGE)) {
+for (const [kind, corrupt] of Object.entries(CORRUPTIONS)) {
   for (const hasIndex of [true, false]) {
-    test(`${what} is repaired after a restart ${hasIndex ? "with" : "without"} an index checkpoint`, () => {
-      const cluster = filled(3);
-      const at = followerOf(cluster);
-      const disk = diskOf(cluster, at);
-      cluster.stop(at);
-      damage(disk);
+    test(`${kind} is repaired after a restart ${hasIndex ? "with" : "without"} an index checkpoint`, () => {
+      const cluster = filledCluster(3);
+      const node = followerOf(cluster);
+      const disk = diskOf(cluster, node);
+      cluster.stop(node);
+      corrupt(disk);
       const indexes = disk.list("/data/member").filter((name) => name.includes("index"));
       assert.equal(indexes.length, 1);
       if (!hasIndex) disk.remove(`/data/member/${indexes[0]}`);
-      cluster.start(at);
-      assertRepaired(cluster, at);
+      cluster.start(node);
+      assertRepaired(cluster, node);
     });
   }
 }
 
 test("a leader that finds corruption in a scrub transfers leadership, and no write fails", () => {
-  const cluster = filled(3, { scrubIntervalMs: 5000 });
+  const cluster = filledCluster(3, { scrubIntervalMs: 5000 });
   const leader = cluster.leader!;
-  const at = cluster.numberOf(leader);
+  const node = cluster.numberOf(leader);
   const other = cluster.member(followerOf(cluster));
-  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), TARGET, 1001);
   assert.ok(cluster.until(() => leader.status.isQuarantined));
   const { term } = leader.status;
-  const beganMs = cluster.world.nowMs;
+  const startMs = cluster.world.nowMs;
   cluster.put(other, "during", "handover");
   assert.ok(cluster.awaitResponses());
-  assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
+  assert.ok(cluster.world.nowMs - startMs < leader.options.electionMs);
   assert.equal(other.status.term, term + 1);
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
 });
 
 test("a read of a corrupted value fails instead of returning it", () => {
-  const cluster = filled(3);
-  const at = followerOf(cluster);
-  flipBitIn(diskOf(cluster, at), TARGET, 1001);
-  assert.throws(() => cluster.read(cluster.member(at), "key100"), CorruptionError);
-  assert.ok(cluster.member(at).status.isQuarantined);
-  assertRepaired(cluster, at);
+  const cluster = filledCluster(3);
+  const node = followerOf(cluster);
+  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  assert.throws(() => cluster.read(cluster.member(node), "key100"), CorruptionError);
+  assert.ok(cluster.member(node).status.isQuarantined);
+  assertRepaired(cluster, node);
 });
 
 test("a corrupted leader sends no snapshot, even before a scrub has found the corruption", () => {
-  const cluster = filled(3);
+  const cluster = filledCluster(3);
   const lagging = followerOf(cluster);
-  const at = cluster.numberOf(cluster.leader!);
+  const node = cluster.numberOf(cluster.leader!);
   cluster.stop(lagging);
   cluster.putMany(cluster.leader!, 300, "more");
   assert.ok(cluster.awaitResponses());
-  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), TARGET, 1001);
   cluster.start(lagging);
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
   assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
 });
 
 test("a follower rejects a snapshot that was corrupted after the leader had verified it", () => {
-  const cluster = filled(3);
+  const cluster = filledCluster(3);
   const lagging = followerOf(cluster);
   cluster.stop(lagging);
   cluster.putMany(cluster.leader!, 300, "more");
   assert.ok(cluster.awaitResponses());
-  const at = cluster.numberOf(cluster.leader!);
+  const node = cluster.numberOf(cluster.leader!);
   const warnings: string[] = [];
   cluster.log = { ...silentLogger, warn: (_, fields) => warnings.push(`${fields?.["error"]}`) };
   const { backend } = cluster.leader!;
   const snapshot = backend.snapshot.bind(backend);
   backend.snapshot = (ready, failed) =>
     snapshot((database) => {
-      flipBitIn(diskOf(cluster, at), TARGET, 1001);
+      flipBitIn(diskOf(cluster, node), TARGET, 1001);
       ready(database);
     }, failed);
   cluster.start(lagging);
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
   assert.match(warnings.join("\n"), /checksum mismatch in keys and values/);
   assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
 });
 
 /** Returns a cluster with a member that stays quarantined, because no peer sends a snapshot. */
-function withQuarantined(): { cluster: SmallCluster; at: number; allowRepair: () => void } {
-  const cluster = filled(3);
-  const at = followerOf(cluster);
+function withQuarantined(): { cluster: SmallCluster; node: number; allowRepair: () => void } {
+  const cluster = filledCluster(3);
+  const node = followerOf(cluster);
   const backends = cluster.running.map(({ backend }) => backend);
   for (const backend of backends) backend.snapshot = (_, failed) => failed(new Error("not now"));
-  cluster.stop(at);
-  flipBitIn(diskOf(cluster, at), TARGET, 1001);
-  cluster.start(at);
-  assert.ok(cluster.until(() => cluster.member(at).repair !== undefined));
+  cluster.stop(node);
+  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  cluster.start(node);
+  assert.ok(cluster.until(() => cluster.member(node).repair !== undefined));
   const allowRepair = (): void => {
     for (const backend of backends) Reflect.deleteProperty(backend, "snapshot");
   };
-  return { cluster, at, allowRepair };
+  return { cluster, node, allowRepair };
 }
 
 test("a quarantined member votes and stores entries, but never leads", () => {
-  const { cluster, at, allowRepair } = withQuarantined();
+  const { cluster, node: at, allowRepair } = withQuarantined();
   cluster.world.runFor(1000);
   cluster.crash(cluster.numberOf(cluster.leader!));
   assert.ok(cluster.until(() => cluster.leader !== undefined));
@@ -173,9 +173,11 @@ test("a quarantined member votes and stores entries, but never leads", () => {
 });
 
 test("a stopping leader does not transfer leadership to a quarantined member", () => {
-  const { cluster, at } = withQuarantined();
+  const { cluster, node: at } = withQuarantined();
   const leader = cluster.leader!;
-  const healthy = [1, 2, 3].find((one) => one !== at && cluster.member(one) !== leader)!;
+  const healthy = [1, 2, 3].find(
+    (candidate) => candidate !== at && cluster.member(candidate) !== leader,
+  )!;
   // Make the quarantined member the one that has been connected longest.
   cluster.world.runFor(1000);
   cluster.stop(healthy);
@@ -183,14 +185,14 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
   cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
   cluster.world.runFor(15_000);
   assert.ok(cluster.member(at).status.isQuarantined);
-  const beganMs = cluster.world.nowMs;
+  const startMs = cluster.world.nowMs;
   cluster.stop(cluster.numberOf(leader));
-  assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
+  assert.ok(cluster.world.nowMs - startMs < leader.options.electionMs);
   assert.equal(cluster.leader, cluster.member(healthy));
 });
 
 test("the quarantine survives a power failure", () => {
-  const { cluster, at, allowRepair } = withQuarantined();
+  const { cluster, node: at, allowRepair } = withQuarantined();
   cluster.crash(at);
   assert.ok(cluster.start(at).status.isQuarantined);
   allowRepair();
@@ -198,7 +200,7 @@ test("the quarantine survives a power failure", () => {
 });
 
 test("--force-new-cluster is rejected on a quarantined member, which stays repairable", async () => {
-  const { cluster, at, allowRepair } = withQuarantined();
+  const { cluster, node: at, allowRepair } = withQuarantined();
   cluster.stop(at);
   await assert.rejects(force(cluster, at), /quarantined/);
   assert.ok(cluster.start(at).status.isQuarantined);
@@ -207,9 +209,9 @@ test("--force-new-cluster is rejected on a quarantined member, which stays repai
 });
 
 test("a quarantined member with the longest log is repaired without a leader", () => {
-  const { cluster, at, allowRepair } = withQuarantined();
+  const { cluster, node: at, allowRepair } = withQuarantined();
   const leader = cluster.numberOf(cluster.leader!);
-  const lagging = [1, 2, 3].find((one) => one !== at && one !== leader)!;
+  const lagging = [1, 2, 3].find((candidate) => candidate !== at && candidate !== leader)!;
   cluster.stop(lagging);
   cluster.put(cluster.leader!, "acknowledged", "by two");
   assert.ok(cluster.awaitResponses());
@@ -221,7 +223,7 @@ test("a quarantined member with the longest log is repaired without a leader", (
 });
 
 test("a .snap write that fails after shutdown does not stop the restarted member", (t) => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   // The next startup in the same process removes the temporary file that is still being written.
   const save = t.mock.method(DataDir.prototype, "saveSnapshot", () => {});
   cluster.putMany(cluster.leader!, 60, "more");
@@ -231,7 +233,7 @@ test("a .snap write that fails after shutdown does not stop the restarted member
 });
 
 test("canceling a snapshot stops its verification", (t) => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   const { backend } = cluster.member(1);
   const step = t.mock.method(Verification.prototype, "step");
   const unexpected = (): void => assert.fail("a canceled snapshot has no result");
@@ -243,9 +245,9 @@ test("canceling a snapshot stops its verification", (t) => {
 
 test("a restore with a revision bump causes no quarantine after a shutdown or a crash", () => {
   const cluster = new SmallCluster(1, 3, LARGE);
-  for (const at of [1, 2, 3]) {
-    const machine = cluster.world.machine(BigInt(at));
-    restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at), {
+  for (const node of [1, 2, 3]) {
+    const machine = cluster.world.machine(BigInt(node));
+    restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node), {
       bumpRevision: 1000,
     });
   }
@@ -259,7 +261,7 @@ test("a restore with a revision bump causes no quarantine after a shutdown or a 
   cluster.start(2);
   cluster.world.runFor(30_000);
   assert.equal(new Set(cluster.running.map(({ mvcc }) => mvcc.checksums.sum)).size, 1);
-  for (const at of [1, 2, 3]) assert.ok(!diskOf(cluster, at).exists(`${DATABASE}.corrupted`));
+  for (const node of [1, 2, 3]) assert.ok(!diskOf(cluster, node).exists(`${DATABASE}.corrupted`));
 });
 
 async function probe(member: Member, path: string): Promise<number> {
@@ -268,13 +270,13 @@ async function probe(member: Member, path: string): Promise<number> {
 }
 
 test("a quarantined member is live, but neither ready nor healthy", async () => {
-  const { cluster, at } = withQuarantined();
+  const { cluster, node: at } = withQuarantined();
   const statuses = ["/livez", "/readyz", "/health"].map((path) => probe(cluster.member(at), path));
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
 test("a corrupted single member stays quarantined and reports the remedy", () => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   cluster.stop(1);
   flipBitIn(diskOf(cluster, 1), TARGET, 1001);
   cluster.start(1);
@@ -284,7 +286,7 @@ test("a corrupted single member stays quarantined and reports the remedy", () =>
 });
 
 test("a single member does not start on a corrupted database, and leaves the file alone", () => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   const disk = diskOf(cluster, 1);
   cluster.stop(1);
   flipBitIn(disk, "LEASE_ID", 7);
@@ -294,7 +296,7 @@ test("a single member does not start on a corrupted database, and leaves the fil
 });
 
 test("shutdown writes no freelist, in which a flipped bit would go undetected", () => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   cluster.stop(1);
   const meta = readMetas(diskOf(cluster, 1).open(DATABASE, { mode: "read" }));
   assert.ok(meta.pageCount > 100);
@@ -302,7 +304,7 @@ test("shutdown writes no freelist, in which a flipped bit would go undetected", 
 });
 
 test("the scrub is rate-limited, reports its progress, and does not block a defragmentation", () => {
-  const cluster = filled(1);
+  const cluster = filledCluster(1);
   const member = cluster.member(1);
   const { scrubber, backend } = member;
   cluster.delete(member, "key", "kez");

@@ -16,7 +16,7 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 const QUOTA_BYTES = 1 << 20;
 /** How many times the clients fill the quota. */
 const FILLS = 8;
-const LIMIT_MS = 600_000;
+const TIMEOUT_MS = 600_000;
 /** NOSPACE must clear within this time after space becomes reclaimable. */
 const ALARM_MS = 5000;
 
@@ -45,35 +45,35 @@ function startedCluster(seed: number, size: number): SmallCluster {
 
 const hasAlarm = (member: Member): boolean => member.state.alarms.isActive(AlarmType.NOSPACE);
 
-FLOODS.forEach((flood, at) => {
+FLOODS.forEach((flood, i) => {
   const { members, writers, keys, valueBytes, slowSyncMs } = flood;
   test(`no write is rejected with ${writers} writers of ${valueBytes} bytes on ${members} members`, () => {
-    const cluster = startedCluster(51 + at, members);
+    const cluster = startedCluster(51 + i, members);
     if (slowSyncMs !== undefined) cluster.world.machine(1n).disk.syncMs = slowSyncMs;
     const puts = Math.ceil((FILLS * QUOTA_BYTES) / valueBytes);
     let sent = 0;
-    let answered = 0;
-    let fileMax = 0;
+    let completed = 0;
+    let maxFileBytes = 0;
     const write = (member: Member): void => {
       if (sent === puts) return;
       const value = `${sent} `.padEnd(valueBytes, "v");
       cluster.put(member, `/jobs/${sent++ % keys}`, value, () => {
-        answered++;
-        fileMax = Math.max(fileMax, member.backend.sizeBytes);
+        completed++;
+        maxFileBytes = Math.max(maxFileBytes, member.backend.sizeBytes);
         write(member);
       });
     };
     for (let writer = 0; writer < writers; writer++) {
       write(cluster.running[writer % members]!);
     }
-    const isOver = (): boolean => answered === puts || cluster.failures.length > 0;
+    const isDone = (): boolean => completed === puts || cluster.failures.length > 0;
     assert.ok(
-      cluster.world.runUntil(isOver, LIMIT_MS),
-      `only ${answered} of ${puts} puts completed`,
+      cluster.world.runUntil(isDone, TIMEOUT_MS),
+      `only ${completed} of ${puts} puts completed`,
     );
     assert.deepEqual(cluster.failures, []);
     assert.ok(!cluster.running.some(hasAlarm));
-    assert.ok(fileMax < 3 * QUOTA_BYTES, `the file had ${fileMax} bytes`);
+    assert.ok(maxFileBytes < 3 * QUOTA_BYTES, `the file had ${maxFileBytes} bytes`);
   });
 });
 
@@ -150,21 +150,27 @@ test("a backend that is slower than the WAL applies backpressure to writers", ()
   const cluster = SmallCluster.started(7, 3, { backendBatchLimit: limit });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   // A backend commit syncs twice, and a WAL write syncs once.
-  for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [20, 21];
-  let mostChanges = 0;
+  for (const i of [1n, 2n, 3n]) cluster.world.machine(i).disk.syncMs = [20, 21];
+  let maxUncommitted = 0;
   for (let round = 0; round < 10; round++) {
     cluster.putMany(cluster.leader!, 40 * limit);
     for (let ms = 0; ms < 50; ms++) {
       cluster.world.runFor(1);
       for (const { backend } of cluster.running) {
-        mostChanges = Math.max(mostChanges, backend.appliedIndex - backend.durableAppliedIndex);
+        maxUncommitted = Math.max(
+          maxUncommitted,
+          backend.appliedIndex - backend.durableAppliedIndex,
+        );
       }
     }
   }
   assert.ok(cluster.awaitResponses());
   assert.deepEqual(cluster.failures, []);
   // The open batch and the committing batch may each hold ten times the limit, plus one entry.
-  assert.ok(mostChanges > 10 * limit && mostChanges <= 2 * (10 * limit + 1), `${mostChanges}`);
+  assert.ok(
+    maxUncommitted > 10 * limit && maxUncommitted <= 2 * (10 * limit + 1),
+    `${maxUncommitted}`,
+  );
 });
 
 test("a put that exceeds the quota at apply time fails only after NOSPACE is raised", () => {
@@ -173,8 +179,8 @@ test("a put that exceeds the quota at apply time fails only after NOSPACE is rai
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });
   const seen: unknown[] = [];
-  const note = (error: unknown): void => void seen.push(error, follower.status.alarms.length > 0);
-  const waiter = { settle: ({ error }: ApplyOutcome) => note(error), fail: note };
+  const record = (error: unknown): void => void seen.push(error, follower.status.alarms.length > 0);
+  const waiter = { settle: ({ error }: ApplyOutcome) => record(error), fail: record };
   follower.proposals.propose(RequestField.Put, request, 0, request.length, waiter);
   assert.ok(cluster.until(() => seen.length > 0));
   assert.deepEqual(seen, [Errors.NoSpace, true]);

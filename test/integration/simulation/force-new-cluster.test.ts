@@ -9,9 +9,9 @@ import { urlOf } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 /** Forces a new cluster, and checks that the member is alone and has the acknowledged write. */
-async function assertGoesOnAlone(cluster: SmallCluster, at: number): Promise<void> {
-  await force(cluster, at);
-  const member = cluster.start(at);
+async function assertContinuesAlone(cluster: SmallCluster, node: number): Promise<void> {
+  await force(cluster, node);
+  const member = cluster.start(node);
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(member, "k"), "v");
   assert.deepEqual(
@@ -31,8 +31,8 @@ test("a single member keeps every acknowledged write, however often it is killed
     await force(cluster, 1);
     member = cluster.start(1);
     assert.ok(cluster.awaitReady());
-    for (let at = 0; at < 10; at++) {
-      assert.equal(cluster.read(member, `${kill}.${at}`), `value ${at}`);
+    for (let i = 0; i < 10; i++) {
+      assert.equal(cluster.read(member, `${kill}.${i}`), `value ${i}`);
     }
   }
 });
@@ -40,24 +40,24 @@ test("a single member keeps every acknowledged write, however often it is killed
 test("the remaining member of a cluster keeps the last acknowledged write", async () => {
   const cluster = SmallCluster.started(1, 3);
   const leader = cluster.leader!;
-  const at = cluster.numberOf(leader);
+  const node = cluster.numberOf(leader);
   cluster.put(leader, "k", "v");
   assert.ok(cluster.awaitResponses());
-  for (const one of [1, 2, 3]) cluster.kill(one);
-  await assertGoesOnAlone(cluster, at);
+  for (const peer of [1, 2, 3]) cluster.kill(peer);
+  await assertContinuesAlone(cluster, node);
 });
 
 test("an uncommitted removal of the remaining member is dropped", async () => {
   const cluster = SmallCluster.started(1, 3, { strictReconfigCheck: false });
   const leader = cluster.leader!;
-  const at = cluster.numberOf(leader);
+  const node = cluster.numberOf(leader);
   cluster.put(leader, "k", "v");
   assert.ok(cluster.awaitResponses());
-  cluster.world.network.isolate(BigInt(at));
+  cluster.world.network.isolate(BigInt(node));
   leader.membership.remove(leader.id, () => {});
   cluster.world.runFor(500);
-  for (const one of [1, 2, 3]) cluster.kill(one);
-  await assertGoesOnAlone(cluster, at);
+  for (const peer of [1, 2, 3]) cluster.kill(peer);
+  await assertContinuesAlone(cluster, node);
 });
 
 test("a WAL that is older than its database is rejected and left unchanged", async () => {
@@ -106,7 +106,7 @@ test("a member that was killed while installing its first snapshot can force a n
     if (joined.status.revision < 200) interruptedCount++;
     cluster.kill(1);
     cluster.kill(2);
-    await assertGoesOnAlone(cluster, 2);
+    await assertContinuesAlone(cluster, 2);
   }
   assert.ok(interruptedCount > 3);
 });
@@ -122,7 +122,7 @@ test("a surviving learner becomes the voter of the new cluster", async () => {
   cluster.kill(1);
   for (let start = 1; start <= 2; start++) {
     cluster.kill(2);
-    await assertGoesOnAlone(cluster, 2);
+    await assertContinuesAlone(cluster, 2);
   }
 });
 
@@ -156,7 +156,7 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   assert.ok(cluster.awaitReady());
   for (let count = 0; count < 20; count++) cluster.put(unknown, "k", "old");
   assert.ok(cluster.awaitResponses());
-  for (const at of [2, 3, 4]) cluster.kill(at);
+  for (const node of [2, 3, 4]) cluster.kill(node);
 
   await force(cluster, 1);
   const survivor = cluster.start(1);
@@ -167,11 +167,13 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   // The old side elects a leader with a higher term. The survivor has not removed m4, because it
   // never knew of it.
   cluster.world.network.isolate(1n);
-  for (const at of [2, 3, 4]) cluster.start(at);
+  for (const node of [2, 3, 4]) cluster.start(node);
   for (let election = 0; cluster.member(4).status.raftStatus().role !== "leader"; election++) {
     assert.ok(election < 20, "m4 never became the leader");
     assert.ok(cluster.awaitReady());
-    const leader = [2, 3].find((at) => cluster.member(at).status.raftStatus().role === "leader");
+    const leader = [2, 3].find(
+      (node) => cluster.member(node).status.raftStatus().role === "leader",
+    );
     if (leader !== undefined) {
       cluster.kill(leader);
       cluster.start(leader);

@@ -7,10 +7,10 @@ import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
-function restore(cluster: SmallCluster, at: number): void {
-  const machine = cluster.world.machine(BigInt(at));
+function restore(cluster: SmallCluster, node: number): void {
+  const machine = cluster.world.machine(BigInt(node));
   for (const path of ["/data", "/snapshot.db"]) machine.disk.remove(path);
-  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at));
+  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node));
 }
 
 function put(cluster: SmallCluster, value: string): void {
@@ -23,13 +23,13 @@ function put(cluster: SmallCluster, value: string): void {
 /** Returns a stopped cluster with a higher term and a longer log than a restored one has. */
 function previousIncarnation(seed: number, isRestored: boolean): SmallCluster {
   const cluster = new SmallCluster(seed, 3);
-  if (isRestored) for (const at of [1, 2, 3]) restore(cluster, at);
+  if (isRestored) for (const node of [1, 2, 3]) restore(cluster, node);
   for (let term = 0; term < 4; term++) {
     cluster.startAll();
     assert.ok(cluster.awaitReady());
     for (let count = 0; count < 5; count++) put(cluster, "old");
     cluster.world.runFor(6000);
-    for (const at of [1, 2, 3]) cluster.kill(at);
+    for (const node of [1, 2, 3]) cluster.kill(node);
   }
   return cluster;
 }
@@ -43,8 +43,8 @@ for (const [isRestored, title] of [
       const cluster = previousIncarnation(seed, isRestored);
       const warnings: string[] = [];
       cluster.log = { ...silentLogger, warn: (message) => warnings.push(message) };
-      for (const at of [1, 2]) restore(cluster, at);
-      for (const at of [1, 2]) cluster.start(at);
+      for (const node of [1, 2]) restore(cluster, node);
+      for (const node of [1, 2]) cluster.start(node);
       assert.ok(cluster.awaitReady());
       put(cluster, "new");
       cluster.start(3);
@@ -58,7 +58,7 @@ for (const [isRestored, title] of [
       cluster.start(2);
       cluster.world.runFor(12_000);
 
-      const values = [1, 2, 3].map((at) => cluster.read(cluster.member(at), "k"));
+      const values = [1, 2, 3].map((node) => cluster.read(cluster.member(node), "k"));
       assert.deepEqual(values, ["new", "new", "old"], `seed ${seed}`);
       put(cluster, "newer");
       assert.ok(warnings.some((message) => message.includes("previous incarnation")));
@@ -69,13 +69,13 @@ for (const [isRestored, title] of [
 test("restored members do not contact an old member with another ID, which could stop them", () => {
   const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
   const { membership, members, clusterId } = cluster.member(2);
-  for (const at of [3, 1]) {
-    const { id } = cluster.member(at);
+  for (const node of [3, 1]) {
+    const { id } = cluster.member(node);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
     membership.remove(id, () => {});
     cluster.world.runFor(5000);
     assert.ok(members.isRemoved(id));
-    cluster.kill(at);
+    cluster.kill(node);
   }
   // m3's URL now belongs to a member whose ID differs from the one that a restore assigns.
   let memberId = 0n;
@@ -87,10 +87,10 @@ test("restored members do not contact an old member with another ID, which could
   cluster.start(3, { joined: { memberId, clusterId, members: members.all() } });
   assert.ok(cluster.awaitReady());
   cluster.world.runFor(6000);
-  for (const at of [2, 3]) cluster.kill(at);
+  for (const node of [2, 3]) cluster.kill(node);
 
-  for (const at of [1, 2]) restore(cluster, at);
-  const restored = [1, 2].map((at) => cluster.start(at));
+  for (const node of [1, 2]) restore(cluster, node);
+  const restored = [1, 2].map((node) => cluster.start(node));
   assert.ok(cluster.awaitReady());
   const recipients = new Set<bigint>();
   cluster.world.network.onSent = ({ from, to }) => {
@@ -105,8 +105,8 @@ test("restored members do not contact an old member with another ID, which could
 
 test("a member that is restored late joins, even while another member is down", () => {
   const cluster = previousIncarnation(3, false);
-  for (const at of [1, 2, 3]) restore(cluster, at);
-  for (const at of [1, 2]) cluster.start(at);
+  for (const node of [1, 2, 3]) restore(cluster, node);
+  for (const node of [1, 2]) cluster.start(node);
   assert.ok(cluster.awaitReady());
   cluster.kill(1);
   cluster.start(3);

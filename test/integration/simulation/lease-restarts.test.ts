@@ -21,18 +21,18 @@ for (const size of [1, 3]) {
       for (let restart = 0; restart < RESTARTS; restart++) {
         cluster.world.runFor(RESTART_EVERY_MS);
         const { leader } = cluster;
-        const askedMs = cluster.world.nowMs;
+        const requestedMs = cluster.world.nowMs;
         leader?.leaseClock.renew(2n, {
           renewed: (ttl) => {
-            if (ttl > 0) renewedMs = askedMs;
+            if (ttl > 0) renewedMs = requestedMs;
           },
           notPrimary: () => {},
         });
         cluster.world.runFor(100);
         assert.ok(has(2n) || cluster.world.nowMs - renewedMs > TTL_SECONDS * 1000);
-        for (let at = 1; at <= size; at++) {
-          if (restart % 2 === 0) cluster.kill(at);
-          else cluster.crash(at);
+        for (let node = 1; node <= size; node++) {
+          if (restart % 2 === 0) cluster.kill(node);
+          else cluster.crash(node);
         }
         cluster.startAll();
         assert.ok(cluster.awaitReady());

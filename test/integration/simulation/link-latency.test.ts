@@ -81,7 +81,7 @@ function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: b
   return paths;
 }
 
-for (const [where, requestsMax] of [
+for (const [where, maxRequests] of [
   ["the leader", 0],
   ["a follower", 50],
   ["a follower of an etcd leader", 10_010],
@@ -102,7 +102,7 @@ for (const [where, requestsMax] of [
       responses,
       ids.map((id) => `${id}:${id > 0n ? TTL_SECONDS : 0}`),
     );
-    assert.ok(requests.length <= requestsMax, `${requests.length} requests to the leader`);
+    assert.ok(requests.length <= maxRequests, `${requests.length} requests to the leader`);
     assert.deepEqual([call.hasEnded, call.heldBytes], [true, 0]);
   });
 }
@@ -113,14 +113,17 @@ test("no renewed lease expires when the leader fails", () => {
   const streams = cluster.running.filter((member) => member !== leader).map(openKeepAlive);
   const rounds = 7;
   for (let round = 0; round < rounds; round++) {
-    for (const [at, { renew }] of streams.entries()) renew(ids.slice(500 * at, 500 * (at + 1)));
+    for (const [i, { renew }] of streams.entries()) renew(ids.slice(500 * i, 500 * (i + 1)));
     if (round === 1) cluster.crash(cluster.numberOf(leader));
     // Renewing after more than half the TTL makes each renewal reset a checkpoint in the log.
     cluster.world.runFor(round === 3 ? 6000 : 3333);
   }
   for (const { call, responses } of streams) {
     assert.equal(call.error, undefined);
-    assert.equal(responses.filter((one) => one.endsWith(`:${TTL_SECONDS}`)).length, 500 * rounds);
+    assert.equal(
+      responses.filter((response) => response.endsWith(`:${TTL_SECONDS}`)).length,
+      500 * rounds,
+    );
   }
   assert.equal(follower.state.leases.count, ids.length);
 });
@@ -139,19 +142,19 @@ test("a client that retries pending keepalives does not overload a slow etcd lea
   const { call, responses, renew } = openKeepAlive(follower);
   // Like etcd's Go client, retry every pending keepalive twice a second.
   let sentCount = 0;
-  for (let left = ids; left.length > 0 && call.error === undefined; ) {
-    renew(left);
-    sentCount += left.length;
+  for (let pending = ids; pending.length > 0 && call.error === undefined; ) {
+    renew(pending);
+    sentCount += pending.length;
     cluster.world.runFor(500);
-    const answered = new Set(responses.map((one) => BigInt(one.split(":")[0]!)));
-    left = left.filter((id) => !answered.has(id));
+    const renewed = new Set(responses.map((response) => BigInt(response.split(":")[0]!)));
+    pending = pending.filter((id) => !renewed.has(id));
   }
   assert.ok(
     cluster.until(() => responses.length === sentCount),
     call.error?.message,
   );
   assert.deepEqual(
-    responses.filter((one) => one.endsWith(":0")),
+    responses.filter((response) => response.endsWith(":0")),
     [],
   );
   assert.ok(

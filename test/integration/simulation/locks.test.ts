@@ -35,14 +35,14 @@ const PAUSE_MS = 20_000;
 /** Shorter than a request's timeout. */
 const SHORT_PAUSE_MS = 6500;
 
-interface Started {
+interface Fixture {
   readonly cluster: SmallCluster;
   readonly leader: Member;
   readonly follower: Member;
   readonly api: ReadonlyMap<Member, MethodTable>;
 }
 
-function start(seed: number): Started {
+function start(seed: number): Fixture {
   const cluster = SmallCluster.started(seed, 3);
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
@@ -52,18 +52,18 @@ function start(seed: number): Started {
   return { cluster, leader, follower, api };
 }
 
-function pause({ cluster }: Started, member: Member, durationMs = PAUSE_MS): void {
+function pause({ cluster }: Fixture, member: Member, durationMs = PAUSE_MS): void {
   cluster.world.machine(BigInt(cluster.numberOf(member))).pause(durationMs);
 }
 
 /** Writes enough that a member needs several event-loop iterations to catch up. */
-function fill({ cluster, leader }: Started): void {
-  for (let at = 0; at < 100; at++) cluster.put(leader, `big${at}`, "x".repeat(20_000));
+function fill({ cluster, leader }: Fixture): void {
+  for (let i = 0; i < 100; i++) cluster.put(leader, `big${i}`, "x".repeat(20_000));
   assert.ok(cluster.awaitResponses());
 }
 
 /** Calls a method and returns an array that will receive its response. */
-function ask({ api }: Started, member: Member, path: string, request: Uint8Array): Result[] {
+function invoke({ api }: Fixture, member: Member, path: string, request: Uint8Array): Result[] {
   const responses: Result[] = [];
   const method = api.get(member)!.get(path);
   assert.ok(method?.kind === "unary");
@@ -94,8 +94,8 @@ function granted(responses: readonly Result[]): Uint8Array {
 for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
   test(`${name}: a follower paused while waiting does not grant what another client holds`, () => {
     for (const seed of SEEDS) {
-      const started = start(seed);
-      const { cluster, leader, follower } = started;
+      const fixture = start(seed);
+      const { cluster, leader, follower } = fixture;
       for (const [id, ttl] of [
         [1n, 600],
         [2n, 5],
@@ -104,17 +104,17 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
         cluster.grant(leader, id, ttl);
       }
       assert.ok(cluster.awaitResponses());
-      const first = ask(started, leader, path, request(1n));
+      const first = invoke(fixture, leader, path, request(1n));
       assert.ok(cluster.until(() => first.length > 0));
-      const waiting = ask(started, follower, path, request(2n));
+      const waiting = invoke(fixture, follower, path, request(2n));
       cluster.world.runFor(1000);
       assert.equal(waiting.length, 0);
-      pause(started, follower);
+      pause(fixture, follower);
       const key = keyIn(granted(first));
-      ask(started, leader, Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
-      fill(started);
+      invoke(fixture, leader, Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
+      fill(fixture);
       assert.ok(cluster.until(() => leader.state.leases.find(2n) === undefined));
-      const next = ask(started, leader, path, request(3n));
+      const next = invoke(fixture, leader, path, request(3n));
       assert.ok(cluster.until(() => next.length > 0));
       granted(next);
       assert.ok(cluster.until(() => waiting.length > 0));
@@ -125,18 +125,18 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
 
   test(`${name}: a follower paused while proposing does not grant an expired key`, () => {
     for (const seed of SEEDS) {
-      const started = start(seed);
-      const { cluster, leader, follower } = started;
+      const fixture = start(seed);
+      const { cluster, leader, follower } = fixture;
       cluster.grant(leader, 2n, 2);
       cluster.grant(leader, 3n, 600);
       assert.ok(cluster.awaitResponses());
-      const early = ask(started, follower, path, request(2n));
+      const early = invoke(fixture, follower, path, request(2n));
       assert.ok(cluster.until(() => leader.status.revision > 1));
       assert.equal(early.length, 0);
-      pause(started, follower, SHORT_PAUSE_MS);
-      fill(started);
+      pause(fixture, follower, SHORT_PAUSE_MS);
+      fill(fixture);
       assert.ok(cluster.until(() => leader.state.leases.find(2n) === undefined));
-      const next = ask(started, leader, path, request(3n));
+      const next = invoke(fixture, leader, path, request(3n));
       assert.ok(cluster.until(() => next.length > 0));
       granted(next);
       assert.ok(cluster.until(() => early.length > 0));
@@ -151,37 +151,37 @@ for (const [role, ttl] of [
 ] as const) {
   test(`a keepalive's TTL is valid from its response on, even if the ${role} was paused`, () => {
     for (const seed of SEEDS) {
-      const started = start(seed);
-      const { cluster, api } = started;
-      const member = started[role];
-      const others = cluster.running.filter((one) => one !== member);
+      const fixture = start(seed);
+      const { cluster, api } = fixture;
+      const member = fixture[role];
+      const others = cluster.running.filter((peer) => peer !== member);
       cluster.grant(member, 1n, ttl);
       assert.ok(cluster.awaitResponses());
       cluster.world.network.faults = { ...NO_FAULTS, delayMs: [1, 1] };
       const method = api.get(member)!.get(Paths.Lease.LeaseKeepAlive);
       assert.ok(method?.kind === "bidi-stream");
       const ttls: number[] = [];
-      const take = (bytes: Uint8Array): void => {
+      const onResponse = (bytes: Uint8Array): void => {
         ttls.push(decodeLeaseKeepAliveResponse(bytes).ttl);
       };
-      const call = new FakeStream(take, {}, "root");
+      const call = new FakeStream(onResponse, {}, "root");
       const body = encodeLeaseKeepAliveRequest({ id: 1n });
       method.open(call).onMessage(body, 0, body.length);
       // The request has reached the peers. Their response arrives during the pause, and their later
       // messages arrive after it.
       cluster.world.runFor(1.5);
       assert.deepEqual(ttls, []);
-      pause(started, member, SHORT_PAUSE_MS);
+      pause(fixture, member, SHORT_PAUSE_MS);
       cluster.world.runFor(1);
       for (const other of role === "leader" ? others : []) {
-        const [from, to] = [other, member].map((one) => BigInt(cluster.numberOf(one)));
+        const [from, to] = [other, member].map((peer) => BigInt(cluster.numberOf(peer)));
         cluster.world.network.clog(from!, to!, SHORT_PAUSE_MS, SHORT_PAUSE_MS);
       }
       cluster.world.runFor(SHORT_PAUSE_MS - 2);
       assert.ok(cluster.until(() => ttls.length > 0 || call.error !== undefined));
       cluster.world.runFor((ttls[0] ?? 0) * 1000 - 100);
-      const lives = others.every(({ state }) => state.leases.find(1n) !== undefined);
-      assert.ok(lives || (ttls[0] ?? 0) === 0, `seed ${seed}: the lease expired early`);
+      const isAlive = others.every(({ state }) => state.leases.find(1n) !== undefined);
+      assert.ok(isAlive || (ttls[0] ?? 0) === 0, `seed ${seed}: the lease expired early`);
     }
   });
 }

@@ -20,22 +20,22 @@ import { memberOptions } from "../../simulation/member-options.ts";
 import { PowerLoss } from "../../simulation/sim-disk.ts";
 import { SimWorld } from "../../simulation/world.ts";
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const WRITES = 150;
 const COMPACT_AT = 120;
 const DATABASE = "/data/member/snap";
 
 type Work = "compaction" | "defragmentation" | "both" | "startup";
 
-const options = (different: Partial<MemberOptions> = {}): MemberOptions =>
-  memberOptions({ backendBatchLimit: 25, compactionBatchLimit: 20, ...different });
+const options = (overrides: Partial<MemberOptions> = {}): MemberOptions =>
+  memberOptions({ backendBatchLimit: 25, compactionBatchLimit: 20, ...overrides });
 
-function begin(world: SimWorld, io: World, given: MemberOptions): Member {
+function startMember(world: SimWorld, io: World, config: MemberOptions): Member {
   let isReady = false;
   const member = createMember({
     world: io,
     log: silentLogger,
-    options: given,
+    options: config,
     onFatal: () => {},
     onAnswered: () => {},
     onReady: () => {
@@ -43,12 +43,12 @@ function begin(world: SimWorld, io: World, given: MemberOptions): Member {
     },
   });
   member.start();
-  assert.ok(world.runUntil(() => isReady, LIMIT_MS));
+  assert.ok(world.runUntil(() => isReady, TIMEOUT_MS));
   return member;
 }
 
 /** Proposes a request and waits for the outcome. */
-function ask(world: SimWorld, member: Member, field: number, body: Uint8Array): void {
+function propose(world: SimWorld, member: Member, field: number, body: Uint8Array): void {
   let isDone = false;
   member.proposals.propose(field, body, 0, body.length, {
     settle: () => {
@@ -56,37 +56,37 @@ function ask(world: SimWorld, member: Member, field: number, body: Uint8Array): 
     },
     fail: (error) => assert.fail(error.message),
   });
-  assert.ok(world.runUntil(() => isDone, LIMIT_MS));
+  assert.ok(world.runUntil(() => isDone, TIMEOUT_MS));
 }
 
 /** Writes every case that compaction handles: overwritten, deleted and recreated keys. */
 function write(world: SimWorld, member: Member): void {
-  for (let at = 1; at < WRITES; at++) {
-    const key = Buffer.from(`key ${at % 17}`);
-    if (at % 23 === 0) {
-      ask(world, member, RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
+  for (let i = 1; i < WRITES; i++) {
+    const key = Buffer.from(`key ${i % 17}`);
+    if (i % 23 === 0) {
+      propose(world, member, RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
     } else {
-      const value = Buffer.alloc((at * 37) % 700, at);
-      ask(world, member, RequestField.Put, encodePutRequest({ key, value }));
+      const value = Buffer.alloc((i * 37) % 700, i);
+      propose(world, member, RequestField.Put, encodePutRequest({ key, value }));
     }
   }
 }
 
 function compact(world: SimWorld, member: Member): void {
   const body = encodeCompactionRequest({ revision: COMPACT_AT });
-  ask(world, member, RequestField.Compaction, body);
+  propose(world, member, RequestField.Compaction, body);
 }
 
 function isIdle(member: Member): boolean {
   return member.state.compaction.current === undefined;
 }
 
-function settled(world: SimWorld, member: Member): void {
-  assert.ok(world.runUntil(() => isIdle(member), LIMIT_MS));
+function awaitIdle(world: SimWorld, member: Member): void {
+  assert.ok(world.runUntil(() => isIdle(member), TIMEOUT_MS));
 }
 
 /** Summarizes the store in one line. */
-function fingerprint(member: Member): string {
+function summary(member: Member): string {
   const hash = hashOf(member.state, member.status.revision);
   return `${member.status.revision} ${hash.compactRevision} ${hash.hash} ${member.mvcc.index.liveCount}`;
 }
@@ -101,11 +101,11 @@ function perform(world: SimWorld, member: Member, work: Work): void {
   }
   if (work !== "defragmentation") compact(world, member);
   const { disk } = world.machine(1n);
-  assert.ok(world.runUntil(() => disk.dead || (isDone && isIdle(member)), LIMIT_MS));
+  assert.ok(world.runUntil(() => disk.dead || (isDone && isIdle(member)), TIMEOUT_MS));
 }
 
 interface Run {
-  readonly fingerprint: string;
+  readonly summary: string;
   /** How many disk calls the work takes without an interruption. */
   readonly calls: number;
 }
@@ -115,16 +115,16 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   const world = new SimWorld(11);
   const machine = world.machine(1n);
   machine.disk.fates = ["kept", "lost", "torn"];
-  let member = begin(world, machine.start(), options());
+  let member = startMember(world, machine.start(), options());
   write(world, member);
   if (work === "startup") {
     compact(world, member);
-    settled(world, member);
+    awaitIdle(world, member);
     let isStopped = false;
     member.stop(() => {
       isStopped = true;
     });
-    assert.ok(world.runUntil(() => isStopped, LIMIT_MS));
+    assert.ok(world.runUntil(() => isStopped, TIMEOUT_MS));
     // Leaves a database with free pages and no running process.
     machine.kill();
   }
@@ -133,34 +133,34 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   machine.disk.dieAt(n);
   try {
     if (start !== undefined) {
-      begin(world, start, options({ bootstrapDefragThresholdBytes: 1 }));
+      startMember(world, start, options({ bootstrapDefragThresholdBytes: 1 }));
     } else perform(world, member, work);
   } catch (error) {
     if (!machine.disk.dead) throw error;
   }
   const calls = machine.disk.calls.any - before;
   machine[how]();
-  member = begin(world, machine.start(), options());
+  member = startMember(world, machine.start(), options());
   assert.deepEqual(machine.disk.list(DATABASE), ["db"]);
-  settled(world, member);
+  awaitIdle(world, member);
   if (member.mvcc.compactRevision < COMPACT_AT) compact(world, member);
-  settled(world, member);
+  awaitIdle(world, member);
   let problems: string[] | undefined;
   member.backend.commit(() => {
     problems = member.backend.problems();
   });
-  assert.ok(world.runUntil(() => problems !== undefined, LIMIT_MS));
+  assert.ok(world.runUntil(() => problems !== undefined, TIMEOUT_MS));
   assert.deepEqual(problems, []);
-  return { fingerprint: fingerprint(member), calls };
+  return { summary: summary(member), calls };
 }
 
 for (const work of ["compaction", "defragmentation", "both", "startup"] as const) {
   test(`${work} can be interrupted at any disk call`, () => {
-    const whole = run(work, Infinity, "crash");
-    assert.ok(whole.calls > 12, `${whole.calls} calls`);
-    for (let n = 1; n <= whole.calls; n++) {
-      const { fingerprint: found } = run(work, n, n % 2 === 0 ? "crash" : "kill");
-      assert.equal(found, whole.fingerprint, `interrupted at call ${n}`);
+    const baseline = run(work, Infinity, "crash");
+    assert.ok(baseline.calls > 12, `${baseline.calls} calls`);
+    for (let n = 1; n <= baseline.calls; n++) {
+      const { summary: found } = run(work, n, n % 2 === 0 ? "crash" : "kill");
+      assert.equal(found, baseline.summary, `interrupted at call ${n}`);
     }
   });
 }

@@ -30,12 +30,12 @@ import { served } from "../../simulation/watch/served-member.ts";
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 
 /** A call whose transport accepts a message in chunks. */
-class PiecesCall extends FakeUnary {
-  pieceBytes: number[] = [];
+class ChunkedCall extends FakeUnary {
+  chunkBytes: number[] = [];
 
-  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
-    this.pieceBytes = pieces.map((piece) => piece.length);
-    const whole = Buffer.concat(pieces);
+  sendChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
+    this.chunkBytes = chunks.map((chunk) => chunk.length);
+    const whole = Buffer.concat(chunks);
     assert.equal(whole.length, sizeBytes);
     this.buffer = whole;
     this.send();
@@ -43,42 +43,42 @@ class PiecesCall extends FakeUnary {
 }
 
 /** A call whose transport pulls the message chunk by chunk. */
-class FlowCall extends FakeUnary {
-  partBytes: number[] = [];
+class PullCall extends FakeUnary {
+  chunkBytes: number[] = [];
   source: ResponseSource | undefined;
-  isAbandoned = false;
+  isAborted = false;
   sizeBytes = 0;
-  readonly #parts: Buffer[] = [];
+  readonly #chunks: Buffer[] = [];
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     this.source = source;
     this.sizeBytes = sizeBytes;
     this.isCanceled = true;
-    return { abort: () => (this.isAbandoned = true) };
+    return { abort: () => (this.isAborted = true) };
   }
 
   /** Simulates a client that reads up to `maxBytes`. Returns true if there is more. */
   take(maxBytes: number): boolean {
-    const part = Buffer.from(this.source!.next(maxBytes));
-    this.#parts.push(part);
-    this.partBytes.push(part.length);
-    if (this.partBytes.reduce((sum, one) => sum + one, 0) < this.sizeBytes) return true;
+    const chunk = Buffer.from(this.source!.next(maxBytes));
+    this.#chunks.push(chunk);
+    this.chunkBytes.push(chunk.length);
+    if (this.chunkBytes.reduce((sum, bytes) => sum + bytes, 0) < this.sizeBytes) return true;
     this.source!.close();
-    this.response = Buffer.concat(this.#parts);
+    this.response = Buffer.concat(this.#chunks);
     assert.equal(this.response.length, this.sizeBytes);
     return false;
   }
 }
 
 /** Creates a member whose values cycle through the given sizes. */
-function bench(keys: number, valueBytes: readonly number[]) {
+function filledMember(keys: number, valueBytes: readonly number[]) {
   const member = served({ maxRequestBytes: 8 << 20 });
-  for (let at = 0; at < keys; at++) {
+  for (let i = 0; i < keys; i++) {
     // Values sort in a different order than their keys.
-    const value = Buffer.alloc(valueBytes[at % valueBytes.length]!, (at * 31) % 251);
-    const key = Buffer.from(`key ${String(at).padStart(6, "0")}`);
+    const value = Buffer.alloc(valueBytes[i % valueBytes.length]!, (i * 31) % 251);
+    const key = Buffer.from(`key ${String(i).padStart(6, "0")}`);
     const call = member.call(Paths.KV.Put, encodePutRequest({ key, value }));
-    if (at % 100 === 99 || at === keys - 1) {
+    if (i % 100 === 99 || i === keys - 1) {
       member.world.runUntil(() => call.isDone, 60_000);
       assert.ok(call.isDone);
     }
@@ -86,22 +86,22 @@ function bench(keys: number, valueBytes: readonly number[]) {
   return member;
 }
 
-type Bench = ReturnType<typeof bench>;
+type Fixture = ReturnType<typeof filledMember>;
 
-function begin(member: Bench, request: RangeRequestInit, call: FakeUnary): void {
+function startRange(member: Fixture, request: RangeRequestInit, call: FakeUnary): void {
   const method = member.methods.get(Paths.KV.Range);
   assert.ok(method?.kind === "unary");
   const bytes = encodeRangeRequest(request);
   method.handle(call, bytes, 0, bytes.length);
 }
 
-function ask(
-  member: Bench,
+function rangeOf(
+  member: Fixture,
   request: RangeRequestInit,
-  call: FakeUnary = new PiecesCall(),
+  call: FakeUnary = new ChunkedCall(),
 ): RangeResponse {
-  begin(member, request, call);
-  const flow = call instanceof FlowCall ? call : undefined;
+  startRange(member, request, call);
+  const flow = call instanceof PullCall ? call : undefined;
   member.world.runUntil(() => call.isDone || flow?.source !== undefined, 60_000);
   if (flow?.source !== undefined) while (flow.take(100_000));
   assert.ok(call.response !== undefined, call.error?.message);
@@ -109,7 +109,7 @@ function ask(
 }
 
 /** Returns the expected response, read in one step. */
-function expected(member: Bench, request: RangeRequestInit) {
+function expected(member: Fixture, request: RangeRequestInit) {
   const bytes = encodeRangeRequest(request);
   const view = new RangeView();
   readRange(bytes, 0, bytes.length, view);
@@ -119,18 +119,18 @@ function expected(member: Bench, request: RangeRequestInit) {
   return { kvs: result.kvs.views().map((kv) => Buffer.from(kv)), more, total, revision };
 }
 
-function check(member: Bench, request: RangeRequestInit, response: RangeResponse): void {
+function check(member: Fixture, request: RangeRequestInit, response: RangeResponse): void {
   const { kvs, more, total, revision } = expected(member, request);
   assert.equal(response.kvs.length, kvs.length);
-  response.kvs.forEach((kv, at) => {
-    assert.ok(kvs[at]!.equals(encodeKeyValue(kv)), `number ${at}`);
+  response.kvs.forEach((kv, i) => {
+    assert.ok(kvs[i]!.equals(encodeKeyValue(kv)), `number ${i}`);
   });
   assert.deepEqual([response.more, response.count], [more, total]);
   assert.equal(response.header?.revision, revision);
 }
 
 test("large ranges are correct in any order, with limits and at old revisions", () => {
-  const member = bench(5000, [10, 300]);
+  const member = filledMember(5000, [10, 300]);
   const requests: RangeRequestInit[] = [
     all,
     { ...all, limit: 4200 },
@@ -144,37 +144,37 @@ test("large ranges are correct in any order, with limits and at old revisions", 
     { ...all, limit: 10 },
   ];
   for (const request of requests) {
-    check(member, request, ask(member, request));
-    check(member, request, ask(member, request, new FakeUnary()));
-    check(member, request, ask(member, request, new FlowCall()));
+    check(member, request, rangeOf(member, request));
+    check(member, request, rangeOf(member, request, new FakeUnary()));
+    check(member, request, rangeOf(member, request, new PullCall()));
   }
 });
 
 test("a small range is sent in one buffer, and a large one in chunks of a few megabytes", () => {
-  const member = bench(7000, [1000]);
-  const small = new PiecesCall();
-  ask(member, { ...all, limit: 900 }, small);
-  assert.deepEqual(small.pieceBytes, []);
-  const large = new PiecesCall();
-  ask(member, all, large);
-  assert.ok(large.pieceBytes.length > 4, `${large.pieceBytes}`);
-  for (const bytes of large.pieceBytes) assert.ok(bytes < 3e6, `${bytes}`);
+  const member = filledMember(7000, [1000]);
+  const small = new ChunkedCall();
+  rangeOf(member, { ...all, limit: 900 }, small);
+  assert.deepEqual(small.chunkBytes, []);
+  const large = new ChunkedCall();
+  rangeOf(member, all, large);
+  assert.ok(large.chunkBytes.length > 4, `${large.chunkBytes}`);
+  for (const bytes of large.chunkBytes) assert.ok(bytes < 3e6, `${bytes}`);
 });
 
 test("a slice is limited to a few megabytes, even if it has only a few large values", () => {
-  const member = bench(1500, [50_000]);
-  const call = new PiecesCall();
-  check(member, all, ask(member, all, call));
-  assert.ok(call.pieceBytes.length > 4);
-  const largest = Math.max(...call.pieceBytes);
+  const member = filledMember(1500, [50_000]);
+  const call = new ChunkedCall();
+  check(member, all, rangeOf(member, all, call));
+  assert.ok(call.chunkBytes.length > 4);
+  const largest = Math.max(...call.chunkBytes);
   assert.ok(largest <= 2 * 1024 * 1024 + 250 * 50_100, `${largest}`);
 });
 
 test("other requests run between slices, and the range does not see their writes", () => {
-  const member = bench(6000, [100]);
+  const member = filledMember(6000, [100]);
   const before = expected(member, all);
-  const call = new PiecesCall();
-  begin(member, all, call);
+  const call = new ChunkedCall();
+  startRange(member, all, call);
   assert.ok(!call.isDone);
   const key = Buffer.from("key 005999");
   const put = member.call(Paths.KV.Put, encodePutRequest({ key, value: Buffer.from("new") }));
@@ -188,12 +188,12 @@ test("other requests run between slices, and the range does not see their writes
 });
 
 test("the values of many deleted keys are sent in chunks", () => {
-  const member = bench(5000, [10, 600]);
+  const member = filledMember(5000, [10, 600]);
   const { kvs } = expected(member, all);
-  const call = new PiecesCall();
+  const call = new ChunkedCall();
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ ...all, prevKv: true }), call);
   member.world.runUntil(() => call.isDone, 60_000);
-  assert.ok(call.pieceBytes.length > 2, `${call.pieceBytes}`);
+  assert.ok(call.chunkBytes.length > 2, `${call.chunkBytes}`);
   const { deleted, prevKvs } = decodeDeleteRangeResponse(call.response!);
   assert.equal(deleted, 5000);
   assert.deepEqual(Buffer.concat(prevKvs.map((kv) => encodeKeyValue(kv))), Buffer.concat(kvs));
@@ -201,13 +201,13 @@ test("the values of many deleted keys are sent in chunks", () => {
 
 test("a transaction reads and deletes many keys, in one buffer or in chunks", () => {
   for (const valueBytes of [10, 600]) {
-    const member = bench(3000, [valueBytes]);
+    const member = filledMember(3000, [valueBytes]);
     const kvs = Buffer.concat(expected(member, all).kvs);
     const success = [{ requestRange: all }, { requestDeleteRange: { ...all, prevKv: true } }];
-    const call = new PiecesCall();
+    const call = new ChunkedCall();
     member.call(Paths.KV.Txn, encodeTxnRequest({ success }), call);
     member.world.runUntil(() => call.isDone, 60_000);
-    assert.equal(call.pieceBytes.length > 2, valueBytes === 600);
+    assert.equal(call.chunkBytes.length > 2, valueBytes === 600);
     const [range, deletion] = decodeTxnResponse(call.response!).responses;
     const { count, kvs: found } = range!.responseRange!;
     const { deleted, prevKvs } = deletion!.responseDeleteRange!;
@@ -219,9 +219,9 @@ test("a transaction reads and deletes many keys, in one buffer or in chunks", ()
 });
 
 test("a range stops when its client disconnects, and no longer blocks compaction", () => {
-  const member = bench(5000, [100]);
-  const call = new PiecesCall();
-  begin(member, all, call);
+  const member = filledMember(5000, [100]);
+  const call = new ChunkedCall();
+  startRange(member, all, call);
   assert.equal(member.member.mvcc.pins.count, 1);
   call.isCanceled = true;
   member.world.runFor(1000);
@@ -230,24 +230,24 @@ test("a range stops when its client disconnects, and no longer blocks compaction
 });
 
 test("a large response is encoded as the client reads it, and does not see later writes", () => {
-  const member = bench(5000, [10, 300]);
+  const member = filledMember(5000, [10, 300]);
   const before = expected(member, all);
-  const call = new FlowCall();
-  begin(member, all, call);
+  const call = new PullCall();
+  startRange(member, all, call);
   member.world.runUntil(() => call.source !== undefined, 60_000);
   for (let round = 0; call.take(50_000); round++) {
     // Change, delete and compact keys both before and after the reader's position.
     const key = Buffer.from(`key ${String((round * 397) % 5000).padStart(6, "0")}`);
     const value = Buffer.alloc(round * 50);
     member.call(Paths.KV.Put, encodePutRequest({ key, value }));
-    const gone = Buffer.from(`key ${String((round * 811) % 5000).padStart(6, "0")}`);
-    member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key: gone }));
+    const deletedKey = Buffer.from(`key ${String((round * 811) % 5000).padStart(6, "0")}`);
+    member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key: deletedKey }));
     const { currentRevision } = member.member.mvcc;
     member.call(Paths.KV.Compact, encodeCompactionRequest({ revision: currentRevision }));
     member.world.runFor(500);
   }
-  assert.ok(call.partBytes.length > 10, `${call.partBytes.length} chunks`);
-  for (const part of call.partBytes) assert.ok(part <= 50_000, `${part}`);
+  assert.ok(call.chunkBytes.length > 10, `${call.chunkBytes.length} chunks`);
+  for (const chunk of call.chunkBytes) assert.ok(chunk <= 50_000, `${chunk}`);
   const response = decodeRangeResponse(call.response!);
   assert.deepEqual(
     response.kvs.map((kv) => Buffer.from(encodeKeyValue(kv))),
@@ -260,17 +260,17 @@ test("a large response is encoded as the client reads it, and does not see later
 });
 
 test("a large response at an old revision includes records that have since been overwritten", () => {
-  const member = bench(3000, [300]);
+  const member = filledMember(3000, [300]);
   const { currentRevision } = member.member.mvcc;
-  for (let at = 0; at < 3000; at += 3) {
-    const key = Buffer.from(`key ${String(at).padStart(6, "0")}`);
-    member.call(Paths.KV.Put, encodePutRequest({ key, value: Buffer.alloc(at) }));
+  for (let i = 0; i < 3000; i += 3) {
+    const key = Buffer.from(`key ${String(i).padStart(6, "0")}`);
+    member.call(Paths.KV.Put, encodePutRequest({ key, value: Buffer.alloc(i) }));
   }
   member.world.runFor(5000);
   const request = { ...all, revision: currentRevision };
-  const call = new FlowCall();
-  check(member, request, ask(member, request, call));
-  assert.ok(call.partBytes.length > 5);
+  const call = new PullCall();
+  check(member, request, rangeOf(member, request, call));
+  assert.ok(call.chunkBytes.length > 5);
 });
 
 for (const [when, readable] of [
@@ -280,8 +280,8 @@ for (const [when, readable] of [
   test(`an unreadable page in ${when} slice fails only the range`, () => {
     const member = served({ maxTxnOps: 3000 });
     const { mvcc } = member.member;
-    const puts = Array.from({ length: 3000 }, (_, at) => {
-      return { requestPut: { key: Buffer.from(`key ${at}`), value: Buffer.alloc(100) } };
+    const puts = Array.from({ length: 3000 }, (_, i) => {
+      return { requestPut: { key: Buffer.from(`key ${i}`), value: Buffer.alloc(100) } };
     });
     const write = encodeTxnRequest({ success: puts });
     member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
@@ -293,8 +293,8 @@ for (const [when, readable] of [
       if (left-- === 0) throw new Error("read db: input/output error");
       Mvcc.prototype.loadRecord.call(mvcc, main, sub);
     };
-    const call = new FlowCall();
-    begin(member, { ...all, revision }, call);
+    const call = new PullCall();
+    startRange(member, { ...all, revision }, call);
     member.world.runUntil(() => call.isDone, 60_000);
     assert.match(call.error!.message, /fault in this member/);
     assert.equal(mvcc.pins.count, 0, "the range still blocks compaction");
@@ -302,13 +302,13 @@ for (const [when, readable] of [
 }
 
 test("a snapshot install aborts a slow reader's response instead of waiting for it", () => {
-  const member = bench(3000, [300]);
-  const call = new FlowCall();
-  begin(member, all, call);
+  const member = filledMember(3000, [300]);
+  const call = new PullCall();
+  startRange(member, all, call);
   member.world.runUntil(() => call.source !== undefined, 60_000);
   assert.ok(call.take(1000) && call.take(1000));
   member.member.mvcc.pins.revoke();
-  assert.ok(call.isAbandoned);
+  assert.ok(call.isAborted);
   assert.equal(member.member.mvcc.pins.count, 0);
 });
 
@@ -327,7 +327,7 @@ class StreamedRange {
     this.count = rangeResponse!.count;
   });
 
-  constructor(member: Bench, request: RangeRequestInit, isFast = true) {
+  constructor(member: Fixture, request: RangeRequestInit, isFast = true) {
     this.call.isFast = isFast;
     member.listen(Paths.KV.RangeStream, encodeRangeRequest(request), this.call);
     member.world.runFor(1000);
@@ -335,7 +335,7 @@ class StreamedRange {
 }
 
 test("the merged chunks of RangeStream equal the Range response", () => {
-  const member = bench(5000, [10, 2000]);
+  const member = filledMember(5000, [10, 2000]);
   const requests: RangeRequestInit[] = [
     all,
     { ...all, limit: 5000 },
@@ -362,13 +362,13 @@ test("the merged chunks of RangeStream equal the Range response", () => {
 });
 
 test("RangeStream sends large values that have since been overwritten", () => {
-  const member = bench(40, [900_000]);
+  const member = filledMember(40, [900_000]);
   const { currentRevision } = member.member.mvcc;
   const request = { ...all, revision: currentRevision };
   const before = expected(member, request);
   const value = Buffer.from("new");
-  for (let at = 0; at < 40; at++) {
-    const key = Buffer.from(`key ${String(at).padStart(6, "0")}`);
+  for (let i = 0; i < 40; i++) {
+    const key = Buffer.from(`key ${String(i).padStart(6, "0")}`);
     member.call(Paths.KV.Put, encodePutRequest({ key, value }));
   }
   member.world.runFor(1000);
@@ -378,26 +378,26 @@ test("RangeStream sends large values that have since been overwritten", () => {
 });
 
 test("a stream whose client does not read delays neither compaction nor a snapshot", () => {
-  const member = bench(5000, [2000]);
+  const member = filledMember(5000, [2000]);
   const before = expected(member, all);
-  const [stays, goes] = [0, 1].map(() => new StreamedRange(member, all, false));
+  const [resumed, compacted] = [0, 1].map(() => new StreamedRange(member, all, false));
   assert.ok(
-    stays!.call.queuedBytes > 0 && stays!.kvs.length === 0,
+    resumed!.call.queuedBytes > 0 && resumed!.kvs.length === 0,
     "the response should be queued and unread",
   );
   assert.equal(member.member.mvcc.pins.count, 0);
   const key = Buffer.from("key 004999");
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
   member.world.runFor(1000);
-  stays!.call.isFast = true;
-  stays!.call.take(Number.POSITIVE_INFINITY);
+  resumed!.call.isFast = true;
+  resumed!.call.take(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
-  assert.deepEqual(stays!.kvs, before.kvs, "the stream did not resume at its revision");
+  assert.deepEqual(resumed!.kvs, before.kvs, "the stream did not resume at its revision");
   const revision = member.member.mvcc.currentRevision;
   member.call(Paths.KV.Compact, encodeCompactionRequest({ revision }));
   member.world.runFor(5000);
   assert.equal(member.member.state.compaction.current, undefined, "compaction did not finish");
-  goes!.call.take(Number.POSITIVE_INFINITY);
+  compacted!.call.take(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
-  assert.equal(goes!.call.error, Errors.Compacted);
+  assert.equal(compacted!.call.error, Errors.Compacted);
 });

@@ -12,15 +12,15 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 class RestoredCluster extends SmallCluster {
   /** The startup errors by member number. */
-  readonly refusals: Map<number, string> = new Map();
+  readonly startupErrors: Map<number, string> = new Map();
   readonly errors: string[] = [];
 
   /** Restores member n from a backup with `counts[n - 1]` revisions. */
   constructor(seed: number, counts: readonly number[], bumps: readonly number[] = []) {
     super(seed, counts.length);
-    this.onFatal = (at, { message }) => {
-      this.refusals.set(at, message);
-      this.kill(at);
+    this.onFatal = (node, { message }) => {
+      this.startupErrors.set(node, message);
+      this.kill(node);
     };
     this.log = { ...silentLogger, error: (message) => this.errors.push(message) };
     for (const [index, count] of counts.entries()) {
@@ -30,7 +30,7 @@ class RestoredCluster extends SmallCluster {
     }
   }
 
-  put1(key: string): void {
+  putAndWait(key: string): void {
     this.put(this.leader!, key, "new");
     assert.ok(this.awaitResponses());
   }
@@ -41,7 +41,7 @@ function corruptMembers({ leader }: SmallCluster): bigint[] {
 }
 
 /** Changes a member's data without a log entry. */
-function damage({ mvcc }: Member): void {
+function diverge({ mvcc }: Member): void {
   mvcc.begin();
   mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
   mvcc.end();
@@ -51,19 +51,19 @@ test("members restored from the same backup under different names form a cluster
   const cluster = new RestoredCluster(1, [20, 20, 20]);
   cluster.startAll();
   assert.ok(cluster.awaitReady());
-  cluster.put1("a");
+  cluster.putAndWait("a");
   assert.ok(cluster.awaitEqual());
   cluster.world.runFor(60_000);
   assert.deepEqual(new Set(cluster.running.map(({ status }) => status.revision)), new Set([22]));
-  assert.deepEqual([...cluster.refusals, ...cluster.errors, ...corruptMembers(cluster)], []);
+  assert.deepEqual([...cluster.startupErrors, ...cluster.errors, ...corruptMembers(cluster)], []);
 });
 
 test("members restored from different backups never form a cluster", () => {
   for (let seed = 1; seed <= 15; seed++) {
     const random = new SimRandom(seed);
-    const draw = (one: number, other: number): number[] => {
-      const drawn = [0, 1, 2].map(() => random.pick([one, other]));
-      return new Set(drawn).size === 1 ? [one, other, one] : drawn;
+    const draw = (first: number, second: number): number[] => {
+      const drawn = [0, 1, 2].map(() => random.pick([first, second]));
+      return new Set(drawn).size === 1 ? [first, second, first] : drawn;
     };
     const isBumped = random.oneIn(3);
     const counts = isBumped ? [20, 20, 20] : draw(20, 21);
@@ -71,45 +71,46 @@ test("members restored from different backups never form a cluster", () => {
     const cluster = new RestoredCluster(seed, counts, bumps);
     const { network } = cluster.world;
     if (random.oneIn(2)) network.isolate(BigInt(1 + random.below(3)));
-    for (const at of [1, 2, 3]) {
-      cluster.start(at);
+    for (const node of [1, 2, 3]) {
+      cluster.start(node);
       cluster.world.runFor(random.pick([0, 1, 5000]));
       // The others may have been in use, and restarted, before this one starts.
-      if (cluster.leader !== undefined) cluster.put1("a");
-      if (random.oneIn(2) && !cluster.refusals.has(at)) {
-        cluster.kill(at);
-        cluster.start(at);
+      if (cluster.leader !== undefined) cluster.putAndWait("a");
+      if (random.oneIn(2) && !cluster.startupErrors.has(node)) {
+        cluster.kill(node);
+        cluster.start(node);
       }
     }
     cluster.world.runFor(10_000);
     network.heal();
     cluster.world.runFor(30_000);
     const name = `seed ${seed}: ${counts}, ${bumps}`;
-    const contents = cluster.running.map((one) => {
-      const at = cluster.numberOf(one) - 1;
-      return `${counts[at]} + ${bumps[at]}`;
+    const contents = cluster.running.map((member) => {
+      const node = cluster.numberOf(member) - 1;
+      return `${counts[node]} + ${bumps[node]}`;
     });
     assert.ok(new Set(contents).size <= 1, name);
-    assert.ok(cluster.refusals.size > 0, name);
-    for (const text of cluster.refusals.values()) assert.match(text, /etcdutl snapshot restore/);
+    assert.ok(cluster.startupErrors.size > 0, name);
+    for (const text of cluster.startupErrors.values())
+      assert.match(text, /etcdutl snapshot restore/);
     assert.deepEqual(cluster.errors, [], name);
   }
 });
 
 test("members restored with the same keys but different leases do not form a cluster", () => {
   const cluster = new SmallCluster(1, 3);
-  const refused = new Set<number>();
-  cluster.onFatal = (at) => {
-    refused.add(at);
-    cluster.kill(at);
+  const rejected = new Set<number>();
+  cluster.onFatal = (node) => {
+    rejected.add(node);
+    cluster.kill(node);
   };
-  for (const at of [1, 2, 3]) {
-    const machine = cluster.world.machine(BigInt(at));
-    restoreMember(cluster.world, machine, backupOf(20, at === 3), cluster.optionsOf(at));
-    cluster.start(at);
+  for (const node of [1, 2, 3]) {
+    const machine = cluster.world.machine(BigInt(node));
+    restoreMember(cluster.world, machine, backupOf(20, node === 3), cluster.optionsOf(node));
+    cluster.start(node);
     cluster.world.runFor(3000);
   }
-  assert.deepEqual([...refused], [3]);
+  assert.deepEqual([...rejected], [3]);
 });
 
 test("a new member that was killed before the first election is not mistaken for a restored one", () => {
@@ -134,14 +135,14 @@ test("a backup restored on only one member of a running cluster is rejected", ()
   const machine = cluster.world.machine(3n);
   machine.disk.remove("/data");
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(3));
-  let refusal = "";
-  cluster.onFatal = (at, { message }) => {
-    refusal = message;
-    cluster.kill(at);
+  let startupError = "";
+  cluster.onFatal = (node, { message }) => {
+    startupError = message;
+    cluster.kill(node);
   };
   cluster.start(3);
   cluster.world.runFor(10_000);
-  assert.match(refusal, /replace this one instead: "etcdctl member remove/);
+  assert.match(startupError, /replace this one instead: "etcdctl member remove/);
 });
 
 /** Returns three members that have stored `a = 1`. */
@@ -163,7 +164,7 @@ function assertHealed(cluster: SmallCluster): void {
 test("a member that diverges from the majority repairs itself without an alarm", () => {
   for (const isLeaderWrong of [false, true]) {
     const cluster = withOneKey(3);
-    damage(cluster.running.find((one) => (one === cluster.leader) === isLeaderWrong)!);
+    diverge(cluster.running.find((member) => (member === cluster.leader) === isLeaderWrong)!);
     cluster.world.runFor(20_000);
     assertHealed(cluster);
   }
@@ -185,7 +186,7 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
 test("two members that disagree wait for the third to break the tie", () => {
   const cluster = withOneKey(3);
   cluster.stop(3);
-  damage(cluster.member(1));
+  diverge(cluster.member(1));
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
   assert.ok(cluster.running.every(({ status }) => !status.isQuarantined));
@@ -196,24 +197,24 @@ test("two members that disagree wait for the third to break the tie", () => {
 
 test("without a healthy majority, the CORRUPT alarm is raised for the whole cluster", () => {
   const cluster = withOneKey(3);
-  for (const at of [1, 2, 2]) damage(cluster.member(at));
+  for (const node of [1, 2, 2]) diverge(cluster.member(node));
   cluster.world.runFor(20_000);
   assert.deepEqual(corruptMembers(cluster), [0n]);
 });
 
 test("a member of another cluster at a failed member's address raises no alarm", () => {
   const [cluster, other] = ["a", "b"].map((initialClusterToken) => {
-    const one = new SmallCluster(3, 3, { initialClusterToken });
-    one.startAll();
-    assert.ok(one.awaitReady());
-    one.put(one.leader!, "a", "1");
-    assert.ok(one.awaitResponses() && one.awaitEqual());
-    return one;
+    const created = new SmallCluster(3, 3, { initialClusterToken });
+    created.startAll();
+    assert.ok(created.awaitReady());
+    created.put(created.leader!, "a", "1");
+    assert.ok(created.awaitResponses() && created.awaitEqual());
+    return created;
   }) as [SmallCluster, SmallCluster];
-  const [stranger] = other.running as [Member];
-  damage(stranger);
-  const follower = cluster.running.find((one) => one !== cluster.leader)!;
-  const { consistency } = stranger;
+  const [foreign] = other.running as [Member];
+  diverge(foreign);
+  const follower = cluster.running.find((member) => member !== cluster.leader)!;
+  const { consistency } = foreign;
   Object.assign(follower.consistency, {
     handleRequest: consistency.handleRequest.bind(consistency),
   });
@@ -225,17 +226,17 @@ test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged 
   for (const isLeaderGo of [false, true]) {
     for (const isGoWrong of [false, true]) {
       const cluster = withOneKey(4);
-      const go = cluster.running.find((one) => (one === cluster.leader) === isLeaderGo)!;
+      const go = cluster.running.find((member) => (member === cluster.leader) === isLeaderGo)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // An etcd member does not run the consistency check.
       go.consistency.stop();
       Object.assign(go.consistency, { answer: () => notFound });
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
-      damage(isGoWrong ? go : cluster.running.findLast((one) => one !== go)!);
+      diverge(isGoWrong ? go : cluster.running.findLast((member) => member !== go)!);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
-      for (const member of cluster.running.filter((one) => one !== go)) {
+      for (const member of cluster.running.filter((peer) => peer !== go)) {
         assert.equal(member.consistency.hasDiverged(go.id), isGoWrong);
         assert.equal(cluster.read(member, "a"), "1");
       }

@@ -14,16 +14,16 @@ import { served } from "../../simulation/watch/served-member.ts";
 const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
 /** A slice has up to eight steps, each of about a thousand keys with their records. */
-const WORK_MAX = 9000;
+const MAX_WORK = 9000;
 /** Commits read the pages written by the previous commit, which only this disk does not cache. */
-const WAITED_MAX = 30;
-const LIMIT_MS = 600_000;
+const MAX_BLOCKING_READS = 30;
+const TIMEOUT_MS = 600_000;
 
 /** Sends requests to a simulated member and counts what it does between two events. */
 class CountingClient implements HeavyClient {
   readonly #member = served({ maxRequestBytes: 1_600_000 });
   /** The most work in one iteration, in keys looked up and read. */
-  mostWork = 0;
+  maxWork = 0;
   #work = 0;
 
   readonly disk = this.#member.world.machine(1n).disk;
@@ -33,20 +33,20 @@ class CountingClient implements HeavyClient {
     const grant = encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 });
     const calls = [this.#member.call(Paths.Lease.LeaseGrant, grant)];
     for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
-      const success = Array.from({ length: KEYS_PER_TXN }, (_, at) => {
-        const key = Buffer.from(PREFIX + String(from + at).padStart(10, "0"));
-        return { requestPut: { key, value: Buffer.alloc(100, at), lease: LEASE } };
+      const success = Array.from({ length: KEYS_PER_TXN }, (_, i) => {
+        const key = Buffer.from(PREFIX + String(from + i).padStart(10, "0"));
+        return { requestPut: { key, value: Buffer.alloc(100, i), lease: LEASE } };
       });
       calls.push(this.#member.call(Paths.KV.Txn, encodeTxnRequest({ success })));
     }
     assert.ok(
-      world.runUntil(() => calls.every(({ response }) => response !== undefined), LIMIT_MS),
+      world.runUntil(() => calls.every(({ response }) => response !== undefined), TIMEOUT_MS),
     );
     this.#countWork();
   }
 
   /** Commits everything, then drops the simulated OS page cache. */
-  cool(): void {
+  dropCaches(): void {
     this.#member.world.runFor(10_000);
     this.disk.isCold = true;
     this.disk.cachedPages.clear();
@@ -54,16 +54,16 @@ class CountingClient implements HeavyClient {
   }
 
   call(path: string, request: Uint8Array): Promise<number> {
-    return Promise.resolve(this.#ask(path, request, Number.POSITIVE_INFINITY, LIMIT_MS));
+    return Promise.resolve(this.#invoke(path, request, Number.POSITIVE_INFINITY, TIMEOUT_MS));
   }
 
   callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
-    this.#ask(path, request, Number.POSITIVE_INFINITY, timeoutMs);
+    this.#invoke(path, request, Number.POSITIVE_INFINITY, timeoutMs);
     return Promise.resolve();
   }
 
-  listen(path: string, request: Uint8Array, bytesMax: number): Promise<number> {
-    return Promise.resolve(this.#ask(path, request, bytesMax, LIMIT_MS));
+  listen(path: string, request: Uint8Array, maxBytes: number): Promise<number> {
+    return Promise.resolve(this.#invoke(path, request, maxBytes, TIMEOUT_MS));
   }
 
   async watchers(
@@ -93,7 +93,7 @@ class CountingClient implements HeavyClient {
   }
 
   /** Returns the size of the response. */
-  #ask(path: string, request: Uint8Array, bytesMax: number, timeoutMs: number): number {
+  #invoke(path: string, request: Uint8Array, maxBytes: number, timeoutMs: number): number {
     const member = this.#member;
     let bytes = 0;
     const stream = new FakeStream((message) => {
@@ -107,9 +107,9 @@ class CountingClient implements HeavyClient {
     else member.open(path, stream).onMessage(request, 0, request.length);
     const call = method.kind === "unary" ? unary : stream;
     const isDone = (): boolean => {
-      this.mostWork = Math.max(this.mostWork, this.#work);
+      this.maxWork = Math.max(this.maxWork, this.#work);
       this.#work = 0;
-      return call.isCanceled || bytes >= bytesMax;
+      return call.isCanceled || bytes >= maxBytes;
     };
     member.world.runUntil(isDone, timeoutMs);
     call.isCanceled = true;
@@ -153,9 +153,9 @@ test("no request does unbounded work in one event-loop iteration", async () => {
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
       if (isHttp === true) continue;
-      client.mostWork = 0;
+      client.maxWork = 0;
       await run(client);
-      assert.ok(client.mostWork <= WORK_MAX, `${name}: ${client.mostWork} keys in one iteration`);
+      assert.ok(client.maxWork <= MAX_WORK, `${name}: ${client.maxWork} keys in one iteration`);
     }
   }
 });
@@ -165,10 +165,10 @@ test("no request blocks the main thread on reads from a cold database", async ()
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
       if (isHttp === true) continue;
-      client.cool();
+      client.dropCaches();
       await run(client);
       const { waitedCount } = client.disk;
-      assert.ok(waitedCount <= WAITED_MAX, `${name}: ${waitedCount} blocking reads`);
+      assert.ok(waitedCount <= MAX_BLOCKING_READS, `${name}: ${waitedCount} blocking reads`);
     }
   }
 });

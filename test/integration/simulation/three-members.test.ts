@@ -33,21 +33,21 @@ test("three members elect one leader and converge", () => {
 test("any member can crash and recover", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
-    for (let at = 1; at <= 3; at++) {
-      cluster.crash(at);
+    for (let node = 1; node <= 3; node++) {
+      cluster.crash(node);
       const rest = cluster.running;
       assert.equal(rest.length, 2);
-      const leads = (): boolean => {
+      const hasLeader = (): boolean => {
         const lead = rest[0]!.status.raftStatus().lead;
         return rest.some(({ id }) => id === lead) && rest[1]!.status.raftStatus().lead === lead;
       };
-      assert.ok(cluster.until(leads), "the remaining members have no leader");
-      cluster.put(rest[0]!, "k", `${at}`);
+      assert.ok(cluster.until(hasLeader), "the remaining members have no leader");
+      cluster.put(rest[0]!, "k", `${node}`);
       assert.ok(cluster.awaitResponses(), "the remaining members do not accept writes");
       assert.deepEqual(cluster.failures, []);
-      cluster.start(at);
-      assert.ok(cluster.awaitEqual(), `seed ${seed}: member ${at} did not catch up`);
-      assert.equal(cluster.read(cluster.member(at), "k"), `${at}`);
+      cluster.start(node);
+      assert.ok(cluster.awaitEqual(), `seed ${seed}: member ${node} did not catch up`);
+      assert.equal(cluster.read(cluster.member(node), "k"), `${node}`);
     }
   }
 });
@@ -61,10 +61,10 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
     disk.syncMs = [60_000, 60_001];
     cluster.put(stuck, "k", "old leader");
     const rest = cluster.running.filter((member) => member !== stuck);
-    const leads = (): boolean =>
+    const hasLeader = (): boolean =>
       rest.some((member) => member.status.raftStatus().role === "leader");
     const sinceMs = cluster.world.schedule.nowMs;
-    assert.ok(cluster.until(leads), `seed ${seed}: no new leader`);
+    assert.ok(cluster.until(hasLeader), `seed ${seed}: no new leader`);
     assert.ok(cluster.world.schedule.nowMs - sinceMs < 5000);
     cluster.put(rest[0]!, "k", "new leader");
     assert.ok(cluster.until(() => cluster.read(rest[1]!, "k") === "new leader"));
@@ -79,27 +79,27 @@ test("if all disks are slow, the leader stays and writes succeed", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     const { term } = cluster.leader!.status;
-    for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [500, 2500];
-    let answeredCount = 0;
+    for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [500, 2500];
+    let completedCount = 0;
     const next = (): void => {
-      answeredCount++;
+      completedCount++;
       cluster.put(cluster.leader ?? cluster.member(1), "k", "v", next);
     };
     next();
     cluster.world.runFor(60_000);
     const terms = cluster.running.map((member) => member.status.term);
     assert.ok(Math.max(...terms) <= term + 1, `seed ${seed}: terms ${term} to ${terms}`);
-    assert.ok(answeredCount > 15, `seed ${seed}: ${answeredCount} writes`);
+    assert.ok(completedCount > 15, `seed ${seed}: ${completedCount} writes`);
   }
 });
 
 test("members with slow disks elect a leader", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
-    for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [500, 2500];
+    for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [500, 2500];
     const { term } = cluster.leader!.status;
-    const at = cluster.numberOf(cluster.leader!);
-    cluster.kill(at);
+    const node = cluster.numberOf(cluster.leader!);
+    cluster.kill(node);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
     cluster.put(cluster.leader!, "k", "v");
     assert.ok(cluster.awaitResponses());
@@ -143,7 +143,7 @@ test("followers learn of a commit immediately when idle, and within milliseconds
 test("a follower that is far behind gets a few megabytes at a time", () => {
   const cluster = SmallCluster.started(1, 3);
   const leader = cluster.leader!;
-  const member = cluster.running.find((one) => one !== leader)!;
+  const member = cluster.running.find((peer) => peer !== leader)!;
   const { network } = cluster.world;
   network.isolate(BigInt(cluster.numberOf(member)));
   for (let n = 0; n < 40; n++) {
@@ -152,14 +152,14 @@ test("a follower that is far behind gets a few megabytes at a time", () => {
   }
   const port = network.port(BigInt(cluster.numberOf(leader)))!;
   const send = port.send.bind(port);
-  let most = 0;
+  let maxEntries = 0;
   port.send = (messages) => {
-    most = Math.max(most, messages.flatMap(({ entries }) => entries).length);
+    maxEntries = Math.max(maxEntries, messages.flatMap(({ entries }) => entries).length);
     send(messages);
   };
   network.heal();
   assert.ok(cluster.awaitEqual());
-  assert.ok(most > 1 && most < 20, `${most} MB in one step`);
+  assert.ok(maxEntries > 1 && maxEntries < 20, `${maxEntries} MB in one step`);
 });
 
 /** Small limits, so that a follower needs a snapshot after being down. */
@@ -168,7 +168,7 @@ const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchI
 test("a member that was partitioned for a long time gets a snapshot, and its watchers miss no event", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
-    const member = cluster.running.find((one) => one !== cluster.leader)!;
+    const member = cluster.running.find((peer) => peer !== cluster.leader)!;
     const revisions = cluster.watchAll(member);
     const first = member.status.revision + 1;
     cluster.world.network.isolate(BigInt(cluster.numberOf(member)));
@@ -181,7 +181,7 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
     assert.ok(before > 0 && cluster.snapshotsOf(member).length > 0, "no snapshot was needed");
     assert.equal(cluster.read(member, "key399"), "value 399");
     assert.ok(cluster.until(() => revisions.at(-1) === revision));
-    const all = Array.from({ length: revision - first + 1 }, (_, at) => first + at);
+    const all = Array.from({ length: revision - first + 1 }, (_, i) => first + i);
     assert.deepEqual(revisions, all);
     // The member's own link to the leader may recover later than the link that it caught up
     // through.
@@ -189,9 +189,9 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
     cluster.putMany(member, 100, "more");
     assert.ok(cluster.awaitResponses());
     assert.ok(cluster.awaitEqual());
-    const at = cluster.numberOf(member);
-    cluster.crash(at);
-    assert.equal(cluster.read(cluster.start(at), "key0"), "value 0");
+    const node = cluster.numberOf(member);
+    cluster.crash(node);
+    assert.equal(cluster.read(cluster.start(node), "key0"), "value 0");
     assert.ok(cluster.awaitEqual());
     assert.deepEqual(cluster.failures, []);
   }
@@ -199,9 +199,9 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
 
 test("the leader sends a fresh index checkpoint with its snapshot", () => {
   const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
-  const member = cluster.running.find((one) => one !== cluster.leader)!;
-  const at = cluster.numberOf(member);
-  cluster.world.network.isolate(BigInt(at));
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
+  const node = cluster.numberOf(member);
+  cluster.world.network.isolate(BigInt(node));
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
   const { backend } = cluster.leader!;
@@ -218,15 +218,15 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
   assert.equal(cluster.read(member, "key399"), "value 399");
   cluster.putMany(member, 20, "even later");
   assert.ok(cluster.awaitResponses());
-  cluster.crash(at);
-  assert.equal(cluster.start(at).backend.savedIndex, savedIndex);
+  cluster.crash(node);
+  assert.equal(cluster.start(node).backend.savedIndex, savedIndex);
   assert.ok(cluster.awaitEqual());
   assert.deepEqual(cluster.failures, []);
 });
 
 test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
   const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
-  const member = cluster.running.find((one) => one !== cluster.leader)!;
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const { network } = cluster.world;
   network.isolate(machine);
@@ -246,9 +246,9 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
     return file;
   };
   const handlers = network.port(machine)!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
+  const receive = handlers.snapshot.bind(handlers);
   handlers.snapshot = (message) => {
-    const sink = take(message);
+    const sink = receive(message);
     const end = (done: Done): void => {
       member.clock.after(500, () => {
         hasArrived = true;
@@ -266,7 +266,7 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
 
 test("an interrupted snapshot transfer resumes instead of restarting", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
-  const member = cluster.running.find((one) => one !== cluster.leader)!;
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   cluster.world.network.isolate(machine);
   cluster.putMany(cluster.leader!, 600);
@@ -275,10 +275,10 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   Object.assign(faults, { snapshotCutOneIn: 1, snapshotPieceBytes: 1000 });
   let sentCount = 0;
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
+  const receive = handlers.snapshot.bind(handlers);
   handlers.snapshot = (message) => {
     sentCount++;
-    return take(message);
+    return receive(message);
   };
   cluster.world.network.heal();
   assert.ok(cluster.awaitEqual());
@@ -290,7 +290,7 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
 test("the end of a snapshot transfer from an earlier term does not end the current one", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
   const leader = cluster.leader!;
-  const [member, other] = cluster.running.filter((one) => one !== leader) as [Member, Member];
+  const [member, other] = cluster.running.filter((peer) => peer !== leader) as [Member, Member];
   const machine = BigInt(cluster.numberOf(member));
   const { network } = cluster.world;
   network.isolate(machine);
@@ -298,11 +298,11 @@ test("the end of a snapshot transfer from an earlier term does not end the curre
   assert.ok(cluster.awaitResponses());
   network.faults.snapshotChunkBytes = 1000;
   const handlers = network.port(machine)!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
+  const receive = handlers.snapshot.bind(handlers);
   let sentCount = 0;
   handlers.snapshot = (message) => {
     if (message.from === leader.id) sentCount++;
-    const sink = take(message);
+    const sink = receive(message);
     const { clock } = network.port(machine)!;
     const write = (bytes: Uint8Array, done: Done): void =>
       sink.write(bytes, (error) => void clock.after(100, () => done(error)));
@@ -323,21 +323,21 @@ test("the end of a snapshot transfer from an earlier term does not end the curre
 
 test("a duplicate snapshot that arrives during the install is ignored", () => {
   const cluster = SmallCluster.started(5, 3, SHORT_LOG);
-  const member = cluster.running.find((one) => one !== cluster.leader)!;
-  const at = cluster.numberOf(member);
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
+  const node = cluster.numberOf(member);
   const { network } = cluster.world;
-  network.isolate(BigInt(at));
+  network.isolate(BigInt(node));
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
-  const handlers = network.port(BigInt(at))!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
-  const pieces: Uint8Array[] = [];
+  const handlers = network.port(BigInt(node))!.handlers!;
+  const receive = handlers.snapshot.bind(handlers);
+  const chunks: Uint8Array[] = [];
   let again: (() => SnapshotSink) | undefined;
   handlers.snapshot = (message) => {
-    const sink = take(message);
-    again = () => take({ ...message });
+    const sink = receive(message);
+    again = () => receive({ ...message });
     const write = (bytes: Uint8Array, done: Done): void => {
-      pieces.push(bytes.slice());
+      chunks.push(bytes.slice());
       sink.write(bytes, done);
     };
     return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
@@ -348,26 +348,26 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
   assert.ok(cluster.until(() => cluster.snapshotsOf(member).length > 0));
   // Resend the snapshot, as a leader does if it missed the acknowledgment.
   const sink = again!();
-  let isOver = false;
+  let isDone = false;
   const next = (): void => {
-    const piece = pieces.shift();
-    if (piece !== undefined) sink.write(piece, next);
+    const chunk = chunks.shift();
+    if (chunk !== undefined) sink.write(chunk, next);
     else {
       sink.end(() => {
-        isOver = true;
+        isDone = true;
       });
     }
   };
   next();
-  assert.ok(cluster.until(() => isOver));
+  assert.ok(cluster.until(() => isDone));
   member.mvcc.pins.remove(1);
   assert.ok(cluster.awaitEqual());
   cluster.putMany(cluster.leader!, 400, "later");
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.awaitEqual());
   cluster.world.runFor(6000);
-  cluster.crash(at);
-  assert.equal(cluster.read(cluster.start(at), "later0"), "value 0");
+  cluster.crash(node);
+  assert.equal(cluster.read(cluster.start(node), "later0"), "value 0");
   assert.ok(cluster.awaitEqual());
   assert.deepEqual(cluster.failures, []);
 });
@@ -376,18 +376,18 @@ test("a follower that misses more than the catch-up entries gets a snapshot", ()
   // As in etcd, each snapshot truncates the log in memory, however small --snapshot-count is.
   const options = { snapshotCount: 10, snapshotCatchupEntries: 5, backendBatchIntervalMs: 20 };
   const cluster = SmallCluster.started(1, 3, options);
-  const member = cluster.running.find((one) => one !== cluster.leader)!;
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const take = handlers.snapshot.bind(handlers);
+  const receive = handlers.snapshot.bind(handlers);
   let receivedCount = 0;
   handlers.snapshot = (message) => {
     receivedCount++;
-    return take(message);
+    return receive(message);
   };
   cluster.world.network.isolate(machine);
-  for (let at = 0; at < 40; at++) {
-    cluster.put(cluster.leader!, "k", `${at}`);
+  for (let i = 0; i < 40; i++) {
+    cluster.put(cluster.leader!, "k", `${i}`);
     assert.ok(cluster.awaitResponses());
   }
   cluster.world.network.heal();
@@ -418,10 +418,10 @@ test("a stopping leader transfers its leadership, so no election timeout is need
     const cluster = SmallCluster.started(seed, 3);
     cluster.world.runFor(10_000);
     const leader = cluster.leader!;
-    const beganMs = cluster.world.nowMs;
+    const startMs = cluster.world.nowMs;
     cluster.stop(cluster.numberOf(leader));
     assert.ok(cluster.until(() => cluster.leader !== undefined));
-    assert.ok(cluster.world.nowMs - beganMs < 1000, "the cluster waited for an election timeout");
+    assert.ok(cluster.world.nowMs - startMs < 1000, "the cluster waited for an election timeout");
     cluster.put(cluster.running[0]!, "k", "v");
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
@@ -431,7 +431,7 @@ test("a stopping leader transfers its leadership, so no election timeout is need
 test("leadership can be transferred to any voter, but not to unknown members", () => {
   const cluster = SmallCluster.started(1, 3);
   const leader = cluster.leader!;
-  const other = cluster.running.find((one) => one !== leader)!;
+  const other = cluster.running.find((peer) => peer !== leader)!;
   const results: (string | null)[] = [];
   leader.leadership.move(5n, (error) => results.push(error?.message ?? null));
   leader.leadership.move(other.id, (error) => results.push(error?.message ?? null));
@@ -444,7 +444,7 @@ test("writes wait during a leadership transfer, whether or not it succeeds", () 
   for (const isUp of [false, true]) {
     const cluster = SmallCluster.started(1, 3);
     const leader = cluster.leader!;
-    const other = cluster.running.find((one) => one !== leader)!;
+    const other = cluster.running.find((peer) => peer !== leader)!;
     if (!isUp) cluster.crash(cluster.numberOf(other));
     leader.leadership.move(other.id, () => {});
     cluster.world.runFor(1);
@@ -459,16 +459,16 @@ test("writes wait for a new leader when the leader is removed", () => {
     const cluster = SmallCluster.started(seed, 3);
     cluster.world.runFor(10_000);
     const leader = cluster.leader!;
-    const rest = cluster.running.filter((one) => one !== leader);
-    let isOver = false;
+    const rest = cluster.running.filter((peer) => peer !== leader);
+    let isDone = false;
     rest[0]!.membership.remove(leader.id, () => {
-      isOver = true;
+      isDone = true;
     });
-    assert.ok(cluster.until(() => isOver));
-    for (let at = 0; at < 100; at++) {
+    assert.ok(cluster.until(() => isDone));
+    for (let i = 0; i < 100; i++) {
       // The other member may not know of the removal yet.
       cluster.world.runFor(20);
-      for (const member of rest) cluster.put(member, `k${at}`, "v");
+      for (const member of rest) cluster.put(member, `k${i}`, "v");
     }
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
@@ -488,8 +488,8 @@ test("a removed member stops permanently, whether or not it is the leader", () =
     assert.equal((result as unknown[]).length, 2);
     cluster.crash(cluster.numberOf(removed));
     const rest = cluster.running;
-    const leads = (): boolean => rest.some((one) => one === cluster.leader);
-    assert.ok(cluster.until(leads));
+    const hasLeader = (): boolean => rest.some((peer) => peer === cluster.leader);
+    assert.ok(cluster.until(hasLeader));
     cluster.put(cluster.leader!, "k", "v");
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
@@ -499,7 +499,7 @@ test("a removed member stops permanently, whether or not it is the leader", () =
 test("a lease lives as long as a client renews it, on any member", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
-    const follower = cluster.running.find((one) => one !== cluster.leader)!;
+    const follower = cluster.running.find((peer) => peer !== cluster.leader)!;
     cluster.grant(follower, 7n, 3);
     assert.ok(cluster.awaitResponses());
     for (const key of ["leased 2", "leased 1"]) cluster.put(follower, key, "", undefined, 7n);
@@ -547,7 +547,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
 test("a renewal that was forwarded to a failed leader reaches the new leader", () => {
   const cluster = SmallCluster.started(1, 3);
   const leader = cluster.leader!;
-  const follower = cluster.running.find((one) => one !== leader)!;
+  const follower = cluster.running.find((peer) => peer !== leader)!;
   cluster.grant(follower, 7n, 60);
   assert.ok(cluster.awaitResponses());
   cluster.world.network.isolate(BigInt(cluster.numberOf(leader)));
@@ -565,12 +565,12 @@ test("a renewal that was forwarded to a failed leader reaches the new leader", (
 test("a follower stores entries and votes while it installs a snapshot", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
-    const [behind, other] = cluster.running.filter((one) => one !== cluster.leader);
-    const at = cluster.numberOf(behind!);
-    cluster.kill(at);
+    const [behind, other] = cluster.running.filter((peer) => peer !== cluster.leader);
+    const node = cluster.numberOf(behind!);
+    cluster.kill(node);
     cluster.putMany(cluster.leader!, 400);
     assert.ok(cluster.awaitResponses());
-    const returned = cluster.start(at);
+    const returned = cluster.start(node);
     // A permanent pin delays the install, as a million keys would.
     returned.mvcc.pins.add(1);
     assert.ok(cluster.until(() => cluster.snapshotsOf(returned).length > 0));
@@ -584,13 +584,13 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     assert.equal(leader.status.term, term, "an election took place");
     assert.ok(returned.status.appliedIndex < leader.status.appliedIndex);
     if (seed % 2 === 0) {
-      cluster.crash(at);
-      cluster.start(at);
+      cluster.crash(node);
+      cluster.start(node);
     } else returned.mvcc.pins.remove(1);
     assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
-    assert.equal(cluster.read(cluster.member(at), "meanwhile49"), "value 49");
+    assert.equal(cluster.read(cluster.member(node), "meanwhile49"), "value 49");
     assert.equal(
-      cluster.snapshotsOf(cluster.member(at)).length,
+      cluster.snapshotsOf(cluster.member(node)).length,
       1,
       "more than one snapshot was needed",
     );

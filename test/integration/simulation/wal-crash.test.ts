@@ -73,7 +73,7 @@ class Run {
   readonly #machine: SimMachine;
   readonly #disk: SimDisk;
   readonly #random: SimRandom;
-  readonly #mistakes: InjectedBugs;
+  readonly #bugs: InjectedBugs;
   readonly #segmentBytes: number;
   /** The history in order. A prefix is acknowledged and must survive, and the rest may survive. */
   #steps: Step[] = [{ entries: [], state: { term: 0, vote: 0n, commit: 0 }, snapshots: [] }];
@@ -88,7 +88,7 @@ class Run {
     this.#machine = this.#world.machine(1n);
     this.#disk = this.#machine.disk;
     this.#disk.fates = ["kept", "lost", "torn"];
-    this.#mistakes = bugs;
+    this.#bugs = bugs;
     this.#segmentBytes = this.#random.pick([2048, 4096, 20_000]);
     this.#disk.makeDirectory("/m");
     this.#disk.syncDirectory("/");
@@ -119,7 +119,7 @@ class Run {
     const warn = (message: string): void => {
       if (message.startsWith("repaired")) this.tornCount++;
     };
-    const { contents, wal, from } = (this.#mistakes.open ?? openProperly)({
+    const { contents, wal, from } = (this.#bugs.open ?? openProperly)({
       disk: this.#disk,
       clock,
       log: { ...silentLogger, warn },
@@ -133,16 +133,16 @@ class Run {
   #check(contents: WalContents, from: WalSnapshot): void {
     const state = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
     const candidates = this.#steps.slice(this.#acknowledged);
-    const leastCommit = candidates[0]!.state.commit;
-    const isThis = (step: Step): boolean =>
+    const minCommit = candidates[0]!.state.commit;
+    const matches = (step: Step): boolean =>
       sameEntries(step.entries.slice(from.index), contents.entries) &&
       step.state.term === state.term &&
       step.state.vote === state.vote &&
       // A state that changes only the commit index may be skipped when another one follows.
-      leastCommit <= state.commit &&
+      minCommit <= state.commit &&
       state.commit <= step.state.commit &&
       (step.snapshots.at(-1)?.index ?? 0) === from.index;
-    const found = candidates.find(isThis);
+    const found = candidates.find(matches);
     assert.ok(found !== undefined, "the WAL's contents are stale or were never written");
     this.#steps = [{ ...found, state }];
     this.#acknowledged = 0;
@@ -154,7 +154,7 @@ class Run {
     if (wal === undefined) return;
     const random = this.#random;
     const last = this.#steps.at(-1)!;
-    if (random.oneIn(6) && this.#mistakes.open === undefined) this.#snapshot(wal, last);
+    if (random.oneIn(6) && this.#bugs.open === undefined) this.#snapshot(wal, last);
     if (random.oneIn(10)) {
       // Like a real member, release only what a durable snapshot record covers.
       wal.release(this.#steps[this.#acknowledged]!.snapshots.at(-1)?.index ?? 0);
@@ -199,7 +199,7 @@ class Run {
       if (isWritten) this.#acknowledged = Math.max(this.#acknowledged, reached);
       this.acknowledgedCount++;
     };
-    if (this.#mistakes.acknowledgeEarly === true) acknowledge();
+    if (this.#bugs.acknowledgeEarly === true) acknowledge();
     wal.append(entries, state, mustSync, (error) => {
       if (error !== null) throw error;
       acknowledge();

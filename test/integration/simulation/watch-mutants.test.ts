@@ -4,22 +4,22 @@ import { mutants } from "../../simulation/watch/mutants.ts";
 import { WatchSimulation } from "../../simulation/watch/simulation.ts";
 
 /** The first seed detects most mutants, and no mutant needs more than half this many seeds. */
-const SEEDS_MAX = 60;
+const MAX_SEEDS = 60;
 
 for (const { name, plant } of mutants) {
   test(`the simulation detects: ${name}`, (t) => {
-    for (let seed = 1; seed <= SEEDS_MAX; seed++) {
+    for (let seed = 1; seed <= MAX_SEEDS; seed++) {
       const run = new WatchSimulation(seed);
-      const takeOut = plant(run);
+      const restore = plant(run);
       try {
         run.play();
       } catch (error) {
         t.diagnostic(`seed ${seed}: ${error}`);
         return;
       } finally {
-        takeOut();
+        restore();
       }
     }
-    assert.fail(`not detected in ${SEEDS_MAX} seeds`);
+    assert.fail(`not detected in ${MAX_SEEDS} seeds`);
   });
 }

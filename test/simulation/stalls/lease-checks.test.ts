@@ -13,7 +13,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { bytes, GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
 import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
 
 const { Auth, KV, Lease } = Paths;
@@ -25,14 +25,14 @@ const MAX_KEYS_PER_ITERATION = 9000;
 const LIMIT_MS = 60_000;
 
 /** A member with one large lease that users ann and bo can write. Counts the keys it examines. */
-class CountingMember extends GuardedMember {
+class CountingMember extends AuthMember {
   #examined = 0;
 
   constructor() {
     super();
     this.addUser("bo", "bo-password", ["a", "b"], "root");
     this.logIn("bo", "bo-password");
-    this.done("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+    this.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
     const { index } = this.served.member.mvcc;
     const keyOf = index.keyOf.bind(index);
     index.keyOf = (slot) => {
@@ -46,7 +46,7 @@ class CountingMember extends GuardedMember {
     const success = Array.from({ length: count }, (_, at) => ({
       requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
     }));
-    this.done("ann", KV.Txn, encodeTxnRequest({ success }));
+    this.mustCall("ann", KV.Txn, encodeTxnRequest({ success }));
   }
 
   /** Runs until `isDone`. Returns the most keys examined in one event-loop iteration. */
@@ -88,7 +88,7 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   const txn = encodeTxnRequest({ success: [{ requestPut: { key: bytes("a"), lease: LEASE } }] });
   assert.equal(member.callAs("bo", KV.Put, put), "");
   const change = (name: string): void =>
-    member.done("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
+    member.mustCall("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
   change("one");
   assert.equal(member.callAs("ann", KV.Txn, txn), "");
   change("two");
@@ -109,6 +109,6 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   }
   assert.equal(member.callAs("ann", Lease.LeaseRevoke, revoke), "etcdserver: permission denied");
   member.put("root", "secret");
-  member.done("ann", Lease.LeaseRevoke, revoke);
+  member.mustCall("ann", Lease.LeaseRevoke, revoke);
   assert.equal(member.served.member.mvcc.index.liveCount, 1);
 });

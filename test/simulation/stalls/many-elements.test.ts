@@ -12,14 +12,14 @@ import {
 import { encodeWatchRequest } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { ProtoError, Reader } from "../../../src/wire/protobuf/reader.ts";
-import { GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { AuthMember } from "../../integration/auth/auth-member.ts";
 import { FakeStream } from "../watch/fake-call.ts";
 
 const COUNT = 500_000;
 const MAX_DECODED = 50_000;
 
 test("a request with too many elements is rejected before they are decoded", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   let read = 0;
   const { enter, int32, string } = Reader.prototype;
   Reader.prototype.enter = function () {
@@ -50,7 +50,7 @@ test("a request with too many elements is rejected before they are decoded", () 
     ];
     for (const txn of txns) {
       assertFewDecoded("transaction", () => {
-        assert.equal(guarded.refusal("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
+        assert.equal(guarded.callForError("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
       });
     }
     const watch = encodeWatchRequest({ createRequest: { key: Buffer.of(97), filters: many(0) } });
@@ -60,7 +60,7 @@ test("a request with too many elements is rejected before they are decoded", () 
     });
     const urls = encodeMemberAddRequest({ peerURLs: many("") });
     assertFewDecoded("URLs", () => {
-      const refusal = guarded.refusal("root", Paths.Cluster.MemberAdd, urls);
+      const refusal = guarded.callForError("root", Paths.Cluster.MemberAdd, urls);
       assert.equal(refusal, Errors.MemberBadURLs.message);
     });
   } finally {

@@ -8,7 +8,7 @@ import {
   encodeLeaseRevokeRequest,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { AuthMember } from "../../integration/auth/auth-member.ts";
 import { FakeUnary } from "../watch/fake-call.ts";
 
 const LEASES = 40_000;
@@ -17,7 +17,7 @@ const MAX_LEASES_PER_ITERATION = 33_000;
 const LIMIT_MS = 60_000;
 
 test("requests that scan all leases do so in slices", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { leases } = guarded.served.member.state;
   for (let at = 1; at <= LEASES; at++) leases.grant(BigInt(at), 1000 + ((at * 7919) % LEASES));
   let visited = 0;
@@ -55,7 +55,7 @@ test("requests that scan all leases do so in slices", () => {
   guarded.put("root", "a", { lease: 7n });
   guarded.put("root", "b", { lease: 9n });
   guarded.put("root", "b", { lease: 9n });
-  guarded.done("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
+  guarded.mustCall("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
   const writers = decodeWritersResponse(invoke("root", Paths.Admin.Writers));
   assert.deepEqual(
     writers.leases.map(({ lease, writes }) => [lease, writes]),

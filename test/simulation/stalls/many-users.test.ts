@@ -12,7 +12,7 @@ import {
   encodeAuthUserGetRequest,
 } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { bytes, GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
 import { FakeUnary } from "../watch/fake-call.ts";
 
 const USERS = 20_000;
@@ -24,7 +24,7 @@ const LIMIT_MS = 60_000;
 const { Auth } = Paths;
 
 test("deleting a role with many users, and listing users, are done in slices", () => {
-  const guarded = new GuardedMember();
+  const guarded = new AuthMember();
   const { world, member } = guarded.served;
   const { authStore: accounts, records } = member.state;
   accounts.addRole("common");

@@ -28,7 +28,7 @@ import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { type ServedMember, served } from "../../simulation/watch/served-member.ts";
 import type { SimWorld } from "../../simulation/world.ts";
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const { Auth, KV, Watch } = Paths;
 
 export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, "latin1"));
@@ -36,7 +36,7 @@ export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(t
 /** The empty string stands for an unauthenticated client. */
 type UserName = string;
 
-export class GuardedMember {
+export class AuthMember {
   readonly served: ServedMember & { world: SimWorld };
   /** The contents of all log entries. */
   readonly entries: Uint8Array[] = [];
@@ -52,24 +52,28 @@ export class GuardedMember {
       return apply.call(callbacks, entry);
     };
     this.addUser("root", "root-password");
-    this.done(
+    this.mustCall(
       "",
       Auth.UserGrantRole,
       encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }),
     );
     this.addUser("ann", "ann-password", ["a", "b"]);
-    this.done("", Auth.AuthEnable, encodeAuthEnableRequest({}));
+    this.mustCall("", Auth.AuthEnable, encodeAuthEnableRequest({}));
     this.logIn("root", "root-password");
     this.logIn("ann", "ann-password");
   }
 
   /** Adds a user with a role of the same name that may read and write [from, to). */
   addUser(name: UserName, password: string, range?: readonly [string, string], by = ""): void {
-    this.done(by, Auth.UserAdd, encodeAuthUserAddRequest({ name, password }));
+    this.mustCall(by, Auth.UserAdd, encodeAuthUserAddRequest({ name, password }));
     if (range === undefined) return;
-    this.done(by, Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
+    this.mustCall(by, Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
     this.permit(name, PermissionType.READWRITE, range, by);
-    this.done(by, Auth.UserGrantRole, encodeAuthUserGrantRoleRequest({ user: name, role: name }));
+    this.mustCall(
+      by,
+      Auth.UserGrantRole,
+      encodeAuthUserGrantRoleRequest({ user: name, role: name }),
+    );
   }
 
   /** Gives the role a permission for [from, to). */
@@ -80,7 +84,11 @@ export class GuardedMember {
     by = "root",
   ): void {
     const perm = { permType, key: bytes(from), rangeEnd: bytes(to) };
-    this.done(by, Auth.RoleGrantPermission, encodeAuthRoleGrantPermissionRequest({ name, perm }));
+    this.mustCall(
+      by,
+      Auth.RoleGrantPermission,
+      encodeAuthRoleGrantPermissionRequest({ name, perm }),
+    );
   }
 
   /**
@@ -97,7 +105,7 @@ export class GuardedMember {
   /** Makes a call as the user and waits for it to complete. */
   call(user: UserName, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
     const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
-    this.served.world.runUntil(() => call.isDone, LIMIT_MS);
+    this.served.world.runUntil(() => call.isDone, TIMEOUT_MS);
     assert.ok(call.isDone, `${path} did not complete`);
     return call;
   }
@@ -108,16 +116,16 @@ export class GuardedMember {
   }
 
   /** Returns the error message, or "" if the call succeeds. */
-  refusal(user: UserName, path: string, request?: Uint8Array): string {
+  callForError(user: UserName, path: string, request?: Uint8Array): string {
     return this.call(user, path, request).error?.message ?? "";
   }
 
-  done(user: UserName, path: string, request?: Uint8Array): void {
-    assert.equal(this.refusal(user, path, request), "", path);
+  mustCall(user: UserName, path: string, request?: Uint8Array): void {
+    assert.equal(this.callForError(user, path, request), "", path);
   }
 
   put(user: UserName, key: string, options: PutRequestInit = {}): string {
-    return this.refusal(user, KV.Put, encodePutRequest({ key: bytes(key), ...options }));
+    return this.callForError(user, KV.Put, encodePutRequest({ key: bytes(key), ...options }));
   }
 
   /** Creates a watcher on a new stream. */
@@ -125,7 +133,7 @@ export class GuardedMember {
     user: UserName,
     create: WatchCreateRequestInit,
     metadata: Readonly<Record<string, string>> = this.metadata(user),
-  ): Watching {
+  ): OpenWatch {
     const responses: WatchResponse[] = [];
     const call = new FakeStream(
       (message) => responses.push(decodeWatchResponse(message.slice())),
@@ -142,7 +150,7 @@ export class GuardedMember {
   }
 }
 
-interface Watching {
+interface OpenWatch {
   readonly call: FakeStream;
   readonly responses: WatchResponse[];
 }

@@ -25,7 +25,7 @@ import type { MessageDescriptor } from "../../../src/wire/protobuf/descriptor.ts
 import { served } from "../../simulation/watch/served-member.ts";
 
 const SIZE = 512 * 1024;
-const CPU_MS_MAX = 3000;
+const MAX_CPU_MS = 3000;
 const PACKET_BYTES = 1400;
 
 /** Repeats `part` up to `SIZE` characters. */
@@ -96,22 +96,22 @@ const HEADERS: Readonly<Record<string, (text: string) => unknown>> = {
 };
 
 test("JSON bodies are parsed in linear time", () => {
-  for (const [what, text] of Object.entries(PUTS)) {
+  for (const [name, text] of Object.entries(PUTS)) {
     const ms = cpuMs(() => readJson(PutRequest_DESCRIPTOR, text()));
-    assert.ok(ms < CPU_MS_MAX, `${what}: ${ms} ms`);
+    assert.ok(ms < MAX_CPU_MS, `${name}: ${ms} ms`);
   }
-  for (const [what, text] of Object.entries(TXNS)) {
+  for (const [name, text] of Object.entries(TXNS)) {
     const ms = cpuMs(() => readJson(TxnRequest_DESCRIPTOR, text()));
-    assert.ok(ms < CPU_MS_MAX, `${what}: ${ms} ms`);
+    assert.ok(ms < MAX_CPU_MS, `${name}: ${ms} ms`);
   }
 });
 
 test("headers are parsed in linear time", () => {
   const texts = ["0", " ", "\t", "/", "=", "%", "a,", ".", "1.", "+-", "\r\n"].map(many);
-  for (const [what, read] of Object.entries(HEADERS)) {
-    for (const text of [...texts, ...texts.map((one) => `${one}x`)]) {
+  for (const [name, read] of Object.entries(HEADERS)) {
+    for (const text of [...texts, ...texts.map((base) => `${base}x`)]) {
       const ms = cpuMs(() => read(text));
-      assert.ok(ms < CPU_MS_MAX, `${what}: ${JSON.stringify(text.slice(-3))}, ${ms} ms`);
+      assert.ok(ms < MAX_CPU_MS, `${name}: ${JSON.stringify(text.slice(-3))}, ${ms} ms`);
     }
   }
 });
@@ -126,6 +126,6 @@ test("string fields in requests are parsed in linear time", () => {
       member.invokeForError(Paths.Maintenance.Downgrade, version);
       member.invokeForError(Paths.Cluster.MemberAdd, added);
     });
-    assert.ok(ms < CPU_MS_MAX, `${JSON.stringify(text.slice(-9))}, ${ms} ms`);
+    assert.ok(ms < MAX_CPU_MS, `${JSON.stringify(text.slice(-9))}, ${ms} ms`);
   }
 });

@@ -31,7 +31,7 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { served } from "../../simulation/watch/served-member.ts";
-import { bytes, GuardedMember } from "./guarded-member.ts";
+import { AuthMember, bytes } from "./fixture-member.ts";
 
 const { Auth, KV, Lease, Lock, Election, Watch } = Paths;
 const INVALID = "etcdserver: invalid auth token";
@@ -43,46 +43,49 @@ const changePassword = (name: string, password: string): Uint8Array =>
   encodeAuthUserChangePasswordRequest({ name, password });
 
 test("a token expires five minutes after its last use", () => {
-  const guarded = new GuardedMember();
-  guarded.run(4 * MINUTE_MS);
-  assert.equal(guarded.put("ann", "a"), "");
-  guarded.run(4 * MINUTE_MS);
-  assert.equal(guarded.put("ann", "a"), "");
-  guarded.run(6 * MINUTE_MS);
-  assert.equal(guarded.put("ann", "a"), INVALID);
-  guarded.logIn("ann", "ann-password");
-  assert.equal(guarded.put("ann", "a"), "");
+  const fixture = new AuthMember();
+  fixture.run(4 * MINUTE_MS);
+  assert.equal(fixture.put("ann", "a"), "");
+  fixture.run(4 * MINUTE_MS);
+  assert.equal(fixture.put("ann", "a"), "");
+  fixture.run(6 * MINUTE_MS);
+  assert.equal(fixture.put("ann", "a"), INVALID);
+  fixture.logIn("ann", "ann-password");
+  assert.equal(fixture.put("ann", "a"), "");
 });
 
 test("a token from before a password change is no longer valid", () => {
-  const guarded = new GuardedMember();
-  guarded.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
-  assert.equal(guarded.put("ann", "a"), INVALID);
-  assert.match(guarded.logIn("ann", "ann-password"), /invalid user ID or password$/);
-  assert.match(guarded.logIn("ann", "other"), /^[a-zA-Z]{16}\.\d+$/);
-  assert.equal(guarded.put("ann", "a"), "");
+  const fixture = new AuthMember();
+  fixture.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  assert.equal(fixture.put("ann", "a"), INVALID);
+  assert.match(fixture.logIn("ann", "ann-password"), /invalid user ID or password$/);
+  assert.match(fixture.logIn("ann", "other"), /^[a-zA-Z]{16}\.\d+$/);
+  assert.equal(fixture.put("ann", "a"), "");
 });
 
 test("a JWT issued before any change to the auth store must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
-  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, tokens } });
-  assert.equal(guarded.put("ann", "a"), "");
-  guarded.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, tokens } });
+  assert.equal(fixture.put("ann", "a"), "");
+  fixture.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
   const old = "etcdserver: revision of auth store is old";
-  assert.equal(guarded.put("ann", "a"), old);
-  assert.equal(guarded.refusal("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ ttl: 9 })), old);
-  assert.equal(guarded.refusal("ann", KV.Range, encodeRangeRequest({ key: bytes("a") })), old);
-  guarded.logIn("ann", "other");
-  assert.equal(guarded.put("ann", "a"), "");
-  guarded.run(MINUTE_MS);
-  assert.equal(guarded.put("ann", "a"), INVALID);
+  assert.equal(fixture.put("ann", "a"), old);
+  assert.equal(
+    fixture.callForError("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ ttl: 9 })),
+    old,
+  );
+  assert.equal(fixture.callForError("ann", KV.Range, encodeRangeRequest({ key: bytes("a") })), old);
+  fixture.logIn("ann", "other");
+  assert.equal(fixture.put("ann", "a"), "");
+  fixture.run(MINUTE_MS);
+  assert.equal(fixture.put("ann", "a"), INVALID);
 });
 
 test("a JWT with a newer auth revision than the restored cluster's must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const options = { auth: { ...DEFAULT_AUTH, tokens } };
-  const [later, restored] = [new GuardedMember(options), new GuardedMember(options)];
-  later.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  const [later, restored] = [new AuthMember(options), new AuthMember(options)];
+  later.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
   const token = later.logIn("ann", "other");
   const call = restored.served.call(
     KV.Range,
@@ -98,98 +101,102 @@ test("a JWT with a newer auth revision than the restored cluster's must be renew
 
 test("a watcher receives no more events after its user loses permission", () => {
   const range = { key: bytes("a"), rangeEnd: bytes("b") };
-  const losses: readonly ((guarded: GuardedMember) => void)[] = [
-    (guarded) =>
-      guarded.done("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" })),
-    (guarded) => guarded.permit("ann", PermissionType.WRITE, ["a", "b"]),
+  const revocations: readonly ((fixture: AuthMember) => void)[] = [
+    (fixture) =>
+      fixture.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" })),
+    (fixture) => fixture.permit("ann", PermissionType.WRITE, ["a", "b"]),
   ];
-  for (const lose of losses) {
-    const guarded = new GuardedMember();
-    const anns = guarded.watch("ann", range);
-    const roots = guarded.watch("root", range);
-    guarded.put("root", "a1");
-    guarded.run(100);
-    lose(guarded);
-    guarded.put("root", "a2");
-    guarded.run(100);
-    assert.match(anns.call.error!.message, /rights of the user have changed$/);
-    const eventsOf = ({ responses }: typeof anns): number =>
+  for (const revoke of revocations) {
+    const fixture = new AuthMember();
+    const annWatch = fixture.watch("ann", range);
+    const rootWatch = fixture.watch("root", range);
+    fixture.put("root", "a1");
+    fixture.run(100);
+    revoke(fixture);
+    fixture.put("root", "a2");
+    fixture.run(100);
+    assert.match(annWatch.call.error!.message, /rights of the user have changed$/);
+    const eventsOf = ({ responses }: typeof annWatch): number =>
       responses.reduce((count, { events }) => count + events.length, 0);
-    assert.deepEqual([eventsOf(anns), eventsOf(roots)], [1, 2]);
-    assert.equal(roots.call.error, undefined);
+    assert.deepEqual([eventsOf(annWatch), eventsOf(rootWatch)], [1, 2]);
+    assert.equal(rootWatch.call.error, undefined);
   }
 });
 
 test("Observe and a waiting Lock call fail when their user is deleted", () => {
-  const guarded = new GuardedMember();
+  const fixture = new AuthMember();
   const grant = encodeLeaseGrantRequest({ id: 7n, ttl: 600 });
-  guarded.done("root", Lease.LeaseGrant, grant);
+  fixture.mustCall("root", Lease.LeaseGrant, grant);
   const campaign = encodeCampaignRequest({ name: bytes("a"), lease: 7n, value: bytes("one") });
-  const won = guarded.call("root", Election.Campaign, campaign);
+  const won = fixture.call("root", Election.Campaign, campaign);
   const { leader } = decodeCampaignResponse(won.response!);
   const seen: Uint8Array[] = [];
-  const observer = new FakeStream((message) => seen.push(message), guarded.metadata("ann"));
-  guarded.served.listen(Election.Observe, encodeLeaderRequest({ name: bytes("a") }), observer);
-  const contender = new FakeUnary(guarded.metadata("ann"));
-  guarded.served.call(Lock.Lock, encodeLockRequest({ name: bytes("a") }), contender);
-  guarded.run(100);
-  assert.equal(guarded.served.member.mvcc.index.liveCount, 2);
+  const observer = new FakeStream((message) => seen.push(message), fixture.metadata("ann"));
+  fixture.served.listen(Election.Observe, encodeLeaderRequest({ name: bytes("a") }), observer);
+  const contender = new FakeUnary(fixture.metadata("ann"));
+  fixture.served.call(Lock.Lock, encodeLockRequest({ name: bytes("a") }), contender);
+  fixture.run(100);
+  assert.equal(fixture.served.member.mvcc.index.liveCount, 2);
 
-  guarded.done("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" }));
-  guarded.done("root", Election.Proclaim, encodeProclaimRequest({ leader, value: bytes("two") }));
-  guarded.run(100);
+  fixture.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" }));
+  fixture.mustCall(
+    "root",
+    Election.Proclaim,
+    encodeProclaimRequest({ leader, value: bytes("two") }),
+  );
+  fixture.run(100);
   assert.equal(seen.length, 1);
   for (const { error } of [observer, contender]) {
     assert.match(error!.message, /rights of the user have changed$/);
   }
-  assert.equal(guarded.served.member.mvcc.index.liveCount, 1);
+  assert.equal(fixture.served.member.mvcc.index.liveCount, 1);
 });
 
 test("a watcher without a user must log in once authentication is enabled", () => {
-  const guarded = new GuardedMember();
-  guarded.done("root", Auth.AuthDisable);
-  const { call } = guarded.watch("", { key: bytes("a") });
+  const fixture = new AuthMember();
+  fixture.mustCall("root", Auth.AuthDisable);
+  const { call } = fixture.watch("", { key: bytes("a") });
   assert.equal(call.error, undefined);
-  guarded.done("", Auth.AuthEnable);
+  fixture.mustCall("", Auth.AuthEnable);
   assert.match(call.error!.message, /rights of the user have changed$/);
 });
 
 test("the common name of a certificate is a user for gRPC, but not for the JSON gateway", () => {
-  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const range = encodeRangeRequest({ key: bytes("a") });
-  const ask = (call: FakeUnary): string => {
-    guarded.served.call(KV.Range, range, call);
-    guarded.run(100);
+  const errorOf = (call: FakeUnary): string => {
+    fixture.served.call(KV.Range, range, call);
+    fixture.run(100);
     return call.error?.message ?? "";
   };
-  assert.equal(ask(new FakeUnary({}, "ann")), "");
-  assert.equal(ask(new FakeUnary({}, "bo")), DENIED);
-  assert.equal(ask(new FakeUnary(guarded.metadata("ann"), "bo")), "");
-  assert.equal(ask(new FakeUnary({ token: "x" }, "ann")), INVALID);
+  assert.equal(errorOf(new FakeUnary({}, "ann")), "");
+  assert.equal(errorOf(new FakeUnary({}, "bo")), DENIED);
+  assert.equal(errorOf(new FakeUnary(fixture.metadata("ann"), "bo")), "");
+  assert.equal(errorOf(new FakeUnary({ token: "x" }, "ann")), INVALID);
   const gateway = Object.defineProperty(new FakeUnary({}, "ann"), "transport", {
     value: "gateway",
   });
-  assert.equal(ask(gateway), NO_NAME);
+  assert.equal(errorOf(gateway), NO_NAME);
   // A separate gateway that forwards its clients' requests under its own certificate.
   const forwarded = new FakeUnary({ "grpcgateway-accept": "*/*" }, "ann");
-  assert.equal(ask(forwarded), NO_NAME);
-  const withoutFlag = new GuardedMember();
+  assert.equal(errorOf(forwarded), NO_NAME);
+  const withoutFlag = new AuthMember();
   const call = withoutFlag.served.call(KV.Range, range, new FakeUnary({}, "ann"));
   withoutFlag.run(100);
   assert.equal(call.error?.message, NO_NAME);
 });
 
 test("MemberPromote on a follower returns 'not leader' to an admin authenticated by certificate", (t) => {
-  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
-  const { member } = guarded.served;
+  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const { member } = fixture.served;
   const promote = (): string => {
     const request = encodeMemberPromoteRequest({ id: 1n });
-    const call = guarded.served.call(
+    const call = fixture.served.call(
       Paths.Cluster.MemberPromote,
       request,
       new FakeUnary({}, "root"),
     );
-    guarded.run(100);
+    fixture.run(100);
     return call.error!.message;
   };
   assert.equal(promote(), "etcdserver: member not found");
@@ -199,59 +206,59 @@ test("MemberPromote on a follower returns 'not leader' to an admin authenticated
 });
 
 test("expired leases are revoked, no matter which user owns their keys", () => {
-  const guarded = new GuardedMember();
-  guarded.done("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 5 }));
-  assert.equal(guarded.put("ann", "a", { lease: 7n }), "");
-  guarded.run(10_000);
-  assert.equal(guarded.served.member.state.leases.find(7n), undefined);
+  const fixture = new AuthMember();
+  fixture.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 5 }));
+  assert.equal(fixture.put("ann", "a", { lease: 7n }), "");
+  fixture.run(10_000);
+  assert.equal(fixture.served.member.state.leases.find(7n), undefined);
 });
 
 test("a lease is visible to users who may read all its keys", () => {
-  const guarded = new GuardedMember();
+  const fixture = new AuthMember();
   const keys = (id: bigint): Uint8Array => encodeLeaseTimeToLiveRequest({ id, keys: true });
   for (const id of [7n, 8n]) {
-    guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 500 }));
+    fixture.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 500 }));
   }
-  guarded.put("root", "a", { lease: 7n });
-  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(7n)), "");
-  assert.equal(guarded.refusal("ann", Lease.LeaseLeases), "");
-  guarded.put("root", "secret", { lease: 8n });
-  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(7n)), "");
-  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(8n)), DENIED);
-  assert.equal(guarded.refusal("ann", Lease.LeaseLeases), DENIED);
-  assert.equal(guarded.refusal("root", Lease.LeaseLeases), "");
+  fixture.put("root", "a", { lease: 7n });
+  assert.equal(fixture.callForError("ann", Lease.LeaseTimeToLive, keys(7n)), "");
+  assert.equal(fixture.callForError("ann", Lease.LeaseLeases), "");
+  fixture.put("root", "secret", { lease: 8n });
+  assert.equal(fixture.callForError("ann", Lease.LeaseTimeToLive, keys(7n)), "");
+  assert.equal(fixture.callForError("ann", Lease.LeaseTimeToLive, keys(8n)), DENIED);
+  assert.equal(fixture.callForError("ann", Lease.LeaseLeases), DENIED);
+  assert.equal(fixture.callForError("root", Lease.LeaseLeases), "");
   const renewals = [7, 8].map((id) => {
-    const call = new FakeStream(() => {}, guarded.metadata("ann"));
-    guarded.served.open(Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, id), 0, 2);
-    guarded.run(100);
+    const call = new FakeStream(() => {}, fixture.metadata("ann"));
+    fixture.served.open(Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, id), 0, 2);
+    fixture.run(100);
     return call.error?.message;
   });
   assert.deepEqual(renewals, [undefined, DENIED]);
 });
 
 test("locks and elections need permission for their keys", () => {
-  const guarded = new GuardedMember();
+  const fixture = new AuthMember();
   const lock = (name: string): string =>
-    guarded.refusal("ann", Lock.Lock, encodeLockRequest({ name: bytes(name) }));
+    fixture.callForError("ann", Lock.Lock, encodeLockRequest({ name: bytes(name) }));
   assert.equal(lock("a"), "");
   assert.equal(lock("b"), DENIED);
   assert.equal(
-    guarded.refusal("ann", Lock.Unlock, encodeUnlockRequest({ key: bytes("b/1") })),
+    fixture.callForError("ann", Lock.Unlock, encodeUnlockRequest({ key: bytes("b/1") })),
     DENIED,
   );
   const leader = (name: string): string =>
-    guarded.refusal("ann", Election.Leader, encodeLeaderRequest({ name: bytes(name) }));
+    fixture.callForError("ann", Election.Leader, encodeLeaderRequest({ name: bytes(name) }));
   assert.equal(leader("b"), DENIED);
   assert.equal(leader("a"), "");
-  const call = new FakeStream(() => {}, guarded.metadata("ann"));
+  const call = new FakeStream(() => {}, fixture.metadata("ann"));
   const request = encodeLeaderRequest({ name: bytes("b") });
-  guarded.served.listen(Election.Observe, request, call);
-  guarded.run(100);
+  fixture.served.listen(Election.Observe, request, call);
+  fixture.run(100);
   assert.equal(call.error?.message, DENIED);
 });
 
 test("Lock and Election report authentication errors with code Unknown", () => {
-  const guarded = new GuardedMember();
+  const fixture = new AuthMember();
   const name = bytes("a");
   for (const [token, message] of Object.entries({ x: INVALID, "": NO_NAME })) {
     const metadata = token === "" ? {} : { token };
@@ -259,36 +266,36 @@ test("Lock and Election report authentication errors with code Unknown", () => {
       [Lock.Lock, encodeLockRequest({ name })],
       [Election.Leader, encodeLeaderRequest({ name })],
     ] as const) {
-      const call = guarded.served.call(path, request, new FakeUnary(metadata));
-      guarded.run(100);
+      const call = fixture.served.call(path, request, new FakeUnary(metadata));
+      fixture.run(100);
       assert.deepEqual([call.error?.code, call.error?.message], [Code.Unknown, message], path);
     }
   }
 });
 
 test("users can see themselves and their roles", () => {
-  const guarded = new GuardedMember();
+  const fixture = new AuthMember();
   const get = (name: string): string =>
-    guarded.refusal("ann", Auth.UserGet, encodeAuthUserGetRequest({ name }));
+    fixture.callForError("ann", Auth.UserGet, encodeAuthUserGetRequest({ name }));
   assert.deepEqual([get("ann"), get("root"), get("bo")], ["", DENIED, DENIED]);
 });
 
 test("while authentication is disabled, tokens are ignored", () => {
-  const bench = served();
+  const member = served();
   const call = new FakeStream(() => {}, { token: "x" });
-  bench.open(Watch.Watch, call);
+  member.open(Watch.Watch, call);
   const read = new FakeUnary({ token: "x" });
   const range = encodeRangeRequest({ key: bytes("a") });
-  assert.equal(bench.call(KV.Range, range, read).error, undefined);
+  assert.equal(member.call(KV.Range, range, read).error, undefined);
 });
 
 test("messages that arrive while a stream is being authorized are charged to the stream", () => {
-  const guarded = new GuardedMember();
-  const { served } = guarded;
+  const fixture = new AuthMember();
+  const { served } = fixture;
   const waiters: { ready(): void }[] = [];
   Object.defineProperty(served.member.reads, "isReady", { get: () => false });
   served.member.reads.wait = (waiter) => void waiters.push(waiter);
-  const call = new FakeStream(() => {}, guarded.metadata("ann"));
+  const call = new FakeStream(() => {}, fixture.metadata("ann"));
   const stream = served.open(Watch.Watch, call);
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
   for (let count = 0; count < 10; count++) stream.onMessage(request, 0, request.length);
@@ -301,13 +308,13 @@ test("messages that arrive while a stream is being authorized are charged to the
 });
 
 test("a burst of watch requests is queued while the stream is being authorized", () => {
-  const guarded = new GuardedMember();
-  const { served } = guarded;
+  const fixture = new AuthMember();
+  const { served } = fixture;
   const waiters: { ready(): void }[] = [];
   Object.defineProperty(served.member.reads, "isReady", { get: () => false });
   served.member.reads.wait = (waiter) => void waiters.push(waiter);
   let responses = 0;
-  const call = new FakeStream(() => void responses++, guarded.metadata("ann"));
+  const call = new FakeStream(() => void responses++, fixture.metadata("ann"));
   const stream = served.open(Watch.Watch, call);
   const create = encodeWatchRequest({ createRequest: { key: bytes("s") } });
   const cancel = encodeWatchRequest({ cancelRequest: { watchId: 1 } });

@@ -38,7 +38,7 @@ const call = <T>(
   path: string,
   encode: (request: T) => Uint8Array,
   request: fc.Arbitrary<T>,
-): fc.Arbitrary<Call> => request.map((one) => ({ path, message: encode(one) }));
+): fc.Arbitrary<Call> => request.map((value) => ({ path, message: encode(value) }));
 
 const permission = fc.record({ permType, key, rangeEnd });
 
@@ -72,7 +72,7 @@ const rare = [
   ),
 ];
 
-const questions = [
+const queries = [
   call(Auth.UserGet, encodeAuthUserGetRequest, fc.record({ name: user })),
   call(Auth.RoleGet, encodeAuthRoleGetRequest, fc.record({ role })),
   call(Auth.UserList, encodeAuthUserListRequest, fc.constant({})),
@@ -80,9 +80,9 @@ const questions = [
   call(Auth.AuthStatus, encodeAuthStatusRequest, fc.constant({})),
 ];
 
-export const accountCalls: fc.Arbitrary<Call> = fc.oneof(
+export const authCalls: fc.Arbitrary<Call> = fc.oneof(
   { weight: 12, arbitrary: fc.oneof(...grants) },
   { weight: 4, arbitrary: fc.oneof(...changes) },
   { weight: 1, arbitrary: fc.oneof(...rare) },
-  { weight: 4, arbitrary: fc.oneof(...questions) },
+  { weight: 4, arbitrary: fc.oneof(...queries) },
 );

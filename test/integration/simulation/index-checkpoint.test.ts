@@ -24,18 +24,18 @@ import { contentOf, replaceFile } from "../../simulation/content-of.ts";
 import { memberOptions } from "../../simulation/member-options.ts";
 import { SimWorld } from "../../simulation/world.ts";
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const FOLDER = "/data/member";
 const DATABASE = `${FOLDER}/snap/db`;
 
-class Bench {
+class Fixture {
   readonly world = new SimWorld(17);
   readonly machine = this.world.machine(1n);
   /** The fields of the log line that reports how the last startup built its index. */
   started: Fields = {};
   readonly warnings: string[] = [];
   member!: Member;
-  #at = 0;
+  #writeCount = 0;
 
   constructor() {
     this.machine.disk.fates = ["kept", "lost", "torn"];
@@ -52,10 +52,10 @@ class Bench {
     const callbacks = { onFatal: () => {}, onAnswered: () => {}, onReady: () => {} };
     this.member = createMember({ world: io, log, options, ...callbacks });
     this.member.start();
-    assert.ok(this.world.runUntil(() => this.member.reads.isReady, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));
   }
 
-  ask(field: number, body: Uint8Array): void {
+  propose(field: number, body: Uint8Array): void {
     let isDone = false;
     this.member.proposals.propose(field, body, 0, body.length, {
       settle: () => {
@@ -63,24 +63,24 @@ class Bench {
       },
       fail: (error) => assert.fail(error.message),
     });
-    assert.ok(this.world.runUntil(() => isDone, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => isDone, TIMEOUT_MS));
   }
 
   write(count: number): void {
     for (let n = 0; n < count; n++) {
-      const at = this.#at++;
+      const at = this.#writeCount++;
       const key = Buffer.from(`key ${at % 17}`);
       const value = Buffer.alloc((at * 37) % 700, at);
-      if (at % 23 === 0) this.ask(RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
-      else this.ask(RequestField.Put, encodePutRequest({ key, value }));
+      if (at % 23 === 0) this.propose(RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
+      else this.propose(RequestField.Put, encodePutRequest({ key, value }));
     }
   }
 
   compact(): void {
     const revision = this.member.status.revision - 5;
-    this.ask(RequestField.Compaction, encodeCompactionRequest({ revision }));
+    this.propose(RequestField.Compaction, encodeCompactionRequest({ revision }));
     const { compaction } = this.member.state;
-    assert.ok(this.world.runUntil(() => compaction.current === undefined, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => compaction.current === undefined, TIMEOUT_MS));
   }
 
   stop(): boolean {
@@ -89,11 +89,11 @@ class Bench {
       isStopped = true;
     });
     const { disk } = this.machine;
-    assert.ok(this.world.runUntil(() => isStopped || disk.dead, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => isStopped || disk.dead, TIMEOUT_MS));
     return isStopped;
   }
 
-  savedFiles(): string[] {
+  checkpointFiles(): string[] {
     return this.machine.disk.list(FOLDER).filter((name) => name.startsWith("quorate-index-"));
   }
 
@@ -108,240 +108,244 @@ class Bench {
 }
 
 /** Kills a member at the n-th disk call of a checkpoint, and returns its state after a restart. */
-function interrupted(isStop: boolean, n: number, how: "crash" | "kill") {
-  const bench = new Bench();
-  bench.write(60);
-  bench.compact();
-  bench.write(40);
-  const { disk } = bench.machine;
+function interrupted(atShutdown: boolean, n: number, how: "crash" | "kill") {
+  const fixture = new Fixture();
+  fixture.write(60);
+  fixture.compact();
+  fixture.write(40);
+  const { disk } = fixture.machine;
   const before = disk.calls.any;
   disk.dieAt(n);
   try {
-    if (isStop) bench.stop();
-    else bench.world.runFor(30_000);
+    if (atShutdown) fixture.stop();
+    else fixture.world.runFor(30_000);
   } catch (error) {
     if (!disk.dead) throw error;
   }
   const calls = disk.calls.any - before;
-  bench.machine[how]();
-  bench.start();
-  return { calls, content: bench.content(), isUsed: bench.started["with-saved-index"] === true };
+  fixture.machine[how]();
+  fixture.start();
+  return {
+    calls,
+    content: fixture.content(),
+    isUsed: fixture.started["with-saved-index"] === true,
+  };
 }
 
-for (const isStop of [true, false]) {
-  const when = isStop ? "at shutdown" : "in the background";
+for (const atShutdown of [true, false]) {
+  const when = atShutdown ? "at shutdown" : "in the background";
   test(`an index checkpoint ${when} can be interrupted at any disk call`, () => {
-    const whole = interrupted(isStop, Infinity, "kill");
-    assert.equal(whole.isUsed, true);
-    const callsMax = Math.min(whole.calls, 80);
-    assert.ok(callsMax > 5, `${callsMax} calls`);
-    for (let n = 1; n <= callsMax; n++) {
-      const { content, isUsed } = interrupted(isStop, n, n % 2 === 0 ? "crash" : "kill");
-      assert.equal(content, whole.content, `interrupted at call ${n}`);
+    const baseline = interrupted(atShutdown, Infinity, "kill");
+    assert.equal(baseline.isUsed, true);
+    const maxCalls = Math.min(baseline.calls, 80);
+    assert.ok(maxCalls > 5, `${maxCalls} calls`);
+    for (let n = 1; n <= maxCalls; n++) {
+      const { content, isUsed } = interrupted(atShutdown, n, n % 2 === 0 ? "crash" : "kill");
+      assert.equal(content, baseline.content, `interrupted at call ${n}`);
       assert.equal(isUsed, true, "neither this checkpoint nor the previous one was used");
     }
   });
 }
 
 test("a compaction that is interrupted at any disk call leaves a usable checkpoint", () => {
-  const bench = (): Bench => {
-    const made = new Bench();
-    made.write(100);
-    made.world.runFor(30_000);
-    assert.equal(made.savedFiles().length, 1);
-    return made;
+  const createFixture = (): Fixture => {
+    const created = new Fixture();
+    created.write(100);
+    created.world.runFor(30_000);
+    assert.equal(created.checkpointFiles().length, 1);
+    return created;
   };
   const revision = 50;
-  const compact = (one: Bench): void => {
-    const { state } = one.member;
+  const compact = (fixture: Fixture): void => {
+    const { state } = fixture.member;
     const request = encodeCompactionRequest({ revision });
-    if (state.mvcc.compactRevision < revision) one.ask(RequestField.Compaction, request);
-    assert.ok(one.world.runUntil(() => state.compaction.current === undefined, LIMIT_MS));
+    if (state.mvcc.compactRevision < revision) fixture.propose(RequestField.Compaction, request);
+    assert.ok(fixture.world.runUntil(() => state.compaction.current === undefined, TIMEOUT_MS));
   };
-  const whole = bench();
-  const before = whole.machine.disk.calls.any;
-  compact(whole);
-  whole.world.runFor(1000);
-  const calls = whole.machine.disk.calls.any - before;
+  const baseline = createFixture();
+  const before = baseline.machine.disk.calls.any;
+  compact(baseline);
+  baseline.world.runFor(1000);
+  const calls = baseline.machine.disk.calls.any - before;
   assert.ok(calls > 20, `${calls} calls`);
   for (let n = 1; n <= Math.min(calls, 80); n++) {
-    const one = bench();
-    const { disk } = one.machine;
+    const fixture = createFixture();
+    const { disk } = fixture.machine;
     disk.dieAt(n);
     try {
-      compact(one);
-      one.world.runFor(1000);
+      compact(fixture);
+      fixture.world.runFor(1000);
     } catch (error) {
       if (!disk.dead) throw error;
     }
-    one.machine[n % 2 === 0 ? "crash" : "kill"]();
-    one.start();
-    assert.equal(one.started["with-saved-index"], true, `interrupted at call ${n}`);
-    compact(one);
-    assert.equal(one.content(), whole.content(), `interrupted at call ${n}`);
+    fixture.machine[n % 2 === 0 ? "crash" : "kill"]();
+    fixture.start();
+    assert.equal(fixture.started["with-saved-index"], true, `interrupted at call ${n}`);
+    compact(fixture);
+    assert.equal(fixture.content(), baseline.content(), `interrupted at call ${n}`);
   }
 });
 
 test("a bit flip anywhere in the checkpoint causes a full scan", () => {
-  const bench = new Bench();
-  bench.write(100);
-  const content = bench.content();
-  bench.stop();
-  const [name] = bench.savedFiles();
-  const { disk } = bench.machine;
+  const fixture = new Fixture();
+  fixture.write(100);
+  const content = fixture.content();
+  fixture.stop();
+  const [name] = fixture.checkpointFiles();
+  const { disk } = fixture.machine;
   const path = `${FOLDER}/${name}`;
   const saved = contentOf(disk, path);
   const database = contentOf(disk, DATABASE);
   for (let at = 0; at < saved.length; at += 1 + Math.floor(saved.length / 150)) {
-    const damaged = saved.slice();
-    damaged[at]! ^= 1 << (at % 8);
-    bench.machine.kill();
-    replaceFile(disk, path, damaged);
+    const corrupted = saved.slice();
+    corrupted[at]! ^= 1 << (at % 8);
+    fixture.machine.kill();
+    replaceFile(disk, path, corrupted);
     replaceFile(disk, DATABASE, database);
-    bench.start();
-    assert.equal(bench.started["with-saved-index"], false, `byte ${at}`);
-    assert.equal(bench.content(), content, `byte ${at}`);
+    fixture.start();
+    assert.equal(fixture.started["with-saved-index"], false, `byte ${at}`);
+    assert.equal(fixture.content(), content, `byte ${at}`);
   }
 });
 
 test("an older copy of the database ignores a newer checkpoint, but uses its own", () => {
-  const bench = new Bench();
-  const { disk } = bench.machine;
-  bench.write(50);
-  bench.stop();
+  const fixture = new Fixture();
+  const { disk } = fixture.machine;
+  fixture.write(50);
+  fixture.stop();
   const older = contentOf(disk, DATABASE);
-  const [olderIndex] = bench.savedFiles();
+  const [olderIndex] = fixture.checkpointFiles();
   const olderSaved = contentOf(disk, `${FOLDER}/${olderIndex}`);
-  bench.start();
-  assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
-  bench.write(50);
-  const content = bench.content();
-  bench.stop();
+  fixture.start();
+  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
+  fixture.write(50);
+  const content = fixture.content();
+  fixture.stop();
   replaceFile(disk, DATABASE, older);
   disk.remove(`${FOLDER}/${olderIndex}`);
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], false);
-  assert.equal(bench.content(), content, "the WAL did not supply the rest");
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], false);
+  assert.equal(fixture.content(), content, "the WAL did not supply the rest");
   // With its own checkpoint, the older database loads it and then replays the WAL.
-  bench.stop();
+  fixture.stop();
   replaceFile(disk, DATABASE, older);
   replaceFile(disk, `${FOLDER}/${olderIndex}`, olderSaved);
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], true);
-  assert.equal(bench.content(), content);
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], true);
+  assert.equal(fixture.content(), content);
 });
 
 test("a killed member reads only the records after its checkpoint", () => {
-  const bench = new Bench();
-  bench.write(200);
-  bench.world.runFor(30_000);
-  bench.write(30);
-  const content = bench.content();
-  bench.world.runFor(1000);
-  bench.machine.kill();
-  bench.start();
-  const { records } = bench.started;
+  const fixture = new Fixture();
+  fixture.write(200);
+  fixture.world.runFor(30_000);
+  fixture.write(30);
+  const content = fixture.content();
+  fixture.world.runFor(1000);
+  fixture.machine.kill();
+  fixture.start();
+  const { records } = fixture.started;
   assert.ok(Number(records) <= 30, `${String(records)} records`);
-  assert.equal(bench.content(), content);
-  assert.equal(bench.savedFiles().length, 1);
+  assert.equal(fixture.content(), content);
+  assert.equal(fixture.checkpointFiles().length, 1);
 });
 
 test("a disk that is too full for the checkpoint does not prevent shutdown or startup", () => {
   for (const isFailing of [false, true]) {
-    const bench = new Bench();
-    const { disk } = bench.machine;
-    bench.write(100);
-    const content = bench.content();
+    const fixture = new Fixture();
+    const { disk } = fixture.machine;
+    fixture.write(100);
+    const content = fixture.content();
     if (!isFailing) disk.roomBytes = 0;
     const { open } = disk;
     disk.open = (path, options) => {
       const file = open.call(disk, path, options);
       if (isFailing && path.includes("quorate-index-")) {
         file.write = (_bytes, _position, done) => {
-          bench.world.machine(1n).clock.endOfTurn(() => done(new Error("ENOSPC")));
+          fixture.world.machine(1n).clock.endOfTurn(() => done(new Error("ENOSPC")));
         };
       }
       return file;
     };
-    assert.ok(bench.stop());
+    assert.ok(fixture.stop());
     disk.open = open;
-    assert.deepEqual(bench.savedFiles(), []);
-    bench.start();
-    assert.equal(bench.content(), content);
+    assert.deepEqual(fixture.checkpointFiles(), []);
+    fixture.start();
+    assert.equal(fixture.content(), content);
   }
 });
 
 test("a compaction waits until there is a checkpoint", () => {
-  const bench = new Bench();
-  bench.write(200);
-  bench.stop();
-  for (const name of bench.savedFiles()) bench.machine.disk.remove(`${FOLDER}/${name}`);
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], false);
-  bench.compact();
-  const content = bench.content();
-  bench.world.runFor(200);
-  bench.machine.kill();
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], true);
-  assert.equal(bench.content(), content);
+  const fixture = new Fixture();
+  fixture.write(200);
+  fixture.stop();
+  for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], false);
+  fixture.compact();
+  const content = fixture.content();
+  fixture.world.runFor(200);
+  fixture.machine.kill();
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], true);
+  assert.equal(fixture.content(), content);
 });
 
 test("a shutdown during a compaction's index pass writes a checkpoint", () => {
-  const bench = new Bench();
+  const fixture = new Fixture();
   const write = (from: number): void => {
     const success = Array.from({ length: 100 }, (_, i) => {
       return { requestPut: { key: Buffer.from(`${from + i}`) } };
     });
-    bench.ask(RequestField.Txn, encodeTxnRequest({ success }));
+    fixture.propose(RequestField.Txn, encodeTxnRequest({ success }));
   };
   for (let n = 0; n < 200; n++) write((100 * n) % 15_000);
-  bench.world.runFor(30_000);
+  fixture.world.runFor(30_000);
   for (let n = 0; n < 10; n++) write(100 * n);
-  const { compaction } = bench.member.state;
-  const { revision } = bench.member.status;
+  const { compaction } = fixture.member.state;
+  const { revision } = fixture.member.status;
   const body = encodeCompactionRequest({ revision });
-  bench.member.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+  fixture.member.proposals.propose(RequestField.Compaction, body, 0, body.length, {
     settle() {},
     fail() {},
   });
-  assert.ok(bench.world.runUntil(() => Boolean(compaction.current?.fromKey), LIMIT_MS));
+  assert.ok(fixture.world.runUntil(() => Boolean(compaction.current?.fromKey), TIMEOUT_MS));
   const job = compaction.current!;
-  bench.stop();
+  fixture.stop();
   assert.ok(job.fromKey, "the index pass finished too early");
-  bench.start();
-  assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
-  assert.ok(bench.world.runUntil(() => !bench.member.state.compaction.current, LIMIT_MS));
-  const content = bench.content();
-  bench.stop();
-  for (const name of bench.savedFiles()) bench.machine.disk.remove(`${FOLDER}/${name}`);
-  bench.start();
-  assert.equal(bench.content(), content);
+  fixture.start();
+  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
+  assert.ok(fixture.world.runUntil(() => !fixture.member.state.compaction.current, TIMEOUT_MS));
+  const content = fixture.content();
+  fixture.stop();
+  for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
+  fixture.start();
+  assert.equal(fixture.content(), content);
 });
 
 test("a compaction on a full disk does not wait for a checkpoint", () => {
-  const bench = new Bench();
-  const { disk } = bench.machine;
-  bench.write(100);
-  bench.world.runFor(30_000);
-  assert.equal(bench.savedFiles().length, 1);
+  const fixture = new Fixture();
+  const { disk } = fixture.machine;
+  fixture.write(100);
+  fixture.world.runFor(30_000);
+  assert.equal(fixture.checkpointFiles().length, 1);
   disk.roomBytes = 0;
-  bench.compact();
-  const content = bench.content();
-  bench.world.runFor(1000);
-  bench.machine.kill();
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], false);
-  assert.equal(bench.content(), content);
+  fixture.compact();
+  const content = fixture.content();
+  fixture.world.runFor(1000);
+  fixture.machine.kill();
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], false);
+  assert.equal(fixture.content(), content);
 });
 
 test("an offline defragmentation does not break the checkpoint", () => {
-  const bench = new Bench();
-  bench.write(200);
-  bench.compact();
-  const content = bench.content();
-  bench.stop();
-  const { clock, disk } = bench.machine.start();
+  const fixture = new Fixture();
+  fixture.write(200);
+  fixture.compact();
+  const content = fixture.content();
+  fixture.stop();
+  const { clock, disk } = fixture.machine.start();
   const backend = Backend.open({
     ...{ clock, disk, path: DATABASE, log: silentLogger, onFatal: assert.fail },
     ...{ batchIntervalMs: 100, batchLimit: 1000 },
@@ -351,13 +355,13 @@ test("an offline defragmentation does not break the checkpoint", () => {
   backend.close(() => {
     isClosed = true;
   });
-  assert.ok(bench.world.runUntil(() => isClosed, LIMIT_MS));
-  bench.start();
-  assert.equal(bench.content(), content);
+  assert.ok(fixture.world.runUntil(() => isClosed, TIMEOUT_MS));
+  fixture.start();
+  assert.equal(fixture.content(), content);
 });
 
 test("a startup that is killed repeatedly still makes progress", () => {
-  const bench = new Bench();
+  const fixture = new Fixture();
   const STEP_RECORDS = 5000;
   // Chosen so that no step happens to end on a transaction boundary.
   const KEYS = 299;
@@ -368,15 +372,15 @@ test("a startup that is killed repeatedly still makes progress", () => {
         requestPut: { key: Buffer.from(`${i % 7}/${(n * 7919) % 50}/${i}`) },
       };
     });
-    bench.ask(RequestField.Txn, encodeTxnRequest({ success }));
+    fixture.propose(RequestField.Txn, encodeTxnRequest({ success }));
   }
-  const content = bench.content();
-  const { options } = bench.member;
-  bench.stop();
-  for (const name of bench.savedFiles()) bench.machine.disk.remove(`${FOLDER}/${name}`);
+  const content = fixture.content();
+  const { options } = fixture.member;
+  fixture.stop();
+  for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
   const counts: number[] = [];
   for (let start = 0; start < 12; start++) {
-    const io = bench.machine.start();
+    const io = fixture.machine.start();
     let steps = 0;
     // Every clock reading advances the time by ten seconds, so that each step counts as slow.
     const { clock } = io;
@@ -397,51 +401,51 @@ test("a startup that is killed repeatedly still makes progress", () => {
       options,
       onFatal: () => {},
     });
-    const before = bench.savedFiles().join();
+    const before = fixture.checkpointFiles().join();
     // The next progress line is logged after the checkpoint file is complete.
     let lines = Infinity;
     while (counts.length <= lines && booting.next().done !== true) {
-      if (lines === Infinity && bench.savedFiles().join() !== before) lines = counts.length;
+      if (lines === Infinity && fixture.checkpointFiles().join() !== before) lines = counts.length;
     }
-    bench.world.runFor(100);
-    bench.machine.kill();
+    fixture.world.runFor(100);
+    fixture.machine.kill();
   }
-  bench.start();
-  assert.equal(bench.started["with-saved-index"], true);
-  const left = Number(bench.started["records"]);
+  fixture.start();
+  assert.equal(fixture.started["with-saved-index"], true);
+  const left = Number(fixture.started["records"]);
   assert.ok(left > 0 && left <= STEP_RECORDS + KEYS, `${left} records left after ${counts.join()}`);
-  assert.equal(bench.content(), content);
+  assert.equal(fixture.content(), content);
 });
 
 test("a compaction that proceeds without a checkpoint removes the stale file", () => {
-  const bench = new Bench();
-  const { disk } = bench.machine;
+  const fixture = new Fixture();
+  const { disk } = fixture.machine;
   const { roomBytes } = disk;
   for (let round = 0; round < 3; round++) {
-    bench.write(30);
-    bench.world.runFor(30_000);
-    assert.equal(bench.savedFiles().length, 1);
+    fixture.write(30);
+    fixture.world.runFor(30_000);
+    assert.equal(fixture.checkpointFiles().length, 1);
     disk.roomBytes = 0;
-    bench.compact();
+    fixture.compact();
     disk.roomBytes = roomBytes;
-    assert.deepEqual(bench.savedFiles(), []);
+    assert.deepEqual(fixture.checkpointFiles(), []);
   }
 });
 
 test("a corrupted checkpoint is removed at startup", () => {
-  const bench = new Bench();
-  bench.write(30);
-  bench.stop();
-  const [name] = bench.savedFiles();
-  replaceFile(bench.machine.disk, `${FOLDER}/${name}`, new Uint8Array(100).fill(1));
-  bench.start();
-  assert.deepEqual(bench.savedFiles(), []);
+  const fixture = new Fixture();
+  fixture.write(30);
+  fixture.stop();
+  const [name] = fixture.checkpointFiles();
+  replaceFile(fixture.machine.disk, `${FOLDER}/${name}`, new Uint8Array(100).fill(1));
+  fixture.start();
+  assert.deepEqual(fixture.checkpointFiles(), []);
 });
 
 test("a shutdown during a periodic checkpoint writes another one", () => {
-  const bench = new Bench();
-  const { disk } = bench.machine;
-  bench.write(30);
+  const fixture = new Fixture();
+  const { disk } = fixture.machine;
+  fixture.write(30);
   // Stall the periodic checkpoint at its final sync while more records arrive.
   let resume: (() => void) | undefined;
   const { open } = disk;
@@ -455,11 +459,11 @@ test("a shutdown during a periodic checkpoint writes another one", () => {
     };
     return file;
   };
-  assert.ok(bench.world.runUntil(() => resume !== undefined, LIMIT_MS));
-  bench.write(50);
-  bench.machine.clock.after(1000, resume!);
-  assert.ok(bench.stop());
-  assert.equal(bench.savedFiles().length, 1);
-  bench.start();
-  assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
+  assert.ok(fixture.world.runUntil(() => resume !== undefined, TIMEOUT_MS));
+  fixture.write(50);
+  fixture.machine.clock.after(1000, resume!);
+  assert.ok(fixture.stop());
+  assert.equal(fixture.checkpointFiles().length, 1);
+  fixture.start();
+  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
 });

@@ -8,7 +8,11 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
 /** Writes a shell script that runs `before` and then execs `etcd`. Returns `path`. */
-export function scripted(path: string, before: string, etcd: string = `'${OUR_ETCD}'`): string {
+export function writeWrapperScript(
+  path: string,
+  before: string,
+  etcd: string = `'${OUR_ETCD}'`,
+): string {
   writeFileSync(path, `#!/bin/sh\n${before}\nexec ${etcd} "$@"\n`);
   chmodSync(path, 0o755);
   return path;

@@ -10,10 +10,10 @@
 //   <CPORT1> <PPORT1> <DEADPORT> <EPHEMERAL> <RESOLVER>   ports and addresses
 //   <TMP> <TS> <DURATION> <SIZE> <PCT> <RAFTINDEX> <PTR> <SHA256>
 
+import { decodeLoosely, escapeLine } from "./escape.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
-import { decodeLoosely, visible } from "./visible.ts";
 
-interface Places {
+interface RunValues {
   readonly directory: string;
   /** The client ports of the initial members and of members that may be added. */
   readonly clientPorts: readonly number[];
@@ -38,7 +38,7 @@ const REMAINING: readonly RegExp[] = [
  * The longest expected time between granting a lease and querying it. A larger drop in the TTL is
  * not masked, because it indicates a bug.
  */
-const ELAPSED_SECONDS_MAX = 100;
+const MAX_ELAPSED_SECONDS = 100;
 
 const TIMES: readonly Rule[] = [
   [/"ts":"[^"]*"/g, '"ts":"<TS>"'],
@@ -101,31 +101,31 @@ const CELLS: Readonly<Record<string, string>> = {
   TOOK: "<DURATION>",
 };
 
-export class Normaliser {
+export class Normalizer {
   /** Hides hashes of files, which contain ids. Hashes of keys are compared. */
   hidesHashes = false;
   /** Hides terms, which are random when there are elections. */
   hidesTerms = false;
-  readonly #places: (readonly [string, string])[];
+  readonly #placeholders: (readonly [string, string])[];
   readonly #token: string;
   readonly #ids: (readonly [string, string])[] = [];
   readonly #encoded: (readonly [Buffer, string])[] = [];
 
-  constructor(places: Places) {
-    this.#places = [
-      [places.directory, "<TMP>"],
-      ...places.clientPorts.map((port, at) => [String(port), `<CPORT${at + 1}>`] as const),
-      ...places.peerPorts.map((port, at) => [String(port), `<PPORT${at + 1}>`] as const),
-      [String(places.deadPort), "<DEADPORT>"],
+  constructor(values: RunValues) {
+    this.#placeholders = [
+      [values.directory, "<TMP>"],
+      ...values.clientPorts.map((port, at) => [String(port), `<CPORT${at + 1}>`] as const),
+      ...values.peerPorts.map((port, at) => [String(port), `<PPORT${at + 1}>`] as const),
+      [String(values.deadPort), "<DEADPORT>"],
     ];
-    this.#token = places.token;
-    this.learn(places.clusterId, "CLUSTER");
-    for (const [at, id] of places.memberIds.entries()) this.learn(id, `MEMBER${at + 1}`);
+    this.#token = values.token;
+    this.register(values.clusterId, "CLUSTER");
+    for (const [at, id] of values.memberIds.entries()) this.register(id, `MEMBER${at + 1}`);
   }
 
   /** Replaces this id with the name from now on. */
-  learn(id: bigint, name: string): void {
-    this.#places.unshift(...idNames(id, name));
+  register(id: bigint, name: string): void {
+    this.#placeholders.unshift(...idNames(id, name));
     this.#ids.push([id.toString(16), `<${name}>`]);
     this.#encoded.push([varint(id), `<${name}:varint>`]);
   }
@@ -133,7 +133,7 @@ export class Normaliser {
   /** Replaces the placeholders in a command or an input with their values. */
   expand(text: string): string {
     let out = text.replaceAll("<TOKEN>", this.#token);
-    for (const [value, name] of this.#places) out = out.replaceAll(name, value);
+    for (const [value, name] of this.#placeholders) out = out.replaceAll(name, value);
     return out;
   }
 
@@ -141,12 +141,12 @@ export class Normaliser {
   lines(bytes: Buffer): string[] {
     if (bytes.length === 0) return [];
     const text = withoutElapsed(decodeLoosely(this.#withoutEncodedIds(bytes)));
-    const ended = text.endsWith("\n");
-    const raw = (ended ? text.slice(0, -1) : text).split("\n");
+    const hasNewline = text.endsWith("\n");
+    const raw = (hasNewline ? text.slice(0, -1) : text).split("\n");
     const { lines, cut } = cutRuntime(raw);
-    const out = withoutRepetitions(this.#replaceAll(lines)).map(visible);
+    const out = withoutRepetitions(this.#replaceAll(lines)).map(escapeLine);
     const usage = lines.indexOf("Usage:");
-    if (!ended && !cut && usage < 0) out[out.length - 1] += "<NO-NEWLINE>";
+    if (!hasNewline && !cut && usage < 0) out[out.length - 1] += "<NO-NEWLINE>";
     return out;
   }
 
@@ -179,7 +179,7 @@ export class Normaliser {
 
   line(text: string): string {
     let line = this.#withEncodedKeys(text);
-    for (const [value, name] of this.#places) {
+    for (const [value, name] of this.#placeholders) {
       if (line.includes(value)) line = line.replaceAll(value, name);
     }
     const terms = this.hidesTerms ? TERMS : [];
@@ -220,7 +220,7 @@ function withoutElapsed(text: string): string {
   const replace = (left: string, ...rest: readonly unknown[]): string => {
     const { granted } = rest.at(-1) as { readonly granted: string };
     const elapsed = Number(granted) - Number(left);
-    return elapsed >= 0 && elapsed <= ELAPSED_SECONDS_MAX ? "<TTL>" : left;
+    return elapsed >= 0 && elapsed <= MAX_ELAPSED_SECONDS ? "<TTL>" : left;
   };
   return REMAINING.reduce((out, pattern) => out.replace(pattern, replace), text);
 }

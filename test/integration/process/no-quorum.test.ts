@@ -23,28 +23,31 @@ const CRITICAL = 2;
 const SECRET = Buffer.from("secret");
 
 /** Polls `etcdctl status` until it reports CRITICAL, and returns its output. */
-async function criticalAt(endpoint: string, ...flags: readonly string[]): Promise<string> {
-  const words = ["status", `--endpoints=${endpoint}`, ...flags];
-  let screen = "";
-  const isTold = (): Promise<boolean> =>
+async function untilCritical(endpoint: string, ...flags: readonly string[]): Promise<string> {
+  const args = ["status", `--endpoints=${endpoint}`, ...flags];
+  let output = "";
+  const isCritical = (): Promise<boolean> =>
     new Promise((resolve) => {
-      execFile(programPath("etcdctl"), words, { env: BARE_ENVIRONMENT }, (error, out) => {
-        screen = out;
+      execFile(programPath("etcdctl"), args, { env: BARE_ENVIRONMENT }, (error, out) => {
+        output = out;
         resolve(error?.code === CRITICAL);
       });
     });
-  await until(isTold, atIntervals);
-  return screen;
+  await until(isCritical, atIntervals);
+  return output;
 }
 
 test("a member that starts without a quorum serves only its status, and other clients wait", async (t) => {
-  const cluster = await ProcessCluster.make(mkdtempSync(join(root, "two-")), [OUR_ETCD, OUR_ETCD]);
+  const cluster = await ProcessCluster.create(mkdtempSync(join(root, "two-")), [
+    OUR_ETCD,
+    OUR_ETCD,
+  ]);
   t.after(() => cluster.close());
   const endpoints = [cluster.endpoints[0]!];
   const url = `http://${endpoints[0]}`;
   cluster.members[0]!.start(["--enable-pprof"]);
   assert.match(
-    await criticalAt(endpoints[0]!),
+    await untilCritical(endpoints[0]!),
     /^CRITICAL: quorum is lost.*m1 can reach 1 of 2 voting members/s,
   );
 
@@ -54,17 +57,17 @@ test("a member that starts without a quorum serves only its status, and other cl
   const others = [fetch(`${url}/version`), client.maintenance.status({})];
   await assert.rejects(early.kv.put({ key: SECRET }), { message: /has not joined/ });
   const headers = { "Quorate-Console": "1", connection: "close" };
-  const ask = async (path: string, body?: object): Promise<number> => {
+  const call = async (path: string, body?: object): Promise<number> => {
     const post = body === undefined ? {} : { method: "POST", body: JSON.stringify(body) };
     return (await fetch(`${url}${path}`, { headers, ...post })).status;
   };
   const responses = Promise.all([
-    ask("/console"),
-    ask("/v3/admin/status", {}),
-    ask("/v3/kv/range", { key: "AA==", serializable: true }),
-    ask("/v3/admin/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
-    ask("/v3/maintenance/snapshot", {}),
-    ask("/debug/pprof/heap"),
+    call("/console"),
+    call("/v3/admin/status", {}),
+    call("/v3/kv/range", { key: "AA==", serializable: true }),
+    call("/v3/admin/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
+    call("/v3/maintenance/snapshot", {}),
+    call("/debug/pprof/heap"),
   ]);
   assert.deepEqual(await Promise.race([responses, ...others]), [200, 200, 503, 503, 503, 503]);
   cluster.members[1]!.start();
@@ -74,8 +77,8 @@ test("a member that starts without a quorum serves only its status, and other cl
 
 test("with TLS and authentication, a leaderless member reports its status without addresses", async (t) => {
   const folder = mkdtempSync(join(root, "secure-"));
-  const authority = new Authority(folder, "authority");
-  const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], authority);
+  const issuer = new Authority(folder, "authority");
+  const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], issuer);
   t.after(() => cluster.close());
   const [last, other] = [cluster.members[0]!, cluster.members[1]!];
   const client = cluster.connect(last);
@@ -85,37 +88,40 @@ test("with TLS and authentication, a leaderless member reports its status withou
   await client.auth.authEnable();
   client.close();
   const { trustedFile } = cluster;
-  const { certFile, keyFile } = authority.issue("root", { hosts: [], usages: ["clientAuth"] });
+  const { certFile, keyFile } = issuer.issue("root", { hosts: [], usages: ["clientAuth"] });
   const [ca, cert, key] = [trustedFile, certFile, keyFile].map((file) => readFileSync(file));
   /** Calls the gateway as the console does. The certificate's CN must not count as a login. */
-  const ask = (method: string, body: object, shown: object = { cert, key }): Promise<string> =>
+  const call = (method: string, body: object, identity: object = { cert, key }): Promise<string> =>
     new Promise((resolve, reject) => {
-      const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, ...shown };
+      const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, ...identity };
       request(`${last.endpoint}/v3/${method}`, { ...options, agent: false }, (response) => {
-        response.toArray().then((parts) => resolve(parts.join("")), reject);
+        response.toArray().then((chunks) => resolve(chunks.join("")), reject);
       })
         .on("error", reject)
         .end(JSON.stringify(body));
     });
   const read = { key: SECRET.toString("base64"), serializable: true };
-  assert.match(await ask("admin/status", {}), /user name is empty/);
+  assert.match(await call("admin/status", {}), /user name is empty/);
   const login = { name: "root", password: "words" };
-  assert.match(await ask("auth/authenticate", login), /"token"/);
+  assert.match(await call("auth/authenticate", login), /"token"/);
 
   const flags = [`--cacert=${trustedFile}`, `--cert=${certFile}`, `--key=${keyFile}`];
   const withAddress = /From m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
   const redacted = /From m1: connection refused/;
   await other.stop("SIGKILL");
-  assert.match(await criticalAt(last.endpoint, ...flags), withAddress);
-  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), /m2 is unreachable/);
-  assert.doesNotMatch(await ask("admin/status", {}), /127\.0\.0\.1|checksum/);
-  assert.match(await ask("kv/range", read), /user name is empty/);
+  assert.match(await untilCritical(last.endpoint, ...flags), withAddress);
+  assert.match(
+    await untilCritical(last.endpoint, ...flags, "--user=root:words"),
+    /m2 is unreachable/,
+  );
+  assert.doesNotMatch(await call("admin/status", {}), /127\.0\.0\.1|checksum/);
+  assert.match(await call("kv/range", read), /user name is empty/);
 
   await last.stop();
   cluster.restart(last);
-  assert.match(await criticalAt(last.endpoint, ...flags), redacted);
-  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), redacted);
-  assert.match(await ask("admin/status", {}), /"status":"CRITICAL"/);
-  assert.match(await ask("kv/range", read), /has not joined/);
-  await assert.rejects(ask("admin/status", {}, {}));
+  assert.match(await untilCritical(last.endpoint, ...flags), redacted);
+  assert.match(await untilCritical(last.endpoint, ...flags, "--user=root:words"), redacted);
+  assert.match(await call("admin/status", {}), /"status":"CRITICAL"/);
+  assert.match(await call("kv/range", read), /has not joined/);
+  await assert.rejects(call("admin/status", {}, {}));
 });

@@ -40,13 +40,13 @@ after(() => rmSync(root, { recursive: true, force: true }));
 before(async () => {
   ports = await freePorts();
   const member = await MemberProcess.start(OUR_ETCD, original, ports, ["--snapshot-count", "5"]);
-  for (let at = 0; at < 40; at++) {
-    await member.client.kv.put({ key: bytes(`k${at}`), value: bytes("x".repeat(600)) });
+  for (let i = 0; i < 40; i++) {
+    await member.client.kv.put({ key: bytes(`k${i}`), value: bytes("x".repeat(600)) });
   }
   await member.stop();
 });
 
-function damaged(change: (dataDir: string) => void): string {
+function modifiedCopy(change: (dataDir: string) => void): string {
   const copy = mkdtempSync(join(root, "copy-"));
   cpSync(original, copy, { recursive: true });
   change(copy);
@@ -65,33 +65,35 @@ function last(directory: string, suffix: string): string {
 }
 
 test("a flipped bit in the WAL is reported", async () => {
-  const dataDir = damaged((copy) => flip(last(join(copy, "member/wal"), ".wal"), 900));
-  const words = await refused(dataDir, ports);
-  assert.match(words, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
-  assert.match(words, /backup/);
+  const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/wal"), ".wal"), 900));
+  const message = await refused(dataDir, ports);
+  assert.match(message, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
+  assert.match(message, /backup/);
 });
 
 test("a flipped bit in a .snap file is reported", async () => {
-  const dataDir = damaged((copy) => flip(last(join(copy, "member/snap"), ".snap"), 60));
-  const words = await refused(dataDir, ports);
-  assert.match(words, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
-  assert.match(words, /move the file away/);
+  const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/snap"), ".snap"), 60));
+  const message = await refused(dataDir, ports);
+  assert.match(message, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
+  assert.match(message, /move the file away/);
 });
 
 test("a database with two corrupted meta pages is rejected", async () => {
-  const dataDir = damaged((copy) => {
+  const dataDir = modifiedCopy((copy) => {
     flip(join(copy, "member/snap/db"), 40);
     flip(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
-  const words = await refused(dataDir, ports);
-  assert.match(words, /member\/snap\/db/);
-  assert.match(words, /(offset|byte) \d+/);
-  assert.match(words, /etcdutl snapshot restore/);
+  const message = await refused(dataDir, ports);
+  assert.match(message, /member\/snap\/db/);
+  assert.match(message, /(offset|byte) \d+/);
+  assert.match(message, /etcdutl snapshot restore/);
 });
 
 test("if one meta page is corrupted, the other is used", async () => {
   for (const page of [0, 1]) {
-    const dataDir = damaged((copy) => flip(join(copy, "member/snap/db"), page * PAGE_BYTES + 40));
+    const dataDir = modifiedCopy((copy) =>
+      flip(join(copy, "member/snap/db"), page * PAGE_BYTES + 40),
+    );
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports);
     const { count } = await member.client.kv.range({ key: bytes("k"), rangeEnd: bytes("l") });
     assert.equal(count, 40);
@@ -100,7 +102,7 @@ test("if one meta page is corrupted, the other is used", async () => {
 });
 
 test("a torn WAL tail is repaired with a warning", async () => {
-  const dataDir = damaged((copy) => {
+  const dataDir = modifiedCopy((copy) => {
     const wal = last(join(copy, "member/wal"), ".wal");
     const all = readFileSync(wal);
     let end = all.length;
@@ -125,8 +127,8 @@ test("if a port is in use, no data directory is created", async () => {
   const holder = await MemberProcess.start(OUR_ETCD, join(root, "holder"), ports);
   const free = await freePorts();
   for (const taken of [ports, { ...free, client: ports.client }, { ...free, peer: ports.peer }]) {
-    const words = await refused(join(root, "other"), taken);
-    assert.match(words, /^listen tcp 127\.0\.0\.1:\d+: bind: address already in use$/);
+    const message = await refused(join(root, "other"), taken);
+    assert.match(message, /^listen tcp 127\.0\.0\.1:\d+: bind: address already in use$/);
   }
   await holder.client.kv.put({ key: bytes("still"), value: bytes("served") });
   await holder.stop();
@@ -137,8 +139,8 @@ test("a data directory that is in use by Quorate or etcd is rejected", async () 
   for (const program of [OUR_ETCD, stockBinaries("3.7")["etcd"]!]) {
     const dataDir = mkdtempSync(join(root, "held-"));
     const holder = await MemberProcess.start(program, dataDir, ports);
-    const words = await failedStart(dataDir, free, [], OUR_ETCD);
-    assert.match(words, /another process has it open/);
+    const message = await failedStart(dataDir, free, [], OUR_ETCD);
+    assert.match(message, /another process has it open/);
     // Defragmentation needs a temporary file, which startup removes from an unused directory.
     await holder.client.maintenance.defragment();
     await holder.client.kv.put({ key: bytes("still"), value: bytes("served") });
@@ -156,8 +158,8 @@ test("etcd waits for a data directory that Quorate is using, and opens it after 
   await holder.client.kv.put({ key: bytes("k"), value: bytes("v") });
   const etcd = MemberProcess.start(stockBinaries("3.7")["etcd"]!, dataDir, await freePorts());
   const log = (): string => readFileSync(`${dataDir}.log`, "utf8");
-  const areTwo = (): boolean => log().split('"starting an etcd server"').length === 3;
-  await until(areTwo, { ...atIntervals, what: "etcd to start" });
+  const hasSecondStartup = (): boolean => log().split('"starting an etcd server"').length === 3;
+  await until(hasSecondStartup, { ...atIntervals, what: "etcd to start" });
   // No condition shows that etcd is blocked on the lock: it logs that only after 10 seconds.
   // Without the lock, it would open the database and log it within a second.
   await sleep(2000);
@@ -170,24 +172,24 @@ test("etcd waits for a data directory that Quorate is using, and opens it after 
 
 test("a WAL and a database from different clusters are rejected", async () => {
   const directories = ["one", "another"].map((name) => join(root, name));
-  for (const [at, dataDir] of directories.entries()) {
-    const flags = ["--initial-cluster-token", `token-${at}`];
+  for (const [i, dataDir] of directories.entries()) {
+    const flags = ["--initial-cluster-token", `token-${i}`];
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
     await member.stop();
   }
-  const [one, another] = directories as [string, string];
-  cpSync(join(another, "member/snap/db"), join(one, "member/snap/db"));
-  const words = await refused(one, ports);
-  assert.match(words, /they belong to different clusters/);
-  assert.match(words, /member\/wal .*member\/snap\/db: they belong to different clusters/);
-  assert.match(words, /etcdutl snapshot restore/);
+  const [first, second] = directories as [string, string];
+  cpSync(join(second, "member/snap/db"), join(first, "member/snap/db"));
+  const message = await refused(first, ports);
+  assert.match(message, /they belong to different clusters/);
+  assert.match(message, /member\/wal .*member\/snap\/db: they belong to different clusters/);
+  assert.match(message, /etcdutl snapshot restore/);
 });
 
 test("an initialized member ignores the --initial-cluster flags, as in etcd", async () => {
   const identities: string[] = [];
   const renamed = ["--initial-cluster-token", "another", "--initial-cluster-state", "existing"];
   for (const flags of [[], renamed]) {
-    const dataDir = damaged(() => {});
+    const dataDir = modifiedCopy(() => {});
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
     const { header } = await member.client.maintenance.status();
     identities.push(`${header!.clusterId} ${header!.memberId}`);
@@ -203,23 +205,23 @@ test("a data directory that cannot be created or read is rejected", async () => 
 });
 
 /** Returns a command that runs Quorate without root's capabilities, so that file modes apply. */
-function withoutPowers(): string {
+function withoutCapabilities(): string {
   if (process.getuid!() !== 0) return OUR_ETCD;
   const script = join(root, "unprivileged.sh");
-  const words = "setpriv --bounding-set=-all --inh-caps=-all --";
-  writeFileSync(script, `#!/bin/sh\nexec ${words} '${OUR_ETCD}' "$@"\n`);
+  const setpriv = "setpriv --bounding-set=-all --inh-caps=-all --";
+  writeFileSync(script, `#!/bin/sh\nexec ${setpriv} '${OUR_ETCD}' "$@"\n`);
   chmodSync(script, 0o755);
   return script;
 }
 
 test("directories without write permission are rejected", async () => {
-  const program = withoutPowers();
+  const program = withoutCapabilities();
   const parent = mkdtempSync(join(root, "parent-"));
   chmodSync(parent, 0o555);
   const advice = /permission denied; give the user of this process the right to it$/;
   assert.match(await failedStart(join(parent, "data"), ports, [], program), advice);
   for (const part of ["", "member", "member/snap", "member/wal", "member/snap/db"]) {
-    const dataDir = damaged(() => {});
+    const dataDir = modifiedCopy(() => {});
     const locked = join(dataDir, part);
     const mode = statSync(locked).mode;
     chmodSync(locked, part.endsWith("db") ? 0o400 : 0o500);
@@ -231,21 +233,21 @@ test("directories without write permission are rejected", async () => {
 });
 
 test("a WAL without its database is rejected, and vice versa", async () => {
-  const noDatabase = damaged((copy) => {
+  const noDatabase = modifiedCopy((copy) => {
     renameSync(join(copy, "member/snap/db"), join(root, "db-elsewhere"));
   });
   assert.match(await refused(noDatabase, ports), /member\/snap\/db/);
-  const noLog = damaged((copy) => {
+  const noWal = modifiedCopy((copy) => {
     renameSync(join(copy, "member/wal"), join(root, `wal-elsewhere`));
   });
-  assert.match(await refused(noLog, ports), /member\/(wal|snap)/);
+  assert.match(await refused(noWal, ports), /member\/(wal|snap)/);
 });
 
 test("a database or snapshot from a newer version is rejected", async () => {
-  const dataDir = damaged(() => {});
+  const dataDir = modifiedCopy(() => {});
   await setStorageVersion(join(dataDir, "member/snap/db"), "3.8.0");
-  const wanted = /^version "3\.8\.0" is not supported: .*member\/snap\/db was written by another/;
-  assert.match(await refused(dataDir, ports), wanted);
+  const expected = /^version "3\.8\.0" is not supported: .*member\/snap\/db was written by another/;
+  assert.match(await refused(dataDir, ports), expected);
   const restored = join(root, "restored");
   const args = ["snapshot", "restore", join(dataDir, "member/snap/db"), "--skip-hash-check"];
   const { how, text } = await runToEnd(join(dirname(OUR_ETCD), "etcdutl"), [
@@ -254,5 +256,5 @@ test("a database or snapshot from a newer version is rejected", async () => {
     restored,
   ]);
   assert.equal(how, 0, text);
-  assert.match(await failedStart(restored, ports, [], OUR_ETCD), wanted);
+  assert.match(await failedStart(restored, ports, [], OUR_ETCD), expected);
 });

@@ -20,10 +20,10 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { scaled, variants } from "../../support/scale.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { accountCalls, USERS } from "../differential/account-requests.ts";
+import { authCalls, USERS } from "../differential/auth-requests.ts";
 import { wellFormed } from "../differential/requests.ts";
-import { ask, hex } from "../differential/responses.ts";
-import { type Make, type MixedCluster, type MixedMember, withCluster } from "./mixed-cluster.ts";
+import { describeCall, hex } from "../differential/responses.ts";
+import { type Flavor, type MixedCluster, type MixedMember, withCluster } from "./mixed-cluster.ts";
 
 const CALLS = scaled(300, 1500);
 const PASSWORD = "secret";
@@ -33,8 +33,8 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 const steps = fc.record({
   user: fc.constantFrom("root", "root", ...USERS),
-  call: fc.oneof(accountCalls, wellFormed),
-  at: fc.nat(2),
+  call: fc.oneof(authCalls, wellFormed),
+  index: fc.nat(2),
 });
 
 /** Clients for each user and member, all using the token that one member issued. */
@@ -43,19 +43,19 @@ class Users {
   readonly #byUser = new Map<string, Client[]>();
 
   async logIn(members: readonly MixedMember[]): Promise<void> {
-    for (const [at, name] of USERS.entries()) {
-      const issuer = members[at % members.length]!;
+    for (const [index, name] of USERS.entries()) {
+      const issuer = members[index % members.length]!;
       const { token } = await issuer.client.auth.authenticate({ name, password: PASSWORD });
       const clients = members.map(({ endpoint }) => new Client({ endpoints: [endpoint], token }));
       this.#byUser.set(name, clients);
       this.#clients.push(...clients);
       // Use the token immediately, even on members that have not applied the login yet.
-      await Promise.all(clients.map((client, at) => useToken(client, members[at]!)));
+      await Promise.all(clients.map((client, index) => useToken(client, members[index]!)));
     }
   }
 
-  of(user: string, at = 0): Client {
-    return this.#byUser.get(user)![at]!;
+  of(user: string, index = 0): Client {
+    return this.#byUser.get(user)![index]!;
   }
 
   close(): void {
@@ -67,7 +67,7 @@ class Users {
  * Quorate waits until it has applied the login. etcd waits only for the entry before it, so it may
  * briefly reject the token.
  */
-async function useToken(client: Client, { make }: MixedMember): Promise<void> {
+async function useToken(client: Client, { flavor: make }: MixedMember): Promise<void> {
   const isAccepted = async (): Promise<boolean> => {
     try {
       await client.cluster.memberList({});
@@ -88,7 +88,7 @@ async function addUsers({ auth }: Client): Promise<void> {
 }
 
 /** Returns everything that the database stores about users and roles. */
-function accountsIn(dataDir: string): string[] {
+function authBucketsIn(dataDir: string): string[] {
   const path = join(dataDir, "member", "snap", "db");
   const store = openStore({ disk: new NodeDisk(), path });
   const lines: string[] = [];
@@ -108,8 +108,11 @@ async function changeAndUse(cluster: MixedCluster): Promise<void> {
     const users = new Users();
     try {
       await users.logIn(cluster.members);
-      for (const { user, call, at } of fc.sample(steps, { seed: seed + 1, numRuns: CALLS })) {
-        await ask(users.of(user, at).engine, call);
+      for (const { user, call, index: at } of fc.sample(steps, {
+        seed: seed + 1,
+        numRuns: CALLS,
+      })) {
+        await describeCall(users.of(user, at).engine, call);
       }
       await users.of("root").auth.authDisable();
     } finally {
@@ -119,18 +122,18 @@ async function changeAndUse(cluster: MixedCluster): Promise<void> {
   }
 }
 
-const compositions: readonly (readonly Make[])[] = [
+const compositions: readonly (readonly Flavor[])[] = [
   ["ours", "3.7", "ours"],
   ["ours", "3.7", "3.7"],
   ["ours", "ours", "ours"],
 ];
 
-for (const makes of variants(compositions, 1)) {
-  test(`${makes.join(", ")}: all members have the same users and permissions`, {
+for (const flavors of variants(compositions, 1)) {
+  test(`${flavors.join(", ")}: all members have the same users and permissions`, {
     timeout: 600_000,
   }, async () => {
     const directories: string[] = [];
-    await withCluster(root, makes, FLAGS, async (cluster) => {
+    await withCluster(root, flavors, FLAGS, async (cluster) => {
       await addUsers(cluster.members[0]!.client);
       await changeAndUse(cluster);
       for (const member of cluster.members) {
@@ -138,7 +141,7 @@ for (const makes of variants(compositions, 1)) {
         directories.push(member.dataDir);
       }
     });
-    const [first, ...others] = directories.map(accountsIn);
+    const [first, ...others] = directories.map(authBucketsIn);
     assert.ok(first!.some((line) => line.startsWith("authRoles")));
     for (const other of others) assert.deepEqual(other, first);
   });

@@ -12,11 +12,11 @@ import { freePorts } from "../../support/ports.ts";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 
-interface Both {
+interface ServerPair {
   readonly stock: MemberProcess;
   readonly ours: MemberProcess;
   /** Records a difference. Returns false when enough were found and the round should stop. */
-  readonly compare: (what: string, expected: string, actual: string) => boolean;
+  readonly compare: (title: string, expected: string, actual: string) => boolean;
 }
 
 const RUNS = Number(process.env["QUORATE_DIFFERENTIAL_RUNS"] ?? scaled(1, 2));
@@ -24,19 +24,23 @@ const RUNS = Number(process.env["QUORATE_DIFFERENTIAL_RUNS"] ?? scaled(1, 2));
 const FIRST_SEED = scaled(1, SEED);
 /** A round takes a few seconds, or much longer on a busy host. */
 const TIMEOUT_MS = 600_000;
-const FAULTS_MAX = 20;
+const MAX_DIFFERENCES = 20;
 
 /** Defines one test for each seed. */
-export function testBoth(what: string, round: (both: Both, seed: number) => Promise<void>): void {
+export function testBoth(
+  title: string,
+  round: (pair: ServerPair, seed: number) => Promise<void>,
+): void {
   for (let seed = FIRST_SEED; seed < FIRST_SEED + RUNS; seed++) {
-    test(`seed ${seed}: ${what}`, { timeout: TIMEOUT_MS }, async () => {
+    test(`seed ${seed}: ${title}`, { timeout: TIMEOUT_MS }, async () => {
       const root = mkdtempSync(join(tmpdir(), "quorate-differential-"));
       const stock = await start(stockBinaries("3.7")["etcd"]!, join(root, "stock"), []);
       const ours = await start(OUR_ETCD, join(root, "ours"), ["--auto-maintenance=off"]);
-      const faults: string[] = [];
+      const differences: string[] = [];
       const compare = (input: string, expected: string, actual: string): boolean => {
-        if (actual !== expected) faults.push(`${input}\n  etcd: ${expected}\n  ours: ${actual}`);
-        return faults.length < FAULTS_MAX;
+        if (actual !== expected)
+          differences.push(`${input}\n  etcd: ${expected}\n  ours: ${actual}`);
+        return differences.length < MAX_DIFFERENCES;
       };
       try {
         await round({ stock, ours, compare }, seed);
@@ -44,7 +48,7 @@ export function testBoth(what: string, round: (both: Both, seed: number) => Prom
         await Promise.all([stock.stop(), ours.stop()]);
         rmSync(root, { recursive: true, force: true });
       }
-      assert.equal(faults.join("\n"), "");
+      assert.equal(differences.join("\n"), "");
     });
   }
 }

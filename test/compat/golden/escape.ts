@@ -1,14 +1,14 @@
 // Converts bytes to transcript lines that survive text editors: invisible characters are escaped.
 
 /** Escapes `\t` as <0x09>, a space at the end as <SP>, other invisible characters as <U+00A0>. */
-export function visible(line: string): string {
-  const shown = line.replace(/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/gu, (character) => {
+export function escapeLine(line: string): string {
+  const escaped = line.replace(/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/gu, (character) => {
     const point = character.codePointAt(0)!;
     // `decodeLoosely` turns bytes that are not UTF-8 into lone low surrogates.
     if (point >= 0xdc80 && point <= 0xdcff) return hex(point - 0xdc00);
     return point < 0x80 ? hex(point) : `<U+${point.toString(16).toUpperCase().padStart(4, "0")}>`;
   });
-  return shown.endsWith(" ") ? `${shown.slice(0, -1)}<SP>` : shown;
+  return escaped.endsWith(" ") ? `${escaped.slice(0, -1)}<SP>` : escaped;
 }
 
 function hex(byte: number): string {
@@ -16,7 +16,7 @@ function hex(byte: number): string {
 }
 
 /** Replaces the escapes in a word of a command with the characters they stand for. */
-export function invisible(word: string): string {
+export function unescapeWord(word: string): string {
   return word
     .replaceAll("<SP>", " ")
     .replace(/<0x([0-9a-f]{2})>/g, (_, digits: string) =>
@@ -61,7 +61,7 @@ function sequence(
   return 0;
 }
 
-/** Converts the lines `| text` back to bytes; the inverse of `visible` for inputs. */
+/** Converts the lines `| text` back to bytes; the inverse of `escapeLine` for inputs. */
 export function bytesOfBlock(lines: readonly string[]): Buffer {
   const text = lines.map((line) => line.slice(2)).join("\n");
   const ended = text.endsWith("<NO-NEWLINE>") ? text.slice(0, -12) : `${text}\n`;

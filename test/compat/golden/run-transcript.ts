@@ -11,43 +11,43 @@ import { changeFile } from "./change-file.ts";
 import { Leases } from "./leases.ts";
 import { listFiles, listTree } from "./list-files.ts";
 import { chooseIdentity, idOfAdded, isWide } from "./member.ts";
-import { Normaliser } from "./normalise.ts";
+import { Normalizer } from "./normalize.ts";
 import { prepareHttp } from "./prepare-http.ts";
 import { performHttp } from "./run-http.ts";
-import { type Hooks, option, type Programs, runProgram, type Setting } from "./run-program.ts";
+import { type Hooks, option, type Programs, runProgram, type StepContext } from "./run-program.ts";
 import { Servers } from "./servers.ts";
 import { reportsTimeout, TimeoutError } from "./timeouts.ts";
 import { type Item, type Step, splitWords } from "./transcript.ts";
 
 /** Each member needs a client port and a peer port. One more port is reserved but stays closed. */
-const MEMBERS_MAX = 5;
+const MAX_MEMBERS = 5;
 const ADD_ATTEMPTS = 20;
-const PORTS_PER_STAGE = 2 * MEMBERS_MAX + 1;
+const PORTS_PER_RUN = 2 * MAX_MEMBERS + 1;
 
-export async function perform(items: readonly Item[], programs: Programs): Promise<Item[]> {
-  const firstPort = await portsInARow(PORTS_PER_STAGE);
-  const stage = new Stage(programs, firstPort, membersOf(items));
+export async function runTranscript(items: readonly Item[], programs: Programs): Promise<Item[]> {
+  const firstPort = await portsInARow(PORTS_PER_RUN);
+  const runner = new TranscriptRunner(programs, firstPort, membersOf(items));
   try {
     const out: (Item | Promise<Item>)[] = [];
     for (const item of items) {
-      if (item.kind === "do") await stage.prepare(item.text);
+      if (item.kind === "do") await runner.prepare(item.text);
       if (item.kind !== "step") out.push(item);
       else {
-        const { answer } = await stage.begin(item);
+        const { output: answer } = await runner.begin(item);
         out.push(answer.then((lines) => ({ ...item, answer: lines })));
       }
     }
     return await Promise.all(out);
   } finally {
-    await stage.close();
+    await runner.close();
   }
 }
 
-class Stage {
+class TranscriptRunner {
   readonly #programs: Programs;
   readonly #directory: string = realpathSync(mkdtempSync(join(tmpdir(), "golden-")));
-  readonly #setting: Setting;
-  readonly #normaliser: Normaliser;
+  readonly #context: StepContext;
+  readonly #normalizer: Normalizer;
   readonly #servers: Servers;
   readonly #leases: Leases;
   readonly #background = new Background();
@@ -55,23 +55,23 @@ class Stage {
 
   constructor(programs: Programs, firstPort: number, members: number) {
     this.#programs = programs;
-    const ports = Array.from({ length: MEMBERS_MAX }, (_, at) => firstPort + at);
+    const ports = Array.from({ length: MAX_MEMBERS }, (_, at) => firstPort + at);
     const clientPorts = ports;
-    const peerPorts = ports.map((port) => port + MEMBERS_MAX);
-    const deadPort = firstPort + 2 * MEMBERS_MAX;
+    const peerPorts = ports.map((port) => port + MAX_MEMBERS);
+    const deadPort = firstPort + 2 * MAX_MEMBERS;
     const identity = chooseIdentity(...peerPorts.slice(0, members));
     this.#token = identity.token;
     const directory = this.#directory;
-    const places = { directory, clientPorts, peerPorts, deadPort, ...identity };
-    this.#normaliser = new Normaliser(places);
-    this.#normaliser.hidesTerms = members > 1;
+    const values = { directory, clientPorts, peerPorts, deadPort, ...identity };
+    this.#normalizer = new Normalizer(values);
+    this.#normalizer.hidesTerms = members > 1;
     const environment = {
       PATH: process.env["PATH"] ?? "/usr/bin:/bin",
       HOME: directory,
       TZ: "UTC",
       LANG: "C.UTF-8",
     };
-    this.#setting = {
+    this.#context = {
       ...{ directory, environment },
       clientPort: clientPorts[0]!,
       peerPort: peerPorts[0]!,
@@ -84,7 +84,7 @@ class Stage {
   }
 
   async prepare(text: string): Promise<void> {
-    const [verb = "", ...words] = splitWords(this.#normaliser.expand(text));
+    const [verb = "", ...words] = splitWords(this.#normalizer.expand(text));
     if (verb === "server") await this.#servers.start(1, { flags: words });
     else if (verb === "restart") await this.#servers.start(1, { directory: words[0] ?? "" });
     else if (verb === "another") await this.#servers.start(Number(words[0]), {});
@@ -98,14 +98,14 @@ class Stage {
     else if (verb === "await") await this.#background.end(words[0] ?? "");
     else if (verb === "lease") await this.#grantLease(words[0] ?? "", Number(words[1]));
     else if (verb === "revoke-leases") await this.#leases.revokeAll();
-    else if (verb === "hide") this.#normaliser.hidesHashes = true;
-    else if (verb === "show") this.#normaliser.hidesHashes = false;
+    else if (verb === "hide") this.#normalizer.hidesHashes = true;
+    else if (verb === "show") this.#normalizer.hidesHashes = false;
     else if (verb === "post" || verb === "put-until-rejected") {
-      await prepareHttp(this.#setting.clientPort, verb, words);
-    } else if (verb === "etcdctl" || verb === "etcdutl") await this.#quietly(text, []);
+      await prepareHttp(this.#context.clientPort, verb, words);
+    } else if (verb === "etcdctl" || verb === "etcdutl") await this.#runUnrecorded(text, []);
     else if (verb === "puts") {
       const puts = words.map((word) => `| put ${word.replace("=", " ")}`);
-      await this.#quietly("etcdctl txn", ["stdin:", "|", ...puts, "|", "|"]);
+      await this.#runUnrecorded("etcdctl txn", ["stdin:", "|", ...puts, "|", "|"]);
     } else changeFile(this.#directory, verb, words);
   }
 
@@ -113,61 +113,62 @@ class Stage {
    * Starts a step. A background step's output resolves when its command exits. For other steps, it
    * is already resolved.
    */
-  async begin(step: Step): Promise<{ readonly answer: Promise<string[]> }> {
+  async begin(step: Step): Promise<{ readonly output: Promise<string[]> }> {
     const name = option(step, "background");
     if (name === undefined) {
-      const lines = await this.#answer(step);
-      return { answer: Promise.resolve(lines) };
+      const lines = await this.#execute(step);
+      return { output: Promise.resolve(lines) };
     }
     const before = await this.#leases.ids();
-    const begun = await this.#background.begin(name, (ending) => this.#run(step, { ending }));
-    await this.#learnGranted(step, before);
-    return begun;
+    const started = await this.#background.begin(name, (ending) => this.#run(step, { ending }));
+    await this.#registerGranted(step, before);
+    return started;
   }
 
-  async #answer(step: Step): Promise<string[]> {
+  async #execute(step: Step): Promise<string[]> {
     const [verb = "", ...words] = splitWords(step.command);
     if (verb === "files") return listFiles(this.#directory, words);
     if (verb === "tree") return listTree(join(this.#directory, words[0] ?? ""));
     if (verb === "exited") return [`exit: ${await this.#servers.exited(Number(words[0]))}`];
     if (/^[A-Z]+$/.test(verb)) {
       const clientPort = this.#servers.clientPort(Number(option(step, "member") ?? 1));
-      return performHttp(step, { ...this.#setting, clientPort }, this.#normaliser);
+      return performHttp(step, { ...this.#context, clientPort }, this.#normalizer);
     }
     const name = option(step, "adds");
     if (name !== undefined) return this.#add(step, name);
     if (option(step, "grants") === undefined) return this.#run(step);
     const before = await this.#leases.ids();
     // Look for the lease while the command runs, because a short one may expire before it exits.
-    const learnt = this.#learnGranted(step, before);
-    learnt.catch(() => {});
+    const registered = this.#registerGranted(step, before);
+    registered.catch(() => {});
     // A command that will be interrupted must have its lease before that.
-    if (option(step, "signal") !== undefined) return this.#run(step, { settled: () => learnt });
-    let fault: unknown;
+    if (option(step, "signal") !== undefined) return this.#run(step, { settled: () => registered });
+    let failure: unknown;
     const lines = await this.#run(step, {
-      beforeLines: () => learnt.catch((error) => void (fault = error)),
+      beforeLines: () => registered.catch((error) => void (failure = error)),
     });
-    if (fault !== undefined) throw new Error(`${fault}: ${lines.join("\n")}`, { cause: fault });
+    if (failure !== undefined)
+      throw new Error(`${failure}: ${lines.join("\n")}`, { cause: failure });
     return lines;
   }
 
   #run(step: Step, hooks: Hooks = {}): Promise<string[]> {
-    return runProgram(step, this.#programs, this.#setting, this.#normaliser, hooks);
+    return runProgram(step, this.#programs, this.#context, this.#normalizer, hooks);
   }
 
   /** `grants: LEASE1`: gives this name to the lease that the step has created. */
-  async #learnGranted(step: Step, before: readonly bigint[]): Promise<void> {
+  async #registerGranted(step: Step, before: readonly bigint[]): Promise<void> {
     const name = option(step, "grants");
-    if (name !== undefined) this.#learnLease(await this.#leases.granted(before), name);
+    if (name !== undefined) this.#registerLease(await this.#leases.granted(before), name);
   }
 
   async #grantLease(name: string, ttlSeconds: number): Promise<void> {
-    this.#learnLease(await this.#leases.grant(ttlSeconds), name);
+    this.#registerLease(await this.#leases.grant(ttlSeconds), name);
   }
 
-  #learnLease(id: bigint, name: string): void {
+  #registerLease(id: bigint, name: string): void {
     if (!isWide(id)) throw new Error(`lease ${id} does not print at the expected width`);
-    this.#normaliser.learn(id, name);
+    this.#normalizer.register(id, name);
   }
 
   /**
@@ -177,24 +178,25 @@ class Stage {
    * just reconnected.
    */
   async #add(step: Step, name: string): Promise<string[]> {
-    const peerUrls = this.#normaliser.expand(step.command).match(/http:[^, ]+/g) ?? [];
-    let answer: string[] = [];
+    const peerUrls = this.#normalizer.expand(step.command).match(/http:[^, ]+/g) ?? [];
+    let output: string[] = [];
     for (let attempt = 0; attempt < ADD_ATTEMPTS; attempt++) {
       const before = await this.#servers.memberIds();
-      const isGood = (id: bigint): boolean => isWide(id) && before.every((one) => one < id);
+      const isGood = (id: bigint): boolean =>
+        isWide(id) && before.every((memberId) => memberId < id);
       await untilSecond((second) => isGood(idOfAdded(peerUrls, this.#token, second)));
       let id: bigint | undefined;
-      answer = await this.#run(step, {
+      output = await this.#run(step, {
         beforeLines: async () => {
-          id = (await this.#servers.memberIds()).find((one) => !before.includes(one));
-          if (id !== undefined) this.#normaliser.learn(id, name);
+          id = (await this.#servers.memberIds()).find((memberId) => !before.includes(memberId));
+          if (id !== undefined) this.#normalizer.register(id, name);
         },
       });
       if (id === undefined) continue;
-      if (isGood(id)) return answer;
-      await this.#quietly(`etcdctl member remove ${id.toString(16)}`, []);
+      if (isGood(id)) return output;
+      await this.#runUnrecorded(`etcdctl member remove ${id.toString(16)}`, []);
     }
-    throw new Error(`${step.command} added no member: ${answer.join("\n")}`);
+    throw new Error(`${step.command} added no member: ${output.join("\n")}`);
   }
 
   async close(): Promise<void> {
@@ -203,13 +205,13 @@ class Stage {
     rmSync(this.#directory, { recursive: true, force: true });
   }
 
-  async #quietly(command: string, input: readonly string[]): Promise<void> {
-    const step = { kind: "step", number: "", command, input, answer: [] } as const;
-    const answer = await this.#run(step);
+  async #runUnrecorded(command: string, input: readonly string[]): Promise<void> {
+    const step = { kind: "step", number: "", command, input, output: [] } as const;
+    const output = await this.#run(step);
     // The following steps depend on this one, so it must succeed.
-    if (answer.at(-1) === "exit: 0") return;
-    const message = `do: ${command}\n${answer.join("\n")}`;
-    throw reportsTimeout(answer) ? new TimeoutError(message) : new Error(message);
+    if (output.at(-1) === "exit: 0") return;
+    const message = `do: ${command}\n${output.join("\n")}`;
+    throw reportsTimeout(output) ? new TimeoutError(message) : new Error(message);
   }
 }
 

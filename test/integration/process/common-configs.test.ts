@@ -27,15 +27,15 @@ async function run(args: readonly string[], environment: Environment = {}): Prom
     stdio: ["ignore", "ignore", "pipe"],
   });
   let log = "";
-  member.stderr.setEncoding("utf8").on("data", (piece: string) => {
-    log += piece;
+  member.stderr.setEncoding("utf8").on("data", (chunk: string) => {
+    log += chunk;
     if (/"successfully notified init daemon"/.test(log)) member.kill();
   });
-  const ended = new Promise((resolve) =>
+  const exited = new Promise((resolve) =>
     member.once("close", (code, signal) => resolve(signal ?? code)),
   );
-  const how = await within(ended, `the startup and shutdown of etcd ${args.join(" ")}`);
-  assert.equal(how, "SIGTERM", log.slice(-2000));
+  const exitStatus = await within(exited, `the startup and shutdown of etcd ${args.join(" ")}`);
+  assert.equal(exitStatus, "SIGTERM", log.slice(-2000));
   return log;
 }
 

@@ -4,10 +4,10 @@
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { MemberProcess } from "../../support/member-process.ts";
-import { accountCalls, USERS } from "./account-requests.ts";
-import { testBoth } from "./both.ts";
+import { authCalls, USERS } from "./auth-requests.ts";
 import { wellFormed } from "./requests.ts";
-import { ask, hex } from "./responses.ts";
+import { describeCall, hex } from "./responses.ts";
+import { testBoth } from "./server-pair.ts";
 
 const CALLS = 1500;
 const PASSWORD = "secret";
@@ -26,8 +26,8 @@ async function logIn({ client, endpoint }: MemberProcess): Promise<Map<string, C
 }
 
 const steps = fc.oneof(
-  { weight: 2, arbitrary: fc.tuple(fc.constant("root"), accountCalls) },
-  { weight: 1, arbitrary: fc.tuple(fc.constantFrom(...USERS), accountCalls) },
+  { weight: 2, arbitrary: fc.tuple(fc.constant("root"), authCalls) },
+  { weight: 1, arbitrary: fc.tuple(fc.constantFrom(...USERS), authCalls) },
   { weight: 5, arbitrary: fc.tuple(fc.constantFrom(...USERS), wellFormed) },
 );
 
@@ -37,8 +37,8 @@ testBoth(
     const [theirs, own] = await Promise.all([logIn(stock), logIn(ours)]);
     try {
       for (const [user, call] of fc.sample(steps, { seed, numRuns: CALLS })) {
-        const expected = await ask(theirs.get(user)!.engine, call);
-        const actual = await ask(own.get(user)!.engine, call);
+        const expected = await describeCall(theirs.get(user)!.engine, call);
+        const actual = await describeCall(own.get(user)!.engine, call);
         if (!compare(`${user}: ${call.path} ${hex(call.message)}`, expected, actual)) return;
       }
     } finally {

@@ -9,15 +9,15 @@ import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { Authority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
-import { ServedProcess } from "./served-process.ts";
+import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-names-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const authority = new Authority(root);
+const ca = new Authority(root);
 
 function connect(port: number, { cert, key }: Identity): Client {
-  const tls = { ca: authority.cert, cert, key };
+  const tls = { ca: ca.cert, cert, key };
   return new Client({ endpoints: [`https://127.0.0.1:${port}`], tls });
 }
 
@@ -28,34 +28,34 @@ interface Received {
 
 function post(port: number, path: string, { cert, key }: Identity): Promise<Received> {
   return new Promise((resolve, reject) => {
-    const where = { port, host: "127.0.0.1", path, method: "POST", agent: false };
-    const asked = request({ ...where, ca: authority.cert, cert, key }, (response) => {
+    const target = { port, host: "127.0.0.1", path, method: "POST", agent: false };
+    const outgoing = request({ ...target, ca: ca.cert, cert, key }, (response) => {
       let text = "";
       response.on("data", (chunk) => {
         text += chunk;
       });
       response.on("end", () => resolve({ status: response.statusCode ?? 0, text }));
     });
-    asked.on("error", reject);
-    asked.end(JSON.stringify({ key: "aw==" }));
+    outgoing.on("error", reject);
+    outgoing.end(JSON.stringify({ key: "aw==" }));
   });
 }
 
 test("the common name authenticates a gRPC call, and the gateway rejects it", async () => {
-  const server = authority.issue("server");
+  const server = ca.issue("server");
   const ports = await freePorts();
   const url = `https://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
-  const member = await ServedProcess.start([
+  const member = await InProcessMember.start([
     ...["--data-dir", join(root, "data"), "--initial-cluster", `default=${peer}`],
     ...["--listen-client-urls", url, "--advertise-client-urls", url],
     ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
     ...["--cert-file", server.certFile, "--key-file", server.keyFile],
-    ...["--client-cert-auth", "--trusted-ca-file", authority.certFile],
+    ...["--client-cert-auth", "--trusted-ca-file", ca.certFile],
   ]);
-  const admin = authority.issue("root", { hosts: [] });
-  const stranger = authority.issue("ann", { hosts: [] });
-  const [known, unknown] = [connect(ports.client, admin), connect(ports.client, stranger)];
+  const admin = ca.issue("root", { hosts: [] });
+  const unknownUser = ca.issue("ann", { hosts: [] });
+  const [known, unknown] = [connect(ports.client, admin), connect(ports.client, unknownUser)];
   try {
     const before = await post(ports.client, "/v3/kv/range", admin);
     assert.equal(before.status, 200);

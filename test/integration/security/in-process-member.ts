@@ -7,17 +7,17 @@ import type { ProcessLogger } from "../../../src/daemon/telemetry/logger.ts";
 import type { Disk } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
 
-export interface Line {
+export interface LogLine {
   readonly level: string;
   readonly message: string;
   readonly fields: Readonly<Record<string, unknown>>;
 }
 
-export class ServedProcess {
-  readonly lines: readonly Line[];
+export class InProcessMember {
+  readonly lines: readonly LogLine[];
   readonly #running: Running;
 
-  private constructor(lines: readonly Line[], running: Running) {
+  private constructor(lines: readonly LogLine[], running: Running) {
     this.lines = lines;
     this.#running = running;
   }
@@ -26,21 +26,21 @@ export class ServedProcess {
    * Resolves when the member serves clients.
    * @throws Error with the last log line if startup fails
    */
-  static async start(args: readonly string[]): Promise<ServedProcess> {
-    const lines: Line[] = [];
+  static async start(args: readonly string[]): Promise<InProcessMember> {
+    const lines: LogLine[] = [];
     const disk = new NodeDisk();
     const loaded = await load(args, disk, lines);
     const running = await start(loaded, {
       ...{ disk, opening() {}, waiting() {}, ready() {}, removed() {}, died() {} },
     });
-    return new ServedProcess(lines, running);
+    return new InProcessMember(lines, running);
   }
 
   /**
    * Starts a member without waiting until it has joined its cluster. Resolves, once the member has
    * read its data, with a function that stops it.
    */
-  static async begin(args: readonly string[]): Promise<() => Promise<void>> {
+  static async startWithoutQuorum(args: readonly string[]): Promise<() => Promise<void>> {
     const disk = new NodeDisk();
     const loaded = await load(args, disk, []);
     return new Promise((resolve, reject) => {
@@ -54,7 +54,7 @@ export class ServedProcess {
   }
 }
 
-async function load(args: readonly string[], disk: Disk, lines: Line[]): Promise<Loaded> {
+async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Promise<Loaded> {
   try {
     return await loadConfig({
       ...{ args, disk },
@@ -71,7 +71,7 @@ async function load(args: readonly string[], disk: Disk, lines: Line[]): Promise
   }
 }
 
-function recorder(lines: Line[]): ProcessLogger {
+function recorder(lines: LogLine[]): ProcessLogger {
   const add =
     (level: string) =>
     (message: string, fields = {}): void => {

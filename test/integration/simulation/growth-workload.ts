@@ -17,7 +17,7 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 /** A day's load is compressed into four hours, because idle time is slow to simulate. */
 const DAY_MS = 4 * 3600_000;
 const MIB = 1024 ** 2;
-const isTold = process.env["AUTO_MAINTENANCE_VERBOSE"] === "1";
+const isVerbose = process.env["AUTO_MAINTENANCE_VERBOSE"] === "1";
 
 /** Coarse ticks, because a month of heartbeats would take most of the CPU time. */
 const OPTIONS: Partial<MemberOptions> = {
@@ -31,15 +31,15 @@ const OPTIONS: Partial<MemberOptions> = {
   compactionSleepMs: 10,
 };
 
-interface Failed {
+interface Failure {
   readonly message: string;
 }
 
-export class Story {
+export class GrowthWorkload {
   readonly cluster: SmallCluster;
-  fileMax = 0;
+  maxFileBytes = 0;
   /** The highest ratio of the file's size to its live and retained data. */
-  ratioMax = 0;
+  maxRatio = 0;
   writes = 0;
   readonly errors: string[] = [];
 
@@ -82,9 +82,9 @@ export class Story {
   }
 
   /** Creates all services, updates them in rounds, then deletes them. */
-  #changeService(services: number, at: number): void {
-    const round = Math.floor(at / services);
-    const key = `/registry/services/specs/test/service-${at % services}`;
+  #changeService(services: number, index: number): void {
+    const round = Math.floor(index / services);
+    const key = `/registry/services/specs/test/service-${index % services}`;
     if (round < 51) this.#put(key, `${round}`.padEnd(900, "v"));
     else
       this.#propose(RequestField.DeleteRange, encodeDeleteRangeRequest({ key: Buffer.from(key) }));
@@ -97,11 +97,11 @@ export class Story {
 
   #propose(field: number, body: Uint8Array): void {
     this.writes++;
-    const fail = (error: Failed | null): void => {
+    const fail = (error: Failure | null): void => {
       if (error !== null) this.errors.push(error.message);
     };
     const waiter = {
-      settle: (o: { error: Failed | null }) => fail(o.error),
+      settle: (o: { error: Failure | null }) => fail(o.error),
       fail,
     };
     this.cluster.leader!.proposals.propose(field, body, 0, body.length, waiter);
@@ -110,24 +110,24 @@ export class Story {
   #measure(): void {
     for (const member of this.cluster.running) {
       const { space } = member.mvcc;
-      const held = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
+      const dataBytes = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
       const file = member.backend.sizeBytes;
-      this.fileMax = Math.max(this.fileMax, file);
+      this.maxFileBytes = Math.max(this.maxFileBytes, file);
       // A few free pages always remain, and auto-maintenance does not defragment for a small gain.
-      const spareBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024;
-      const ratio = (file - spareBytes) / held;
-      this.ratioMax = Math.max(this.ratioMax, ratio);
+      const slackBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024;
+      const ratio = (file - slackBytes) / dataBytes;
+      this.maxRatio = Math.max(this.maxRatio, ratio);
     }
   }
 
-  tell(name: string): void {
-    if (!isTold) return;
+  printReport(name: string): void {
+    if (!isVerbose) return;
     const kib = (bytes: number): string => `${Math.round(bytes / 1024)} KiB`;
-    const ratio = this.ratioMax.toFixed(2);
-    const summary = `${this.writes} writes, largest file ${kib(this.fileMax)}, ratio ${ratio}`;
+    const ratio = this.maxRatio.toFixed(2);
+    const summary = `${this.writes} writes, largest file ${kib(this.maxFileBytes)}, ratio ${ratio}`;
     const lines = [`${name}: ${summary}`];
-    for (const [at, member] of this.cluster.running.entries()) {
-      lines.push(`member ${at + 1}: file ${kib(member.backend.sizeBytes)}`);
+    for (const [index, member] of this.cluster.running.entries()) {
+      lines.push(`member ${index + 1}: file ${kib(member.backend.sizeBytes)}`);
       for (const event of member.maintenance.auto.events) {
         const day = ((event.unixMs - firstMs(member)) / DAY_MS).toFixed(1);
         const sizes = `${kib(event.bytesBefore)} → ${kib(event.bytesAfter)}`;

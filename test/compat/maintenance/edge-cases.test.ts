@@ -38,8 +38,8 @@ before(async () => {
   ports = await freePorts();
   const member = await start(full);
   for (let round = 0; round < 20; round++) {
-    const puts = Array.from({ length: 100 }, (_, at) =>
-      member.client.kv.put({ key: bytes(`key ${at}`), value: Buffer.alloc(4000, round) }),
+    const puts = Array.from({ length: 100 }, (_, i) =>
+      member.client.kv.put({ key: bytes(`key ${i}`), value: Buffer.alloc(4000, round) }),
     );
     await Promise.all(puts);
   }
@@ -139,9 +139,9 @@ function etcdutl(...args: string[]): { status: number | null; stderr: string } {
 
 test("defrag --data-dir rejects the directory of a running member", async () => {
   await onCopy("in-use", [], async (member, dataDir) => {
-    const refused = etcdutl("--timeout=200ms", "defrag", "--data-dir", dataDir);
-    assert.equal(refused.status, 2);
-    assert.match(refused.stderr, /another process has it open/);
+    const rejected = etcdutl("--timeout=200ms", "defrag", "--data-dir", dataDir);
+    assert.equal(rejected.status, 2);
+    assert.match(rejected.stderr, /another process has it open/);
     await member.client.kv.put({ key: bytes("still"), value: bytes("here") });
   });
 });
@@ -157,11 +157,11 @@ test("defrag --data-dir on a corrupted file names the page and changes nothing",
   const file = openSync(path, "r+");
   writeSync(file, Buffer.from([0x77, 0x77]), 0, 2, page * PAGE_BYTES + 8);
   closeSync(file);
-  const damaged = readFileSync(path);
+  const corrupted = readFileSync(path);
   const { status, stderr } = etcdutl("defrag", "--data-dir", dataDir);
   assert.notEqual(status, 0);
   assert.match(stderr, new RegExp(`page ${page}\\b`));
-  assert.ok(readFileSync(path).equals(damaged));
+  assert.ok(readFileSync(path).equals(corrupted));
   assert.deepEqual(
     readdirSync(dirname(path)).filter((name) => name.includes("tmp")),
     [],
@@ -176,8 +176,8 @@ test("an offline defragmentation frees space with both commands", async () => {
   const before = readFileSync(path).length;
   assert.equal(etcdutl("defrag", "--data-dir", dataDir).status, 0);
   assert.ok(readFileSync(path).length < before);
-  const older = spawnSync(join(tools, "etcdctl"), ["defrag", "--data-dir", dataDir]);
-  assert.equal(older.status, 0);
+  const legacy = spawnSync(join(tools, "etcdctl"), ["defrag", "--data-dir", dataDir]);
+  assert.equal(legacy.status, 0);
   const flags = ["--bootstrap-defrag-threshold-megabytes=1"];
   const member = await start(dataDir, flags);
   const { kvs } = await member.client.kv.range({ key: bytes("key 99") });

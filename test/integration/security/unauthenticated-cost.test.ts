@@ -26,19 +26,19 @@ import { TestServer } from "../../support/net/test-server.ts";
 import { heldBytes, workOf } from "../../support/net/work-meter.ts";
 
 /** The limit on executed steps per input byte. A 10-byte frame may cost 150. */
-const STEPS_MAX = 15;
+const MAX_STEPS_PER_BYTE = 15;
 /** An additional allowance per packet, because a packet may carry a single byte. */
 const PACKET_STEPS = 100;
 /** The limit on how often a byte is copied. */
-const COPIES_MAX = 8;
+const MAX_COPIES_PER_BYTE = 8;
 /** The limit on retained bytes per input byte. */
-const HELD_MAX = 4;
+const MAX_RETAINED_PER_BYTE = 4;
 /** Fixed allowances per connection. */
 const CONNECTION_STEPS = 5000;
 const CONNECTION_BYTES = 512 * 1024;
 
 interface Attack {
-  readonly door: OpenDoor;
+  readonly port: OpenDoor;
   /** Sent before the measurement. */
   readonly begin?: readonly Uint8Array[];
   readonly packets: readonly Uint8Array[];
@@ -52,14 +52,14 @@ interface Costs {
   readonly copies: number;
 }
 
-async function costsOf(stranger: Stranger, { begin = [], packets }: Attack): Promise<Costs> {
-  await stranger.send(begin);
-  const begunBytes = stranger.takenBytes;
+async function costsOf(client: Stranger, { begin = [], packets }: Attack): Promise<Costs> {
+  await client.send(begin);
+  const setupBytes = client.takenBytes;
   let packetCount = 0;
   const { steps, copiedBytes } = await workOf(async () => {
-    packetCount = await stranger.send(packets);
+    packetCount = await client.send(packets);
   });
-  const bytes = stranger.takenBytes - begunBytes;
+  const bytes = client.takenBytes - setupBytes;
   const freeSteps = CONNECTION_STEPS + packetCount * PACKET_STEPS;
   return { bytes, steps: Math.max(0, steps - freeSteps) / bytes, copies: copiedBytes / bytes };
 }
@@ -85,11 +85,11 @@ const gateway: Gateway = {
   },
 };
 
-function clientDoor(url = "http://127.0.0.1:0"): OpenDoor {
+function clientPort(url = "http://127.0.0.1:0"): OpenDoor {
   const tls = url.startsWith("https") ? new Authority(root).issue("server") : undefined;
-  const door = new OpenDoor(url);
-  new TestServer({ tls, gateway }).server.serve([door.listener]);
-  return door;
+  const port = new OpenDoor(url);
+  new TestServer({ tls, gateway }).server.serve([port.listener]);
+  return port;
 }
 
 // ── HTTP/2 ──
@@ -105,7 +105,7 @@ const windows = (...sizes: number[]): Buffer => {
 };
 const STREAMS = 2000;
 /** Returns the ID of a stream that is not open yet. */
-const later = (at: number): number => 2 * (STREAMS + at) + 1;
+const newStreamId = (at: number): number => 2 * (STREAMS + at) + 1;
 
 const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
   "empty SETTINGS": times(1000, () => frame(FrameType.Settings, 0, 0)),
@@ -117,25 +117,32 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
   "empty DATA": times(1000, () => frame(FrameType.Data, 0, 1)),
   "DATA of a byte": times(1000, () => frame(FrameType.Data, 0, 1, Buffer.alloc(1))),
   "padded DATA": times(200, () => frame(FrameType.Data, Flag.Padded, 1, Buffer.alloc(200, 199))),
-  HEADERS: times(1000, (at) => open(later(at))),
-  "HEADERS in packets of a byte": times(100, (at) => [...open(later(at))])
+  HEADERS: times(1000, (at) => open(newStreamId(at))),
+  "HEADERS in packets of a byte": times(100, (at) => [...open(newStreamId(at))])
     .flat()
     .map((byte) => Buffer.from([byte])),
-  "HEADERS and RST_STREAM": times(900, (at) => Buffer.concat([open(later(at)), reset(later(at))])),
+  "HEADERS and RST_STREAM": times(900, (at) =>
+    Buffer.concat([open(newStreamId(at)), reset(newStreamId(at))]),
+  ),
   "empty CONTINUATION": [
-    frame(FrameType.Headers, 0, later(0), block),
-    ...times(1000, () => frame(FrameType.Continuation, 0, later(0))),
+    frame(FrameType.Headers, 0, newStreamId(0), block),
+    ...times(1000, () => frame(FrameType.Continuation, 0, newStreamId(0))),
   ],
 };
 
 /** For a connection with many streams. */
-const crowdedAttacks: Readonly<Record<string, readonly Buffer[]>> = {
+const manyStreamAttacks: Readonly<Record<string, readonly Buffer[]>> = {
   "RST_STREAM of each stream": times(900, (at) => reset(2 * at + 1)),
   "SETTINGS that change all windows": times(500, () => windows(65_536, 65_535)),
   // The window overflow check must not iterate over all streams.
   "SETTINGS after a stream with a large window": times(500, (at) => {
-    const update = frame(FrameType.WindowUpdate, 0, later(at), uint32(0x7fff_ffff - 65_535));
-    return Buffer.concat([open(later(at)), update, reset(later(at)), windows(65_536, 65_535)]);
+    const update = frame(FrameType.WindowUpdate, 0, newStreamId(at), uint32(0x7fff_ffff - 65_535));
+    return Buffer.concat([
+      open(newStreamId(at)),
+      update,
+      reset(newStreamId(at)),
+      windows(65_536, 65_535),
+    ]);
   }),
 };
 
@@ -145,7 +152,7 @@ const bytesOf = (text: string): Buffer[] =>
   [...Buffer.from(text)].map((byte) => Buffer.from([byte]));
 const post = (path: string, more = "Transfer-Encoding: chunked\r\n\r\n"): Buffer =>
   Buffer.from(`POST ${path} HTTP/1.1\r\nHost: x\r\n${more}`);
-const piece = Buffer.from("1\r\nx\r\n".repeat(1000));
+const tinyChunks = Buffer.from("1\r\nx\r\n".repeat(1000));
 const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 
 /** `path` accepts a body, and `silent` never responds. */
@@ -153,11 +160,11 @@ function http1Attacks(path: string, silent: string): Record<string, Omit<Attack,
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
     "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
-    "requests pipelined after a stalled one": { begin: [post(silent, "\r\n")], packets: pipelined },
+    client: { begin: [post(silent, "\r\n")], packets: pipelined },
     "a head in packets of a byte": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
     "headers in packets of a byte": { packets: bytesOf(get.toString().repeat(60)) },
     "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
-    "chunks of a byte": { begin: [post(path)], packets: times(100, () => piece) },
+    "chunks of a byte": { begin: [post(path)], packets: times(100, () => tinyChunks) },
     "chunks of a byte in packets of a byte": {
       begin: [post(path)],
       packets: bytesOf("1\r\nx\r\n".repeat(500)),
@@ -171,7 +178,7 @@ function http1Attacks(path: string, silent: string): Record<string, Omit<Attack,
 
 // ── WebSocket ──
 
-const offer =
+const upgradeRequest =
   "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
   "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 const MASK = [0, 0, 0, 0];
@@ -197,7 +204,7 @@ const socketAttacks: Readonly<Record<string, Omit<Attack, "door">>> = {
 };
 
 /** A port whose gateway serves a watch that never responds. */
-function socketDoor(): OpenDoor {
+function webSocketPort(): OpenDoor {
   const silent = { onMessage() {}, onEnd() {}, onCancel() {} };
   const watch: Method = { kind: "bidi-stream", open: () => silent };
   const methods = new Map([[Paths.Watch.Watch, watch]]);
@@ -206,76 +213,76 @@ function socketDoor(): OpenDoor {
     ...{ clock, methods, log: silentLogger, metrics: new GrpcMetrics(methods) },
     ...{ limits: { messageBytesMax: 100_000 }, held: new SharedBudget(clock, 1 << 30) },
   });
-  const door = new OpenDoor("http://127.0.0.1:0");
-  new TestServer({ gateway, methods }).server.serve([door.listener]);
-  return door;
+  const port = new OpenDoor("http://127.0.0.1:0");
+  new TestServer({ gateway, methods }).server.serve([port.listener]);
+  return port;
 }
 
 // ── TLS ──
 
 /** Returns the start of a ClientHello, split into one-byte records. */
-function drip(count: number): Buffer[] {
+function fragmentedHello(count: number): Buffer[] {
   const message = Buffer.alloc(count);
   message.writeUInt32BE((1 << 24) + 30_000);
   return Array.from(message, (byte) => Buffer.from([0x16, 3, 1, 0, 1, byte]));
 }
 
 /** The peer port of a member without peers. */
-function peerDoor(): OpenDoor {
-  const door = new OpenDoor("http://127.0.0.1:0");
+function peerPort(): OpenDoor {
+  const port = new OpenDoor("http://127.0.0.1:0");
   const transport = new PeerTransport({
-    ...{ clock: new NodeClock(), log: silentLogger, listeners: [door.listener] },
+    ...{ clock: new NodeClock(), log: silentLogger, listeners: [port.listener] },
   });
   after(() => transport.close());
   const handlers = new RecordingHandlers(1n, 1n);
   handlers.request = () => {};
   transport.listen(handlers);
-  return door;
+  return port;
 }
 
 test("unauthenticated input causes constant work and retains constant memory per byte", async () => {
-  const plain = clientDoor();
-  const secure = clientDoor("https://127.0.0.1:0");
+  const plain = clientPort();
+  const secure = clientPort("https://127.0.0.1:0");
   const attacks: Record<string, Attack> = {
-    "TLS records of a byte": { door: secure, packets: drip(5000) },
+    "TLS records of a byte": { port: secure, packets: fragmentedHello(5000) },
   };
   const http2 = (begin: readonly Buffer[], all: typeof http2Attacks): void => {
     for (const [name, packets] of Object.entries(all)) {
-      attacks[name] = { door: plain, begin: [hello, ...begin], packets };
+      attacks[name] = { port: plain, begin: [hello, ...begin], packets };
     }
   };
-  const http1 = (label: string, door: OpenDoor, path: string, silent: string): void => {
+  const http1 = (label: string, port: OpenDoor, path: string, silent: string): void => {
     for (const [name, attack] of Object.entries(http1Attacks(path, silent))) {
-      attacks[`${label}: ${name}`] = { door, ...attack };
+      attacks[`${label}: ${name}`] = { port, ...attack };
     }
   };
   http1("client", plain, "/health", "/v3/silent");
   const echoed = http1Attacks("/v3/echo", "/v3/silent")["chunks of a byte"]!;
-  attacks["gateway: chunks of a byte"] = { door: plain, ...echoed };
-  http1("peer", peerDoor(), "/leases", "/members");
-  const sockets = socketDoor();
+  attacks["gateway: chunks of a byte"] = { port: plain, ...echoed };
+  http1("peer", peerPort(), "/leases", "/members");
+  const sockets = webSocketPort();
   await import("ws");
   for (const [name, attack] of Object.entries(socketAttacks)) {
-    attacks[name] = { door: sockets, begin: [Buffer.from(offer)], ...attack };
+    attacks[name] = { port: sockets, begin: [Buffer.from(upgradeRequest)], ...attack };
   }
   http2([open(1)], http2Attacks);
-  http2(openMany(STREAMS), crowdedAttacks);
+  http2(openMany(STREAMS), manyStreamAttacks);
   const table: Record<string, Costs> = {};
-  const strangers: Stranger[] = [];
+  const clients: Stranger[] = [];
   const heldBefore = heldBytes();
   for (const [name, attack] of Object.entries(attacks)) {
-    const stranger = attack.door.enter();
-    strangers.push(stranger);
-    table[name] = await costsOf(stranger, attack);
+    const client = attack.port.enter();
+    clients.push(client);
+    table[name] = await costsOf(client, attack);
   }
   const held = heldBytes() - heldBefore;
   if (process.env["QUORATE_SHOW_COSTS"] !== undefined) console.table(table);
-  const dear = Object.entries(table).filter(
-    ([, { steps, copies }]) => steps > STEPS_MAX || copies > COPIES_MAX,
+  const overBudget = Object.entries(table).filter(
+    ([, { steps, copies }]) => steps > MAX_STEPS_PER_BYTE || copies > MAX_COPIES_PER_BYTE,
   );
-  assert.deepEqual(dear, []);
-  const takenBytes = strangers.reduce((sum, one) => sum + one.takenBytes, 0);
-  const heldMax = takenBytes * HELD_MAX + strangers.length * CONNECTION_BYTES;
-  assert.ok(held < heldMax, `${held} bytes held for ${takenBytes}`);
-  for (const stranger of strangers) stranger.destroy();
+  assert.deepEqual(overBudget, []);
+  const takenBytes = clients.reduce((sum, client) => sum + client.takenBytes, 0);
+  const maxHeld = takenBytes * MAX_RETAINED_PER_BYTE + clients.length * CONNECTION_BYTES;
+  assert.ok(held < maxHeld, `${held} bytes held for ${takenBytes}`);
+  for (const client of clients) client.destroy();
 });

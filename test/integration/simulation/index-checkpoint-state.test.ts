@@ -15,10 +15,10 @@ import { stateOptions } from "../../model/model-checker.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 
 /** Opens a copy of the store from a checkpoint, as a member does at startup. */
-function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {
+function open(store: MemoryStore, sections: readonly Uint8Array[]): AppliedState {
   const copy = store.copy();
   let next = 0;
-  const opening = State.opening(stateOptions(copy), () => parts[next++]?.slice());
+  const opening = State.opening(stateOptions(copy), () => sections[next++]?.slice());
   while (!opening.step(7));
   return Object.assign(Object.create(AppliedState.prototype) as AppliedState, {
     store: copy,
@@ -106,11 +106,11 @@ class Workload {
   readonly applied: AppliedState;
   readonly #random: SimRandom;
   readonly #keyCount: number;
-  #saving: IndexCheckpointWriter | undefined;
-  #parts: Uint8Array[] = [];
+  #writer: IndexCheckpointWriter | undefined;
+  #sections: Uint8Array[] = [];
   /** The last complete checkpoint and its compaction progress. */
   saved:
-    | { readonly parts: readonly Uint8Array[]; readonly counted: CompactionProgress }
+    | { readonly sections: readonly Uint8Array[]; readonly counted: CompactionProgress }
     | undefined;
 
   constructor(random: SimRandom) {
@@ -143,14 +143,14 @@ class Workload {
   }
 
   #save(): void {
-    this.#saving ??= this.applied.state.startIndexCheckpoint();
-    if (this.#saving === undefined) return;
-    this.#parts.push(...this.#saving.step());
-    const { isDone, isValid, counted } = this.#saving;
-    if (isDone && isValid) this.saved = { parts: this.#parts, counted };
+    this.#writer ??= this.applied.state.startIndexCheckpoint();
+    if (this.#writer === undefined) return;
+    this.#sections.push(...this.#writer.step());
+    const { isDone, isValid, counted } = this.#writer;
+    if (isDone && isValid) this.saved = { sections: this.#sections, counted };
     if (!isDone && isValid) return;
-    this.#saving = undefined;
-    this.#parts = [];
+    this.#writer = undefined;
+    this.#sections = [];
   }
 }
 
@@ -172,7 +172,7 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
     else if (saved.counted.revision < job.revision)
       counts[job.isScanned ? "counted" : "scheduled"]++;
     else counts[hasScanned(saved.counted, job.revision) ? "deleting" : "counting"]++;
-    const loaded = open(applied.store, saved.parts);
+    const loaded = open(applied.store, saved.sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
     assertEqual(loaded, rebuilt, `seed ${seed}`);
@@ -194,14 +194,18 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
 /**
  * Interrupts a startup after `steps` and returns its checkpoint, or `parts` if it finished first.
  */
-function interrupted(store: MemoryStore, parts: readonly Uint8Array[] | undefined, steps: number) {
+function interrupted(
+  store: MemoryStore,
+  sections: readonly Uint8Array[] | undefined,
+  steps: number,
+) {
   let next = 0;
   const opening = State.opening(
     stateOptions(store.copy()),
-    parts && (() => parts[next++]?.slice()),
+    sections && (() => sections[next++]?.slice()),
   );
   for (let n = 0; n < steps || !opening.canCheckpoint; n++) {
-    if (opening.step(7)) return parts;
+    if (opening.step(7)) return sections;
   }
   const saved: Uint8Array[] = [];
   Job.finish(opening.writeCheckpoint((part) => saved.push(part)));
@@ -216,15 +220,15 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
     for (let n = random.below(300); n >= 0; n--) workload.step();
     const { applied } = workload;
     const saved = random.oneIn(3) ? undefined : workload.saved;
-    let parts = saved?.parts;
+    let sections = saved?.sections;
     for (let start = 0; start < 2; start++) {
-      parts = interrupted(applied.store, parts, random.below(20));
+      sections = interrupted(applied.store, sections, random.below(20));
     }
-    if (parts === undefined || parts === saved?.parts) continue;
+    if (sections === undefined || sections === saved?.sections) continue;
     const job = applied.state.compaction.current;
     if (job === undefined) counts.idle++;
     else counts[saved?.counted.revision === job.revision ? "counted" : "scheduled"]++;
-    const loaded = open(applied.store, parts);
+    const loaded = open(applied.store, sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
     assertEqual(loaded, rebuilt, `seed ${seed}`);
@@ -235,10 +239,10 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
 test("a checkpoint that does not match the database's compact revision is rejected", () => {
   const applied = new AppliedState();
   const save = (): Uint8Array[] => {
-    const saving = applied.state.startIndexCheckpoint()!;
-    const parts: Uint8Array[] = [];
-    while (!saving.isDone) parts.push(...saving.step());
-    return parts;
+    const writer = applied.state.startIndexCheckpoint()!;
+    const sections: Uint8Array[] = [];
+    while (!writer.isDone) sections.push(...writer.step());
+    return sections;
   };
   for (let n = 0; n < 10; n++) applied.put("a", `${n}`);
   const older = save();
@@ -255,16 +259,16 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
   for (let n = 0; n < 60_000; n++) {
     applied.put(`/${n % 30}/${(n * 7919) % 30_011}`, "v".repeat(n % 50));
   }
-  const saving = applied.state.startIndexCheckpoint()!;
-  const parts: Uint8Array[] = [];
-  while (!saving.isDone) {
-    parts.push(...saving.step());
+  const writer = applied.state.startIndexCheckpoint()!;
+  const sections: Uint8Array[] = [];
+  while (!writer.isDone) {
+    sections.push(...writer.step());
     for (let n = 0; n < 50; n++) applied.put(`/${n}/${random.below(40_000)}`, "new");
   }
-  assert.ok(parts.length > 6, `${parts.length} sections`);
-  assertEqual(open(applied.store, parts), applied.restarted(), "many sections");
-  for (const at of [1, parts.length - 2, parts.length - 1]) {
-    const incomplete = parts.filter((_, part) => part !== at);
+  assert.ok(sections.length > 6, `${sections.length} sections`);
+  assertEqual(open(applied.store, sections), applied.restarted(), "many sections");
+  for (const at of [1, sections.length - 2, sections.length - 1]) {
+    const incomplete = sections.filter((_, part) => part !== at);
     assert.throws(
       () => open(applied.store, incomplete),
       IndexCheckpointError,
@@ -284,14 +288,14 @@ test("a checkpoint can be taken in the middle of a compaction's index pass", () 
     compaction.current!.mayDelete = false;
     for (let n = 0; n < steps; n++) compaction.step();
     assert.ok(compaction.current!.fromKey, "the index pass must be in progress");
-    const saving = applied.state.startIndexCheckpoint()!;
-    const parts: Uint8Array[] = [];
-    while (!saving.isDone) {
-      parts.push(...saving.step());
+    const writer = applied.state.startIndexCheckpoint()!;
+    const sections: Uint8Array[] = [];
+    while (!writer.isDone) {
+      sections.push(...writer.step());
       for (let n = 0; n < 20; n++) change(applied, random, 3000);
     }
-    assert.ok(saving.isValid);
-    const loaded = open(applied.store, parts);
+    assert.ok(writer.isValid);
+    const loaded = open(applied.store, sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
     assertEqual(loaded, rebuilt, `after ${steps} steps`);

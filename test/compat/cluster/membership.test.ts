@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { variants } from "../../support/scale.ts";
-import { type Make, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
+import { type Flavor, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-changes-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -15,7 +15,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 const OPERATIONS = 300;
 
 /** The existing members and the joining one. etcd 3.6 cannot join a cluster of newer members. */
-const pairs: readonly (readonly [readonly Make[], Make])[] = [
+const pairs: readonly (readonly [readonly Flavor[], Flavor])[] = [
   [["3.6"], "ours"],
   [["ours"], "3.7"],
   [["3.7"], "ours"],
@@ -42,23 +42,23 @@ for (const [old, added] of variants(pairs, 2)) {
       await cluster.assertEqual();
       await cluster.makeLeader(last);
       await cluster.remove(first!);
-      await first!.ended();
+      await first!.exited();
       await cluster.load(5, OPERATIONS);
       await cluster.assertEqual();
     });
   });
 }
 
-for (const go of variants(["3.7", "3.6"] as const, 1)) {
-  test(`our leader is removed by ${go} members, and its process exits`, {
+for (const version of variants(["3.7", "3.6"] as const, 1)) {
+  test(`our leader is removed by ${version} members, and its process exits`, {
     timeout: 600_000,
   }, async () => {
-    await withCluster(root, ["ours", go, go], [], async (cluster) => {
+    await withCluster(root, ["ours", version, version], [], async (cluster) => {
       const [ours] = cluster.members;
       await cluster.makeLeader(ours!);
       await cluster.load(1, OPERATIONS);
       await cluster.remove(ours!);
-      await ours!.ended();
+      await ours!.exited();
       await cluster.leader();
       await cluster.load(2, OPERATIONS);
       await cluster.assertEqual();

@@ -4,7 +4,7 @@ import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import type { MemberProcess } from "../../support/member-process.ts";
 
-export async function use({ client, endpoint }: MemberProcess): Promise<void> {
+export async function exerciseMetrics({ client, endpoint }: MemberProcess): Promise<void> {
   const [key, value] = [bytes("key"), bytes("value")];
   await client.kv.put({ key, value });
   await client.kv.put({ key, value });

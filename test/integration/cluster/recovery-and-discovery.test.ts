@@ -17,7 +17,7 @@ import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 const HEALTHY_WITHIN_MS = 60_000;
 const POLL_MS = 50;
 const ALARM_CHECKS = 600;
-const OURS = [OUR_ETCD, OUR_ETCD, OUR_ETCD];
+const BINARIES = [OUR_ETCD, OUR_ETCD, OUR_ETCD];
 
 const root = mkdtempSync(join(tmpdir(), "quorate-duties-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -28,7 +28,7 @@ async function withCluster(
   run: (cluster: ProcessCluster) => Promise<void>,
 ): Promise<void> {
   const directory = mkdtempSync(join(root, `${name}-`));
-  const cluster = await ProcessCluster.make(directory, OURS);
+  const cluster = await ProcessCluster.create(directory, BINARIES);
   try {
     for (const member of cluster.members) member.start(flags);
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
@@ -66,27 +66,27 @@ async function valueAt(member: ClusterMember, key: string): Promise<string | und
 
 test("--force-new-cluster: the remaining member continues alone", async () => {
   await withCluster("force", [], async ({ members }) => {
-    const [one, two, three] = members as [ClusterMember, ClusterMember, ClusterMember];
-    await withClient(one, ({ kv }) => kv.put({ key: bytes("k"), value: bytes("v") }));
+    const [m1, m2, m3] = members as [ClusterMember, ClusterMember, ClusterMember];
+    await withClient(m1, ({ kv }) => kv.put({ key: bytes("k"), value: bytes("v") }));
     // The survivor must have the write.
-    assert.equal(await valueAt(two, "k"), "v");
-    await Promise.all([one.stop(), two.stop(), three.stop()]);
-    two.start(["--force-new-cluster"]);
-    await two.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
-    assert.deepEqual(await namesOf(two), ["m2"]);
-    assert.equal(await valueAt(two, "k"), "v");
-    await withClient(two, ({ kv }) => kv.put({ key: bytes("k"), value: bytes("alone") }));
-    await two.stop("SIGTERM");
-    two.start();
-    await two.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
-    assert.deepEqual(await namesOf(two), ["m2"]);
-    assert.equal(await valueAt(two, "k"), "alone");
-    assert.ok(!one.isRunning && !three.isRunning);
+    assert.equal(await valueAt(m2, "k"), "v");
+    await Promise.all([m1.stop(), m2.stop(), m3.stop()]);
+    m2.start(["--force-new-cluster"]);
+    await m2.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+    assert.deepEqual(await namesOf(m2), ["m2"]);
+    assert.equal(await valueAt(m2, "k"), "v");
+    await withClient(m2, ({ kv }) => kv.put({ key: bytes("k"), value: bytes("alone") }));
+    await m2.stop("SIGTERM");
+    m2.start();
+    await m2.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+    assert.deepEqual(await namesOf(m2), ["m2"]);
+    assert.equal(await valueAt(m2, "k"), "alone");
+    assert.ok(!m1.isRunning && !m3.isRunning);
   });
 });
 
 /** Corrupts a stopped member by deleting one revision from its history. */
-function damage({ place }: ClusterMember, revision: number): Promise<void> {
+function corrupt({ config: place }: ClusterMember, revision: number): Promise<void> {
   const path = join(place.dataDir, "member", "snap", "db");
   return changeDatabase(path, (backend) => backend.deleteRecord(revision, 0, false));
 }
@@ -94,22 +94,22 @@ function damage({ place }: ClusterMember, revision: number): Promise<void> {
 test("a corrupted member fails the initial check, and the periodic check raises CORRUPT", async () => {
   const flags = ["--corrupt-check-time=1s"];
   await withCluster("corrupt", flags, async ({ members }) => {
-    const [one, two, three] = members as [ClusterMember, ClusterMember, ClusterMember];
+    const [m1, m2, m3] = members as [ClusterMember, ClusterMember, ClusterMember];
     for (const value of ["a", "b", "c"]) {
-      await withClient(one, ({ kv }) => kv.put({ key: bytes("k"), value: bytes(value) }));
+      await withClient(m1, ({ kv }) => kv.put({ key: bytes("k"), value: bytes(value) }));
     }
-    assert.equal(await valueAt(three, "k"), "c");
-    await three.stop("SIGTERM");
-    await damage(three, 3);
+    assert.equal(await valueAt(m3, "k"), "c");
+    await m3.stop("SIGTERM");
+    await corrupt(m3, 3);
 
-    three.start([...flags, "--feature-gates=InitialCorruptCheck=true"]);
-    await three.untilEnded();
-    const log = readFileSync(`${three.place.dataDir}.log`, "utf8");
+    m3.start([...flags, "--feature-gates=InitialCorruptCheck=true"]);
+    await m3.untilExited();
+    const log = readFileSync(`${m3.config.dataDir}.log`, "utf8");
     assert.match(log, /"msg":"found different hash values from remote peer"/);
     assert.match(log, /"error":"[0-9a-f]+ found data inconsistency with peers"/);
 
-    three.start(flags);
-    const alarmed = await withClient(two, async ({ maintenance }) => {
+    m3.start(flags);
+    const alarmed = await withClient(m2, async ({ maintenance }) => {
       for (let check = 0; check < ALARM_CHECKS; check++) {
         const { alarms } = await maintenance.alarm({ action: 0 });
         if (alarms.length > 0) return alarms;
@@ -119,7 +119,7 @@ test("a corrupted member fails the initial check, and the periodic check raises 
     });
     assert.deepEqual(
       alarmed.map(({ memberID, alarm }) => [memberID, alarm]),
-      [[three.place.id, AlarmType.CORRUPT]],
+      [[m3.config.id, AlarmType.CORRUPT]],
     );
   });
 });

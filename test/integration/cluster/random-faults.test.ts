@@ -34,7 +34,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-faults-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, async (context) => {
-  const cluster = await ProcessCluster.make(root, PROGRAMS as string[]);
+  const cluster = await ProcessCluster.create(root, PROGRAMS as string[]);
   const random = new Lcg(SEED);
   let operations = 0;
   try {
@@ -44,15 +44,15 @@ test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, as
       const fault = FAULTS[round < FAULTS.length ? round : random.below(FAULTS.length)]!;
       const workload = new Workload(`round${round}`, KEYS);
       for (const endpoint of cluster.endpoints) {
-        for (let at = 0; at < CLIENTS_PER_MEMBER; at++)
+        for (let i = 0; i < CLIENTS_PER_MEMBER; i++)
           workload.run(endpoint, new Lcg(random.below(2 ** 30)));
       }
-      await fault.strike(cluster, random);
+      await fault.inject(cluster, random);
       restore(cluster, FLAGS);
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
       await workload.stop();
       await workload.readAll(cluster.endpoints[random.below(cluster.endpoints.length)]!);
-      operations += workload.answeredCount;
+      operations += workload.completedCount;
       const where = `round ${round} (${fault.name}), seed ${SEED}`;
       const violation = findViolation(workload.history);
       const unexplained = violation?.operations.map(describe).join("\n");
