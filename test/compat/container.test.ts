@@ -81,15 +81,16 @@ const STAGES: Readonly<Record<string, Stage>> = {
   "is contacting the cluster to join": {
     logLine: /starting an etcd server/,
     flags: async (peer) => [
-      ...["--initial-cluster-state", "existing"],
-      ...["--initial-cluster", await cluster(peer)],
+      "--initial-cluster-state=existing",
+      `--initial-cluster=${await cluster(peer)}`,
     ],
   },
   "is waiting for a discovery service": {
     logLine: /starting an etcd server/,
     flags: async () => [
-      ...["--initial-cluster", "", "--discovery-token", "t"],
-      ...["--discovery-endpoints", await silentUrl()],
+      "--initial-cluster=",
+      "--discovery-token=t",
+      `--discovery-endpoints=${await silentUrl()}`,
     ],
   },
 };

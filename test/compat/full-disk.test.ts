@@ -84,7 +84,9 @@ async function load(ports: Ports, exited: Promise<unknown>): Promise<void> {
 
 async function verify(client: Client, acknowledged: ReadonlySet<string>): Promise<void> {
   const { kvs } = await client.kv.range({
-    ...{ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0), keysOnly: true },
+    key: Uint8Array.of(0),
+    rangeEnd: Uint8Array.of(0),
+    keysOnly: true,
   });
   const found = new Set(kvs.map((kv) => Buffer.from(kv.key).toString()));
   const lost = [...acknowledged].filter((key) => !found.has(key));
@@ -183,7 +185,10 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
     const program = disk.wrap(OUR_ETCD, join(root, "load.sh"));
     const message = await fillAndRecover(
       {
-        ...{ program, dataDir, outside: join(disk.outside, "data"), flags: [] },
+        program,
+        dataDir,
+        outside: join(disk.outside, "data"),
+        flags: [],
         ports: await freePorts(),
       },
       () => {

@@ -167,7 +167,11 @@ async function runProbe(program: string, port: number, probe: Probe): Promise<st
       : [`--cert=${file(`${identity}.crt`)}`, `--key=${file(`${identity}.key`)}`];
   const args = [`--endpoints=https://${host}:${port}`, `--cacert=${file(`${authority}.crt`)}`];
   const { stdout, stderr, status } = await run(program, [
-    ...[...args, ...own, `--command-timeout=${timeout}`, "endpoint", "health"],
+    ...args,
+    ...own,
+    `--command-timeout=${timeout}`,
+    "endpoint",
+    "health",
   ]);
   const error = /latest balancer error: (.*)"\}/.exec(stderr)?.[1] ?? "";
   // With TLS 1.3, a client learns that its certificate was rejected only after the handshake. Go's

@@ -68,9 +68,14 @@ describe("a backup of etcd 3.7", () => {
     for (const more of [[], ["--bump-revision", "1000", "--mark-compacted"]]) {
       rmSync(etcd.dataDir, { recursive: true });
       await ours(
-        ...["snapshot", "restore", backup, "--data-dir", etcd.dataDir, "--name", "m"],
-        ...["--initial-cluster", `m=${etcd.peerUrl}`],
-        ...["--initial-advertise-peer-urls", etcd.peerUrl, ...more],
+        "snapshot",
+        "restore",
+        backup,
+        `--data-dir=${etcd.dataDir}`,
+        "--name=m",
+        `--initial-cluster=m=${etcd.peerUrl}`,
+        `--initial-advertise-peer-urls=${etcd.peerUrl}`,
+        ...more,
       );
       await etcd.start();
       assert.equal(etcd.ctl(undefined, "get", "last", "--print-value-only"), "one\n");

@@ -46,10 +46,15 @@ export class StockEtcd {
   async start(...flags: string[]): Promise<void> {
     this.#output = "";
     const child = spawn(this.#programs.etcd, [
-      ...["--name", "m", "--data-dir", this.dataDir],
-      ...["--listen-client-urls", this.clientUrl, "--advertise-client-urls", this.clientUrl],
-      ...["--listen-peer-urls", this.peerUrl, "--initial-advertise-peer-urls", this.peerUrl],
-      ...["--initial-cluster", `m=${this.peerUrl}`, "--log-level", "info", ...flags],
+      "--name=m",
+      `--data-dir=${this.dataDir}`,
+      `--listen-client-urls=${this.clientUrl}`,
+      `--advertise-client-urls=${this.clientUrl}`,
+      `--listen-peer-urls=${this.peerUrl}`,
+      `--initial-advertise-peer-urls=${this.peerUrl}`,
+      `--initial-cluster=m=${this.peerUrl}`,
+      "--log-level=info",
+      ...flags,
     ]);
     this.#process = child;
     child.stderr.on("data", (data: Buffer) => {

@@ -15,8 +15,10 @@ test("etcd's traces match the golden file", async () => {
   const collector = await TestCollector.start();
   const etcd = await StockEtcd.create(stockPrograms("3.7"), root);
   await etcd.start(
-    ...["--enable-distributed-tracing", "--distributed-tracing-address", collector.address],
-    ...["--distributed-tracing-sampling-rate=1000000", "--distributed-tracing-instance-id=m1"],
+    "--enable-distributed-tracing",
+    `--distributed-tracing-address=${collector.address}`,
+    "--distributed-tracing-sampling-rate=1000000",
+    "--distributed-tracing-instance-id=m1",
   );
   try {
     await makeTracedCalls(etcd.clientUrl);

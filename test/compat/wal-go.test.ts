@@ -155,7 +155,10 @@ describe("our WAL", () => {
     const clusterID = deriveId(idBytes);
     disk.makeDirectory(`${etcd.dataDir}/member/snap`);
     const options = {
-      ...{ disk, clock, log: silentLogger, directory: etcd.walDirectory },
+      disk,
+      clock,
+      log: silentLogger,
+      directory: etcd.walDirectory,
       segmentBytes: 8192,
     };
     const wal = Wal.create(options, encodeMetadata({ nodeID, clusterID }));

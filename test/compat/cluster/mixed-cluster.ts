@@ -18,7 +18,8 @@ const WAIT_MS = 60_000;
 const POLL_MS = 50;
 /** Short logs, so that a member needs a snapshot even after a short absence. */
 export const SHORT_LOG: readonly string[] = [
-  ...["--snapshot-count", "100", "--snapshot-catchup-entries", "10"],
+  "--snapshot-count=100",
+  "--snapshot-catchup-entries=10",
 ];
 
 export class MixedMember {
@@ -64,8 +65,11 @@ export class MixedMember {
   async start(initial: string, state: "new" | "existing", flags: readonly string[]): Promise<void> {
     const program = this.flavor === "ours" ? OUR_ETCD : stockBinaries(this.flavor)["etcd"]!;
     this.#process = await MemberProcess.start(program, this.dataDir, this.ports, [
-      ...["--name", this.name, "--initial-cluster", initial, "--initial-cluster-state", state],
-      ...["--listen-peer-urls", this.peerUrl, "--initial-advertise-peer-urls", this.peerUrl],
+      `--name=${this.name}`,
+      `--initial-cluster=${initial}`,
+      `--initial-cluster-state=${state}`,
+      `--listen-peer-urls=${this.peerUrl}`,
+      `--initial-advertise-peer-urls=${this.peerUrl}`,
       ...flags,
     ]);
   }

@@ -33,9 +33,11 @@ const settings: readonly (readonly [string, readonly string[]])[] = [
   [
     "mutual TLS with an allowed CN",
     [
-      ...["--peer-cert-file", certFile, "--peer-key-file", keyFile],
-      ...["--peer-trusted-ca-file", certFile, "--peer-client-cert-auth"],
-      ...["--peer-cert-allowed-cn", "member"],
+      `--peer-cert-file=${certFile}`,
+      `--peer-key-file=${keyFile}`,
+      `--peer-trusted-ca-file=${certFile}`,
+      "--peer-client-cert-auth",
+      "--peer-cert-allowed-cn=member",
     ],
   ],
   ["auto TLS", ["--peer-auto-tls"]],

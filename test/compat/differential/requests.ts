@@ -58,7 +58,10 @@ const edgeCaseRange = fc
   .tuple(range, number(MAX_REVISION), number(3), enumOf(3), enumOf(5), number(40), fc.boolean())
   .map(([request, revision, limit, sortOrder, sortTarget, minModRevision, serializable]) => ({
     ...request,
-    ...{ revision, limit, minModRevision, serializable },
+    revision,
+    limit,
+    minModRevision,
+    serializable,
     sortOrder: sortOrder as SortOrder,
     sortTarget: sortTarget as SortTarget,
   }));

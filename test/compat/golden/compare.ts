@@ -44,7 +44,9 @@ export function compareTranscripts(
     const { command, output: answer } = item;
     return [
       {
-        ...{ transcript, number: item.number, command },
+        transcript,
+        number: item.number,
+        command,
         expected: answer,
         actual: other?.output ?? ["not performed"],
         known: entry?.reason,

@@ -48,7 +48,12 @@ test("a transcript is written back as it was read", () => {
 
 test("words are split as by a shell", () => {
   assert.deepEqual(splitWords(`a 'b c' "d \\"e" f\\ g '' x'y'"z"`), [
-    ...["a", "b c", 'd "e', "f g", "", "xyz"],
+    "a",
+    "b c",
+    'd "e',
+    "f g",
+    "",
+    "xyz",
   ]);
 });
 
@@ -206,7 +211,7 @@ test("messages are printed by field numbers", () => {
 
 function stepWith(...output: string[]) {
   const command = "etcdctl put a b";
-  return [{ kind: "step", number: "007", command, input: [], answer: output } as const];
+  return [{ kind: "step", number: "007", command, input: [], output } as const];
 }
 
 test("outputs are compared, except for log lines and random spaces", () => {

@@ -96,11 +96,18 @@ export class GoldenMember {
     const log = openSync(this.#logPath, "a");
     const [command = "", ...first] = options.program;
     const args = [
-      ...[...first, "--name", options.name, "--data-dir", options.dataDirectory],
-      ...["--listen-client-urls", client, "--advertise-client-urls", client],
-      ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-      ...["--initial-cluster", options.initialCluster, "--initial-cluster-token", options.token],
-      ...["--initial-cluster-state", options.state, "--log-level", "error", ...options.flags],
+      ...first,
+      `--name=${options.name}`,
+      `--data-dir=${options.dataDirectory}`,
+      `--listen-client-urls=${client}`,
+      `--advertise-client-urls=${client}`,
+      `--listen-peer-urls=${peer}`,
+      `--initial-advertise-peer-urls=${peer}`,
+      `--initial-cluster=${options.initialCluster}`,
+      `--initial-cluster-token=${options.token}`,
+      `--initial-cluster-state=${options.state}`,
+      "--log-level=error",
+      ...options.flags,
     ];
     const stdio: ("ignore" | number)[] = ["ignore", log, log];
     const { directory: cwd, environment: env } = options;

@@ -96,7 +96,7 @@ function concurrentStepsOf(step: Step): Step[] {
       const stdin = ["stdin:", "|", ...operations.map((operation) => `| ${operation}`), "|", "|"];
       const isTxn = operations.length > 0;
       const command = isTxn ? "etcdctl txn" : text;
-      return { kind: "step", number: "", command, input: isTxn ? stdin : [], answer: [] };
+      return { kind: "step", number: "", command, input: isTxn ? stdin : [], output: [] };
     });
 }
 

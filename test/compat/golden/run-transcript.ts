@@ -72,13 +72,18 @@ class TranscriptRunner {
       LANG: "C.UTF-8",
     };
     this.#context = {
-      ...{ directory, environment },
+      directory,
+      environment,
       clientPort: clientPorts[0]!,
       peerPort: peerPorts[0]!,
     };
     this.#leases = new Leases(clientPorts[0]!);
     this.#servers = new Servers({
-      ...{ directory, environment, clientPorts, peerPorts, identity },
+      directory,
+      environment,
+      clientPorts,
+      peerPorts,
+      identity,
       program: programs.etcd,
     });
   }

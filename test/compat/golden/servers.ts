@@ -122,7 +122,12 @@ export class Servers {
     const clientPort = this.clientPort(number);
     for (const port of [clientPort, peerPort(number)]) await assertFree(port);
     const member = new GoldenMember({
-      ...{ program, directory, environment, state, flags, clientPort },
+      program,
+      directory,
+      environment,
+      state,
+      flags,
+      clientPort,
       name: `m${number}`,
       peerPort: peerPort(number),
       token: identity.token,

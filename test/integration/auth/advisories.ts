@@ -25,7 +25,7 @@ import {
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
-import { AuthMember, bytes } from "./fixture-member.ts";
+import { AuthMember, bytes } from "./auth-member.ts";
 
 interface Advisory {
   readonly name: string;

@@ -31,7 +31,7 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { served } from "../../simulation/watch/served-member.ts";
-import { AuthMember, bytes } from "./fixture-member.ts";
+import { AuthMember, bytes } from "./auth-member.ts";
 
 const { Auth, KV, Lease, Lock, Election, Watch } = Paths;
 const INVALID = "etcdserver: invalid auth token";

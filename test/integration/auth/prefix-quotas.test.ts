@@ -9,7 +9,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { AuthMember, bytes } from "./fixture-member.ts";
+import { AuthMember, bytes } from "./auth-member.ts";
 
 const { KV, Lock } = Paths;
 const DENIED = "etcdserver: permission denied";

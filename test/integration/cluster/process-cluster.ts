@@ -43,8 +43,13 @@ export class ProcessCluster {
       const id = memberIdOf([urlOf(proxyPort!)], TOKEN);
       const dataDir = join(directory, name);
       return {
-        ...{ name, id, dataDir, program },
-        ...{ clientPort: clientPort!, peerPort: peerPort!, proxyPort: proxyPort! },
+        name,
+        id,
+        dataDir,
+        program,
+        clientPort: clientPort!,
+        peerPort: peerPort!,
+        proxyPort: proxyPort!,
       };
     });
     const initial = configs.map(({ name, proxyPort }) => `${name}=${urlOf(proxyPort)}`).join(",");
@@ -125,11 +130,16 @@ export class ClusterMember {
     const log = openSync(`${dataDir}.log`, "a");
     const client = urlOf(clientPort);
     const args = [
-      ...["--name", name, "--data-dir", dataDir],
-      ...["--listen-client-urls", client, "--advertise-client-urls", client],
-      ...["--listen-peer-urls", urlOf(peerPort), "--initial-advertise-peer-urls", urlOf(proxyPort)],
-      ...["--initial-cluster", this.#initialCluster, "--initial-cluster-token", TOKEN],
-      ...[...RELAXED_TIMEOUT_FLAGS, ...flags],
+      `--name=${name}`,
+      `--data-dir=${dataDir}`,
+      `--listen-client-urls=${client}`,
+      `--advertise-client-urls=${client}`,
+      `--listen-peer-urls=${urlOf(peerPort)}`,
+      `--initial-advertise-peer-urls=${urlOf(proxyPort)}`,
+      `--initial-cluster=${this.#initialCluster}`,
+      `--initial-cluster-token=${TOKEN}`,
+      ...RELAXED_TIMEOUT_FLAGS,
+      ...flags,
     ];
     const child = spawn(program, args, { stdio: ["ignore", log, log], env: BARE_ENVIRONMENT });
     closeSync(log);

@@ -25,9 +25,11 @@ const CLIENTS_PER_MEMBER = 2;
 const HEALTHY_WITHIN_MS = 60_000;
 const FLAGS = [
   // Short timeouts, so that elections happen within a two-second fault.
-  ...["--heartbeat-interval=50", "--election-timeout=500"],
+  "--heartbeat-interval=50",
+  "--election-timeout=500",
   // Small values, so that a member needs a snapshot after being down.
-  ...["--snapshot-count=200", "--snapshot-catchup-entries=50"],
+  "--snapshot-count=200",
+  "--snapshot-catchup-entries=50",
 ];
 
 const root = mkdtempSync(join(tmpdir(), "quorate-faults-"));

@@ -57,12 +57,19 @@ export class SecureMember {
     const { certFile, keyFile } = this.certFiles;
     const log = openSync(join(this.#directory, `${this.name}.log`), "a");
     const args = [
-      ...["--name", this.name, "--data-dir", join(this.#directory, this.name)],
-      ...["--listen-client-urls", this.endpoint, "--advertise-client-urls", this.endpoint],
-      ...["--listen-peer-urls", this.peerUrl, "--initial-advertise-peer-urls", this.peerUrl],
-      ...["--listen-metrics-urls", `https://127.0.0.1:${this.ports.metrics}`],
-      ...["--initial-cluster", initialCluster, "--cert-file", certFile, "--key-file", keyFile],
-      ...["--peer-cert-file", certFile, "--peer-key-file", keyFile, ...flags],
+      `--name=${this.name}`,
+      `--data-dir=${join(this.#directory, this.name)}`,
+      `--listen-client-urls=${this.endpoint}`,
+      `--advertise-client-urls=${this.endpoint}`,
+      `--listen-peer-urls=${this.peerUrl}`,
+      `--initial-advertise-peer-urls=${this.peerUrl}`,
+      `--listen-metrics-urls=https://127.0.0.1:${this.ports.metrics}`,
+      `--initial-cluster=${initialCluster}`,
+      `--cert-file=${certFile}`,
+      `--key-file=${keyFile}`,
+      `--peer-cert-file=${certFile}`,
+      `--peer-key-file=${keyFile}`,
+      ...flags,
     ];
     const options = { stdio: ["ignore", log, log] as const, env: BARE_ENVIRONMENT };
     this.#child = spawn(this.program, args, { ...options, stdio: ["ignore", log, log] });
@@ -121,9 +128,12 @@ export class SecureCluster {
     this.trustedFile = join(directory, "trusted.crt");
     this.certFiles = certFilesIn(directory, "client");
     this.#flags = [
-      ...["--client-cert-auth", "--trusted-ca-file", this.trustedFile],
-      ...["--peer-client-cert-auth", "--peer-trusted-ca-file", this.trustedFile],
-      ...[...RELAXED_TIMEOUT_FLAGS, ...flags],
+      "--client-cert-auth",
+      `--trusted-ca-file=${this.trustedFile}`,
+      "--peer-client-cert-auth",
+      `--peer-trusted-ca-file=${this.trustedFile}`,
+      ...RELAXED_TIMEOUT_FLAGS,
+      ...flags,
     ];
   }
 

@@ -35,7 +35,9 @@ const added = await cluster.memberAdd({ peerURLs: urls.slice(0, 1), isLearner: t
 const { id } = added.member!;
 const initial = `m1=http://127.0.0.1:${ports.peer},m2=${urls[0]}`;
 const second = await MemberProcess.start(etcd!, join(root, "m2"), others, [
-  ...["--name", "m2", "--initial-cluster", initial, "--initial-cluster-state", "existing"],
+  "--name=m2",
+  `--initial-cluster=${initial}`,
+  "--initial-cluster-state=existing",
 ]);
 await until(async () => {
   try {
@@ -51,8 +53,12 @@ await first.stop();
 
 const path = join(dataDir, "member/snap/db");
 const backend = Backend.open({
-  ...{ disk: new NodeDisk(), clock: new NodeClock(), log: silentLogger, path },
-  ...{ batchIntervalMs: 1000, batchLimit: 1000 },
+  disk: new NodeDisk(),
+  clock: new NodeClock(),
+  log: silentLogger,
+  path,
+  batchIntervalMs: 1000,
+  batchLimit: 1000,
   onFatal: (error) => {
     throw error;
   },

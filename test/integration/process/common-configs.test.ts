@@ -52,27 +52,51 @@ test("a member starts with etcd's sample configuration file", async () => {
   const security =
     "{cert-file: , key-file: , client-cert-auth: false, trusted-ca-file: , auto-tls: no}";
   const lines = [
-    ...["name: 'default'", "data-dir:", "wal-dir:", "snapshot-count: 10000"],
-    ...["heartbeat-interval: 100", "election-timeout: 1000", "quota-backend-bytes: 0"],
-    ...[`listen-peer-urls: ${peer}`, `listen-client-urls: ${client}`],
-    ...["max-snapshots: 5", "max-wals: 5", "cors:"],
-    ...[`initial-advertise-peer-urls: ${peer}`, `advertise-client-urls: ${client}`],
-    ...["discovery:", "discovery-fallback: 'proxy'", "discovery-proxy:", "discovery-srv:"],
+    "name: 'default'",
+    "data-dir:",
+    "wal-dir:",
+    "snapshot-count: 10000",
+    "heartbeat-interval: 100",
+    "election-timeout: 1000",
+    "quota-backend-bytes: 0",
+    `listen-peer-urls: ${peer}`,
+    `listen-client-urls: ${client}`,
+    "max-snapshots: 5",
+    "max-wals: 5",
+    "cors:",
+    `initial-advertise-peer-urls: ${peer}`,
+    `advertise-client-urls: ${client}`,
+    "discovery:",
+    "discovery-fallback: 'proxy'",
+    "discovery-proxy:",
+    "discovery-srv:",
     // The sample leaves this empty, which only works with the default ports.
     `initial-cluster: default=${peer}`,
-    ...["initial-cluster-token: 'etcd-cluster'", "initial-cluster-state: 'new'"],
-    ...["strict-reconfig-check: false", "enable-pprof: true"],
-    ...["proxy: 'off'", "proxy-failure-wait: 5000", "proxy-refresh-interval: 30000"],
-    ...["proxy-dial-timeout: 1000", "proxy-write-timeout: 5000", "proxy-read-timeout: 0"],
-    ...[`client-transport-security: ${security}`, `peer-transport-security: ${security}`],
-    ...["self-signed-cert-validity: 1", "log-level: debug", "logger: zap"],
-    ...["log-outputs: [stderr]", "force-new-cluster: false"],
-    ...["auto-compaction-mode: periodic", 'auto-compaction-retention: "1"'],
+    "initial-cluster-token: 'etcd-cluster'",
+    "initial-cluster-state: 'new'",
+    "strict-reconfig-check: false",
+    "enable-pprof: true",
+    "proxy: 'off'",
+    "proxy-failure-wait: 5000",
+    "proxy-refresh-interval: 30000",
+    "proxy-dial-timeout: 1000",
+    "proxy-write-timeout: 5000",
+    "proxy-read-timeout: 0",
+    `client-transport-security: ${security}`,
+    `peer-transport-security: ${security}`,
+    "self-signed-cert-validity: 1",
+    "log-level: debug",
+    "logger: zap",
+    "log-outputs: [stderr]",
+    "force-new-cluster: false",
+    "auto-compaction-mode: periodic",
+    'auto-compaction-retention: "1"',
     "cipher-suites: [",
     "  TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,",
     "  TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
     "]",
-    ...["tls-min-version: 'TLS1.2'", "tls-max-version: 'TLS1.3'"],
+    "tls-min-version: 'TLS1.2'",
+    "tls-max-version: 'TLS1.3'",
   ];
   writeFileSync(path, `${lines.join("\n")}\n`);
   assert.match(await run(["--config-file", path]), /"pprof is enabled"/);
@@ -83,8 +107,10 @@ test("a member starts with the flags of a kubeadm static pod", async () => {
   const { client, peer } = await urls("https");
   const nowMs = Date.now();
   const pair = makeSelfCert({
-    ...{ hosts: ["127.0.0.1", "localhost"], commonName: "node-1" },
-    ...{ notBeforeMs: nowMs - DAY_MS, notAfterMs: nowMs + DAY_MS },
+    hosts: ["127.0.0.1", "localhost"],
+    commonName: "node-1",
+    notBeforeMs: nowMs - DAY_MS,
+    notAfterMs: nowMs + DAY_MS,
   });
   const [cert, key] = [join(root, "server.crt"), join(root, "server.key")];
   writeFileSync(cert, pair.cert);
@@ -129,22 +155,35 @@ async function addresses(name: string, host: string): Promise<Environment> {
 test("a member starts with Debian's /etc/default/etcd", async () => {
   await run([], {
     ...(await addresses("host", "127.0.0.1")),
-    ...{ DAEMON_ARGS: "", ETCD_DATA_DIR: join(root, "debian"), ETCD_UNSUPPORTED_ARCH: "arm64" },
-    ...{ ETCD_HEARTBEAT_INTERVAL: "100", ETCD_ELECTION_TIMEOUT: "1000", ETCD_MAX_WALS: "5" },
-    ...{ ETCD_INITIAL_CLUSTER_STATE: "new", ETCD_INITIAL_CLUSTER_TOKEN: "etcd-cluster" },
+    DAEMON_ARGS: "",
+    ETCD_DATA_DIR: join(root, "debian"),
+    ETCD_UNSUPPORTED_ARCH: "arm64",
+    ETCD_HEARTBEAT_INTERVAL: "100",
+    ETCD_ELECTION_TIMEOUT: "1000",
+    ETCD_MAX_WALS: "5",
+    ETCD_INITIAL_CLUSTER_STATE: "new",
+    ETCD_INITIAL_CLUSTER_TOKEN: "etcd-cluster",
   });
 });
 
 test("a member starts with a Helm chart's environment", async () => {
   const log = await run([], {
     ...(await addresses("etcd-0", "0.0.0.0")),
-    ...{ BITNAMI_DEBUG: "false", MY_POD_IP: "127.0.0.1", MY_POD_NAME: "etcd-0" },
-    ...{ ALLOW_NONE_AUTHENTICATION: "yes", ETCDCTL_API: "3", ETCD_ON_K8S: "yes" },
-    ...{ ETCD_START_FROM_SNAPSHOT: "no", ETCD_DISASTER_RECOVERY: "no", ETCD_LOG_LEVEL: "info" },
-    ...{ ETCD_CLUSTER_DOMAIN: "etcd-headless.default.svc.cluster.local" },
-    ...{ ETCD_DATA_DIR: join(root, "helm"), ETCD_INITIAL_CLUSTER_STATE: "new" },
-    ...{ ETCD_INITIAL_CLUSTER_TOKEN: "etcd-cluster-k8s", ETCD_AUTO_COMPACTION_MODE: "periodic" },
-    ...{ ETCD_AUTO_COMPACTION_RETENTION: "10h" },
+    BITNAMI_DEBUG: "false",
+    MY_POD_IP: "127.0.0.1",
+    MY_POD_NAME: "etcd-0",
+    ALLOW_NONE_AUTHENTICATION: "yes",
+    ETCDCTL_API: "3",
+    ETCD_ON_K8S: "yes",
+    ETCD_START_FROM_SNAPSHOT: "no",
+    ETCD_DISASTER_RECOVERY: "no",
+    ETCD_LOG_LEVEL: "info",
+    ETCD_CLUSTER_DOMAIN: "etcd-headless.default.svc.cluster.local",
+    ETCD_DATA_DIR: join(root, "helm"),
+    ETCD_INITIAL_CLUSTER_STATE: "new",
+    ETCD_INITIAL_CLUSTER_TOKEN: "etcd-cluster-k8s",
+    ETCD_AUTO_COMPACTION_MODE: "periodic",
+    ETCD_AUTO_COMPACTION_RETENTION: "10h",
   });
   // The member warns about the chart's own variables, as etcd does, and about nothing else.
   assert.match(log, /"unrecognized environment variable"[^\n]*ETCD_ON_K8S=/);

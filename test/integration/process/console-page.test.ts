@@ -17,7 +17,11 @@ async function getPage(options: PageRequest = {}): Promise<HttpResponse | undefi
   const { mode = "read", method = "GET", path = "/console", from = "127.0.0.1:1" } = options;
   const header = (name: string): string | undefined => options.headers?.[name];
   const request: HttpRequest = {
-    ...{ method, path, query: new URLSearchParams(), header, remoteAddress: from },
+    method,
+    path,
+    query: new URLSearchParams(),
+    header,
+    remoteAddress: from,
   };
   return consoleHandler(mode)!(request);
 }

@@ -29,7 +29,11 @@ test("a command that runs longer than the TTL keeps its lock", async () => {
   const etcdctl = spawn(
     join(dirname(OUR_ETCD), "etcdctl"),
     [
-      ...["--endpoints", member.endpoint, "lock", "--ttl", `${TTL_SECONDS}`, "l", "--"],
+      `--endpoints=${member.endpoint}`,
+      "lock",
+      `--ttl=${TTL_SECONDS}`,
+      "l",
+      "--",
       "sh",
       "-c",
       program,

@@ -25,8 +25,13 @@ interface Koffi {
 const { default: koffi } = createRequire(import.meta.url)("koffi") as { default: Koffi };
 koffi.struct("iovec", { base: "void *", size: "size_t" });
 koffi.struct("msghdr", {
-  ...{ name: "void *", nameSize: "uint32_t", parts: "iovec *", partCount: "size_t" },
-  ...{ control: "void *", controlSize: "size_t", flags: "int" },
+  name: "void *",
+  nameSize: "uint32_t",
+  parts: "iovec *",
+  partCount: "size_t",
+  control: "void *",
+  controlSize: "size_t",
+  flags: "int",
 });
 const libc = koffi.load(null);
 const socket = libc.func("int socket(int domain, int type, int protocol)");

@@ -82,7 +82,11 @@ test("systemd's journal gets each log line with its priority", async () => {
   sink.write(`${line}\n`);
   const { lines } = await journal.until(/^MESSAGE=/);
   assert.deepEqual(lines, [
-    ...["PRIORITY=4", "PACKAGE=server", "SYSLOG_IDENTIFIER=etcd", `MESSAGE=${line}`, ""],
+    "PRIORITY=4",
+    "PACKAGE=server",
+    "SYSLOG_IDENTIFIER=etcd",
+    `MESSAGE=${line}`,
+    "",
   ]);
   journal.close();
   sink.write("a plain text line\n");

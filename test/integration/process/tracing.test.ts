@@ -21,12 +21,17 @@ async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
   const ports = await freePorts();
   const [url, peer] = [ports.client, ports.peer].map((port) => `http://127.0.0.1:${port}`);
   const member = await InProcessMember.start([
-    ...["--data-dir", mkdtempSync(join(root, "data-")), "--initial-cluster", `default=${peer}`],
-    ...["--listen-client-urls", url!, "--advertise-client-urls", url!, "--unsafe-no-fsync"],
-    ...["--listen-peer-urls", peer!, "--initial-advertise-peer-urls", peer!],
-    ...["--enable-distributed-tracing", "--distributed-tracing-address", collector.address],
-    ...["--distributed-tracing-sampling-rate", String(rate)],
-    ...["--distributed-tracing-instance-id", "m1"],
+    `--data-dir=${mkdtempSync(join(root, "data-"))}`,
+    `--initial-cluster=default=${peer}`,
+    `--listen-client-urls=${url}`,
+    `--advertise-client-urls=${url}`,
+    "--unsafe-no-fsync",
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    "--enable-distributed-tracing",
+    `--distributed-tracing-address=${collector.address}`,
+    `--distributed-tracing-sampling-rate=${rate}`,
+    "--distributed-tracing-instance-id=m1",
   ]);
   try {
     await use(url!);
@@ -50,8 +55,11 @@ test("at a sampling rate of 0, only requests with a sampled parent are traced", 
     await makeTracedCalls(endpoint);
     const session = connect(endpoint);
     const call = session.request({
-      ...{ ":method": "POST", ":path": Paths.KV.Put, "content-type": "application/grpc" },
-      ...{ te: "trailers", traceparent: `00-${traceId}-b7ad6b7169203331-01` },
+      ":method": "POST",
+      ":path": Paths.KV.Put,
+      "content-type": "application/grpc",
+      te: "trailers",
+      traceparent: `00-${traceId}-b7ad6b7169203331-01`,
     });
     const request = encodePutRequest({ key: Buffer.from("a") });
     call.end(Buffer.concat([Buffer.of(0, 0, 0, 0, request.length), request]));

@@ -45,16 +45,24 @@ async function proxyWith(
 ): Promise<[Client, string]> {
   const address = `127.0.0.1:${await freePort()}`;
   const proxy = new GrpcProxy({
-    ...{ log: silentLogger, endpoints: [member.endpoint], upstreamTls: undefined, tls: undefined },
-    ...{
-      namespace: "",
-      advertisedUrl: options.resolverPrefix === undefined ? "" : address,
-      maxRequestBytes: 1 << 21,
-      maxResponseBytes: 2 ** 31 - 1,
-    },
-    ...{ keepaliveTimeMs: 0, keepaliveTimeoutMs: 20_000, limits: {}, syncIntervalMs: 0 },
-    ...{ resolverPrefix: "", resolverTtlSeconds: 0, leasingPrefix: "" },
-    ...{ isOrdered: false, logsMessages: false, pprof: undefined },
+    log: silentLogger,
+    endpoints: [member.endpoint],
+    upstreamTls: undefined,
+    tls: undefined,
+    namespace: "",
+    advertisedUrl: options.resolverPrefix === undefined ? "" : address,
+    maxRequestBytes: 1 << 21,
+    maxResponseBytes: 2 ** 31 - 1,
+    keepaliveTimeMs: 0,
+    keepaliveTimeoutMs: 20_000,
+    limits: {},
+    syncIntervalMs: 0,
+    resolverPrefix: "",
+    resolverTtlSeconds: 0,
+    leasingPrefix: "",
+    isOrdered: false,
+    logsMessages: false,
+    pprof: undefined,
     ...options,
   });
   await proxy.serve(address, metricsUrl);
@@ -70,7 +78,8 @@ test("the gateway forwards connections and skips a member that is down", async (
   const port = await freePort();
   const gateway = new Gateway({
     endpoints: [`127.0.0.1:${port}`, `http://${member.endpoint}`],
-    ...{ retryDelayMs: 20, log: silentLogger },
+    retryDelayMs: 20,
+    log: silentLogger,
   });
   const address = `127.0.0.1:${await gateway.listen("127.0.0.1:0")}`;
   for (const key of ["a", "b", "c"]) {
@@ -92,7 +101,9 @@ test("the gateway forwards connections and skips a member that is down", async (
   gateway.close();
   second.close();
   const loop = new Gateway({
-    ...{ endpoints: [`127.0.0.1:${port}`], retryDelayMs: 1000, log: silentLogger },
+    endpoints: [`127.0.0.1:${port}`],
+    retryDelayMs: 1000,
+    log: silentLogger,
   });
   const expected = { message: /should not resolve to the gateway listen addr/ };
   await assert.rejects(loop.listen(`localhost:${port}`), expected);

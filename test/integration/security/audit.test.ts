@@ -32,11 +32,19 @@ async function linesOf(use: (port: number, client: Client) => Promise<void>): Pr
   const peer = `http://127.0.0.1:${ports.peer}`;
   const path = join(root, "audit.log");
   const member = await InProcessMember.start([
-    ...["--data-dir", join(root, "data"), "--initial-cluster", `default=${peer}`],
-    ...["--listen-client-urls", url, "--advertise-client-urls", url, "--unsafe-no-fsync"],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--cert-file", server.certFile, "--key-file", server.keyFile, "--bcrypt-cost", "4"],
-    ...["--client-cert-auth", "--trusted-ca-file", ca.certFile, "--audit-log", path],
+    `--data-dir=${join(root, "data")}`,
+    `--initial-cluster=default=${peer}`,
+    `--listen-client-urls=${url}`,
+    `--advertise-client-urls=${url}`,
+    "--unsafe-no-fsync",
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    `--cert-file=${server.certFile}`,
+    `--key-file=${server.keyFile}`,
+    "--bcrypt-cost=4",
+    "--client-cert-auth",
+    `--trusted-ca-file=${ca.certFile}`,
+    `--audit-log=${path}`,
   ]);
   const { cert, key } = admin;
   const client = new Client({ endpoints: [url], tls: { ca: ca.cert, cert, key } });
@@ -103,8 +111,12 @@ test("audit records have the caller, keys and result, but no values or passwords
   assert.match(String(time), /^\d{4}-\d\d-\d\dT[\d:.]+Z$/);
   assert.match(String(address), /^127\.0\.0\.1:\d+$/);
   assert.deepEqual(json, {
-    ...{ user: "", certificate: "root", via: "gateway", method: "/etcdserverpb.KV/Put" },
-    ...{ request: { key: "json" }, code: "OK" },
+    user: "",
+    certificate: "root",
+    via: "gateway",
+    method: "/etcdserverpb.KV/Put",
+    request: { key: "json" },
+    code: "OK",
   });
   const grant = { name: "as", perm: { permType: "WRITE", key: "a", range_end: "b" } };
   assert.deepEqual(find("/RoleGrantPermission")["request"], grant);

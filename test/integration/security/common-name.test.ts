@@ -47,11 +47,16 @@ test("the common name authenticates a gRPC call, and the gateway rejects it", as
   const url = `https://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
   const member = await InProcessMember.start([
-    ...["--data-dir", join(root, "data"), "--initial-cluster", `default=${peer}`],
-    ...["--listen-client-urls", url, "--advertise-client-urls", url],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--cert-file", server.certFile, "--key-file", server.keyFile],
-    ...["--client-cert-auth", "--trusted-ca-file", ca.certFile],
+    `--data-dir=${join(root, "data")}`,
+    `--initial-cluster=default=${peer}`,
+    `--listen-client-urls=${url}`,
+    `--advertise-client-urls=${url}`,
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    `--cert-file=${server.certFile}`,
+    `--key-file=${server.keyFile}`,
+    "--client-cert-auth",
+    `--trusted-ca-file=${ca.certFile}`,
   ]);
   const admin = ca.issue("root", { hosts: [] });
   const unknownUser = ca.issue("ann", { hosts: [] });

@@ -28,10 +28,15 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
   const ports = await freePorts();
   const [client, peer] = [`https://127.0.0.1:${ports.client}`, `https://127.0.0.1:${ports.peer}`];
   const member = await InProcessMember.start([
-    ...["--data-dir", dataDir, "--auto-tls", "--peer-auto-tls", "--snapshot-count", "5"],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--initial-cluster", `default=${peer}`],
+    `--data-dir=${dataDir}`,
+    "--auto-tls",
+    "--peer-auto-tls",
+    "--snapshot-count=5",
+    `--listen-client-urls=${client}`,
+    `--advertise-client-urls=${client}`,
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
+    `--initial-cluster=default=${peer}`,
   ]);
   const quorate = new Client({ endpoints: [client], tls: { rejectUnauthorized: false } });
   try {
@@ -64,9 +69,12 @@ test("a data directory that other users can read triggers etcd's warning", async
   const ports = await freePorts();
   const [client, peer] = [`http://127.0.0.1:${ports.client}`, `http://127.0.0.1:${ports.peer}`];
   const member = await InProcessMember.start([
-    ...["--data-dir", dataDir, "--initial-cluster", `default=${peer}`],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    `--data-dir=${dataDir}`,
+    `--initial-cluster=default=${peer}`,
+    `--listen-client-urls=${client}`,
+    `--advertise-client-urls=${client}`,
+    `--listen-peer-urls=${peer}`,
+    `--initial-advertise-peer-urls=${peer}`,
   ]);
   await member.stop();
   const lines = member.lines.filter(({ message }) => message === "check file permission");

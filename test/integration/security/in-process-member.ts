@@ -31,7 +31,12 @@ export class InProcessMember {
     const disk = new NodeDisk();
     const loaded = await load(args, disk, lines);
     const running = await start(loaded, {
-      ...{ disk, opening() {}, waiting() {}, ready() {}, removed() {}, died() {} },
+      disk,
+      opening() {},
+      waiting() {},
+      ready() {},
+      removed() {},
+      died() {},
     });
     return new InProcessMember(lines, running);
   }
@@ -57,7 +62,8 @@ export class InProcessMember {
 async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Promise<Loaded> {
   try {
     return await loadConfig({
-      ...{ args, disk },
+      args,
+      disk,
       environment: {},
       stdout() {},
       stderr() {},
@@ -78,7 +84,10 @@ function recorder(lines: LogLine[]): ProcessLogger {
       lines.push({ level, message, fields });
     };
   return {
-    ...{ debug: add("debug"), info: add("info"), warn: add("warn"), error: add("error") },
+    debug: add("debug"),
+    info: add("info"),
+    warn: add("warn"),
+    error: add("error"),
     panic: add("panic"),
     fatal(message, fields) {
       add("fatal")(message, fields);

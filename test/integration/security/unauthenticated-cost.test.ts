@@ -156,7 +156,7 @@ const tinyChunks = Buffer.from("1\r\nx\r\n".repeat(1000));
 const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 
 /** `path` accepts a body, and `silent` never responds. */
-function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "door">> {
+function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "port">> {
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
     "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
@@ -185,7 +185,7 @@ const MASK = [0, 0, 0, 0];
 /** The frame header of an 8,000-byte text message. */
 const text = Buffer.from([0x81, 0xfe, 8000 >> 8, 8000 & 0xff, ...MASK]);
 
-const socketAttacks: Readonly<Record<string, Omit<Attack, "door">>> = {
+const socketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
   "WebSocket: pings": { packets: times(1000, () => Buffer.from([0x89, 0x80, ...MASK])) },
   "WebSocket: empty messages": {
     packets: times(10, () =>
@@ -210,8 +210,12 @@ function webSocketPort(): OpenDoor {
   const methods = new Map([[Paths.Watch.Watch, watch]]);
   const clock = new SteppedClock();
   const gateway = new JsonGateway({
-    ...{ clock, methods, log: silentLogger, metrics: new GrpcMetrics(methods) },
-    ...{ limits: { messageBytesMax: 100_000 }, held: new SharedBudget(clock, 1 << 30) },
+    clock,
+    methods,
+    log: silentLogger,
+    metrics: new GrpcMetrics(methods),
+    limits: { messageBytesMax: 100_000 },
+    held: new SharedBudget(clock, 1 << 30),
   });
   const port = new OpenDoor("http://127.0.0.1:0");
   new TestServer({ gateway, methods }).server.serve([port.listener]);
@@ -231,7 +235,9 @@ function fragmentedHello(count: number): Buffer[] {
 function peerPort(): OpenDoor {
   const port = new OpenDoor("http://127.0.0.1:0");
   const transport = new PeerTransport({
-    ...{ clock: new NodeClock(), log: silentLogger, listeners: [port.listener] },
+    clock: new NodeClock(),
+    log: silentLogger,
+    listeners: [port.listener],
   });
   after(() => transport.close());
   const handlers = new RecordingHandlers(1n, 1n);

@@ -159,13 +159,14 @@ function requestsOf(fixture: Fixture, keys: number): (() => unknown)[] {
     () => fixture.watch(0, remove({ key: keyOf(16), rangeEnd: keyOf(20) })),
     () => fixture.watch(0, remove({ key: keyOf(25), rangeEnd: keyOf(keys - 10) })),
     () => fixture.watch(revision),
-    ...[hash, hashKv, () => fixture.compact(revision), hashKv],
-    ...[
-      () => fixture.call(Paths.Maintenance.Defragment, EMPTY),
-      hash,
-      () => fixture.compact(),
-      hash,
-    ],
+    hash,
+    hashKv,
+    () => fixture.compact(revision),
+    hashKv,
+    () => fixture.call(Paths.Maintenance.Defragment, EMPTY),
+    hash,
+    () => fixture.compact(),
+    hash,
   ];
 }
 

@@ -347,8 +347,13 @@ test("an offline defragmentation does not break the checkpoint", () => {
   fixture.stop();
   const { clock, disk } = fixture.machine.start();
   const backend = Backend.open({
-    ...{ clock, disk, path: DATABASE, log: silentLogger, onFatal: assert.fail },
-    ...{ batchIntervalMs: 100, batchLimit: 1000 },
+    clock,
+    disk,
+    path: DATABASE,
+    log: silentLogger,
+    onFatal: assert.fail,
+    batchIntervalMs: 100,
+    batchLimit: 1000,
   });
   Job.finish(backend.defragmentNow());
   let isClosed = false;
