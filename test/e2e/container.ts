@@ -1,8 +1,8 @@
-// Members in containers of 256 MB, one alone and three together. They take an import of large
-// values at full speed, refuse small keys when these fill their memory, and start again after
-// kill -9. The system never ends them.
+// Runs one member, then three, in cgroups limited to 256 MB. They must accept an import of large
+// values at full speed, reject small keys once the index fills their memory, and restart after kill
+// -9, all without being OOM-killed.
 //
-//   npm run test:e2e -- container [MEMBERS]      needs root, to make control groups
+//   npm run test:e2e -- container [MEMBERS]      needs root to create cgroups
 
 import assert from "node:assert/strict";
 import { existsSync, mkdirSync, mkdtempSync, rmdirSync, rmSync, writeFileSync } from "node:fs";
@@ -21,7 +21,7 @@ const KEYS_PER_TXN = 100;
 const START_MS = 120_000;
 const IS_VERSION_1 = existsSync("/sys/fs/cgroup/memory");
 
-/** Makes a control group, and a program that runs a member in it. */
+/** Creates a cgroup, and a wrapper script that runs a member in it. */
 function contain(directory: string, at: number): { group: string; program: string } {
   const group = `/sys/fs/cgroup/${IS_VERSION_1 ? "memory/" : ""}${basename(directory)}-${at}`;
   mkdirSync(group);
@@ -33,7 +33,7 @@ function contain(directory: string, at: number): { group: string; program: strin
   return { group, program };
 }
 
-/** Writes new keys until there are `countMax` or memory is full. Returns their number. */
+/** Writes new keys until there are `maxCount` or memory is full. Returns how many were written. */
 async function write(client: Client, valueBytes: number, countMax: number): Promise<number> {
   const value = new Uint8Array(valueBytes);
   let [next, written] = [0, 0];

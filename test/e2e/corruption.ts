@@ -1,11 +1,11 @@
-// Damages the database of one member of three, again and again, while clients write and read. The
-// cluster must keep accepting writes, the member must detect the damage within one scrub and repair
-// itself, and all members must end with the same HashKV.
+// Repeatedly corrupts the database of one member of three under read and write load. The cluster
+// must keep accepting writes, the member must detect the corruption within one scrub and repair
+// itself, and all members must end up with the same HashKV.
 //
 //   npm run test:e2e -- corruption [FAULTS] [SEED]      default: 200 faults, a random seed
 //
-// Half of the faults hit the running member, and half its files while it is down. A fault in a free
-// page or in the unused end of a page changes no data, and is counted as harmless.
+// Half of the faults are injected while the member runs, and half while it is down. A fault in a
+// free page or in the unused tail of a page changes no data, and counts as harmless.
 
 import assert from "node:assert/strict";
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeSync } from "node:fs";
@@ -107,7 +107,7 @@ async function injectFault(): Promise<void> {
   if (!isLive) victim.start(FLAGS);
   const occurrences = (text: string): number =>
     logOf(victim).slice(logStart).split(text).length - 1;
-  // On a running member, the pass that is under way may already have read the page.
+  // On a running member, the current scrub pass may already have read the page.
   const passes = isLive ? 2 : 1;
   const isDecided = (): boolean => {
     assert.ok(victim.isRunning, `the member has exited; see ${directory}`);

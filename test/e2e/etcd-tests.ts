@@ -1,12 +1,13 @@
-// Runs etcd's own tests of running programs ("common" and "e2e") on ours. Each test has a process
-// and, as root on Linux, a network of its own, so tests run two at a time on the same ports.
+// Runs etcd's own "common" and "e2e" test suites against Quorate's binaries. Each test runs in its
+// own process. As root on Linux it also gets its own network namespace, so that two tests can use
+// the same ports concurrently.
 //
 //   npm run test:e2e -- etcd-tests                    all tests, about 25 minutes
-//   npm run test:e2e -- etcd-tests "e2e TestCtlV3"    those whose suite and name contain the text
-//   npm run test:e2e -- etcd-tests TestCtlV3 proxied  the same with a grpc-proxy before each member
+//   npm run test:e2e -- etcd-tests "e2e TestCtlV3"    tests whose suite and name contain the text
+//   npm run test:e2e -- etcd-tests TestCtlV3 proxied  the same through a grpc-proxy per member
 //
-// The environment may replace the programs: ETCD, ETCDCTL and ETCDUTL are paths. With an empty
-// E2E_TEST_MINIMAL the common tests also run with every kind of TLS. Needs Go.
+// Set ETCD, ETCDCTL or ETCDUTL to test other binaries. With an empty E2E_TEST_MINIMAL, the common
+// tests also run with every TLS configuration. Needs Go.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
@@ -25,7 +26,7 @@ interface Test {
   readonly name: string;
 }
 
-/** Tests that cannot succeed, and why. */
+/** Tests that cannot pass, with the reason. */
 const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
   [/^TestAuthority/, "it reads debugging output of Go's HTTP/2 code"],
   [/^TestFailoverOnDefrag/, "the server needs gofail, etcd's failpoints"],
@@ -39,7 +40,7 @@ const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
 /** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
 const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPLivezReadyzHandler)$/;
 
-/** A second address beside loopback's, which a few tests want. No packet leaves the namespace. */
+/** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK = `ip link set lo up
 ip link add outer type veth peer name inner
 ip addr add 192.0.2.1/24 dev outer
@@ -53,7 +54,7 @@ function outputOf(command: string, args: readonly string[], cwd?: string): strin
   return stdout.trim();
 }
 
-/** Links the programs to test into a folder, under the names that etcd's tests expect. */
+/** Links the binaries under test into a directory, with the names that etcd's tests expect. */
 function linkPrograms(folder: string): string {
   const ours = dirname(OUR_ETCD);
   const { ETCD, ETCDCTL, ETCDUTL } = process.env;
@@ -98,7 +99,7 @@ class Runner {
     const command = [this.#programs[suite]!, ...args].join(" ");
     const shell = this.#ownNetwork ? `${NETWORK}\nexec ${command}` : `exec ${command}`;
     const [program, ...before] = this.#ownNetwork ? ["unshare", "-n", "sh"] : ["sh"];
-    // The names are short because sockets lie there, whose paths have at most 107 characters.
+    // The name is short because Unix socket paths are limited to 107 bytes.
     const temporary = mkdtempSync(join(tmpdir(), "qt-"));
     const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_AUTO_MAINTENANCE: "off" } : {};
     const child = spawn(program!, [...before, "-c", shell], {
@@ -116,10 +117,11 @@ class Runner {
     const limit = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), LIMIT_MS);
     await new Promise((done) => child.on("exit", done));
     clearTimeout(limit);
-    // A test that was ended leaves its servers behind; their arguments name its folder.
+    // A killed test leaks its servers, which can be found by the directory in their arguments.
     spawnSync("pkill", ["-9", "-f", temporary]);
     rmSync(temporary, { recursive: true, force: true });
-    // Some tests end with goroutines that still read, for which the program then fails.
+    // Check the output, not the exit code, because some passing tests leak goroutines and exit
+    // nonzero.
     return /^PASS$/m.test(output) ? "" : output;
   }
 }

@@ -1,10 +1,10 @@
-// Stands in for gofail, the HTTP port through which etcd's robustness tests place faults inside a
-// member. Neither our programs nor released ones of etcd have it. So this one answers for them, and
-// kills or pauses the whole process at the moment that the fault is about.
+// Emulates gofail, the HTTP endpoint through which etcd's robustness tests inject faults into a
+// member. Neither Quorate nor etcd's release builds include it. This server accepts the requests
+// instead, and kills or pauses the whole process at about the moment that the failpoint names.
 //
-// The tests' proxies between the members hang after 16 failed connections. So on a busy machine,
-// where a killed member takes long to start, the others may no longer reach it, and the test fails
-// with `failed to find etcd ready lines`.
+// The tests' peer proxies hang after 16 failed connections. On a busy host, a killed member may
+// therefore restart too slowly to be reached again, and the test fails with `failed to find etcd
+// ready lines`.
 
 import { type FSWatcher, readFileSync, watch } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
@@ -15,12 +15,12 @@ import { SEED } from "../support/seed.ts";
 
 /** The ports where the tests look for the failpoints of the first, second and third member. */
 const PORTS = [12_381, 22_381, 32_381];
-/** How much later than its moment a kill may come: a commit or small snapshot takes as long. */
+/** The maximum random delay before a kill, about as long as a commit or a small snapshot. */
 const SPREAD_MS = 40;
 const random = new Lcg(SEED);
 const NO_CONTENT = 204;
 
-/** Files that appear in a member's snapshot directory when the moment of a fault has come. */
+/** Files that appear in a member's snapshot directory while it receives a snapshot. */
 const RECEIVED_DATABASE = /\.snap\.db$|^tmp\d+$/;
 const COMPACTION_METRICS = /^etcd_debugging_mvcc_compact_revision .*$/gm;
 /** Quorate defragments in place, so no temporary file reveals a defragmentation. */
@@ -46,7 +46,7 @@ async function scrape({ clientUrl }: Member): Promise<string> {
   return (await fetch(`${clientUrl}/metrics`)).text();
 }
 
-/** The failpoints of etcd that can be replaced, by name. */
+/** The etcd failpoints that can be emulated, by name. */
 const MOMENTS: Readonly<Record<string, Moment>> = {
   beforeCommit: atOnce,
   afterCommit: atOnce,
@@ -78,9 +78,9 @@ interface Member {
 }
 
 /**
- * Returns the program to start instead of `program`, so that its process can be found again. The
- * tests partition a member in one direction only and wait until it lags. That needs peers that do
- * not replace a silent stream, which is how etcd behaved before 3.7.5.
+ * Returns a wrapper script for `program` that records its PID and flags. The script also raises the
+ * raft read timeout, because the tests create a one-way partition and wait for the member to lag.
+ * That requires peers that do not replace a silent stream, like etcd before 3.7.5.
  */
 export function failpointScript(program: string, folder: string): string {
   return `#!/bin/sh
@@ -90,7 +90,7 @@ exec '${program}' "$@"
 `;
 }
 
-/** Answers the requests for failpoints until this process ends. */
+/** Serves failpoint requests until this process exits. */
 export function serveFailpoints(folder: string): void {
   for (const port of PORTS) {
     const server = createServer((request, response) => {

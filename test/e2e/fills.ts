@@ -1,7 +1,8 @@
-// Shows how to find out what fills a store: 10,000 Services are created, updated and deleted, and a
-// standby polls a lock. Prints the screens that an operator would look at, one after another.
+// Demonstrates how to find out what is using space. 10,000 Services are created, updated and
+// deleted while a standby polls a lock. Then the commands that an operator would run are printed
+// with their output.
 //
-//   npm run test:e2e -- fills [POLLS]
+//   npm run test:e2e -- space-usage [POLLS]
 
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -70,7 +71,7 @@ function screen(program: string, ...args: string[]): void {
 async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-fills-"));
   const dataDir = join(directory, "data");
-  // Auto-maintenance only reports, so that it does not clean up before we look.
+  // Use observe mode, so that the space is not reclaimed before it is inspected.
   const flags = ["--auto-maintenance=observe", `--quota-backend-bytes=${256 * 1024 * 1024}`];
   const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), flags);
   try {

@@ -1,12 +1,12 @@
-// Rewrites a few keys as fast as several clients can, in a quota that their history would fill many
-// times, while all cores are busy. Auto-maintenance must make room in time: no put is refused, and
-// afterwards no alarm is active and the file is smaller than the quota.
+// Overwrites a few keys as fast as several clients can, producing many times the quota in history
+// while all cores are busy. Auto-maintenance must reclaim space in time. No put may be rejected,
+// and afterward there must be no alarm and the file must be smaller than the quota.
 //
 //   npm run test:e2e -- flood [NAME …]  one, small, many, tight, three, large, steady; default: all
 //
-// `steady` is five minutes of 20 MB/s on a machine that is not busy: its longest put counts.
-// `hour` is the same for an hour, and runs only when it is named. No put is faster than the disk,
-// so each minute also has the longest write of 4 KB to a file beside the member's.
+// `steady` writes 20 MB/s for five minutes on an otherwise idle host, to measure the worst put
+// latency. `hour` does the same for an hour, and runs only if named. As a baseline, each minute's
+// report includes the slowest synchronous 4 KB write to the same disk.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { constants, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
@@ -24,9 +24,9 @@ import { atIntervals, until } from "../support/until.ts";
 const KB = 1000;
 const MIB = 1 << 20;
 const START_MS = 120_000;
-/** How long an alarm may last once nobody writes. */
+/** How long an alarm may last after the writes stop. */
 const ALARM_MS = 5000;
-/** How long the file may exceed the quota once nobody writes. */
+/** How long the file may exceed the quota after the writes stop. */
 const SHRINK_MS = 60_000;
 
 interface Flood {
@@ -36,7 +36,7 @@ interface Flood {
   readonly keys: number;
   readonly valueBytes: number;
   readonly puts: number;
-  /** How often a put begins. By default each client writes as fast as it can, on busy cores. */
+  /** The interval between puts. By default, clients write as fast as they can on busy cores. */
   readonly everyMs?: number;
 }
 
@@ -69,7 +69,7 @@ function makeBusy(): ChildProcess[] {
   });
 }
 
-/** Appends the time of each put to `tookMs`. Returns the errors by text. */
+/** Appends each put's latency to `latenciesMs`. Returns the error counts by message. */
 async function write(load: Flood, endpoints: readonly string[], tookMs: number[]) {
   const { clients, keys, valueBytes, puts, everyMs = 0 } = load;
   const errors = new Map<string, number>();
@@ -102,7 +102,7 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
   return errors;
 }
 
-/** Appends the times of small durable writes to `tookMs`, until the signal. */
+/** Appends the latencies of small synchronous writes to `latenciesMs` until aborted. */
 async function probeDisk(directory: string, tookMs: number[], signal: AbortSignal): Promise<void> {
   const { O_CREAT, O_DSYNC, O_WRONLY } = constants;
   const file = await open(join(directory, "probe"), O_CREAT | O_DSYNC | O_WRONLY);
@@ -118,7 +118,7 @@ async function probeDisk(directory: string, tookMs: number[], signal: AbortSigna
 const longestText = (tookMs: readonly number[]): string =>
   `${tookMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
 
-/** Prints the largest file, and the longest put and write to the disk of each minute. */
+/** Prints the largest file size, put latency and disk latency once a minute. */
 function reportMinutes(
   cluster: ProcessCluster,
   tookMs: readonly number[],

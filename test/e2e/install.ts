@@ -1,7 +1,7 @@
-// Installs what `npm run release` has made, as docs/operate/install.md says, on machines that have
-// nothing but Debian: from nothing, over Debian's own etcd with data in it, and over an older
-// version while clients write; then removes it. Each machine runs systemd in a container. The image
-// runs as kubeadm's static pod does, with a read-only root.
+// Installs the output of `npm run release` by following docs/operate/install.md on clean Debian
+// systems, each running systemd in a container. Covers a fresh install, replacing Debian's etcd and
+// keeping its data, an upgrade under write load, and removal. Also runs the OCI image with a
+// read-only root, as kubeadm's static pod does.
 //
 //   apt-get install debootstrap systemd-container skopeo umoci runc
 //   npm run release
@@ -34,7 +34,7 @@ function run(program: string, ...args: readonly string[]): string {
   return execFileSync(program, args, { encoding: "utf8", stdio: ["ignore", "pipe", 2] });
 }
 
-/** Returns a folder with a clean Debian, which is made once. */
+/** Returns a directory with a clean Debian system, which is cached between runs. */
 function cleanSystem(): string {
   const folder = join(tmpdir(), `quorate-debian-${suite}`);
   if (existsSync(folder)) return folder;
@@ -49,7 +49,7 @@ function cleanSystem(): string {
   return folder;
 }
 
-/** A machine with a clean Debian, a network of its own and the files of the release in /srv. */
+/** A container with a clean Debian system, a private network and the release files in /srv. */
 class Machine {
   readonly folder: string;
   readonly #container: ChildProcess;
@@ -97,13 +97,13 @@ class Machine {
     return ["-t", this.#init(), "-a", ...shell, `cd /srv; ${commands}`];
   }
 
-  /** Returns the id of the machine's first process. */
+  /** Returns the PID of the container's init process. */
   #init(): string {
     const { pid } = this.#container;
     return readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").trim() || "0";
   }
 
-  /** Ends the machine as a power failure does. */
+  /** Kills the container, like a power failure. */
   stop(): void {
     process.kill(Number(this.#init()), "SIGKILL");
     run("umount", "--lazy", this.folder);
@@ -116,14 +116,14 @@ process.once("exit", () => {
   for (const machine of running) machine.stop();
 });
 
-/** Returns the commands of a section of the manual. */
+/** Returns the commands in a section of the installation guide. */
 function manual(section: string): string {
   const page = readFileSync(join(findRoot(), "docs/guides/install.md"), "utf8");
   const text = page.split("\n## ").find((part) => part.startsWith(section))!;
   return [...text.matchAll(/```sh\n(.*?)```/gs)].map(([, block]) => block).join("");
 }
 
-/** Makes a package of the next version. */
+/** Builds a package with a higher version number. */
 function makeNewer(machine: Machine): void {
   const [name] = readdirSync(release).filter((file) => file.endsWith(`${processor}.deb`));
   const folder = join(root, "newer");
@@ -181,7 +181,7 @@ async function overDebians(system: string): Promise<void> {
 async function fromTheArchive(system: string): Promise<void> {
   const machine = await Machine.start("archive", system);
   assert.match(machine.run(manual("Any other Linux")), /greeting\nhello/);
-  // What a member needs later is in its memory: a thread for passwords, a restore of each backup.
+  // Password hashing and backup verification must keep working after the binaries are deleted.
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
       >/etc/default/etcd
     systemctl restart etcd; rm /usr/local/bin/etcd /usr/local/bin/etcdutl
@@ -216,7 +216,7 @@ async function asContainer(): Promise<void> {
     inside("etcdctl", "endpoint", "health", "-w", "json").includes("true");
   await until(isHealthy, { ...atIntervals, what: "a healthy container" });
   assert.equal(inside("etcdctl", "put", "a", "1"), "OK\n");
-  // The image has no shell and no program flock, and the tools must lock files all the same.
+  // The tools must lock files even though the image has neither a shell nor flock(1).
   inside("etcdctl", "snapshot", "save", "/var/lib/etcd/a.db");
   for (const tool of ["etcdctl", "etcdutl"]) {
     const folder = `--data-dir=/var/lib/etcd/${tool}`;

@@ -1,9 +1,9 @@
-// Runs the tests of Kubernetes' storage layer, k8s.io/apiserver, on our member: all that an API
-// server does with its etcd. Needs Go. The first build takes some minutes.
+// Runs the storage tests of k8s.io/apiserver against Quorate. They cover everything that the API
+// server does with etcd. Needs Go, and the first build takes a few minutes.
 //
-//   npm run test:e2e -- kubernetes [PATTERN]      PATTERN: of test names, as TestList
+//   npm run test:e2e -- kubernetes [PATTERN]      PATTERN selects tests, such as TestList
 //
-// ETCD may name another program to test.
+// Set ETCD to test another binary.
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
@@ -16,13 +16,13 @@ import { findRoot } from "../support/repository.ts";
 
 const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
 
-/** Copies the module, because the one in Go's cache must not change, and puts our package in. */
+/** Copies the module out of Go's read-only cache, and replaces its test server with ours. */
 function copyModule(folder: string): void {
   const own = join(findRoot(), "test/compat/kubernetes");
   const download = ["mod", "download", "-json", "k8s.io/apiserver"];
   const { stdout } = spawnSync("go", download, { cwd: own, encoding: "utf8" });
   cpSync((JSON.parse(stdout) as { Dir: string }).Dir, folder, { recursive: true });
-  // The files in the cache cannot be written.
+  // The copies keep the cache's read-only mode.
   spawnSync("chmod", ["-R", "u+w", folder]);
   copyFileSync(join(own, "server.go"), join(folder, "pkg/storage/etcd3/testserver/test_server.go"));
 }

@@ -1,6 +1,6 @@
-// Looks for false corruption reports in a cluster that is being migrated: two Quorate members and
-// one of etcd, with default checks, while a queue is filled, drained and compacted and the members
-// restart in turn. No member may raise an alarm, report a divergence or quarantine itself.
+// Checks for false corruption reports in a cluster that is being migrated. Two Quorate members and
+// one etcd member run with the default checks while a queue is filled, drained and compacted, and
+// while members restart. No member may raise an alarm, report a divergence or quarantine itself.
 // Needs Go.
 //
 //   npm run test:e2e -- mixed-soak [MINUTES] [SEED]      default: 60 minutes, a random seed
@@ -72,7 +72,7 @@ try {
     const restartMs = performance.now() + RESTART_EVERY_MS;
     while (performance.now() < restartMs) {
       counts.rounds++;
-      // A request that was on its way to a member when it was killed has an unknown outcome.
+      // A request that was in flight to a killed member has an unknown outcome.
       await fillAndDrain().catch((error: Error) => {
         counts.failedRounds++;
         console.log(`round ${counts.rounds}: ${error.message}`);

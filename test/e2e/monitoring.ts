@@ -1,7 +1,7 @@
-// Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
-// raises no alert, and rules fire for the faults that are injected. Prometheus must understand
-// all queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its
-// growth for ten minutes before it names a date. Needs Debian's prometheus, promtool and strace.
+// Runs a real Prometheus against three members with deploy/alerts.yml. A healthy cluster must raise
+// no alert, each injected fault must fire its rule, and all queries in deploy/dashboard.json must
+// be valid. Takes 15 minutes, because a member needs ten minutes of growth before it projects
+// exhaustion. Needs Debian's prometheus, promtool and strace.
 //
 //   npm run test:e2e -- monitoring
 
@@ -26,7 +26,7 @@ import { SEED } from "../support/seed.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const START_MS = 120_000;
-/** So many scrapes of a healthy cluster must raise no alert. */
+/** How long the healthy cluster is scraped before checking that no alert fires. */
 const CALM_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a corrupted database or a long wait. */
@@ -69,7 +69,7 @@ async function firing(): Promise<string[]> {
   return [...new Set(alerts.map(({ metric }) => metric["alertname"]!))].sort();
 }
 
-/** `worsen` is called again and again until the alert fires. */
+/** Calls `worsen` repeatedly until the alert fires. */
 async function untilFiring(alert: string, fault: string, worsen = () => sleep(200)): Promise<void> {
   const isFiring = async (): Promise<boolean> => (await firing()).includes(alert);
   await until(isFiring, {
@@ -83,14 +83,14 @@ async function untilFiring(alert: string, fault: string, worsen = () => sleep(20
 
 function startPrometheus(): void {
   const rules = readFileSync(join(deploy, "alerts.yml"), "utf8");
-  // Nobody wants to wait for minutes here; promtool tests the times.
+  // Remove the `for` durations to save time. promtool tests them.
   writeFileSync(join(folder, "alerts.yml"), rules.replace(/^ +for: .*\n/gm, ""));
   const config = {
     global: { scrape_interval: "2s", evaluation_interval: "1s" },
     rule_files: ["alerts.yml"],
     scrape_configs: [{ job_name: "etcd", static_configs: [{ targets: cluster.endpoints }] }],
   };
-  // JSON is YAML, too.
+  // JSON is valid YAML.
   writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
   const flags = [
     ...[`--config.file=${folder}/prometheus.yml`, `--storage.tsdb.path=${folder}/data`],
@@ -99,7 +99,7 @@ function startPrometheus(): void {
   endWithTest(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
 }
 
-/** Runs each query of the dashboard. Some have no result while nothing is wrong. */
+/** Runs every dashboard query. Some return nothing on a healthy cluster. */
 async function checkDashboard(): Promise<void> {
   const text = readFileSync(join(deploy, "dashboard.json"), "utf8");
   const queries = [...text.matchAll(/"expr": (".*")/g)].map(([, query]) => JSON.parse(query!));
@@ -111,7 +111,7 @@ async function checkDashboard(): Promise<void> {
   for (const query of empty) console.log(`  ${query}`);
 }
 
-/** Writes until a member refuses. */
+/** Writes until a put is rejected. */
 async function fillStore(): Promise<void> {
   const value = new Uint8Array(500_000);
   for (let n = 0; ; n++) await client.kv.put({ key: bytes(`/logs/${n}`), value });
@@ -124,7 +124,7 @@ async function leaderFirst(): Promise<ClusterMember[]> {
   return [...cluster.members].sort((a, b) => rank(a) - rank(b));
 }
 
-/** Writes new keys at a steady rate, which would fill the quota in some hours, until `stop`. */
+/** Writes new keys until `stop`, at a rate that would fill the quota in a few hours. */
 async function grow(stop: AbortSignal): Promise<void> {
   for (let n = 0; !stop.aborted; n++) {
     const put = { key: bytes(`/events/${n}`), value: new Uint8Array(500) };
@@ -163,7 +163,7 @@ async function slowDisk(member: ClusterMember): Promise<void> {
   );
 }
 
-/** No request is known that takes so long, so the member is halted in the middle of some. */
+/** No known request stalls the event loop for long enough, so pause the process mid-request. */
 async function slowRequests(member: ClusterMember): Promise<void> {
   const own = new Client({ endpoints: [member.endpoint] });
   const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
@@ -225,7 +225,7 @@ async function warningFaults(): Promise<void> {
 }
 
 async function criticalFaults(): Promise<void> {
-  // The store must really be full: a member that has room disarms the alarm before it is scraped.
+  // Live data must fill the quota. Otherwise the member clears the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
   await untilFiring("EtcdNoSpace", "the store is full");
   await untilFiring("EtcdResourceExhaustionImminent", "the store is full");
@@ -265,7 +265,7 @@ try {
   await until(isScraped, { ...atIntervals, what: "Prometheus has scraped three members" });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
   await sleep(CALM_MS);
-  // A busy machine is slow, and may miss a scrape.
+  // A busy host is slow, and may miss a scrape.
   const isCalm = async (): Promise<boolean> =>
     (await firing()).every((name) => /Slow|Stalls/.test(name));
   await until(isCalm, { next: () => sleep(1000), what: "a healthy cluster without alerts" });

@@ -1,6 +1,6 @@
-// Installs the packed packages in a project of their own and uses them as others would: in tests of
-// Vitest, Jest and node:test, with the oldest and the newest TypeScript, on the newest Node, on Bun
-// and Deno, and with the checks for publishers (publint, attw). Needs npm and its registry.
+// Installs the packed npm packages in a new project and uses them as a consumer would: from Vitest,
+// Jest and node:test, with the oldest and newest supported TypeScript, and on the newest Node.js,
+// Bun and Deno. Also runs publint and attw. Needs npm and its registry.
 //
 //   npm run test:e2e -- package
 
@@ -15,7 +15,7 @@ const TOOLS = [
   ...["oldest@npm:typescript@5.2", "before-5.6@npm:typescript@5.5", "newest@npm:typescript"],
   ...["@types/node@20", "valibot"],
 ];
-/** The packages with the programs themselves; `node`, `bun` and `deno` only choose one of them. */
+/** The platform packages that contain the binaries. `node`, `bun` and `deno` only wrap them. */
 const RUNTIMES = {
   node: `node-linux-${process.arch}`,
   bun: `@oven/bun-linux-${process.arch}`,

@@ -53,7 +53,7 @@ export class Postgres {
     closeSync(log);
   }
 
-  /** Kills both processes at once, like a power failure. */
+  /** Kills both processes, like a power failure. */
   kill(): void {
     this.#patroni?.kill("SIGKILL");
     try {
@@ -135,8 +135,8 @@ export class Postgres {
       restapi: { listen: web, connect_address: web },
       etcd3: { hosts: endpoints },
       bootstrap: {
-        // With a retry_timeout of 3 s PostgreSQL gives up its lead when the store's leader is
-        // killed, with stock etcd too: an election takes one to two seconds.
+        // With a retry_timeout of 3 s, Patroni demotes the primary when the etcd leader is killed,
+        // because an election takes one to two seconds. This also happens with stock etcd.
         dcs: { ttl: 20, loop_wait: 2, retry_timeout: 8, maximum_lag_on_failover: 1048576 },
         initdb: [{ encoding: "UTF8" }, "data-checksums"],
       },
@@ -157,7 +157,7 @@ export class Postgres {
   }
 }
 
-/** Debian does not put the server programs in PATH. */
+/** Debian does not put the server binaries in PATH. */
 function debianBinDir(): string | undefined {
   const versions = "/usr/lib/postgresql";
   if (!existsSync(versions)) return undefined;

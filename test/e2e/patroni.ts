@@ -1,8 +1,8 @@
-// Runs Patroni: two PostgreSQL servers whose leader key is stored in three members of ours. Needs
-// PostgreSQL (Debian's, in PATH, or in PG_BIN) and Python with pip. Patroni comes from PyPI unless
-// PATRONI_BIN names the directory of an installed one.
+// Runs Patroni with two PostgreSQL servers and a three-member Quorate cluster as its DCS. Needs
+// PostgreSQL (Debian's, in PATH, or in PG_BIN) and Python with pip. Patroni is installed from PyPI
+// unless PATRONI_BIN names an existing installation.
 //
-//   npm run test:e2e -- patroni        bootstrap, switchover, failover, loss of the leading member
+//   npm run test:e2e -- patroni      bootstrap, switchover, failover, Quorate leader failure
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
@@ -17,7 +17,7 @@ import { Postgres, type Runner } from "./patroni-node.ts";
 const PATRONI = "patroni[etcd3,psycopg2-binary]==4.0.5";
 const HEALTHY_WITHIN_MS = 30_000;
 const CHANGE_WITHIN_MS = 90_000;
-/** PostgreSQL's leader must not change for this long after the store has lost a member. */
+/** The PostgreSQL primary must not change for this long after a Quorate member fails. */
 const CALM_MS = 15_000;
 
 type StoreMember = ProcessCluster["members"][number];
@@ -71,7 +71,7 @@ class Story {
     await this.#writeAndRead();
   }
 
-  /** Kills the store's leader; PostgreSQL must not be affected. */
+  /** Kills the Quorate leader. PostgreSQL must not be affected. */
   async memberLost(): Promise<void> {
     const [first] = this.nodes;
     const before = await first.timeline();
@@ -93,7 +93,7 @@ class Story {
     rmSync(this.#directory, { recursive: true, force: true });
   }
 
-  /** Waits for it, because on a busy machine the members may be electing one. */
+  /** Waits for a leader, because an election may be in progress on a busy host. */
   async #leader(): Promise<StoreMember> {
     let leader: StoreMember | undefined;
     await until("a member of the store leads", async () => {

@@ -1,9 +1,8 @@
-// Tests proxies in front of members: nginx and haproxy, each with the configuration that its manual
-// gives for gRPC and for HTTP. Also tests clients that offer an upgrade to HTTP/2 with each plain
-// request, as Java's HttpClient and `curl --http2` do. Needs nginx, haproxy, curl and a JDK in
-// PATH.
+// Tests nginx and haproxy in front of a member, each with its documented configuration for gRPC and
+// HTTP. Also tests clients that offer an h2c upgrade with every plaintext request, as Java's
+// HttpClient and `curl --http2` do. Needs nginx, haproxy, curl and a JDK in PATH.
 //
-//   npm run test:e2e -- proxies [ETCD]        ETCD: another server to run the same requests against
+//   npm run test:e2e -- proxies [ETCD]        ETCD is another server binary to test
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -25,7 +24,7 @@ chmodSync(folder, 0o755);
 const key = Buffer.from("name");
 const base64 = (text: string): string => Buffer.from(text).toString("base64");
 
-/** Two ports of a proxy: one for gRPC, one for everything else. */
+/** The addresses through which a client reaches the member, for gRPC and for plain HTTP. */
 interface Way {
   readonly name: string;
   readonly grpc: string;
@@ -90,7 +89,7 @@ backend http
   return [{ name: "haproxy", grpc: `127.0.0.1:${grpc}`, http: `127.0.0.1:${http}` }, child];
 }
 
-/** Starts a program and waits until it listens on `ports`. */
+/** Starts a process and waits until it listens on `ports`. */
 async function started(
   program: string,
   args: readonly string[],
@@ -116,7 +115,7 @@ function isOpen(port: number): Promise<boolean> {
   });
 }
 
-// ── requests that every proxy must pass on ──
+// ── requests that every proxy must forward ──
 
 async function calls({ grpc }: Way): Promise<void> {
   const client = new Client({ endpoints: [grpc] });
@@ -217,7 +216,7 @@ function offers({ http }: Way): void {
   check(curl("-d", body, `http://${http}/v3/kv/range`).includes('"kvs"'), "curl --http2, POST");
 }
 
-// ── the story ──
+// ── main ──
 
 let faults = 0;
 

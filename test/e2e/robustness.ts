@@ -1,9 +1,9 @@
-// Runs etcd's own robustness tests on Quorate. They inject faults into one member and into three,
-// some of which may be members of etcd 3.6, while clients behave like Kubernetes and others. Then
-// they check that all responses and watches follow from the members' logs. Needs Go; as root it
-// needs `unshare` and `ip` as well, and uses a network of its own, so that no port is taken.
+// Runs etcd's robustness tests against Quorate. They inject faults into clusters of one and three
+// members, some of which may run etcd 3.6, under Kubernetes-like and other traffic. They then check
+// all responses and watch events against the members' WALs. Needs Go. As root it also needs
+// `unshare` and `ip`, and runs in its own network namespace to avoid port conflicts.
 //
-//   npm run test:e2e -- robustness [PATTERN]      PATTERN: of test names, as Regression/Issue15271
+//   npm run test:e2e -- robustness [PATTERN]      PATTERN selects tests: Regression/Issue15271
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
@@ -24,13 +24,13 @@ import { OUR_ETCD } from "../support/member-process.ts";
 import { Authority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";
 
-/** Lines of the log that say how a test ended, and why it failed. */
+/** The log lines that report a test's result and the reason for a failure. */
 const SHOWN = /^\s*--- |^\s+(main_test|traffic)\.go:|^panic: /;
 
 const isAlone = process.env["ROBUSTNESS_NETWORK"] === "own" || process.getuid?.() !== 0;
 process.exit(isAlone ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 
-/** Runs this story again where only its own processes have ports. */
+/** Runs this script again in a new network namespace. */
 function runInOwnNetwork(): number {
   const start = 'ip link set lo up && exec "$@"';
   const args = [
@@ -78,7 +78,7 @@ async function run(pattern: string): Promise<number> {
   return hasPassed ? 0 : 1;
 }
 
-/** Writes the certificate of the members' ports for each other, with the names the tests expect. */
+/** Writes the members' peer certificate under the file names that the tests expect. */
 function writeCertificates(folder: string): void {
   const { certFile, keyFile } = new Authority(folder).issue("server", { hosts: ["localhost"] });
   copyFileSync(certFile, join(folder, "server.crt"));
