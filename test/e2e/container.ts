@@ -63,17 +63,17 @@ async function tell(cluster: ProcessCluster, client: Client): Promise<void> {
   };
   await start();
   const large = await write(client, 10_000, LARGE_VALUES);
-  assert.equal(large, LARGE_VALUES, "keys that fit were refused");
+  assert.equal(large, LARGE_VALUES, "keys that fit were rejected");
   console.log(`  ${large} values of 10 KB were written`);
   const small = await write(client, 64, Number.POSITIVE_INFINITY);
-  console.log(`  after ${small} small keys, new ones are refused`);
+  console.log(`  after ${small} small keys, new keys are rejected`);
   await client.kv.put({ key: bytes("key/64/0"), value: bytes("changed") });
   await cluster.untilHealthy(START_MS);
   for (const member of cluster.members) await member.stop();
   await start();
   const all = { key: bytes("key/"), rangeEnd: bytes("key0"), countOnly: true };
   assert.equal((await client.kv.range(all)).count, large + small);
-  console.log("  after kill -9 all of them are there");
+  console.log("  after kill -9 all keys are present");
 }
 
 for (const size of process.argv[3] === undefined ? [1, 3] : [Number(process.argv[3])]) {

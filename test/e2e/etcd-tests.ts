@@ -28,12 +28,12 @@ interface Test {
 
 /** Tests that cannot pass, with the reason. */
 const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
-  [/^TestAuthority/, "it reads debugging output of Go's HTTP/2 code"],
+  [/^TestAuthority/, "it parses the debug output of Go's HTTP/2 stack"],
   [/^TestFailoverOnDefrag/, "the server needs gofail, etcd's failpoints"],
   [/^TestEtcdExampleConfig/, "the module lacks the file that it reads"],
-  [/^TestEtcdPeer(Multi)?CNAuth/, "Node sends no alert for a refused certificate"],
-  [/^TestEtcdPeerLocalAddr/, "OpenSSL takes its certificates for self-signed"],
-  [/^TestNoMetricsMissing/, "it wants the metrics of Go's runtime as well"],
+  [/^TestEtcdPeer(Multi)?CNAuth/, "Node.js sends no alert for a rejected certificate"],
+  [/^TestEtcdPeerLocalAddr/, "OpenSSL treats its certificates as self-signed"],
+  [/^TestNoMetricsMissing/, "it requires the Go runtime's metrics"],
   [/^TestCtlV3Version$/, "the 3.7.4 suite expects its own version, and we report 3.7.5"],
 ];
 
@@ -133,7 +133,7 @@ async function main(): Promise<void> {
   const tests = SUITES.flatMap((suite) => runner.tests(suite)).filter(({ suite, name }) => {
     if (!`${suite} ${name}`.includes(text)) return false;
     const reason = IMPOSSIBLE.find(([pattern]) => pattern.test(name))?.[1];
-    if (reason !== undefined) console.log(`left out  ${name}: ${reason}`);
+    if (reason !== undefined) console.log(`skipped   ${name}: ${reason}`);
     return reason === undefined;
   });
   const failed: Test[] = [];

@@ -69,7 +69,7 @@ function screen(program: string, ...args: string[]): void {
 }
 
 async function main(): Promise<void> {
-  const directory = mkdtempSync(join(tmpdir(), "quorate-fills-"));
+  const directory = mkdtempSync(join(tmpdir(), "quorate-space-usage-"));
   const dataDir = join(directory, "data");
   // Use observe mode, so that the space is not reclaimed before it is inspected.
   const flags = ["--auto-maintenance=observe", `--quota-backend-bytes=${256 * 1024 * 1024}`];

@@ -39,7 +39,7 @@ function cleanSystem(): string {
   const folder = join(tmpdir(), `quorate-debian-${suite}`);
   if (existsSync(folder)) return folder;
   const partial = `${folder}.${process.pid}`;
-  console.log(`installing Debian ${suite} in a folder …`);
+  console.log(`installing Debian ${suite} …`);
   run("debootstrap", "--variant=minbase", "--include=systemd,dbus", suite, partial);
   writeFileSync(join(partial, "etc/hosts"), "127.0.0.1 localhost\n");
   // The machines have no network.
@@ -73,7 +73,7 @@ class Machine {
     running.add(machine);
     const isUp = (): boolean =>
       /running|degraded/.test(machine.#try("systemctl is-system-running"));
-    await until(isUp, { ...atIntervals, what: `the start of ${name}` });
+    await until(isUp, { ...atIntervals, what: `${name} to boot` });
     return machine;
   }
 

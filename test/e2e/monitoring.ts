@@ -107,7 +107,7 @@ async function checkDashboard(): Promise<void> {
   for (const query of queries) {
     if ((await ask(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
   }
-  console.log(`${queries.length} queries of the dashboard; without a result now:`);
+  console.log(`${queries.length} dashboard queries, of which these have no result:`);
   for (const query of empty) console.log(`  ${query}`);
 }
 
@@ -167,7 +167,7 @@ async function slowDisk(member: ClusterMember): Promise<void> {
 async function slowRequests(member: ClusterMember): Promise<void> {
   const own = new Client({ endpoints: [member.endpoint] });
   const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
-  await untilFiring("EtcdEventLoopStalls", "a member halts for 0.5 s in a request", async () => {
+  await untilFiring("EtcdEventLoopStalls", "a member pauses for 0.5 s", async () => {
     const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
     await sleep(random.below(10));
     member.signal("SIGSTOP");
@@ -179,7 +179,7 @@ async function slowRequests(member: ClusterMember): Promise<void> {
 }
 
 async function changeLeaders(): Promise<void> {
-  await untilFiring("EtcdFrequentLeaderChanges", "the leader changes again and again", async () => {
+  await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
     const [leader, next] = await leaderFirst();
     const own = new Client({ endpoints: [leader!.endpoint] });
     await own.maintenance.moveLeader({ targetID: next!.config.id }).finally(() => own.close());
@@ -191,10 +191,14 @@ async function leaveBehind(): Promise<void> {
   const [leader, follower] = await leaderFirst();
   const own = new Client({ endpoints: [leader!.endpoint] });
   cluster.cut(leader!, follower!);
-  await untilFiring("EtcdMemberLagging", "a member is cut off while clients write", async () => {
-    await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
-  });
-  await untilFiring("EtcdMemberWithoutLeader", "a member is cut off from the leader");
+  await untilFiring(
+    "EtcdMemberLagging",
+    "a member is partitioned while clients write",
+    async () => {
+      await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
+    },
+  );
+  await untilFiring("EtcdMemberWithoutLeader", "a member is partitioned from the leader");
   own.close();
   cluster.heal();
   await cluster.untilHealthy(START_MS);
@@ -215,11 +219,11 @@ async function warningFaults(): Promise<void> {
   await connectExpiringClient();
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
-  await untilFiring("EtcdResourceUsageHigh", "the quota of a prefix is full");
+  await untilFiring("EtcdResourceUsageHigh", "a prefix quota is exhausted");
   await cluster.members[1]!.stop("SIGTERM");
   cluster.members[1]!.start([QUOTA, "--backup-dir=/proc", "--backup-interval=1s"]);
   await untilFiring("EtcdBackupFailing", "a member cannot write its backups");
-  await untilFiring("EtcdResourceExhaustionProjected", "new keys come for ten minutes");
+  await untilFiring("EtcdResourceExhaustionProjected", "data grows for ten minutes");
   growth.abort();
   await grown;
 }
@@ -237,11 +241,11 @@ async function criticalFaults(): Promise<void> {
   await untilFiring("EtcdMostRequestsFailing", "most writes are rejected", rejectedWrites);
   const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.config.id };
   await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
-  await untilFiring("EtcdMemberDiverged", "the alarm CORRUPT");
+  await untilFiring("EtcdMemberDiverged", "CORRUPT is raised");
   await cluster.members[1]!.stop();
   await untilFiring("EtcdMembersDown", "a member is killed");
   await cluster.members[2]!.stop();
-  await untilFiring("EtcdNoQuorum", "another one is killed");
+  await untilFiring("EtcdNoQuorum", "a second member is killed");
   await untilFiring("EtcdNoLeader", "the last member steps down");
   for (const member of cluster.members.slice(1)) {
     for (const other of cluster.members) if (other !== member) cluster.cut(member, other);
@@ -262,7 +266,7 @@ try {
   const isScraped = async (): Promise<boolean> => {
     return (await ask("sum(up)").catch(() => []))[0]?.value[1] === "3";
   };
-  await until(isScraped, { ...atIntervals, what: "Prometheus has scraped three members" });
+  await until(isScraped, { ...atIntervals, what: "Prometheus to scrape three members" });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
   await sleep(CALM_MS);
   // A busy host is slow, and may miss a scrape.

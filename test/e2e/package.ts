@@ -36,12 +36,12 @@ test("each test begins with an empty store", async () => {
 /** For Vitest and Jest, whose `vi` and `jest` have the same methods. */
 const FAKES = `
 timers.useFakeTimers();
-test("a member goes on while the test's time is faked", async () => {
+test("a member keeps working with fake timers", async () => {
   await store.put("a", "1");
   timers.advanceTimersByTime(3_600_000);
   if ((await store.lock("l", () => store.get("a"))) !== "1") throw new Error("no lock");
 });
-test("a method of the store can be replaced", async () => {
+test("a store method can be mocked", async () => {
   const spy = timers.spyOn(store, "get").mockResolvedValue("replaced");
   if ((await store.get("a")) !== "replaced") throw new Error("it was not replaced");
   spy.mockRestore();
@@ -142,7 +142,7 @@ try {
   for (const name of ["quorate", "quorate-client"]) {
     run(`publint ${name}`, tool("publint"), `node_modules/${name}`, "--strict");
   }
-  for (const archive of archives) run(`are the types of ${archive} wrong?`, tool("attw"), archive);
+  for (const archive of archives) run(`attw ${archive}`, tool("attw"), archive);
 } finally {
   rmSync(project, { recursive: true, force: true });
 }

@@ -79,7 +79,7 @@ class Story {
     await leader.stop("SIGKILL");
     const end = performance.now() + CALM_MS;
     while (performance.now() < end) {
-      if (!(await first.isPrimary())) throw new Error("pg1 has given up its lead");
+      if (!(await first.isPrimary())) throw new Error("pg1 was demoted");
       await this.#writeAndRead();
     }
     if ((await first.timeline()) !== before) throw new Error("there was a failover");
@@ -96,7 +96,7 @@ class Story {
   /** Waits for a leader, because an election may be in progress on a busy host. */
   async #leader(): Promise<StoreMember> {
     let leader: StoreMember | undefined;
-    await until("a member of the store leads", async () => {
+    await until("Quorate has a leader", async () => {
       leader = await this.#findLeader();
       return leader !== undefined;
     });
@@ -149,7 +149,7 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
   const beganMs = performance.now();
   for (;;) {
     if (await holds()) break;
-    if (performance.now() - beganMs > CHANGE_WITHIN_MS) throw new Error(`not in time: ${what}`);
+    if (performance.now() - beganMs > CHANGE_WITHIN_MS) throw new Error(`timed out: ${what}`);
     await sleep(200);
   }
   const seconds = (performance.now() - beganMs) / 1000;
@@ -158,11 +158,11 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
 
 const story = await Story.begin();
 try {
-  for (const chapter of ["bootstrap", "switchover", "failover", "memberLost"] as const) {
+  for (const chapter of ["bootstrap", "switchover", "failover", "leaderFailure"] as const) {
     console.log(chapter);
     await story[chapter]();
   }
-  console.log("all as it should be");
+  console.log("passed");
 } catch (error) {
   for (const node of story.nodes) console.error(node.logTail());
   throw error;

@@ -99,7 +99,8 @@ async function started(
   const endMs = performance.now() + START_WITHIN_MS;
   for (const port of ports) {
     while (!(await isOpen(port))) {
-      if (child.exitCode !== null || performance.now() > endMs) throw new Error(`no ${program}`);
+      if (child.exitCode !== null || performance.now() > endMs)
+        throw new Error(`${program} did not start`);
       await sleep(50);
     }
   }
@@ -122,10 +123,10 @@ async function calls({ grpc }: Way): Promise<void> {
   const value = Buffer.alloc(1_000_000, "v");
   await client.kv.put({ key, value });
   const { kvs } = await client.kv.range({ key });
-  check(Buffer.from(kvs[0]!.value).equals(value), "a large value comes back");
+  check(Buffer.from(kvs[0]!.value).equals(value), "a large value is returned intact");
   await client.kv.range({}).then(
-    () => check(false, "an empty key is refused"),
-    (error: Error) => check(/key is not provided/.test(error.message), "errors have their text"),
+    () => check(false, "an empty key is rejected"),
+    (error: Error) => check(/key is not provided/.test(error.message), "errors keep their message"),
   );
   const watcher = client.watcher({ key });
   const event = next(watcher);
@@ -186,7 +187,7 @@ async function webSocket({ http }: Way): Promise<void> {
 const JAVA = `import java.net.URI;
 import java.net.http.*;
 
-public class Ask {
+public class Probe {
   public static void main(String[] args) throws Exception {
     HttpClient client = HttpClient.newHttpClient();
     for (int i = 0; i < 3; i++) {
@@ -194,8 +195,8 @@ public class Ask {
       HttpRequest post = HttpRequest.newBuilder(URI.create(args[0] + "/v3/kv/range"))
           .POST(HttpRequest.BodyPublishers.ofString("{\\"key\\":\\"bmFtZQ==\\"}")).build();
       for (HttpRequest request : new HttpRequest[] {get, post}) {
-        HttpResponse<String> answer = client.send(request, HttpResponse.BodyHandlers.ofString());
-        System.out.println(answer.statusCode() + " " + answer.version() + " " + answer.body());
+        HttpResponse<String> response = client.send(request, HttpResponse.BodyHandlers.ofString());
+        System.out.println(response.statusCode() + " " + response.version() + " " + response.body());
       }
     }
   }
@@ -203,7 +204,7 @@ public class Ask {
 `;
 
 function offers({ http }: Way): void {
-  const file = join(folder, "Ask.java");
+  const file = join(folder, "Probe.java");
   writeFileSync(file, JAVA);
   const lines = execFileSync("java", [file, `http://${http}`], { encoding: "utf8" })
     .trim()
@@ -227,7 +228,7 @@ function check(isRight: boolean, what: string): void {
 
 function within<T>(promise: Promise<T>, what: string): Promise<T> {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => reject(new Error(`not in time: ${what}`)), EVENT_WITHIN_MS);
+    const timer = setTimeout(() => reject(new Error(`timed out: ${what}`)), EVENT_WITHIN_MS);
     promise.then(resolve, reject).finally(() => clearTimeout(timer));
   });
 }
