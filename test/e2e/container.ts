@@ -19,26 +19,26 @@ const LARGE_VALUES = 50_000;
 const WRITERS = 10;
 const KEYS_PER_TXN = 100;
 const START_MS = 120_000;
-const IS_VERSION_1 = existsSync("/sys/fs/cgroup/memory");
+const IS_CGROUP_V1 = existsSync("/sys/fs/cgroup/memory");
 
 /** Creates a cgroup, and a wrapper script that runs a member in it. */
-function contain(directory: string, at: number): { group: string; program: string } {
-  const group = `/sys/fs/cgroup/${IS_VERSION_1 ? "memory/" : ""}${basename(directory)}-${at}`;
+function createCgroup(directory: string, index: number): { group: string; program: string } {
+  const group = `/sys/fs/cgroup/${IS_CGROUP_V1 ? "memory/" : ""}${basename(directory)}-${index}`;
   mkdirSync(group);
-  const limit = IS_VERSION_1 ? "memory.limit_in_bytes" : "memory.max";
+  const limit = IS_CGROUP_V1 ? "memory.limit_in_bytes" : "memory.max";
   writeFileSync(join(group, limit), `${LIMIT_BYTES}`);
-  const program = join(directory, `etcd-${at}`);
+  const program = join(directory, `etcd-${index}`);
   const script = `#!/bin/sh\necho $$ > ${group}/cgroup.procs && exec "${OUR_ETCD}" "$@"\n`;
   writeFileSync(program, script, { mode: 0o755 });
   return { group, program };
 }
 
 /** Writes new keys until there are `maxCount` or memory is full. Returns how many were written. */
-async function write(client: Client, valueBytes: number, countMax: number): Promise<number> {
+async function write(client: Client, valueBytes: number, maxCount: number): Promise<number> {
   const value = new Uint8Array(valueBytes);
   let [next, written] = [0, 0];
   const writer = async (): Promise<void> => {
-    while (next < countMax) {
+    while (next < maxCount) {
       const success = Array.from({ length: KEYS_PER_TXN }, () => {
         return { requestPut: { key: bytes(`key/${valueBytes}/${next++}`), value } };
       });
@@ -46,7 +46,7 @@ async function write(client: Client, valueBytes: number, countMax: number): Prom
         await client.kv.txn({ success });
       } catch (error) {
         if (!(error as Error).message.includes(memoryShort.message)) throw error;
-        next = countMax;
+        next = maxCount;
         return;
       }
       written += KEYS_PER_TXN;
@@ -56,7 +56,7 @@ async function write(client: Client, valueBytes: number, countMax: number): Prom
   return written;
 }
 
-async function tell(cluster: ProcessCluster, client: Client): Promise<void> {
+async function runScenario(cluster: ProcessCluster, client: Client): Promise<void> {
   const start = async (): Promise<void> => {
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(START_MS);
@@ -79,12 +79,12 @@ async function tell(cluster: ProcessCluster, client: Client): Promise<void> {
 for (const size of process.argv[3] === undefined ? [1, 3] : [Number(process.argv[3])]) {
   console.log(size === 1 ? "one member" : `${size} members`);
   const directory = mkdtempSync(join(tmpdir(), "quorate-container-"));
-  const containers = Array.from({ length: size }, (_, at) => contain(directory, at));
+  const containers = Array.from({ length: size }, (_, index) => createCgroup(directory, index));
   const programs = containers.map(({ program }) => program);
   const cluster = await ProcessCluster.create(directory, programs);
   const client = new Client({ endpoints: cluster.endpoints });
   try {
-    await tell(cluster, client);
+    await runScenario(cluster, client);
   } finally {
     client.close();
     await cluster.close();

@@ -37,7 +37,7 @@ const victim = cluster.members[0]!;
 const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
 const [victimClient, writer] = clients as [Client, Client];
 const counts: Record<string, number> = {};
-const count = (what: string): void => void (counts[what] = (counts[what] ?? 0) + 1);
+const count = (label: string): void => void (counts[label] = (counts[label] ?? 0) + 1);
 
 const keyOf = (n: number): Buffer => Buffer.from(`key/${n}`);
 /** From 100 bytes to 6 kB, so that there are leaves with and without overflow pages. */
@@ -45,13 +45,13 @@ const valueFor = (n: number): Buffer => Buffer.alloc(100 + ((n * 997) % 6000) * 
 const logOf = ({ config: place }: ClusterMember): string =>
   readFileSync(`${place.dataDir}.log`, "utf8");
 
-let isOver = false;
+let isStopped = false;
 let longestPutMs = 0;
 
 async function write(): Promise<void> {
-  for (let round = 1; !isOver; round++) {
+  for (let round = 1; !isStopped; round++) {
     const n = random.below(KEYS);
-    const beganMs = performance.now();
+    const startMs = performance.now();
     try {
       const { header } = await writer.kv.put({ key: keyOf(n), value: valueFor(n) });
       count("puts acknowledged");
@@ -59,13 +59,13 @@ async function write(): Promise<void> {
     } catch (error) {
       count(`writes failed: ${(error as Error).message}`);
     }
-    longestPutMs = Math.max(longestPutMs, performance.now() - beganMs);
+    longestPutMs = Math.max(longestPutMs, performance.now() - startMs);
     await sleep(10);
   }
 }
 
 async function read(): Promise<void> {
-  while (!isOver) {
+  while (!isStopped) {
     const n = random.below(KEYS);
     const request = { key: keyOf(n), serializable: true };
     const response = await victimClient.kv.range(request, { timeoutMs: 500 }).catch(() => {});
@@ -76,7 +76,7 @@ async function read(): Promise<void> {
   }
 }
 
-function damage(): string {
+function corrupt(): string {
   const path = join(victim.config.dataDir, "member", "snap", "db");
   const bytes = readFileSync(path);
   const { pageCount } = readMetas({
@@ -103,7 +103,7 @@ async function injectFault(): Promise<void> {
   const isLive = random.oneIn(2);
   if (!isLive) await victim.stop("SIGTERM");
   const logStart = logOf(victim).length;
-  const kind = damage();
+  const kind = corrupt();
   if (!isLive) victim.start(FLAGS);
   const occurrences = (text: string): number =>
     logOf(victim).slice(logStart).split(text).length - 1;
@@ -148,16 +148,16 @@ try {
     await injectFault();
     if (process.stderr.isTTY) process.stderr.write(`\r${fault} of ${faultCount} faults`);
   }
-  isOver = true;
+  isStopped = true;
   await load;
-  for (const what of Object.keys(counts).sort()) console.log(`${counts[what]}\t${what}`);
+  for (const label of Object.keys(counts).sort()) console.log(`${counts[label]}\t${label}`);
   console.log(`longest put: ${Math.round(longestPutMs)} ms`);
   assert.equal(counts["reads WRONG"], undefined);
   assert.deepEqual((await writer.maintenance.alarm({})).alarms, []);
   for (const member of cluster.members.slice(1)) assert.ok(!logOf(member).includes(DETECTED));
   rmSync(directory, { recursive: true });
 } finally {
-  isOver = true;
+  isStopped = true;
   for (const client of clients) client.close();
   await cluster.close();
 }

@@ -18,8 +18,8 @@ import { OUR_ETCD } from "../support/member-process.ts";
 import { findRoot } from "../support/repository.ts";
 
 const SUITES = ["common", "e2e"] as const;
-const AT_ONCE = 2;
-const LIMIT_MS = 180_000;
+const CONCURRENCY = 2;
+const TIMEOUT_MS = 180_000;
 
 interface Test {
   readonly suite: (typeof SUITES)[number];
@@ -27,7 +27,7 @@ interface Test {
 }
 
 /** Tests that cannot pass, with the reason. */
-const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
+const SKIPPED: readonly (readonly [RegExp, string])[] = [
   [/^TestAuthority/, "it parses the debug output of Go's HTTP/2 stack"],
   [/^TestFailoverOnDefrag/, "the server needs gofail, etcd's failpoints"],
   [/^TestEtcdExampleConfig/, "the module lacks the file that it reads"],
@@ -84,8 +84,8 @@ class Runner {
     this.#ownNetwork = spawnSync("unshare", ["-n", "ip", "link", "set", "lo", "up"]).status === 0;
   }
 
-  get atOnce(): number {
-    return this.#ownNetwork ? AT_ONCE : 1;
+  get concurrency(): number {
+    return this.#ownNetwork ? CONCURRENCY : 1;
   }
 
   tests(suite: Test["suite"]): Test[] {
@@ -114,7 +114,7 @@ class Runner {
         output += text;
       });
     }
-    const limit = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), LIMIT_MS);
+    const limit = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), TIMEOUT_MS);
     await new Promise((done) => child.on("exit", done));
     clearTimeout(limit);
     // A killed test leaks its servers, which can be found by the directory in their arguments.
@@ -132,7 +132,7 @@ async function main(): Promise<void> {
   const text = process.argv[3] ?? "";
   const tests = SUITES.flatMap((suite) => runner.tests(suite)).filter(({ suite, name }) => {
     if (!`${suite} ${name}`.includes(text)) return false;
-    const reason = IMPOSSIBLE.find(([pattern]) => pattern.test(name))?.[1];
+    const reason = SKIPPED.find(([pattern]) => pattern.test(name))?.[1];
     if (reason !== undefined) console.log(`skipped   ${name}: ${reason}`);
     return reason === undefined;
   });
@@ -148,7 +148,7 @@ async function main(): Promise<void> {
       console.log(`failed    ${test.suite} ${test.name}: ${path}`);
     }
   };
-  await Promise.all(Array.from({ length: runner.atOnce }, work));
+  await Promise.all(Array.from({ length: runner.concurrency }, work));
   console.log(`${tests.length - failed.length} passed, ${failed.length} failed`);
   process.exitCode = failed.length === 0 ? 0 : 1;
 }

@@ -16,7 +16,7 @@ import { SEED } from "../support/seed.ts";
 /** The ports where the tests look for the failpoints of the first, second and third member. */
 const PORTS = [12_381, 22_381, 32_381];
 /** The maximum random delay before a kill, about as long as a commit or a small snapshot. */
-const SPREAD_MS = 40;
+const JITTER_MS = 40;
 const random = new Lcg(SEED);
 const NO_CONTENT = 204;
 
@@ -28,14 +28,14 @@ const DEFRAGMENTATION_METRICS =
   /^etcd_disk_(defrag_inflight|backend_defrag_duration_seconds_count) .*$/gm;
 
 /** Resolves when the fault is due. `metrics` were scraped before the test could trigger it. */
-type Moment = (member: Member, metrics: string) => Promise<void>;
+type Trigger = (member: Member, metrics: string) => Promise<void>;
 
-const atOnce: Moment = () => Promise.resolve();
-const atSnapshot: Moment = (member) => fileAppears(member, RECEIVED_DATABASE);
+const immediately: Trigger = () => Promise.resolve();
+const atSnapshot: Trigger = (member) => fileAppears(member, RECEIVED_DATABASE);
 const atCompaction = whenChanged(COMPACTION_METRICS);
 const atDefragmentation = whenChanged(DEFRAGMENTATION_METRICS);
 
-function whenChanged(lines: RegExp): Moment {
+function whenChanged(lines: RegExp): Trigger {
   return async (member, metrics) => {
     const before = String(metrics.match(lines));
     while (String((await scrape(member)).match(lines)) === before);
@@ -47,14 +47,14 @@ async function scrape({ clientUrl }: Member): Promise<string> {
 }
 
 /** The etcd failpoints that can be emulated, by name. */
-const MOMENTS: Readonly<Record<string, Moment>> = {
-  beforeCommit: atOnce,
-  afterCommit: atOnce,
-  raftBeforeSave: atOnce,
-  raftAfterSave: atOnce,
-  raftBeforeLeaderSend: atOnce,
-  raftBeforeFollowerSend: atOnce,
-  beforeSendWatchResponse: atOnce,
+const TRIGGERS: Readonly<Record<string, Trigger>> = {
+  beforeCommit: immediately,
+  afterCommit: immediately,
+  raftBeforeSave: immediately,
+  raftAfterSave: immediately,
+  raftBeforeLeaderSend: immediately,
+  raftBeforeFollowerSend: immediately,
+  beforeSendWatchResponse: immediately,
   defragBeforeCopy: atDefragmentation,
   defragBeforeRename: atDefragmentation,
   compactBeforeCommitScheduledCompact: atCompaction,
@@ -94,7 +94,7 @@ exec '${program}' "$@"
 export function serveFailpoints(folder: string): void {
   for (const port of PORTS) {
     const server = createServer((request, response) => {
-      void answer(request, response, () => readMember(`${folder}/${port}`));
+      void handle(request, response, () => readMember(`${folder}/${port}`));
     });
     server.listen(port, "127.0.0.1").unref();
   }
@@ -111,26 +111,26 @@ function readMember(file: string): Member {
   };
 }
 
-async function answer(
+async function handle(
   request: IncomingMessage,
   response: ServerResponse,
   find: () => Member,
 ): Promise<void> {
   if (request.method === "GET") {
-    response.end(Object.keys(MOMENTS).join("\n"));
+    response.end(Object.keys(TRIGGERS).join("\n"));
     return;
   }
   const action = await text(request);
   const member = find();
   if (request.method === "DELETE") process.kill(member.processId, "SIGCONT");
   else if (action.startsWith("sleep")) process.kill(member.processId, "SIGSTOP");
-  else void killAt(member, MOMENTS[request.url!.slice(1)]!, await scrape(member));
+  else void killAt(member, TRIGGERS[request.url!.slice(1)]!, await scrape(member));
   response.writeHead(NO_CONTENT).end();
 }
 
-async function killAt(member: Member, moment: Moment, metrics: string): Promise<void> {
-  await moment(member, metrics);
-  await delay(random.below(SPREAD_MS));
+async function killAt(member: Member, trigger: Trigger, metrics: string): Promise<void> {
+  await trigger(member, metrics);
+  await delay(random.below(JITTER_MS));
   process.kill(member.processId, "SIGKILL");
 }
 

@@ -70,7 +70,7 @@ function makeBusy(): ChildProcess[] {
 }
 
 /** Appends each put's latency to `latenciesMs`. Returns the error counts by message. */
-async function write(load: Flood, endpoints: readonly string[], tookMs: number[]) {
+async function write(load: Flood, endpoints: readonly string[], latenciesMs: number[]) {
   const { clients, keys, valueBytes, puts, everyMs = 0 } = load;
   const errors = new Map<string, number>();
   let next = 0;
@@ -87,14 +87,14 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
       const dueMs = firstMs + next * everyMs;
       const key = bytes(`key${next++ % keys}`);
       if (dueMs > performance.now()) await sleep(dueMs - performance.now());
-      const beganMs = performance.now();
+      const startMs = performance.now();
       try {
         await client.kv.put({ key, value: new Uint8Array(valueBytes).fill(next) });
       } catch (error) {
         const { message } = error as Error;
         errors.set(message, (errors.get(message) ?? 0) + 1);
       }
-      tookMs.push(performance.now() - beganMs);
+      latenciesMs.push(performance.now() - startMs);
     }
     client.close();
   };
@@ -103,25 +103,29 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
 }
 
 /** Appends the latencies of small synchronous writes to `latenciesMs` until aborted. */
-async function probeDisk(directory: string, tookMs: number[], signal: AbortSignal): Promise<void> {
+async function probeDisk(
+  directory: string,
+  latenciesMs: number[],
+  signal: AbortSignal,
+): Promise<void> {
   const { O_CREAT, O_DSYNC, O_WRONLY } = constants;
   const file = await open(join(directory, "probe"), O_CREAT | O_DSYNC | O_WRONLY);
   const page = new Uint8Array(4096);
   for (; !signal.aborted; await sleep(20)) {
-    const beganMs = performance.now();
+    const startMs = performance.now();
     await file.write(page, 0, page.length, 0);
-    tookMs.push(performance.now() - beganMs);
+    latenciesMs.push(performance.now() - startMs);
   }
   await file.close();
 }
 
-const longestText = (tookMs: readonly number[]): string =>
-  `${tookMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
+const longestText = (latenciesMs: readonly number[]): string =>
+  `${latenciesMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
 
 /** Prints the largest file size, put latency and disk latency once a minute. */
 function reportMinutes(
   cluster: ProcessCluster,
-  tookMs: readonly number[],
+  latenciesMs: readonly number[],
   diskMs: number[],
 ): NodeJS.Timeout {
   let [seconds, fileBytes, reported] = [0, 0, 0];
@@ -130,9 +134,9 @@ function reportMinutes(
       fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
     }
     if (++seconds % 60 !== 0) return;
-    const [put, disk] = [tookMs.slice(reported), diskMs.splice(0)].map(longestText);
+    const [put, disk] = [latenciesMs.slice(reported), diskMs.splice(0)].map(longestText);
     console.log(`  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${put}, disk ${disk}`);
-    [fileBytes, reported] = [0, tookMs.length];
+    [fileBytes, reported] = [0, latenciesMs.length];
   }, 1000);
 }
 
@@ -145,18 +149,18 @@ async function flood(name: string, load: Flood): Promise<boolean> {
   const client = new Client({ endpoints: cluster.endpoints });
   try {
     await cluster.untilHealthy(START_MS);
-    const beganMs = performance.now();
-    const tookMs: number[] = [];
+    const startMs = performance.now();
+    const latenciesMs: number[] = [];
     const diskMs: number[] = [];
     const end = new AbortController();
-    const reports = reportMinutes(cluster, tookMs, diskMs);
+    const reports = reportMinutes(cluster, latenciesMs, diskMs);
     const [errors] = await Promise.all([
-      write(load, cluster.endpoints, tookMs).finally(() => end.abort()),
+      write(load, cluster.endpoints, latenciesMs).finally(() => end.abort()),
       probeDisk(directory, diskMs, end.signal),
     ]);
     clearInterval(reports);
-    tookMs.sort((a, b) => a - b);
-    const seconds = (performance.now() - beganMs) / 1000;
+    latenciesMs.sort((a, b) => a - b);
+    const seconds = (performance.now() - startMs) / 1000;
     await sleep(ALARM_MS);
     const { alarms } = await client.maintenance.alarm({});
     const isSmall = await until(
@@ -166,11 +170,11 @@ async function flood(name: string, load: Flood): Promise<boolean> {
       () => true,
       () => false,
     );
-    const at = (share: number): string =>
-      tookMs[Math.floor(share * (tookMs.length - 1))]!.toFixed();
+    const percentile = (fraction: number): string =>
+      latenciesMs[Math.floor(fraction * (latenciesMs.length - 1))]!.toFixed();
     console.log(
       `${name}: ${load.puts} puts of ${load.valueBytes / KB} KB in ${seconds.toFixed(1)} s, ` +
-        `p50 ${at(0.5)}, p99 ${at(0.99)}, longest ${at(1)} ms; ` +
+        `p50 ${percentile(0.5)}, p99 ${percentile(0.99)}, longest ${percentile(1)} ms; ` +
         `files ${(await sizesOf(cluster)).map(toMib)} MiB; ${alarms.length} alarms`,
     );
     for (const [message, count] of errors) console.log(`  ${count} × ${message}`);
@@ -203,10 +207,10 @@ function actionsOf({ dataDir }: MemberConfig): string {
   const counts = new Map<string, number>();
   const lines = log.matchAll(/"msg":"auto-maintenance","action":"([a-z]+)".*?"result":"([^"]+)"/g);
   for (const [, action, result] of lines) {
-    const what = `${action} ${result}`;
-    counts.set(what, (counts.get(what) ?? 0) + 1);
+    const label = `${action} ${result}`;
+    counts.set(label, (counts.get(label) ?? 0) + 1);
   }
-  return [...counts].map(([what, count]) => `${count} × ${what}`).join(", ");
+  return [...counts].map(([label, count]) => `${count} × ${label}`).join(", ");
 }
 
 const toMib = (size: number): string => (size / MIB).toFixed();

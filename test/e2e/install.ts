@@ -26,7 +26,7 @@ import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const suite = process.argv[3] ?? "trixie";
-const processor = process.arch === "x64" ? "amd64" : "arm64";
+const architecture = process.arch === "x64" ? "amd64" : "arm64";
 const release = join(findRoot(), "dist", "release");
 const root = mkdtempSync(join(tmpdir(), "quorate-install-"));
 
@@ -60,7 +60,7 @@ class Machine {
     for (const part of ["root", "upper", "work"]) mkdirSync(join(base, part), { recursive: true });
     const layers = `lowerdir=${system},upperdir=${base}/upper,workdir=${base}/work`;
     run("mount", "-t", "overlay", "overlay", "-o", layers, this.folder);
-    const files = readdirSync(release).filter((file) => file.includes(processor));
+    const files = readdirSync(release).filter((file) => file.includes(architecture));
     for (const file of files) copyFileSync(join(release, file), join(this.folder, "srv", file));
     const flags = ["--register=no", "--keep-unit", "--private-network", `--machine=${name}`];
     this.#container = spawn("systemd-nspawn", [...flags, "-D", this.folder, "--boot"], {
@@ -80,7 +80,7 @@ class Machine {
   /** Runs commands as root, in /srv. @throws Error if one fails */
   run(commands: string): string {
     console.log(`\n[${this.folder.split("/").at(-2)}]\n${commands.trim()}`);
-    const output = run("nsenter", ...this.#words(`set -e; ${commands}`));
+    const output = run("nsenter", ...this.#nsenterArgs(`set -e; ${commands}`));
     const lines = output.trim().split("\n");
     const last = lines.filter((line) => !line.startsWith("(Reading database")).slice(-8);
     console.log(last.join("\n"));
@@ -88,10 +88,10 @@ class Machine {
   }
 
   #try(commands: string): string {
-    return spawnSync("nsenter", this.#words(commands), { encoding: "utf8" }).stdout;
+    return spawnSync("nsenter", this.#nsenterArgs(commands), { encoding: "utf8" }).stdout;
   }
 
-  #words(commands: string): string[] {
+  #nsenterArgs(commands: string): string[] {
     const path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     const shell = ["env", "-i", path, "DEBIAN_FRONTEND=noninteractive", "bash", "-c"];
     return ["-t", this.#init(), "-a", ...shell, `cd /srv; ${commands}`];
@@ -117,15 +117,15 @@ process.once("exit", () => {
 });
 
 /** Returns the commands in a section of the installation guide. */
-function manual(section: string): string {
+function commandsOf(section: string): string {
   const page = readFileSync(join(findRoot(), "docs/guides/install.md"), "utf8");
   const text = page.split("\n## ").find((part) => part.startsWith(section))!;
   return [...text.matchAll(/```sh\n(.*?)```/gs)].map(([, block]) => block).join("");
 }
 
 /** Builds a package with a higher version number. */
-function makeNewer(machine: Machine): void {
-  const [name] = readdirSync(release).filter((file) => file.endsWith(`${processor}.deb`));
+function buildNewerPackage(machine: Machine): void {
+  const [name] = readdirSync(release).filter((file) => file.endsWith(`${architecture}.deb`));
   const folder = join(root, "newer");
   run("dpkg-deb", "-R", join(release, name!), folder);
   const control = join(folder, "DEBIAN", "control");
@@ -142,11 +142,11 @@ function makeNewer(machine: Machine): void {
   rmSync(folder, { recursive: true });
 }
 
-async function fromNothing(system: string): Promise<void> {
+async function testFreshInstall(system: string): Promise<void> {
   const machine = await Machine.start("new", system);
-  assert.match(machine.run(manual("Debian")), /greeting\nhello/);
+  assert.match(machine.run(commandsOf("Debian")), /greeting\nhello/);
   machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
-  makeNewer(machine);
+  buildNewerPackage(machine);
   const upgraded = machine.run(`echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd
     (for at in $(seq 100); do etcdctl put /busy/$at 1 --command-timeout=30s; done) >/srv/puts &
     apt-get install --yes ./newer.deb; wait
@@ -165,7 +165,7 @@ async function fromNothing(system: string): Promise<void> {
   machine.stop();
 }
 
-async function overDebians(system: string): Promise<void> {
+async function testReplaceDebianPackage(system: string): Promise<void> {
   const machine = await Machine.start("debian", system);
   machine.run(`apt-get install --yes ./etcd-server_3.[0-6]*.deb ./etcd-client*.deb
     export ETCDCTL_API=3
@@ -178,9 +178,9 @@ async function overDebians(system: string): Promise<void> {
   machine.stop();
 }
 
-async function fromTheArchive(system: string): Promise<void> {
+async function testTarball(system: string): Promise<void> {
   const machine = await Machine.start("archive", system);
-  assert.match(machine.run(manual("Any other Linux")), /greeting\nhello/);
+  assert.match(machine.run(commandsOf("Any other Linux")), /greeting\nhello/);
   // Password hashing and backup verification must keep working after the binaries are deleted.
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
       >/etc/default/etcd
@@ -191,7 +191,7 @@ async function fromTheArchive(system: string): Promise<void> {
 }
 
 /** Runs the image as a container runtime does, with a read-only root. */
-async function asContainer(): Promise<void> {
+async function testImage(): Promise<void> {
   const [archive] = readdirSync(release).filter((file) => file.endsWith("-oci.tar"));
   const [layout, bundle, data] = ["layout", "bundle", "data"].map((name) => join(root, name));
   run("skopeo", "copy", `oci-archive:${join(release, archive!)}`, `oci:${layout}:etcd`);
@@ -209,9 +209,9 @@ async function asContainer(): Promise<void> {
   writeFileSync(file, JSON.stringify(config));
   const name = `quorate-${process.pid}`;
   const container = spawn("runc", ["run", "--bundle", bundle!, name], { stdio: "ignore" });
-  const ended = new Promise((resolve) => container.once("exit", resolve));
-  const inside = (...words: readonly string[]): string =>
-    spawnSync("runc", ["exec", name, ...words], { encoding: "utf8" }).stdout;
+  const exited = new Promise((resolve) => container.once("exit", resolve));
+  const inside = (...args: readonly string[]): string =>
+    spawnSync("runc", ["exec", name, ...args], { encoding: "utf8" }).stdout;
   const isHealthy = (): boolean =>
     inside("etcdctl", "endpoint", "health", "-w", "json").includes("true");
   await until(isHealthy, { ...atIntervals, what: "a healthy container" });
@@ -224,13 +224,13 @@ async function asContainer(): Promise<void> {
     run("runc", "exec", name, tool, "defrag", folder);
   }
   run("runc", "kill", name, "TERM");
-  assert.equal(await ended, 0);
+  assert.equal(await exited, 0);
   console.log("\nthe image runs with a read-only root and a noexec volume, and stops on SIGTERM");
 }
 
 const system = cleanSystem();
-await fromNothing(system);
-await overDebians(system);
-await fromTheArchive(system);
-await asContainer();
+await testFreshInstall(system);
+await testReplaceDebianPackage(system);
+await testTarball(system);
+await testImage();
 rmSync(root, { recursive: true });

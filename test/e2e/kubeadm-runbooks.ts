@@ -8,7 +8,7 @@ import { addressOf, HOST_NAMES, Hosts, type MemberHost } from "../integration/op
 
 function manifest(host: MemberHost): string {
   const [client, peer] = [2379, 2380].map((port) => `https://${addressOf(host)}:${port}`);
-  const cluster = HOST_NAMES.map((one) => `${one}=https://${addressOf(one)}:2380`);
+  const cluster = HOST_NAMES.map((name) => `${name}=https://${addressOf(name)}:2380`);
   return `kind: Pod
 spec:
   containers:

@@ -143,8 +143,8 @@ const STEPS: Readonly<Record<string, Step>> = {
   async "database-space"(cluster) {
     const client = cluster.connect("root", HOST_NAMES);
     const fill = async (): Promise<void> => {
-      for (let at = 0; at < 100; at++) {
-        await client.kv.put({ key: bytes(`/logs/${at}`), value: new Uint8Array(500_000) });
+      for (let i = 0; i < 100; i++) {
+        await client.kv.put({ key: bytes(`/logs/${i}`), value: new Uint8Array(500_000) });
       }
     };
     await assert
@@ -215,7 +215,7 @@ async function restore(
   const [n1] = hosts.roles as Roles;
   await hosts.runRunbook("restore", "Prepare the backup", "Stop all members");
   const directory = "/var/backups/etcd-restore";
-  for (const host of HOST_NAMES.filter((one) => reusesToken && !hosts.offline.has(one))) {
+  for (const host of HOST_NAMES.filter((name) => reusesToken && !hosts.offline.has(name))) {
     await hosts.run(host, `sed -i s/^token=.*/token=${cluster.token}/ ${directory}/settings`);
   }
   cluster.token = await hosts.run(n1, `. ${directory}/settings; printf %s $token`);

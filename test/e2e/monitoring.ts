@@ -27,7 +27,7 @@ import { atIntervals, until } from "../support/until.ts";
 
 const START_MS = 120_000;
 /** How long the healthy cluster is scraped before checking that no alert fires. */
-const CALM_MS = 5000;
+const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a corrupted database or a long wait. */
 const NOT_INJECTED = [
@@ -46,7 +46,7 @@ const port = await freePort();
 const tlsPort = await freePort();
 const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
-const authority = new Authority(folder, "authority");
+const ca = new Authority(folder, "authority");
 const seen = new Set<string>();
 
 interface Sample {
@@ -54,18 +54,18 @@ interface Sample {
   readonly value: readonly [number, string];
 }
 
-async function ask(query: string): Promise<Sample[]> {
+async function runQuery(query: string): Promise<Sample[]> {
   const url = `http://127.0.0.1:${port}/api/v1/query?query=${encodeURIComponent(query)}`;
-  const answer = (await (await fetch(url)).json()) as {
+  const response = (await (await fetch(url)).json()) as {
     readonly error?: string;
     readonly data?: { readonly result: Sample[] };
   };
-  if (answer.data === undefined) throw new Error(`${query}: ${answer.error}`);
-  return answer.data.result;
+  if (response.data === undefined) throw new Error(`${query}: ${response.error}`);
+  return response.data.result;
 }
 
 async function firing(): Promise<string[]> {
-  const alerts = await ask('ALERTS{alertstate="firing"}');
+  const alerts = await runQuery('ALERTS{alertstate="firing"}');
   return [...new Set(alerts.map(({ metric }) => metric["alertname"]!))].sort();
 }
 
@@ -93,8 +93,10 @@ function startPrometheus(): void {
   // JSON is valid YAML.
   writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
   const flags = [
-    ...[`--config.file=${folder}/prometheus.yml`, `--storage.tsdb.path=${folder}/data`],
-    ...[`--web.listen-address=127.0.0.1:${port}`, "--log.level=warn"],
+    `--config.file=${folder}/prometheus.yml`,
+    `--storage.tsdb.path=${folder}/data`,
+    `--web.listen-address=127.0.0.1:${port}`,
+    "--log.level=warn",
   ];
   endWithTest(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
 }
@@ -105,7 +107,7 @@ async function checkDashboard(): Promise<void> {
   const queries = [...text.matchAll(/"expr": (".*")/g)].map(([, query]) => JSON.parse(query!));
   const empty: string[] = [];
   for (const query of queries) {
-    if ((await ask(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
+    if ((await runQuery(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
   }
   console.log(`${queries.length} dashboard queries, of which these have no result:`);
   for (const query of empty) console.log(`  ${query}`);
@@ -136,18 +138,14 @@ async function grow(stop: AbortSignal): Promise<void> {
 
 /** The first member's certificate, for a port that Prometheus does not use. */
 function issueCertificate(days: number): string[] {
-  const { certFile, keyFile } = authority.issue("m1", { days });
-  return [
-    `--cert-file=${certFile}`,
-    `--key-file=${keyFile}`,
-    `--trusted-ca-file=${authority.certFile}`,
-  ];
+  const { certFile, keyFile } = ca.issue("m1", { days });
+  return [`--cert-file=${certFile}`, `--key-file=${keyFile}`, `--trusted-ca-file=${ca.certFile}`];
 }
 
 /** Keeps a connection open with a client certificate that expires in two days. */
 async function connectExpiringClient(): Promise<void> {
-  const { cert, key } = authority.issue("app", { days: 2 });
-  const socket = connect({ host: "127.0.0.1", port: tlsPort, ca: authority.cert, cert, key });
+  const { cert, key } = ca.issue("app", { days: 2 });
+  const socket = connect({ host: "127.0.0.1", port: tlsPort, ca: ca.cert, cert, key });
   socket.write("GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
   await untilFiring("EtcdClientCertificateExpiring", "a client's certificate expires in two days");
   socket.destroy();
@@ -155,9 +153,9 @@ async function connectExpiringClient(): Promise<void> {
 
 async function slowDisk(member: ClusterMember): Promise<void> {
   const calls = "fsync,fdatasync";
-  const words = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
+  const args = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
   const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
-  const tracer = spawn("strace", [...words, ...delay], { stdio: "inherit" });
+  const tracer = spawn("strace", [...args, ...delay], { stdio: "inherit" });
   await untilFiring("EtcdSlowDisk", "each sync of a member takes 0.3 s").finally(() =>
     tracer.kill(),
   );
@@ -165,41 +163,43 @@ async function slowDisk(member: ClusterMember): Promise<void> {
 
 /** No known request stalls the event loop for long enough, so pause the process mid-request. */
 async function slowRequests(member: ClusterMember): Promise<void> {
-  const own = new Client({ endpoints: [member.endpoint] });
+  const direct = new Client({ endpoints: [member.endpoint] });
   const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
   await untilFiring("EtcdEventLoopStalls", "a member pauses for 0.5 s", async () => {
-    const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
+    const reads = Promise.all(Array.from({ length: 500 }, () => direct.kv.range(all)));
     await sleep(random.below(10));
     member.signal("SIGSTOP");
     await sleep(500);
     member.signal("SIGCONT");
     await reads;
   });
-  own.close();
+  direct.close();
 }
 
 async function changeLeaders(): Promise<void> {
   await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
     const [leader, next] = await leaderFirst();
-    const own = new Client({ endpoints: [leader!.endpoint] });
-    await own.maintenance.moveLeader({ targetID: next!.config.id }).finally(() => own.close());
+    const direct = new Client({ endpoints: [leader!.endpoint] });
+    await direct.maintenance
+      .moveLeader({ targetID: next!.config.id })
+      .finally(() => direct.close());
     await sleep(1000);
   });
 }
 
-async function leaveBehind(): Promise<void> {
+async function partitionFollower(): Promise<void> {
   const [leader, follower] = await leaderFirst();
-  const own = new Client({ endpoints: [leader!.endpoint] });
+  const direct = new Client({ endpoints: [leader!.endpoint] });
   cluster.cut(leader!, follower!);
   await untilFiring(
     "EtcdMemberLagging",
     "a member is partitioned while clients write",
     async () => {
-      await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
+      await Promise.all(Array.from({ length: 500 }, () => direct.kv.put({ key: bytes("a") })));
     },
   );
   await untilFiring("EtcdMemberWithoutLeader", "a member is partitioned from the leader");
-  own.close();
+  direct.close();
   cluster.heal();
   await cluster.untilHealthy(START_MS);
 }
@@ -211,7 +211,7 @@ async function warningFaults(): Promise<void> {
   await slowDisk(cluster.members[2]!);
   await slowRequests(cluster.members[2]!);
   await changeLeaders();
-  await leaveBehind();
+  await partitionFollower();
   issueCertificate(10);
   await untilFiring("EtcdCertificateExpiring", "a certificate expires in ten days");
   issueCertificate(0.25);
@@ -264,15 +264,15 @@ try {
   await cluster.untilHealthy(START_MS);
   startPrometheus();
   const isScraped = async (): Promise<boolean> => {
-    return (await ask("sum(up)").catch(() => []))[0]?.value[1] === "3";
+    return (await runQuery("sum(up)").catch(() => []))[0]?.value[1] === "3";
   };
   await until(isScraped, { ...atIntervals, what: "Prometheus to scrape three members" });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
-  await sleep(CALM_MS);
+  await sleep(BASELINE_MS);
   // A busy host is slow, and may miss a scrape.
-  const isCalm = async (): Promise<boolean> =>
+  const isQuiet = async (): Promise<boolean> =>
     (await firing()).every((name) => /Slow|Stalls/.test(name));
-  await until(isCalm, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
+  await until(isQuiet, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
   console.log("a healthy cluster: no alert");
   await checkDashboard();
 

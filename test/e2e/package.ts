@@ -11,9 +11,16 @@ import { join } from "node:path";
 import { findRoot } from "../support/repository.ts";
 
 const TOOLS = [
-  ...["vitest@3", "vite@7", "jest@30", "publint@0", "@arethetypeswrong/cli@0"],
-  ...["oldest@npm:typescript@5.2", "before-5.6@npm:typescript@5.5", "newest@npm:typescript"],
-  ...["@types/node@20", "valibot"],
+  "vitest@3",
+  "vite@7",
+  "jest@30",
+  "publint@0",
+  "@arethetypeswrong/cli@0",
+  "oldest@npm:typescript@5.2",
+  "before-5.6@npm:typescript@5.5",
+  "newest@npm:typescript",
+  "@types/node@20",
+  "valibot",
 ];
 /** The platform packages that contain the binaries. `node`, `bun` and `deno` only wrap them. */
 const RUNTIMES = {
@@ -97,14 +104,14 @@ function denoPackage(): string {
 }
 
 const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
-let faults = 0;
+let failures = 0;
 
-function run(what: string, program: string, ...args: readonly string[]): void {
+function run(label: string, program: string, ...args: readonly string[]): void {
   const result = spawnSync(program, args, { cwd: project, encoding: "utf8", timeout: 300_000 });
-  const isRight = result.status === 0;
-  if (!isRight) faults++;
-  console.log(`${isRight ? "✔" : "✖"} ${what}`);
-  if (!isRight) console.log(result.error ?? result.stdout + result.stderr);
+  const passed = result.status === 0;
+  if (!passed) failures++;
+  console.log(`${passed ? "✔" : "✖"} ${label}`);
+  if (!passed) console.log(result.error ?? result.stdout + result.stderr);
 }
 
 try {
@@ -146,4 +153,4 @@ try {
 } finally {
   rmSync(project, { recursive: true, force: true });
 }
-process.exit(faults === 0 ? 0 : 1);
+process.exit(failures === 0 ? 0 : 1);

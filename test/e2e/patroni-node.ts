@@ -47,7 +47,10 @@ export class Postgres {
     const log = openSync(join(this.#directory, "patroni.log"), "a");
     const { uid, gid, bin } = this.#runner;
     this.#patroni = spawn(join(bin, "patroni"), [this.#configFile], {
-      ...{ uid, gid, cwd: this.#directory, stdio: ["ignore", log, log] },
+      uid,
+      gid,
+      cwd: this.#directory,
+      stdio: ["ignore", log, log],
       env: { PATH: process.env["PATH"], HOME: this.#directory, LC_ALL: "C.UTF-8" },
     });
     closeSync(log);
@@ -65,12 +68,12 @@ export class Postgres {
   }
 
   isPrimary(): Promise<boolean> {
-    return this.#answers("primary");
+    return this.#probe("primary");
   }
 
   /** Reports whether the server is a replica that streams from the primary. */
   async isReplica(): Promise<boolean> {
-    return (await this.#answers("replica")) && (await this.#status())["state"] !== "starting";
+    return (await this.#probe("replica")) && (await this.#status())["state"] !== "starting";
   }
 
   async timeline(): Promise<unknown> {
@@ -86,8 +89,8 @@ export class Postgres {
   }
 
   sql(text: string, options: { mayFail?: boolean } = {}): string {
-    const at = ["-h", "127.0.0.1", "-p", String(this.#sqlPort), "-U", "postgres"];
-    const result = spawnSync("psql", [...at, "-qtA", "-c", text, "postgres"], {
+    const target = ["-h", "127.0.0.1", "-p", String(this.#sqlPort), "-U", "postgres"];
+    const result = spawnSync("psql", [...target, "-qtA", "-c", text, "postgres"], {
       env: { PATH: process.env["PATH"], PGPASSWORD: PASSWORD, PGCONNECT_TIMEOUT: "3" },
       encoding: "utf8",
     });
@@ -111,7 +114,7 @@ export class Postgres {
     return join(this.#directory, "patroni.json");
   }
 
-  async #answers(path: string): Promise<boolean> {
+  async #probe(path: string): Promise<boolean> {
     try {
       return (await fetch(`${this.#web}/${path}`, { signal: AbortSignal.timeout(3000) })).ok;
     } catch {
@@ -141,7 +144,9 @@ export class Postgres {
         initdb: [{ encoding: "UTF8" }, "data-checksums"],
       },
       postgresql: {
-        ...{ listen: sql, connect_address: sql, data_dir: this.#dataDir },
+        listen: sql,
+        connect_address: sql,
+        data_dir: this.#dataDir,
         ...(binDir === undefined ? {} : { bin_dir: binDir }),
         pgpass: join(this.#directory, "pgpass"),
         authentication: {

@@ -18,24 +18,24 @@ const PATRONI = "patroni[etcd3,psycopg2-binary]==4.0.5";
 const HEALTHY_WITHIN_MS = 30_000;
 const CHANGE_WITHIN_MS = 90_000;
 /** The PostgreSQL primary must not change for this long after a Quorate member fails. */
-const CALM_MS = 15_000;
+const STABLE_MS = 15_000;
 
 type StoreMember = ProcessCluster["members"][number];
 
-class Story {
+class Scenario {
   readonly #directory: string;
   readonly #cluster: ProcessCluster;
   readonly nodes: readonly [Postgres, Postgres];
   #row = 0;
 
-  static async begin(): Promise<Story> {
+  static async begin(): Promise<Scenario> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-patroni-"));
     chmodSync(directory, 0o755);
     const runner: Runner = { ...databaseUser(), bin: patroniBin(directory) };
     const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-    return new Story(directory, cluster, runner);
+    return new Scenario(directory, cluster, runner);
   }
 
   private constructor(directory: string, cluster: ProcessCluster, runner: Runner) {
@@ -72,12 +72,12 @@ class Story {
   }
 
   /** Kills the Quorate leader. PostgreSQL must not be affected. */
-  async memberLost(): Promise<void> {
+  async leaderFailure(): Promise<void> {
     const [first] = this.nodes;
     const before = await first.timeline();
     const leader = await this.#leader();
     await leader.stop("SIGKILL");
-    const end = performance.now() + CALM_MS;
+    const end = performance.now() + STABLE_MS;
     while (performance.now() < end) {
       if (!(await first.isPrimary())) throw new Error("pg1 was demoted");
       await this.#writeAndRead();
@@ -146,26 +146,26 @@ function patroniBin(directory: string): string {
 }
 
 async function until(what: string, holds: () => Promise<boolean>): Promise<void> {
-  const beganMs = performance.now();
+  const startMs = performance.now();
   for (;;) {
     if (await holds()) break;
-    if (performance.now() - beganMs > CHANGE_WITHIN_MS) throw new Error(`timed out: ${what}`);
+    if (performance.now() - startMs > CHANGE_WITHIN_MS) throw new Error(`timed out: ${what}`);
     await sleep(200);
   }
-  const seconds = (performance.now() - beganMs) / 1000;
+  const seconds = (performance.now() - startMs) / 1000;
   if (!what.startsWith("row")) console.log(`  ${what} after ${seconds.toFixed(1)} s`);
 }
 
-const story = await Story.begin();
+const scenario = await Scenario.begin();
 try {
-  for (const chapter of ["bootstrap", "switchover", "failover", "leaderFailure"] as const) {
-    console.log(chapter);
-    await story[chapter]();
+  for (const step of ["bootstrap", "switchover", "failover", "leaderFailure"] as const) {
+    console.log(step);
+    await scenario[step]();
   }
   console.log("passed");
 } catch (error) {
-  for (const node of story.nodes) console.error(node.logTail());
+  for (const node of scenario.nodes) console.error(node.logTail());
   throw error;
 } finally {
-  await story.end();
+  await scenario.end();
 }

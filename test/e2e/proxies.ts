@@ -25,13 +25,13 @@ const key = Buffer.from("name");
 const base64 = (text: string): string => Buffer.from(text).toString("base64");
 
 /** The addresses through which a client reaches the member, for gRPC and for plain HTTP. */
-interface Way {
+interface Route {
   readonly name: string;
   readonly grpc: string;
   readonly http: string;
 }
 
-async function nginx(member: string): Promise<[Way, ChildProcess]> {
+async function nginx(member: string): Promise<[Route, ChildProcess]> {
   const [grpc, http] = [await freePort(), await freePort()];
   const file = join(folder, "nginx.conf");
   const text = `daemon off; pid ${folder}/nginx.pid; error_log stderr;
@@ -58,11 +58,11 @@ async function nginx(member: string): Promise<[Way, ChildProcess]> {
       }
     }`;
   writeFileSync(file, text);
-  const child = await started("nginx", ["-c", file], [grpc, http]);
+  const child = await startProxy("nginx", ["-c", file], [grpc, http]);
   return [{ name: "nginx", grpc: `127.0.0.1:${grpc}`, http: `127.0.0.1:${http}` }, child];
 }
 
-async function haproxy(member: string): Promise<[Way, ChildProcess]> {
+async function haproxy(member: string): Promise<[Route, ChildProcess]> {
   const [grpc, http] = [await freePort(), await freePort()];
   const file = join(folder, "haproxy.cfg");
   const text = `defaults
@@ -85,12 +85,12 @@ backend http
   server m1 ${member} check
 `;
   writeFileSync(file, text);
-  const child = await started("haproxy", ["-f", file, "-db"], [grpc, http]);
+  const child = await startProxy("haproxy", ["-f", file, "-db"], [grpc, http]);
   return [{ name: "haproxy", grpc: `127.0.0.1:${grpc}`, http: `127.0.0.1:${http}` }, child];
 }
 
 /** Starts a process and waits until it listens on `ports`. */
-async function started(
+async function startProxy(
   program: string,
   args: readonly string[],
   ports: readonly number[],
@@ -118,7 +118,7 @@ function isOpen(port: number): Promise<boolean> {
 
 // ── requests that every proxy must forward ──
 
-async function calls({ grpc }: Way): Promise<void> {
+async function grpcCalls({ grpc }: Route): Promise<void> {
   const client = new Client({ endpoints: [grpc] });
   const value = Buffer.alloc(1_000_000, "v");
   await client.kv.put({ key, value });
@@ -144,26 +144,26 @@ async function next(watcher: ReturnType<Client["watcher"]>): Promise<string> {
   return "";
 }
 
-async function json({ http }: Way): Promise<void> {
-  const ask = async (path: string, body: unknown): Promise<Response> =>
+async function json({ http }: Route): Promise<void> {
+  const post = async (path: string, body: unknown): Promise<Response> =>
     fetch(`http://${http}${path}`, { method: "POST", body: JSON.stringify(body) });
   const value = base64("x".repeat(500_000));
-  check((await ask("/v3/kv/put", { key: base64("json"), value })).ok, "a put");
-  const found = (await (await ask("/v3/kv/range", { key: base64("json") })).json()) as {
+  check((await post("/v3/kv/put", { key: base64("json"), value })).ok, "a put");
+  const found = (await (await post("/v3/kv/range", { key: base64("json") })).json()) as {
     kvs: { value: string }[];
   };
   check(found.kvs[0]!.value === value, "a range");
-  const watch = await ask("/v3/watch", { create_request: { key: base64("json") } });
+  const watch = await post("/v3/watch", { create_request: { key: base64("json") } });
   const reader = watch.body!.pipeThrough(new TextDecoderStream()).getReader();
   check(/"created":\s?true/.test((await reader.read()).value ?? ""), "a watch is created");
   const event = reader.read();
-  await ask("/v3/kv/put", { key: base64("json"), value: base64("seen") });
+  await post("/v3/kv/put", { key: base64("json"), value: base64("seen") });
   const text = (await within(event, "an event")).value ?? "";
   check(text.includes(base64("seen")), "a watch sees a change");
   await reader.cancel();
 }
 
-async function webSocket({ http }: Way): Promise<void> {
+async function webSocket({ http }: Route): Promise<void> {
   const socket = new WebSocket(`ws://${http}/v3/watch`);
   const messages: string[] = [];
   const event = new Promise<void>((resolve, reject) => {
@@ -203,7 +203,7 @@ public class Probe {
 }
 `;
 
-function offers({ http }: Way): void {
+function h2cUpgrade({ http }: Route): void {
   const file = join(folder, "Probe.java");
   writeFileSync(file, JAVA);
   const lines = execFileSync("java", [file, `http://${http}`], { encoding: "utf8" })
@@ -219,11 +219,11 @@ function offers({ http }: Way): void {
 
 // ── main ──
 
-let faults = 0;
+let failures = 0;
 
-function check(isRight: boolean, what: string): void {
-  if (!isRight) faults++;
-  console.log(`    ${isRight ? "✔" : "✖"} ${what}`);
+function check(passed: boolean, what: string): void {
+  if (!passed) failures++;
+  console.log(`    ${passed ? "✔" : "✖"} ${what}`);
 }
 
 function within<T>(promise: Promise<T>, what: string): Promise<T> {
@@ -237,18 +237,18 @@ const program = process.argv[3] ?? OUR_ETCD;
 const member = await MemberProcess.start(program, join(folder, "m1"), await freePorts());
 const children: ChildProcess[] = [];
 try {
-  const ways: Way[] = [{ name: "direct", grpc: member.endpoint, http: member.endpoint }];
+  const routes: Route[] = [{ name: "direct", grpc: member.endpoint, http: member.endpoint }];
   for (const proxy of [nginx, haproxy]) {
-    const [way, child] = await proxy(member.endpoint);
-    ways.push(way);
+    const [route, child] = await proxy(member.endpoint);
+    routes.push(route);
     children.push(child);
   }
-  for (const way of ways) {
-    console.log(way.name);
-    for (const act of [calls, json, webSocket, offers]) {
-      console.log(`  ${act.name}`);
+  for (const route of routes) {
+    console.log(route.name);
+    for (const suite of [grpcCalls, json, webSocket, h2cUpgrade]) {
+      console.log(`  ${suite.name}`);
       try {
-        await act(way);
+        await suite(route);
       } catch (error) {
         check(false, String(error));
       }
@@ -259,4 +259,4 @@ try {
   await member.stop();
   rmSync(folder, { recursive: true, force: true });
 }
-process.exit(faults === 0 ? 0 : 1);
+process.exit(failures === 0 ? 0 : 1);

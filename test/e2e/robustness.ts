@@ -25,10 +25,10 @@ import { Authority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";
 
 /** The log lines that report a test's result and the reason for a failure. */
-const SHOWN = /^\s*--- |^\s+(main_test|traffic)\.go:|^panic: /;
+const RESULT_LINE = /^\s*--- |^\s+(main_test|traffic)\.go:|^panic: /;
 
-const isAlone = process.env["ROBUSTNESS_NETWORK"] === "own" || process.getuid?.() !== 0;
-process.exit(isAlone ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
+const runsHere = process.env["ROBUSTNESS_NETWORK"] === "own" || process.getuid?.() !== 0;
+process.exit(runsHere ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 
 /** Runs this script again in a new network namespace. */
 function runInOwnNetwork(): number {
@@ -61,17 +61,24 @@ async function run(pattern: string): Promise<number> {
   serveFailpoints(join(folder, "failpoints"));
 
   const args = [
-    ...["-bin-dir", join(folder, "programs"), "-cert-dir", folder],
-    ...["-test.v", "-test.timeout", "0", "-test.run", pattern],
+    "-bin-dir",
+    join(folder, "programs"),
+    "-cert-dir",
+    folder,
+    "-test.v",
+    "-test.timeout",
+    "0",
+    "-test.run",
+    pattern,
   ];
   const env = { ...process.env, TMPDIR: join(folder, "tmp"), RESULTS_DIR: join(folder, "reports") };
   const child = spawn(tests, args, { cwd: folder, env, stdio: ["ignore", "pipe", "inherit"] });
-  const ended = once(child, "exit");
+  const exited = once(child, "exit");
   child.stdout.pipe(createWriteStream(join(folder, "log")));
   for await (const line of createInterface({ input: child.stdout })) {
-    if (SHOWN.test(line)) console.log(line);
+    if (RESULT_LINE.test(line)) console.log(line);
   }
-  const [exitCode] = await ended;
+  const [exitCode] = await exited;
   const hasPassed = exitCode === 0;
   if (hasPassed) rmSync(folder, { recursive: true });
   else console.log(`log and reports: ${folder}`);

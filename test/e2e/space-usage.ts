@@ -16,7 +16,7 @@ import { freePorts } from "../support/ports.ts";
 
 const SERVICES = 10_000;
 const UPDATES = 10;
-const AT_ONCE = 200;
+const CONCURRENCY = 200;
 const POLLS = Number(process.argv[3] ?? 4000);
 const MANIFEST_BYTES = 900;
 
@@ -27,7 +27,7 @@ async function inParallel(count: number, work: (at: number) => Promise<unknown>)
   const worker = async (): Promise<void> => {
     while (next < count) await work(next++);
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: CONCURRENCY }, worker));
 }
 
 /** Writes what Kubernetes stores: the object, and its EndpointSlice, which changes more often. */
@@ -62,7 +62,7 @@ async function polledLock({ kv, lease }: Client): Promise<void> {
   }
 }
 
-function screen(program: string, ...args: string[]): void {
+function show(program: string, ...args: string[]): void {
   console.log(`\n$ ${program} ${args.join(" ")}`);
   const { stdout, stderr } = spawnSync(join(bin, program), args, { encoding: "utf8" });
   process.stdout.write(stdout + stderr);
@@ -77,15 +77,15 @@ async function main(): Promise<void> {
   try {
     await services(member.client);
     await polledLock(member.client);
-    const at = `--endpoints=${member.endpoint}`;
+    const endpoints = `--endpoints=${member.endpoint}`;
     for (const command of ["du", "writers", "forecast", "auto-maintenance"])
-      screen("etcdctl", command, at);
-    screen("etcdctl", "top", at, "--count=1");
-    screen("etcdctl", "reclaim", at, "--force", "--dry-run");
+      show("etcdctl", command, endpoints);
+    show("etcdctl", "top", endpoints, "--count=1");
+    show("etcdctl", "reclaim", endpoints, "--force", "--dry-run");
   } finally {
     await member.stop();
   }
-  screen("etcdutl", "doctor", dataDir);
+  show("etcdutl", "doctor", dataDir);
   rmSync(directory, { recursive: true });
 }
 
