@@ -64,7 +64,7 @@ const JOBS: readonly Job[] = [
     needs: { curl: "curl", haproxy: "haproxy", javac: "default-jdk-headless", nginx: "nginx" },
   },
   { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
-  { name: "fills", command: `${E2E} fills` },
+  { name: "space-usage", command: `${E2E} space-usage` },
 ];
 
 const { values: options, positionals: names } = parseArgs({

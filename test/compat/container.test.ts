@@ -95,14 +95,14 @@ const STAGES: Readonly<Record<string, Stage>> = {
   },
 };
 
-for (const [stage, { logLine: words, flags }] of Object.entries(STAGES)) {
+for (const [stage, { logLine, flags }] of Object.entries(STAGES)) {
   for (const signal of ["TERM", "INT"]) {
     test(`as PID 1, a member that ${stage} exits on SIG${signal}`, async () => {
       const ports = await freePorts();
       const peer = `http://127.0.0.1:${ports.peer}`;
       const dataDir = mkdtempSync(join(root, "data-"));
       const container = startAsPid1([...memberFlags(dataDir, ports), ...(await flags(peer))]);
-      await untilLogged(container, words);
+      await untilLogged(container, logLine);
       assert.equal(await stop(container, signal), 0);
     });
   }

@@ -160,12 +160,12 @@ function run(program: string, args: readonly string[]): Promise<CommandResult> {
 
 /** Returns what a user and a script see: the last error, the response and the exit code. */
 async function runProbe(program: string, port: number, probe: Probe): Promise<string[]> {
-  const { host = "127.0.0.1", ca: authority = "etcd-ca", identity, timeout = "3s" } = probe;
+  const { host = "127.0.0.1", ca = "etcd-ca", identity, timeout = "3s" } = probe;
   const own =
     identity === undefined
       ? []
       : [`--cert=${file(`${identity}.crt`)}`, `--key=${file(`${identity}.key`)}`];
-  const args = [`--endpoints=https://${host}:${port}`, `--cacert=${file(`${authority}.crt`)}`];
+  const args = [`--endpoints=https://${host}:${port}`, `--cacert=${file(`${ca}.crt`)}`];
   const { stdout, stderr, status } = await run(program, [
     ...args,
     ...own,

@@ -42,8 +42,7 @@ const count = (label: string): void => void (counts[label] = (counts[label] ?? 0
 const keyOf = (n: number): Buffer => Buffer.from(`key/${n}`);
 /** From 100 bytes to 6 kB, so that there are leaves with and without overflow pages. */
 const valueFor = (n: number): Buffer => Buffer.alloc(100 + ((n * 997) % 6000) * (n % 2), `${n},`);
-const logOf = ({ config: place }: ClusterMember): string =>
-  readFileSync(`${place.dataDir}.log`, "utf8");
+const logOf = ({ config }: ClusterMember): string => readFileSync(`${config.dataDir}.log`, "utf8");
 
 let isStopped = false;
 let longestPutMs = 0;

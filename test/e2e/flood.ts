@@ -130,8 +130,8 @@ function reportMinutes(
 ): NodeJS.Timeout {
   let [seconds, fileBytes, reported] = [0, 0, 0];
   return setInterval(() => {
-    for (const { config: place } of cluster.members) {
-      fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
+    for (const { config } of cluster.members) {
+      fileBytes = Math.max(fileBytes, statSync(join(config.dataDir, "member/snap/db")).size);
     }
     if (++seconds % 60 !== 0) return;
     const [put, disk] = [latenciesMs.slice(reported), diskMs.splice(0)].map(longestText);
@@ -178,8 +178,7 @@ async function flood(name: string, load: Flood): Promise<boolean> {
         `files ${(await sizesOf(cluster)).map(toMib)} MiB; ${alarms.length} alarms`,
     );
     for (const [message, count] of errors) console.log(`  ${count} × ${message}`);
-    for (const { config: place } of cluster.members)
-      console.log(`  ${place.name}: ${actionsOf(place)}`);
+    for (const { config } of cluster.members) console.log(`  ${config.name}: ${actionsOf(config)}`);
     return errors.size === 0 && alarms.length === 0 && isSmall;
   } finally {
     client.close();

@@ -82,9 +82,9 @@ try {
     await restartOne();
     counts.restarts++;
   }
-  for (const { config: place } of cluster.members) {
-    const [alert] = ALERT.exec(readFileSync(`${place.dataDir}.log`, "utf8")) ?? [];
-    assert.equal(alert, undefined, `see ${place.dataDir}.log`);
+  for (const { config } of cluster.members) {
+    const [alert] = ALERT.exec(readFileSync(`${config.dataDir}.log`, "utf8")) ?? [];
+    assert.equal(alert, undefined, `see ${config.dataDir}.log`);
   }
   console.log(`no alarm in ${minutes} minutes: ${JSON.stringify(counts)}`);
   rmSync(directory, { recursive: true });

@@ -122,7 +122,7 @@ async function fillStore(): Promise<void> {
 /** Returns the members with the leader first. */
 async function leaderFirst(): Promise<ClusterMember[]> {
   const { leader } = await client.maintenance.status({});
-  const rank = ({ config: place }: ClusterMember): number => Number(place.id !== leader);
+  const rank = ({ config }: ClusterMember): number => Number(config.id !== leader);
   return [...cluster.members].sort((a, b) => rank(a) - rank(b));
 }
 

@@ -67,13 +67,13 @@ class Users {
  * Quorate waits until it has applied the login. etcd waits only for the entry before it, so it may
  * briefly reject the token.
  */
-async function useToken(client: Client, { flavor: make }: MixedMember): Promise<void> {
+async function useToken(client: Client, { flavor }: MixedMember): Promise<void> {
   const isAccepted = async (): Promise<boolean> => {
     try {
       await client.cluster.memberList({});
       return true;
     } catch (error) {
-      if (make === "ours" || (error as Error).message !== Errors.InvalidAuthToken.message) {
+      if (flavor === "ours" || (error as Error).message !== Errors.InvalidAuthToken.message) {
         throw error;
       }
       return false;
@@ -108,11 +108,11 @@ async function changeAndUse(cluster: MixedCluster): Promise<void> {
     const users = new Users();
     try {
       await users.logIn(cluster.members);
-      for (const { user, call, index: at } of fc.sample(steps, {
+      for (const { user, call, index } of fc.sample(steps, {
         seed: seed + 1,
         numRuns: CALLS,
       })) {
-        await describeCall(users.of(user, at).engine, call);
+        await describeCall(users.of(user, index).engine, call);
       }
       await users.of("root").auth.authDisable();
     } finally {

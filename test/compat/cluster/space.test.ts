@@ -23,8 +23,8 @@ const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const flagsOf = ({ config: place }: ClusterMember): string[] =>
-  place.program === OUR_ETCD ? [QUOTA_FLAG, "--auto-maintenance=off"] : [QUOTA_FLAG];
+const flagsOf = ({ config }: ClusterMember): string[] =>
+  config.program === OUR_ETCD ? [QUOTA_FLAG, "--auto-maintenance=off"] : [QUOTA_FLAG];
 
 async function fill({ kv }: Client): Promise<void> {
   for (let put = 0; put < MAX_PUTS; put++) {

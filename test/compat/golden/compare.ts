@@ -41,13 +41,13 @@ export function compareTranscripts(
         number >= candidate.first &&
         number <= candidate.last,
     );
-    const { command, output: answer } = item;
+    const { command, output } = item;
     return [
       {
         transcript,
         number: item.number,
         command,
-        expected: answer,
+        expected: output,
         actual: other?.output ?? ["not performed"],
         known: entry?.reason,
       },

@@ -8,6 +8,7 @@ import { bytesOfBlock, decodeLoosely, escapeLine } from "./escape.ts";
 import { chooseIdentity } from "./member.ts";
 import { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
+import { runTranscript } from "./run-transcript.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
 import { startsWithTimeout } from "./timeouts.ts";
 import { parseTranscript, showTranscript, splitWords } from "./transcript.ts";
@@ -264,4 +265,11 @@ test("a transcript is retried only if its first difference is an unexpected time
   assert.equal(startsWithTimeout([mismatch, timeout]), false);
   assert.equal(startsWithTimeout([difference(deadline, "| OK")]), false);
   assert.equal(startsWithTimeout([difference(deadline, `${deadline}!`)]), false);
+});
+
+test("running a transcript returns the actual output, not the recorded one", async () => {
+  const items = parseTranscript("=== 001\n$ files .db\nfiles:\n| stale.db  mode 600\n");
+  const actual = await runTranscript(items, { etcd: [], etcdctl: [], etcdutl: [] });
+  const [difference] = compareTranscripts("t", items, actual, []);
+  assert.deepEqual(difference?.actual, ["files:"]);
 });

@@ -33,8 +33,8 @@ export async function runTranscript(items: readonly Item[], programs: Programs):
       if (item.kind === "do") await runner.prepare(item.text);
       if (item.kind !== "step") out.push(item);
       else {
-        const { output: answer } = await runner.begin(item);
-        out.push(answer.then((lines) => ({ ...item, answer: lines })));
+        const { output } = await runner.begin(item);
+        out.push(output.then((lines) => ({ ...item, output: lines })));
       }
     }
     return await Promise.all(out);

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { advisories } from "./advisories.ts";
 
-for (const { name, attempt, mutants: mistakes } of advisories) {
+for (const { name, attempt, mutants } of advisories) {
   test(`the attack fails: ${name}`, attempt);
-  for (const [mutant, inject] of Object.entries(mistakes)) {
+  for (const [mutant, inject] of Object.entries(mutants)) {
     test(`the attack would succeed if ${mutant}: ${name}`, () => {
       const restore = inject();
       try {

@@ -72,14 +72,14 @@ test("no acknowledged write is lost while authentication is enabled", () => {
     anonymous.map(({ accepted }) => accepted.length),
     before,
   );
-  for (const { errors: refusals } of anonymous) {
-    assert.deepEqual([...new Set(refusals)], [Errors.UserEmpty.message]);
+  for (const { errors } of anonymous) {
+    assert.deepEqual([...new Set(errors)], [Errors.UserEmpty.message]);
   }
-  for (const [index, { accepted, errors: refusals }] of users.entries()) {
+  for (const [index, { accepted, errors }] of users.entries()) {
     assert.ok(accepted.length > usersBefore[index]!);
     // These requests were sent without a user before authentication was enabled.
-    assert.ok(refusals.every((text) => text === Errors.UserEmpty.message));
-    assert.ok(refusals.length <= 1);
+    assert.ok(errors.every((text) => text === Errors.UserEmpty.message));
+    assert.ok(errors.length <= 1);
   }
   for (const writer of [...users, ...anonymous]) writer.isStopped = true;
   // A follower may not have applied yet what another member has acknowledged.

@@ -64,9 +64,9 @@ export class PeerProxy {
   close(): void {
     this.#server.close();
     this.heal();
-    for (const { upstream: inner, downstream: outer } of this.#links) {
-      inner.destroy();
-      outer.destroy();
+    for (const { upstream, downstream } of this.#links) {
+      upstream.destroy();
+      downstream.destroy();
     }
   }
 

@@ -86,8 +86,8 @@ test("--force-new-cluster: the remaining member continues alone", async () => {
 });
 
 /** Corrupts a stopped member by deleting one revision from its history. */
-function corrupt({ config: place }: ClusterMember, revision: number): Promise<void> {
-  const path = join(place.dataDir, "member", "snap", "db");
+function corrupt({ config }: ClusterMember, revision: number): Promise<void> {
+  const path = join(config.dataDir, "member", "snap", "db");
   return changeDatabase(path, (backend) => backend.deleteRecord(revision, 0, false));
 }
 

@@ -28,7 +28,7 @@ function etcdctl(endpoint: string, ...args: string[]) {
   const exited = new Promise<string>((resolve) => {
     child.once("close", (code, signal) => resolve(`${signal ?? code} ${err()}`));
   });
-  return { child, ended: exited, out, err };
+  return { child, exited, out, err };
 }
 
 function collect(stream: ChildProcess["stdout"]): () => string {
@@ -53,10 +53,10 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
     await until(async () => (await queueLength()) === 2, atIntervals);
     waiter.child.kill(signal);
     // The log also shows the call that the signal interrupted.
-    assert.match(await waiter.ended, /^1 .*Error: context canceled\n$/s);
+    assert.match(await waiter.exited, /^1 .*Error: context canceled\n$/s);
     assert.equal(await queueLength(), 1);
     holder.child.kill(signal);
-    assert.equal(await holder.ended, "0 ");
+    assert.equal(await holder.exited, "0 ");
     assert.equal(await queueLength(), 0);
   });
 }
@@ -68,7 +68,7 @@ test("etcdctl lock can be interrupted while it connects", async () => {
   await until(() => waiter.err() !== "", atIntervals);
   waiter.child.kill("SIGINT");
   // Connection log lines appear before and after the error.
-  assert.match(await waiter.ended, /^1 .*\nError: context canceled\n/s);
+  assert.match(await waiter.exited, /^1 .*\nError: context canceled\n/s);
 });
 
 test("other commands exit immediately on a signal", async () => {
@@ -76,5 +76,5 @@ test("other commands exit immediately on a signal", async () => {
   const get = etcdctl(`127.0.0.1:${client}`, "--debug", "--command-timeout=60s", "get", "a");
   await until(() => get.err() !== "", atIntervals);
   get.child.kill("SIGTERM");
-  assert.match(await get.ended, /^SIGTERM /);
+  assert.match(await get.exited, /^SIGTERM /);
 });

@@ -157,26 +157,26 @@ function withQuarantined(): { cluster: SmallCluster; node: number; allowRepair: 
 }
 
 test("a quarantined member votes and stores entries, but never leads", () => {
-  const { cluster, node: at, allowRepair } = withQuarantined();
+  const { cluster, node, allowRepair } = withQuarantined();
   cluster.world.runFor(1000);
   cluster.crash(cluster.numberOf(cluster.leader!));
   assert.ok(cluster.until(() => cluster.leader !== undefined));
-  assert.notEqual(cluster.leader, cluster.member(at));
+  assert.notEqual(cluster.leader, cluster.member(node));
   for (let round = 0; round < 10; round++) {
     cluster.putMany(cluster.leader!, 30, "more");
     assert.ok(cluster.awaitResponses());
   }
   assert.deepEqual(cluster.failures, []);
-  assert.ok(cluster.member(at).status.isQuarantined);
+  assert.ok(cluster.member(node).status.isQuarantined);
   allowRepair();
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
 });
 
 test("a stopping leader does not transfer leadership to a quarantined member", () => {
-  const { cluster, node: at } = withQuarantined();
+  const { cluster, node } = withQuarantined();
   const leader = cluster.leader!;
   const healthy = [1, 2, 3].find(
-    (candidate) => candidate !== at && cluster.member(candidate) !== leader,
+    (candidate) => candidate !== node && cluster.member(candidate) !== leader,
   )!;
   // Make the quarantined member the one that has been connected longest.
   cluster.world.runFor(1000);
@@ -184,7 +184,7 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
   cluster.world.runFor(10_000);
   cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
   cluster.world.runFor(15_000);
-  assert.ok(cluster.member(at).status.isQuarantined);
+  assert.ok(cluster.member(node).status.isQuarantined);
   const startMs = cluster.world.nowMs;
   cluster.stop(cluster.numberOf(leader));
   assert.ok(cluster.world.nowMs - startMs < leader.options.electionMs);
@@ -192,33 +192,33 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
 });
 
 test("the quarantine survives a power failure", () => {
-  const { cluster, node: at, allowRepair } = withQuarantined();
-  cluster.crash(at);
-  assert.ok(cluster.start(at).status.isQuarantined);
+  const { cluster, node, allowRepair } = withQuarantined();
+  cluster.crash(node);
+  assert.ok(cluster.start(node).status.isQuarantined);
   allowRepair();
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
 });
 
 test("--force-new-cluster is rejected on a quarantined member, which stays repairable", async () => {
-  const { cluster, node: at, allowRepair } = withQuarantined();
-  cluster.stop(at);
-  await assert.rejects(force(cluster, at), /quarantined/);
-  assert.ok(cluster.start(at).status.isQuarantined);
+  const { cluster, node, allowRepair } = withQuarantined();
+  cluster.stop(node);
+  await assert.rejects(force(cluster, node), /quarantined/);
+  assert.ok(cluster.start(node).status.isQuarantined);
   allowRepair();
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
 });
 
 test("a quarantined member with the longest log is repaired without a leader", () => {
-  const { cluster, node: at, allowRepair } = withQuarantined();
+  const { cluster, node, allowRepair } = withQuarantined();
   const leader = cluster.numberOf(cluster.leader!);
-  const lagging = [1, 2, 3].find((candidate) => candidate !== at && candidate !== leader)!;
+  const lagging = [1, 2, 3].find((candidate) => candidate !== node && candidate !== leader)!;
   cluster.stop(lagging);
   cluster.put(cluster.leader!, "acknowledged", "by two");
   assert.ok(cluster.awaitResponses());
   cluster.crash(leader);
   cluster.start(lagging);
   allowRepair();
-  assertRepaired(cluster, at);
+  assertRepaired(cluster, node);
   assert.equal(cluster.read(cluster.member(lagging), "acknowledged"), "by two");
 });
 
@@ -270,8 +270,10 @@ async function probe(member: Member, path: string): Promise<number> {
 }
 
 test("a quarantined member is live, but neither ready nor healthy", async () => {
-  const { cluster, node: at } = withQuarantined();
-  const statuses = ["/livez", "/readyz", "/health"].map((path) => probe(cluster.member(at), path));
+  const { cluster, node } = withQuarantined();
+  const statuses = ["/livez", "/readyz", "/health"].map((path) =>
+    probe(cluster.member(node), path),
+  );
   assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
 });
 
