@@ -1,4 +1,4 @@
-// Files inside a released program, which is one file with its runtime (tools/release.ts).
+// Access to files embedded in a single-executable release binary (tools/release.ts).
 
 import { closeSync, openSync, readFileSync, unlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -6,17 +6,17 @@ import { join } from "node:path";
 
 type Sea = typeof import("node:sea");
 
-/** The folder in which a program that Bun has compiled finds its own files. */
+/** The virtual directory in which a Bun-compiled binary finds its embedded files. */
 const BUN_FOLDER = "/$bunfs/root/";
 
-/** Reports whether this program is one file with Node. Bun and Deno lack the module. */
+/** Reports whether this is a Node.js single executable application. Bun and Deno lack node:sea. */
 export function isOneFile(): boolean {
   return (process.getBuiltinModule("node:sea") as Sea | undefined)?.isSea() === true;
 }
 
-/** Returns the content, or undefined when the program runs from its files. */
+/** Returns an embedded file's content, or undefined when not running from a release binary. */
 export function embeddedFile(name: string): Uint8Array | undefined {
-  // Bun would take a file that ends with ".node" for a module.
+  // The ".bin" suffix keeps Bun from treating a ".node" file as a module.
   if (process.argv[1]?.startsWith(BUN_FOLDER)) return readFileSync(`${BUN_FOLDER}${name}.bin`);
   if (!isOneFile()) return undefined;
   return new Uint8Array(process.getBuiltinModule("node:sea").getRawAsset(name) as ArrayBuffer);
@@ -27,7 +27,7 @@ export function embeddedFile(name: string): Uint8Array | undefined {
  *
  * Packages and the container image install a copy in ../lib/quorate next to the binary, because a
  * hardened host may have no directory that is both writable and executable. A binary that was
- * copied on its own writes a temporary file, in `ownFolder` as a last resort.
+ * copied on its own writes a temporary file, in `fallbackDir` as a last resort.
  * @throws Error if none of these works
  */
 export function loadAddon(name: string, content: Uint8Array, ownFolder?: string): unknown {
@@ -46,7 +46,7 @@ export function loadAddon(name: string, content: Uint8Array, ownFolder?: string)
   for (const folder of [tmpdir(), "/dev/shm", ...(ownFolder === undefined ? [] : [ownFolder])]) {
     const path = join(folder, `quorate-${process.pid}.node`);
     try {
-      // "wx" never follows a link that somebody else has put there.
+      // "wx" refuses to follow a symlink planted by another user.
       writeFileSync(path, content, { flag: "wx", mode: 0o600 });
     } catch (error) {
       fault = error;

@@ -1,5 +1,5 @@
-// Repeats tasks. Those with the same period run in the same turn of the event loop: a process with
-// little to do pays for each time that it wakes up, not for the tasks.
+// Periodic tasks with timer coalescing. Tasks with the same period share one timer, because an idle
+// process spends more CPU on waking up than on the tasks themselves.
 
 import type { Clock, Timer } from "./io.ts";
 
@@ -7,7 +7,7 @@ type TimerClock = Pick<Clock, "after">;
 
 const periods = new WeakMap<TimerClock, Map<number, Period>>();
 
-/** Calls `task` every `periodMs` until it is cancelled; the first time after that long or less. */
+/** Calls `task` every `periodMs` until canceled. The first call may come sooner. */
 export function every(clock: TimerClock, periodMs: number, task: () => void): Timer {
   let known = periods.get(clock);
   if (known === undefined) periods.set(clock, (known = new Map()));
@@ -42,7 +42,7 @@ class Period {
   }
 
   readonly #run = (): void => {
-    // Before the tasks, because one may throw or cancel itself.
+    // Rearm first, because a task may throw or cancel itself.
     this.#start();
     for (const task of this.#tasks) task();
   };

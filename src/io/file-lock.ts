@@ -1,7 +1,7 @@
-// Locks an open file with flock(2), which is how bbolt keeps a second etcd away from a database.
-// Node has no function for it, so we call the C library. Where that is impossible, we run the
-// program `flock` (util-linux), which inherits our open file description and locks it. The lock
-// survives the exit of that program and is released with our descriptor, however this process ends.
+// File locking with flock(2), which bbolt uses to keep a second etcd from opening a database. Node
+// has no binding for it, so we call libc. If that is unavailable, we spawn util-linux's `flock`,
+// which inherits our open file description and locks it. The lock outlives the child and is
+// released when our descriptor closes, even if this process is killed.
 
 import { spawnSync } from "node:child_process";
 import { dirname } from "node:path";
@@ -11,18 +11,18 @@ import { type LibcFunction, lastError, libcFunction } from "./libc.ts";
 export type LockKind = "exclusive" | "shared";
 
 /**
- * Returns false when another open file description holds the lock, and undefined when this way of
- * locking does not exist on this machine.
- * @throws Error when the file cannot be locked at all
+ * Returns false if another open file description holds the lock, or undefined if this locking
+ * method is unavailable on the host.
+ * @throws Error if the file cannot be locked for any other reason
  */
 export type Lock = (path: string, descriptor: number, kind: LockKind) => boolean | undefined;
 
 const LOCK_SH = 1;
 const LOCK_EX = 2;
 const LOCK_NB = 4;
-/** The descriptor under which the `flock` program sees the file. */
+/** The file's descriptor number in the `flock` child process. */
 const PROGRAM_DESCRIPTOR = 3;
-/** The exit status with which it reports that another process holds the lock. */
+/** The exit status of `flock` when another process holds the lock. */
 const LOCK_HELD_STATUS = 1;
 
 export function lockFile(path: string, descriptor: number, kind: LockKind): boolean {

@@ -1,20 +1,20 @@
 import type { Message } from "../wire/generated/messages/raft.ts";
 import type { JobQueues } from "./job-queue.ts";
 
-// The four interfaces to the outside world. Everything nondeterministic (time, randomness, files,
-// peers) goes through them, so that a whole cluster can run inside one process from one seed.
-// `raft/`, `state/` and `storage/bolt/` do not use even these: they are pure.
+// The four interfaces to the environment. All nondeterminism (time, randomness, files, peers) goes
+// through them, so a whole cluster can be simulated in one process from one seed. `raft/`, `state/`
+// and `storage/bolt/` are pure and do not use even these.
 //
-// Off-thread work reports by callback, not by Promise: this saves the hot path a microtask, and the
-// simulator decides the order in which callbacks run.
+// Asynchronous operations take callbacks rather than returning promises. This saves a microtask on
+// the hot path and lets the simulator choose the order of completions.
 
 export interface Clock {
-  /** Returns fractional milliseconds since an arbitrary start. Never goes back. */
+  /** Returns fractional milliseconds since an arbitrary origin. Never decreases. */
   monotonicMs(): number;
   /** Returns milliseconds since the Unix epoch. May jump. */
   wallMs(): number;
   after(delayMs: number, task: () => void): Timer;
-  /** Runs `task` once, after all input that has already arrived is handled (setImmediate). */
+  /** Runs `task` once, after the event loop has handled pending I/O (setImmediate). */
   endOfTurn(task: () => void): void;
   /** Schedules long-running work in slices. Everything that shares a clock shares these queues. */
   readonly jobs: JobQueues;
@@ -22,7 +22,7 @@ export interface Clock {
 
 export interface Timer {
   cancel(): void;
-  /** Lets the process end before. */
+  /** Allows the process to exit while the timer is pending. */
   unref?(): void;
 }
 
@@ -31,21 +31,21 @@ export interface Random {
   below(bound: number): number;
   bytes(length: number): Uint8Array;
   /**
-   * Returns an independent stream, so that an additional draw in one part does not change the
-   * others.
+   * Returns an independent generator, so that an extra draw in one component does not shift the
+   * sequences of the others.
    */
   fork(label: string): Random;
 }
 
 /**
- * Called once; `null` means success. The owner of the data handles errors; a failed sync is fatal.
+ * Completion callback, called once; `null` means success. A failed sync must be treated as fatal.
  */
 export type Done = (error: Error | null) => void;
 
 export interface OpenOptions {
   /**
-   * "read" and "write" require that the file exists, "create" that it does not. "write" and
-   * "create" also allow reading.
+   * "read" and "write" require an existing file; "create" fails if the file exists. All modes allow
+   * reading.
    */
   readonly mode: "read" | "write" | "create";
   /** Makes every `write` durable when it completes (O_DSYNC), without a separate sync. */
@@ -59,10 +59,7 @@ export interface Disk {
   open(path: string, options: OpenOptions): File;
   exists(path: string): boolean;
   isDirectory(path: string): boolean;
-  /**
-   * Returns how many bytes can still be written to the file system of an existing file or
-   * directory.
-   */
+  /** Returns the available bytes on the file system that contains `path`, which must exist. */
   freeBytes(path: string): number;
   /** Returns the names in the directory, sorted. */
   list(directory: string): string[];
@@ -70,13 +67,13 @@ export interface Disk {
   makeDirectory(path: string): void;
   rename(from: string, to: string): void;
   /**
-   * Removes a file, or a directory with its contents. Not an error if nothing is there. The space
-   * of a large file becomes free a little later, so that the caller does not wait for the disk.
+   * Removes a file or directory tree, if it exists. A large file's space is freed in the
+   * background, so the caller does not block on the disk.
    */
   remove(path: string): void;
   /**
-   * Makes creations, renames and removals in `directory` durable. Blocks until then, or with `done`
-   * runs off this thread and calls it.
+   * Makes creations, renames and removals in `directory` durable. Synchronous unless `done` is
+   * given.
    */
   syncDirectory(directory: string, done?: Done): void;
 }
@@ -85,38 +82,37 @@ export interface File {
   readonly path: string;
   sizeBytes(): number;
   /**
-   * Fills `target` from `position`. Returns the bytes read, which are fewer only at the end of the
-   * file.
+   * Fills `target` from `position`. Returns the number of bytes read, which is short only at EOF.
    */
   read(target: Uint8Array, position: number): number;
   /**
-   * Fills `target` from `position` without waiting for the disk. Returns false if the system does
-   * not have all of that in memory, or if the file ends before.
+   * Fills `target` from `position` without blocking on the disk. Returns false if the range is not
+   * fully in the page cache or extends past EOF.
    */
   readCached(target: Uint8Array, position: number): boolean;
   /**
-   * Reads a part of the file into the system's memory off this thread, so that a `read` after
-   * `done` does not wait for the disk. That one reports what is wrong.
+   * Loads a range into the page cache in the thread pool, so that a `read` after `done` does not
+   * block. Errors are ignored here and surface in that `read`.
    */
   prefetch(position: number, lengthBytes: number, done: () => void): void;
   /**
-   * Writes to the page cache, which blocks briefly: use it for small writes. Visible at once,
-   * durable after a sync.
+   * Writes synchronously to the page cache. Use it only for small writes. The data is visible
+   * immediately and durable after a sync.
    */
   writeNow(bytes: Uint8Array, position: number): void;
   /**
-   * Writes off this thread. `bytes` must not change until `done`. Durable then if the file was
-   * opened as `durable`.
+   * Writes in the thread pool. `bytes` must not change until `done`. If the file was opened as
+   * `durable`, the data is durable when `done` is called.
    */
   write(bytes: Uint8Array, position: number, done: Done): void;
-  /** Runs fdatasync off this thread. It does not cover writes that are still in progress. */
+  /** Runs fdatasync in the thread pool. It does not cover writes that are still in flight. */
   sync(done: Done): void;
-  /** Runs fdatasync on this thread. Only for start-up, tools and shutdown. */
+  /** Runs fdatasync synchronously. Only for startup, shutdown and offline tools. */
   syncNow(): void;
   truncate(sizeBytes: number): void;
   /**
-   * Truncates the file off this thread, piece by piece. Freeing 1 GB at once blocks all writes to
-   * the file system for a second.
+   * Truncates the file in small steps in the thread pool, because freeing 1 GB in one call blocks
+   * all writes to the file system for a second.
    */
   shorten(sizeBytes: number, done: Done): void;
   /**
@@ -127,24 +123,23 @@ export interface File {
   /** Returns the number of hard links to the file. */
   linkCount(): number;
   /**
-   * Returns true if the file is known to be open through another descriptor, as in a program that
-   * copies it. Only Linux reports this, and not on network file systems.
+   * Returns true if the file is known to be open through another descriptor, for example in `cp`.
+   * Only Linux reports this, and not on network file systems.
    */
   isOpenElsewhere(): boolean;
   close(): void;
 }
 
-// The interface to the other members. The real one, `net/peer/`, speaks etcd's rafthttp over
-// HTTP/1.1. The simulated one, `test/simulation/sim-network.ts`, loses, delays, duplicates and
-// reorders the encoded messages. Delivery is deliberately not guaranteed, because raft does not
-// need it.
+// The peer transport. The production implementation, `net/peer/`, speaks etcd's rafthttp over
+// HTTP/1.1. The simulated network, `test/simulation/sim-network.ts`, drops, delays, duplicates and
+// reorders the encoded messages. Delivery is best effort, because raft tolerates message loss.
 //
-//   raft ─ messages of a turn ─► send ~~~~~~~~~~~~~~► PeerHandlers.message ─► raft.step
+//   raft ─ Ready messages ─────► send ~~~~~~~~~~~~~~► PeerHandlers.message ─► raft.step
 //        ─ MsgSnap + database ─► sendSnapshot ~~~~~~► PeerHandlers.snapshot ─► SnapshotSink
-//        ─ anything else ──────► ask ~~~~~~~~~~~~~~~► PeerHandlers.request   (GET /members, …)
+//        ─ anything else ──────► request ~~~~~~~~~~~► PeerHandlers.request   (GET /members, …)
 
 export interface Network {
-  /** Sets the handlers. Must be called once, first: no messages are received or sent before. */
+  /** Sets the handlers. Must be called exactly once, before any other method. */
   listen(handlers: PeerHandlers): void;
   /**
    * Adds another member of the cluster. The transport keeps connections to it until it is removed.
@@ -158,27 +153,24 @@ export interface Network {
    * as unreachable. Messages to unknown members are dropped. A MsgSnap needs `sendSnapshot`.
    */
   send(messages: readonly Message[]): void;
-  /** Sends a MsgSnap with the whole database, closes that, and calls `done` once. */
+  /** Sends a MsgSnap followed by the database. Closes `database` and calls `done` exactly once. */
   sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void;
-  /** Sends a request to a peer URL. `done` is called once, also after a timeout. */
+  /** Sends a request to a peer URL. `done` is called exactly once, with an Error on timeout. */
   ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void;
-  /**
-   * Returns the monotonic time since when the connection to a peer has been up, or undefined while
-   * it is down.
-   */
+  /** Returns the monotonic time at which the peer became reachable, or undefined if it is not. */
   activeSinceMs(id: bigint): number | undefined;
   /** Closes all connections. No more messages are received. */
   close(): void;
 }
 
 /**
- * What the transport needs from the server: facts about this member, and handlers for incoming
+ * What the transport needs from the server: this member's identity and handlers for incoming
  * traffic.
  */
 export interface PeerHandlers {
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  /** Our version, as in "3.7.5", and the oldest version of a peer that we support. */
+  /** This member's version, such as "3.7.5", and the oldest peer version that it supports. */
   readonly version: string;
   readonly minClusterVersion: string;
   /** Returns this member's current peer URLs, which are sent to peers that do not know us. */
@@ -194,13 +186,12 @@ export interface PeerHandlers {
   /** Called when a message to this peer was dropped or its connection broke. */
   unreachable(id: bigint): void;
   /**
-   * Called when all URLs of this peer refuse connections: its machine is up, but its process has
-   * ended.
+   * Called when all of the peer's URLs refuse connections, which means that its host is up but its
+   * process has exited.
    */
   refused(id: bigint): void;
   /**
-   * Called when a peer reports that this member was removed from the cluster. It must stop for
-   * good.
+   * Called when a peer reports that this member was removed. The member must shut down permanently.
    */
   removed(): void;
   /** Handles a request other than raft traffic. `respond` must be called once. */
@@ -212,23 +203,23 @@ export interface SnapshotSource {
   readonly sizeBytes: number;
   /** Fills `target` from `position`. Returns the number of bytes read. */
   read(position: number, target: Uint8Array): number;
-  /** Calls `done` when `read` can have this part without waiting for the disk. */
+  /** Calls `done` when `read` can return this range without blocking on the disk. */
   prefetch(position: number, lengthBytes: number, done: () => void): void;
   /** Releases the snapshot. Must be called even if it was not read completely. */
   close(): void;
 }
 
-/** How much a reader of a whole snapshot prefetches at a time: a few milliseconds of a disk. */
+/** Read-ahead size for streaming a snapshot. A disk reads this in a few milliseconds. */
 export const PREFETCH_BYTES: number = 1 << 20;
 
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */
 export interface SnapshotSink {
   /**
-   * Writes the next piece. The caller waits for `done` before it sends another. An error rejects
-   * the transfer.
+   * Writes the next chunk. The caller waits for `done` before the next write. An error fails the
+   * transfer.
    */
   write(bytes: Uint8Array, done: Done): void;
-  /** Called after the last piece. `done` is called when the database is durable and raft has it. */
+  /** Completes the transfer. Calls `done` once the database is durable and handed to raft. */
   end(done: Done): void;
   abort(error: Error): void;
 }
@@ -250,7 +241,7 @@ export interface PeerResponse {
   readonly body: Uint8Array;
 }
 
-// The outside world of one member: everything that a simulation replaces.
+// A member's external dependencies: everything that the simulator replaces.
 
 export interface World {
   readonly clock: Clock;
@@ -259,7 +250,9 @@ export interface World {
   readonly network: Network;
 }
 
-/** Removes a temporary file. One that stays does no harm, and is removed later. */
+/**
+ * Removes a temporary file, ignoring errors. A leftover file is harmless and is cleaned up later.
+ */
 export function removeQuietly(disk: Pick<Disk, "remove">, path: string): void {
   try {
     disk.remove(path);
@@ -268,7 +261,7 @@ export function removeQuietly(disk: Pick<Disk, "remove">, path: string): void {
   }
 }
 
-// Files of a line or two.
+// Helpers for small text files.
 
 const BYTES_MAX = 4096;
 
@@ -283,7 +276,7 @@ export function writeSmall(disk: Disk, path: string, text: string): void {
   }
 }
 
-/** Returns the beginning of a file, which is all of it for those that `writeSmall` has written. */
+/** Returns up to the first 4 KiB of a file as text. */
 export function readSmall(disk: Disk, path: string): string {
   const file = disk.open(path, { mode: "read" });
   try {

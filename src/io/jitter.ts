@@ -1,9 +1,9 @@
 import type { Random } from "./io.ts";
 
-/** Numbers for pauses, so that clients do not retry in step. */
+/** A source of backoff jitter, which keeps clients from retrying in lockstep. */
 export type Jitter = Pick<Random, "below">;
 
-/** Needs no cryptography, unlike `NodeRandom`, which is larger and slower to load. */
+/** Uses Math.random, because jitter need not be secure and `NodeRandom` is slower to load. */
 export const systemJitter: Jitter = {
   below: (bound) => Math.floor(Math.random() * bound),
 };

@@ -28,23 +28,23 @@ import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
 import { type Peer, stallMeter } from "./stall-meter.ts";
 
-/** Longest slice. Other requests wait this long; heartbeats have a hundred milliseconds. */
+/** The maximum slice, and so the latency it adds to other requests. Heartbeats tolerate 100 ms. */
 export const SLICE_MS = 4;
-/** The slice while clients connect: see `hurry`. */
+/** The slice while connections are being accepted; see `shortenSlices`. */
 const SHORT_SLICE_MS = 0.5;
 /**
- * Also limits a slice by steps, of half a millisecond each, because a simulated clock stands still
- * during a slice.
+ * Also bounds a slice by its number of steps (about 0.5 ms each), because the simulated clock does
+ * not advance during a slice.
  */
 export const SLICE_STEPS = 8;
 
-/** Names a job for `stallMeter`, and the client or member that it runs for. */
+/** Identifies a job, and the client or peer that it runs for, in `stallMeter` reports. */
 export interface Purpose {
   readonly what: string;
   readonly peer: Peer | null;
 }
 
-/** A part of long work, which should end when the clock says `untilMs`. */
+/** One slice of a long-running task. It should return by the monotonic time `untilMs`. */
 type Slice = (untilMs: number) => void;
 
 /** The part of `Clock` that a queue needs. */
@@ -65,16 +65,16 @@ export function createJobQueues(clock: TurnClock): JobQueues {
 }
 
 export class JobQueue {
-  /** The time of all turns so far. */
+  /** Total time spent running queued slices. */
   busyMs = 0;
   readonly #clock: TurnClock;
   readonly #waiting = new Fifo<Slice>();
-  /** When the last turn of this queue ended. */
+  /** When this queue last finished running. */
   #idleSinceMs = 0;
-  /** Since when the end of the event loop's turn is awaited, or -1. */
+  /** When the next run was scheduled, or -1 if none is. */
   #armedMs = -1;
 
-  /** For how many turns slices are short. */
+  /** The number of upcoming runs that use `SHORT_SLICE_MS`. */
   #hurriedTurns = 0;
 
   constructor(clock: TurnClock) {
@@ -82,15 +82,15 @@ export class JobQueue {
   }
 
   /**
-   * Makes slices short in this turn and in the next, because a connection was accepted. Node
-   * accepts one per turn of the event loop. With four queues at work that is 60 per second, and
-   * a client that opens more of them would keep out all newcomers.
+   * Uses short slices for the next two runs. Called when a connection is accepted: Node accepts
+   * only one per event-loop iteration, which is 60 per second with four busy queues, so a client
+   * connecting faster than that would lock out all others.
    */
   hurry(): void {
     this.#hurriedTurns = 2;
   }
 
-  /** How long a slice may take now. */
+  /** The current slice length. */
   get sliceMs(): number {
     return this.#hurriedTurns > 0 ? SHORT_SLICE_MS : SLICE_MS;
   }
@@ -99,32 +99,32 @@ export class JobQueue {
     return this.#waiting.length;
   }
 
-  /** True while work waits for its turn. */
+  /** True while work is queued. */
   get isBusy(): boolean {
     return this.#waiting.length > 0;
   }
 
   /**
-   * Reports whether short work that has just arrived may be done at once: nothing waits, and this
-   * turn of the event loop has spent less than a slice on such work. Otherwise `take` a turn.
+   * Reports whether short work may bypass the queue: nothing is queued, and inline work has used
+   * less than a slice of this iteration. If not, the caller must `enqueue` it.
    */
   isOpen(nowMs: number): boolean {
     if (this.isBusy) return false;
     if (this.#armedMs >= 0) return nowMs - this.#armedMs < this.sliceMs;
-    // Not in every turn, because this costs as much as a tenth of a small request.
+    // Do not arm on every iteration, because that costs a tenth of a small request.
     if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#arm(nowMs);
     return true;
   }
 
-  /** Runs a slice of work when it is its turn. A slice that is not the last calls this again. */
+  /** Queues one slice. To continue afterward, the slice must enqueue itself again. */
   take(slice: Slice): void {
     this.#waiting.push(slice);
     if (this.#armedMs < 0) this.#arm(this.#clock.monotonicMs());
   }
 
   /**
-   * Runs the job to its end and then calls `done`, at once if one slice is enough. Behind other
-   * work it waits, but with `beginsNow` it makes one step first.
+   * Runs the job to completion and then calls `done`, synchronously if one slice is enough. If
+   * other work is queued, the job waits, except that `beginsNow` runs its first step immediately.
    */
   run(job: Job, purpose: Purpose, done: () => void, beginsNow = false): void {
     if (!this.isBusy) this.#slice(job, purpose, done, this.#clock.monotonicMs() + SLICE_MS);
@@ -132,7 +132,7 @@ export class JobQueue {
     else this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
   }
 
-  /** Runs the job to its end in later turns, and then calls `done`. */
+  /** Like `run`, but never starts the job synchronously. */
   add(job: Job, purpose: Purpose, done: () => void): void {
     const take = (): void => this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
     if (job.whenReady === undefined) take();
@@ -161,7 +161,7 @@ export class JobQueue {
     let nowMs = beganMs;
     const untilMs = nowMs + this.sliceMs;
     if (this.#hurriedTurns > 0) this.#hurriedTurns--;
-    // Work that is not done then goes to the end of the queue, for a later turn.
+    // Slices that are requeued during this run wait for the next one.
     let left = this.#waiting.length;
     try {
       while (left-- > 0 && nowMs < untilMs) {

@@ -1,10 +1,10 @@
-// Calls functions of the C library that Node lacks, through the package koffi: locks that Go
-// programs respect (file-lock.ts), datagrams on Unix sockets (unix-datagram.ts), and reads that do
-// not wait for the disk (node-disk.ts).
+// FFI bindings, through koffi, for libc functions that Node lacks: file locks compatible with Go
+// programs (file-lock.ts), Unix datagram sockets (unix-datagram.ts), and non-blocking file reads
+// (node-disk.ts).
 //
-// The package is an optional dependency with prebuilt binaries. It is loaded at the first call,
-// which takes some milliseconds. Each caller must handle its absence. The released programs contain
-// the package's native half, which is all that we use.
+// koffi is an optional dependency with prebuilt binaries, so every caller must handle its absence.
+// It is loaded on first use, which takes a few milliseconds. Release binaries embed only its native
+// addon, which is all that we use.
 
 import { createRequire } from "node:module";
 import { getSystemErrorName } from "node:util";
@@ -16,7 +16,7 @@ const load = createRequire(import.meta.url);
 export type LibcFunction = (...args: readonly unknown[]) => number;
 
 /**
- * The part of koffi's interface that we use. Its own types are missing where it is not installed.
+ * The subset of koffi's API that we use, declared here because the package may not be installed.
  */
 interface Koffi {
   /** null loads the libraries of this process, which always include the C library. */
@@ -28,8 +28,8 @@ interface Koffi {
 let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]> } | null;
 
 /**
- * Declares a C function, such as `int flock(int, int)`. Returns undefined if koffi or the function
- * is missing. `folder` is one in which this program may write.
+ * Binds a C function, such as `int flock(int, int)`. Returns undefined if koffi or the function is
+ * missing. `folder` is a writable fallback directory for extracting the addon.
  */
 export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
   if (library === undefined || (library === null && folder !== undefined)) library = open(folder);
@@ -53,7 +53,7 @@ function open(folder: string | undefined): typeof library {
   }
 }
 
-/** Returns where the bytes are in memory. `libcFunction` must have returned a function. */
+/** Returns the memory address of `bytes`. `libcFunction` must have succeeded before. */
 export function addressOf(bytes: Uint8Array): bigint {
   return library!.koffi.address(bytes);
 }
@@ -73,8 +73,8 @@ const MADV_HUGEPAGE = 14;
 const HUGE_PAGE_BYTES = 2n << 20n;
 
 /**
- * Asks Linux to back new memory with pages of 2 MB, as far as they fit into it. Filling it then
- * takes a 512th of the page faults.
+ * Asks Linux to back a new buffer with 2 MB transparent huge pages where they fit, which cuts the
+ * page faults for filling it by a factor of 512.
  */
 export function preferHugePages(bytes: Uint8Array): void {
   if (process.platform !== "linux" || bytes.length < 2n * HUGE_PAGE_BYTES) return;
@@ -88,8 +88,8 @@ export function preferHugePages(bytes: Uint8Array): void {
 let trim: LibcFunction | null | undefined;
 
 /**
- * Gives memory back to the system that was freed but lies between parts in use. glibc keeps that
- * for ever, and the system counts it. The thread waits meanwhile.
+ * Returns free heap pages to the kernel (malloc_trim). Otherwise glibc retains fragmented free
+ * memory indefinitely, and it counts toward RSS. Blocks the thread.
  */
 export function trimMemory(): void {
   if (trim === undefined) trim = libcFunction("int malloc_trim(size_t)") ?? null;

@@ -1,6 +1,6 @@
-// Keeps the pages of a file in the system's memory, for `--memory-mlock`: the file is mapped, and
-// the mapping locked. So reads of the file never wait for the disk. etcd locks its whole process,
-// but V8 cannot run in a process whose own pages are locked.
+// Pins a file in the page cache for `--memory-mlock` by mapping it and locking the mapping, so
+// reads never block on the disk. etcd locks its whole address space, but V8 cannot run in a process
+// whose own pages are locked.
 
 import { closeSync, fstatSync, openSync } from "node:fs";
 import type { Clock, Timer } from "./io.ts";
@@ -10,7 +10,7 @@ import { type LibcFunction, lastError, libcFunction } from "./libc.ts";
 const PROT_READ = 1;
 const MAP_SHARED = 1;
 
-/** How often to lock what the file has grown by, or a new file under its name. */
+/** How often to check whether the file has grown or been replaced. */
 const CHECK_MS = 5000;
 
 interface Mapping {
@@ -19,7 +19,9 @@ interface Mapping {
   readonly inode: number;
 }
 
-/** The function, and a form of it that runs on another thread: locking reads the whole file. */
+/**
+ * mlock, with koffi's asynchronous variant, which is needed because locking reads the whole file.
+ */
 type Locker = LibcFunction & {
   async(address: number, size: number, done: (error: unknown, result: number) => void): void;
 };
@@ -44,7 +46,7 @@ export class LockedFile {
     this.#onFailure = onFailure;
   }
 
-  /** Locks the file, and then its new pages every few seconds. Calls `done` when it is locked. */
+  /** Locks the file, calls `done`, and relocks it every few seconds as it changes. */
   keep(done: () => void = () => {}): void {
     const onLocked = (): void => {
       this.#timer = this.#clock.after(CHECK_MS, () => this.keep());
@@ -73,7 +75,7 @@ export class LockedFile {
     this.#release();
   }
 
-  /** Maps the file if it has changed its size. Returns false if it has not. @throws Error */
+  /** Remaps the file if it was resized or replaced, and returns whether it was. @throws Error */
   #remap(): boolean {
     if (this.#map === undefined || this.#unmap === undefined || this.#lock === undefined) {
       throw new Error("the optional package koffi is missing");

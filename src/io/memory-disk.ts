@@ -1,6 +1,5 @@
-// Keeps files in memory, for members that are embedded in tests. Unlike the simulator's disk, it
-// never loses, tears or delays writes. It can also begin with the files of another disk, which it
-// reads and never changes, to try out what would be written.
+// An in-memory `Disk` for members embedded in tests. Unlike the simulator's disk, it never loses,
+// tears or delays writes. It can also act as a copy-on-write overlay of another disk, for dry runs.
 
 import { dirname } from "node:path";
 import { FileError } from "../base/file-error.ts";
@@ -23,7 +22,7 @@ class Contents {
   write(bytes: Uint8Array, position: number): void {
     const end = position + bytes.length;
     if (end > this.data.length) {
-      // Allocate half more than needed, so that appending does not copy the file each time.
+      // Grow geometrically, so that appends take amortized constant time.
       const larger = new Uint8Array(Math.max(end, Math.ceil(this.data.length * 1.5)));
       larger.set(this.data);
       this.data = larger;
@@ -44,10 +43,10 @@ class Contents {
 
 const PAGE_BYTES = 4096;
 
-/** A file of another disk, and the pages that were changed since. */
+/** A copy-on-write overlay: a read-only base file plus the modified pages. */
 class Draft extends Contents {
   readonly #base: File;
-  /** Behind this, the file reads as zeros where no page was written. */
+  /** Beyond this offset, unmodified pages read as zeros. */
   #baseBytes: number;
   readonly #pages = new Map<number, Uint8Array>();
 
@@ -200,7 +199,7 @@ export class MemoryDisk implements Disk {
     [".", "directory"],
   ]);
 
-  /** Adds a directory of another disk. Changes of its files stay in memory. */
+  /** Overlays a directory of another disk. Changes to its files stay in memory. */
   draft(disk: Disk, directory: string): void {
     this.makeDirectory(directory);
     for (const name of disk.list(directory)) {
@@ -220,7 +219,7 @@ export class MemoryDisk implements Disk {
       return new MemoryFile(path, contents);
     }
     if (found === undefined) throw fileError("open", path, "ENOENT");
-    // A directory can be opened to lock it, as the log does.
+    // The WAL opens its directory in order to lock it.
     return new MemoryFile(path, found === "directory" ? new Contents() : found);
   }
 

@@ -1,7 +1,7 @@
 import { stallMeter } from "./stall-meter.ts";
 import { SystemClock } from "./system-clock.ts";
 
-/** The clock of a member, which measures each task as a step of its thread. */
+/** A member's clock. It runs every task under `stallMeter`. */
 export class NodeClock extends SystemClock {
   constructor() {
     super(runStep);

@@ -1,9 +1,9 @@
-// Implements `Disk` with the operating system's files.
+// Implements `Disk` on the real file system.
 //
-// Operations that wait for the device run in libuv's pool and report by callback. Operations that
-// only touch the page cache are synchronous, because a trip to the pool costs more than the call.
-// Durable files are opened with O_DSYNC: a write followed by fdatasync would take two trips, and
-// each one costs a whole turn of the event loop when it is busy.
+// Operations that block on the device run in libuv's thread pool. Operations that only touch the
+// page cache are synchronous, because a round trip to the pool costs more than the system call.
+// Durable files are opened with O_DSYNC, because a write followed by fdatasync would take two round
+// trips, each of which waits a full event-loop iteration under load.
 
 import * as fs from "node:fs";
 import { constants, devNull } from "node:os";
@@ -19,20 +19,20 @@ const { O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_DSYNC } = fs.constants;
 const PERMISSIONS_FILE = 0o600;
 const PERMISSIONS_DIRECTORY = 0o700;
 /**
- * How much of a file to free at a time. Each step blocks the file system's journal for some
+ * Bytes to free per truncate call. Each call blocks the file system's journal for a few
  * milliseconds.
  */
 const SHORTEN_STEP_BYTES = 4 << 20;
 
-/** Errors of a process, or a system, that has no file descriptor left. */
+/** Error codes for file descriptor exhaustion, per process and system-wide. */
 const EXHAUSTED: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
 
 interface NodeDiskOptions {
-  /** Nothing needs to survive a power loss, so do not wait for the device. */
+  /** Skips all syncs, for data that need not survive a power failure. */
   readonly isTemporary?: boolean;
   /**
-   * How many file descriptors to keep for the moment when connections have taken all others: a
-   * member must stop when it cannot open the next file of its log.
+   * File descriptors to reserve in case connections use up all others, because a member must stop
+   * if it cannot open its next WAL segment.
    */
   readonly spareCount?: number;
 }
@@ -47,7 +47,7 @@ export class NodeDisk implements Disk {
     this.#spareCount = spareCount;
   }
 
-  /** Runs `body`, which opens a file; with a spare descriptor if there is no other. */
+  /** Runs `body`, which opens a file. On descriptor exhaustion, releases a spare and retries. */
   #opening<T>(operation: string, path: string, body: () => T): T {
     this.#keepSpare();
     return attempt(operation, path, () => {
@@ -67,7 +67,7 @@ export class NodeDisk implements Disk {
       while (this.#spare.length < this.#spareCount)
         this.#spare.push(fs.openSync(devNull, O_RDONLY));
     } catch {
-      // There is none left; a later call may find one.
+      // No descriptor is available. The next call tries again.
     }
   }
 
@@ -123,7 +123,7 @@ export class NodeDisk implements Disk {
   }
 
   remove(path: string): void {
-    // The space of a file that is open stays until `close`, which does not wait for the disk.
+    // Holding the file open defers freeing its blocks to `close`, which does so in the background.
     const descriptor = openIfLarge(path);
     try {
       attempt("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
@@ -154,7 +154,7 @@ export class NodeDisk implements Disk {
   }
 }
 
-/** Runs `body`. @throws FileError instead of Node's error */
+/** Runs `body`. @throws FileError that wraps Node's error */
 function attempt<T>(operation: string, path: string, body: () => T): T {
   try {
     return body();
@@ -167,13 +167,13 @@ function named(operation: string, path: string, error: Error | null): Error | nu
   return error === null ? null : new FileError(operation, path, error);
 }
 
-// Freeing a gigabyte at once blocks the thread for a second. On a file system mounted with
-// `discard` it blocks all other writes, too. So the thread pool frees large removed files, one
-// after the other and piece by piece.
+// Freeing 1 GB in one call blocks the thread for a second, and on a file system mounted with
+// `discard` it blocks all other writes too. Large unlinked files are therefore truncated in small
+// steps in the thread pool, one file at a time.
 
-/** Descriptors of the removed files; the first one is being freed. */
+/** Descriptors of unlinked files. The first is being truncated. */
 const removed: number[] = [];
-/** Limits the descriptors in `removed`. Further files are freed in one piece. */
+/** Bounds `removed`. Further files are freed in a single call. */
 const REMOVED_MAX = 32;
 
 function isLarge(stats: fs.Stats): boolean {
@@ -207,7 +207,7 @@ function close(descriptor: number): void {
 
 function freeFirst(): void {
   const descriptor = removed[0]!;
-  // After an error, closing it frees the rest.
+  // If truncation fails, closing the file frees the remainder.
   shorten(descriptor, 0, () => {
     fs.close(descriptor, () => {
       removed.shift();
@@ -239,7 +239,7 @@ function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
   return "none";
 }
 
-/** The statfs(2) types of NFS, CIFS and SMB2, which also deny leases on files that nobody uses. */
+/** The statfs(2) types of NFS, CIFS and SMB2, which deny leases even on unused files. */
 const NETWORK_FILE_SYSTEMS: ReadonlySet<number> = new Set([0x6969, 0xff534d42, 0xfe534d42]);
 
 function isOnNetwork(path: string): boolean {
@@ -265,7 +265,7 @@ function shorten(descriptor: number, endBytes: number, done: Done): void {
   });
 }
 
-/** Receives what `prefetch` reads. It is never used. */
+/** Size of the scratch buffer that `prefetch` reads into. */
 const DISCARDED_BYTES = 1 << 20;
 let discarded: Uint8Array | undefined;
 
@@ -273,9 +273,12 @@ let discarded: Uint8Array | undefined;
 const RWF_NOWAIT = 8;
 /** The struct iovec of a 64-bit system: address and length. */
 const vector = new BigUint64Array(new ArrayBuffer(16));
-/** Without that flag, a read that takes longer than this has waited for the disk. */
+/** Without preadv2, a read slower than this is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
-/** Then nothing counts as cached for this many times as long: such reads take a tenth at most. */
+/**
+ * After a slow read, report cache misses for this multiple of its duration, which limits blocking
+ * reads to 10% of the time.
+ */
 const COLD_FACTOR = 9;
 
 function findPreadv2(): LibcFunction | null {
@@ -288,7 +291,7 @@ class NodeFile implements File {
   readonly #descriptor: number;
   #inFlight = 0;
   #open = true;
-  /** null if the system or this file system does not have it; undefined before the first use. */
+  /** null if the kernel or file system does not support it; undefined before first use. */
   #preadv2: LibcFunction | null | undefined;
   #coldUntilMs = 0;
 
@@ -403,7 +406,7 @@ class NodeFile implements File {
   }
 
   close(): void {
-    // The pool would keep using the descriptor's number, which may belong to another file by then.
+    // The thread pool would keep using the descriptor number, which may be reused for another file.
     assert(this.#inFlight === 0, "file closed while writes or syncs are under way", this.path);
     if (!this.#open) return;
     this.#open = false;

@@ -7,8 +7,8 @@ const RANGE = 2 ** 48;
 const POOL_BYTES = 4096;
 
 /**
- * Loads node:crypto with the first call: it takes a fifth of the time of an etcdctl command, and
- * most commands need no random number.
+ * Loads node:crypto lazily, because loading it takes 20% of an etcdctl command's run time and most
+ * commands need no randomness.
  */
 function randomFill<Bytes extends Uint8Array>(target: Bytes): Bytes {
   return process.getBuiltinModule("node:crypto").randomFillSync(target);
@@ -25,7 +25,7 @@ export class NodeRandom implements Random {
       "random bound out of range",
       bound,
     );
-    // Reject draws above the last whole multiple of the bound: they would favour small values.
+    // Rejection sampling avoids modulo bias.
     const limit = RANGE - (RANGE % bound);
     for (;;) {
       const draw = this.#draw48();
@@ -37,7 +37,7 @@ export class NodeRandom implements Random {
     return randomFill(new Uint8Array(length));
   }
 
-  /** The system's random numbers are independent already. */
+  /** Draws from the OS generator are already independent. */
   fork(_label: string): Random {
     return this;
   }
@@ -53,7 +53,7 @@ export class NodeRandom implements Random {
   }
 }
 
-/** Draws the secret of a table whose keys clients choose. */
+/** Generates the secret key for a hash table with client-chosen keys, to prevent hash flooding. */
 export function drawHashKey(random: Random): HashKey {
   return { low: random.below(2 ** 32), high: random.fork("hash key").below(2 ** 32) };
 }

@@ -21,42 +21,39 @@
 // Internal queues, such as proposals and unapplied entries, have fixed limits (`fitMemory`).
 //
 // A full budget never rejects, because one client could then lock out all others. It evicts from
-// the clients that filled it. An account's eviction score (`billAt`) is the bytes it holds times
-// the time since it last released any. Eviction starts with the network that has the highest total
-// score, and within it with the highest-scoring accounts. Memory that is long-lived by design, such
-// as an open watch stream, is recorded with `keep` instead of `charge`. Its score does not grow
+// the clients that filled it. An account's eviction score is the bytes it holds times the time
+// since it last released any. Eviction starts with the network that has the highest total score,
+// and within it with the highest-scoring accounts. Memory that is long-lived by design, such as an
+// open watch stream, is recorded with `setLongLived` instead of `charge`. Its score does not grow
 // with time, because the oldest watches would otherwise be evicted in favor of new clients.
 //
-//   charge ─► over the limit? ─► (end of the iteration) ─► giveUp() on the highest scores
+//   charge ─► over the limit? ─► (end of the iteration) ─► evict() on the highest scores
 
 import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";
 
-/** Added to the time without progress: how much is held counts from the first moment on. */
+/** Added to an account's idle time, so that freshly charged bytes have a nonzero score. */
 const LEAST_MS = 1000;
-/**
- * Once the budget is exceeded, this part of it is freed, so that the search for the highest bills
- * happens rarely.
- */
+/** Eviction frees this fraction of the limit (hysteresis), so that scoring all accounts is rare. */
 const FREED_SHARE = 1 / 8;
 
-/** The part of the limit that callers always have. */
+/** The fraction of the maximum limit that `setHeadroom` always leaves to clients. */
 const LEAST_SHARE = 1 / 8;
-/** The limit is never less than so many times what is kept, or those who keep it would pay, too. */
+/** The limit stays above this multiple of the long-lived bytes, so that watches are not evicted. */
 const KEPT_TIMES = 4;
 
-/** The operator learns of it at most this often. */
+/** Minimum interval between `onFull` calls. */
 const REPORT_MS = 60_000;
 
 export interface Holder {
   /**
-   * Ends work of this caller, until it holds at most half as much or the clock says `untilMs`.
-   * Called again if that was not enough. It must free something each time.
+   * Aborts this client's work until at least half of its memory is freed or `untilMs` is reached.
+   * Each call must free something. It is called again if more is needed.
    */
   giveUp(untilMs: number): void;
 }
 
-/** The sum of the bills of a network, and the highest of them. */
+/** The sum and the maximum of the eviction scores of a network's accounts. */
 interface Debt {
   sum: number;
   highest: number;
@@ -65,16 +62,16 @@ interface Debt {
 export class SharedBudget {
   limitBytes: number;
   usedBytes = 0;
-  /** The part of `usedBytes` that is kept. */
+  /** The long-lived part of `usedBytes`. */
   keptBytes = 0;
   readonly #mostBytes: number;
-  /** How often a holder had to give something up. */
+  /** The number of `evict` calls so far. */
   takenBackCount = 0;
-  /** Called with the network that must give something up. */
+  /** Called with the highest-scoring network when eviction is needed. */
   onFull: (network: string) => void = () => {};
   #reportedMs = Number.NEGATIVE_INFINITY;
   readonly #clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
-  /** Accounts that hold something. */
+  /** Accounts with a nonzero balance. */
   readonly #accounts = new Set<Account>();
   #isTakingBack = false;
 
@@ -85,8 +82,8 @@ export class SharedBudget {
   }
 
   /**
-   * Lets callers hold `bytes` more than now, or less, within the limits. Returns true if they are
-   * giving something back.
+   * Sets the limit to the current usage plus `bytes`, which may be negative, clamped to the allowed
+   * range. Returns true while eviction is in progress.
    */
   leave(bytes: number): boolean {
     const leastBytes = this.#mostBytes * LEAST_SHARE + KEPT_TIMES * this.keptBytes;
@@ -101,11 +98,11 @@ export class SharedBudget {
     return new Account(this, network, holder);
   }
 
-  /** Only for accounts. */
+  /** Internal to `MemoryAccount`. */
   change(account: Account, bytes: number): void {
     this.usedBytes += bytes;
     if (account.heldBytes + account.keptBytes === 0) this.#accounts.delete(account);
-    // Progress: something was given back, or there was nothing before.
+    // Releasing memory counts as progress, and so does an account's first charge.
     if (bytes < 0 || account.heldBytes === bytes) account.progressMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
     this.#accounts.add(account);
@@ -119,8 +116,8 @@ export class SharedBudget {
   }
 
   /**
-   * Takes one slice of each turn, beside the queues of other long work (job-queue.ts): these may
-   * have thousands of requests whose responses need memory, too.
+   * Runs for one slice per event-loop iteration. It bypasses the job queues, because they may hold
+   * thousands of requests that will allocate more memory.
    */
   readonly #takeBack = (): void => {
     const enoughBytes = this.limitBytes * (1 - FREED_SHARE);
@@ -142,8 +139,8 @@ export class SharedBudget {
       this.#reportedMs = nowMs;
       this.onFull(worst);
     }
-    // Those that owe at least half as much as the first pay in the same round: an attacker may have
-    // thousands of equal connections.
+    // Evict every account with at least half the top score in one pass, because an attacker may
+    // have thousands of identical connections.
     for (const account of this.#accounts) {
       const { sum, highest } = debts.get(account.network)!;
       if (sum * 2 < highestSum || account.billAt(nowMs) * 2 < highest) continue;
@@ -156,12 +153,12 @@ export class SharedBudget {
   };
 }
 
-/** What one connection or request holds. */
+/** The memory charged to one connection or request. */
 export class Account {
   heldBytes = 0;
-  /** See `keep`. */
+  /** See `setLongLived`. */
   keptBytes = 0;
-  /** When it last gave something back. */
+  /** When the account last released memory. */
   progressMs = 0;
   readonly network: string;
   readonly holder: Holder;
@@ -174,14 +171,14 @@ export class Account {
     this.holder = holder;
   }
 
-  /** Records that the caller holds `bytes` more, or less. */
+  /** Charges `bytes` to the account. A negative value releases memory. */
   charge(bytes: number): void {
     if (bytes === 0 || this.#isClosed) return;
     this.heldBytes += bytes;
     this.#budget.change(this, bytes);
   }
 
-  /** Records that the caller needs `bytes` in all for as long as it likes. */
+  /** Sets the total of the account's long-lived memory, whose score does not grow with time. */
   keep(bytes: number): void {
     const change = bytes - this.keptBytes;
     if (change === 0 || this.#isClosed) return;
@@ -190,7 +187,7 @@ export class Account {
     this.#budget.change(this, change);
   }
 
-  /** Gives everything back for good. */
+  /** Releases all memory. Later charges are ignored. */
   close(): void {
     this.charge(-this.heldBytes);
     this.keep(0);

@@ -1,26 +1,27 @@
-// Measures how long the main thread runs without a pause. One thread serves all clients, so a long
-// step is an outage for all other connections and for raft's heartbeats. The meter is always on:
-// each callback of the event loop is a step, and the code that runs in it names its parts.
+// Measures event-loop stalls. One thread serves all clients, so a long callback blocks every other
+// connection and delays raft's heartbeats. The meter is always on. It times each event-loop
+// callback (a step), and code running in the step labels its parts so that a stall can be
+// attributed.
 //
 //   event loop ─► run( task )                         ─► seconds: a histogram, for Prometheus
-//                   ├ about("/etcdserverpb.KV/Put", …)    onStall: the longest part of a long step
-//                   └ about("/etcdserverpb.KV/Range", …)
+//                   ├ label("/etcdserverpb.KV/Put", …)    onStall: the longest part of a long step
+//                   └ label("/etcdserverpb.KV/Range", …)
 //
-// There is one thread and therefore one meter, `stallMeter`. Naming a part reads the clock once,
-// which is 0.3 % of the cost of a put.
+// There is one thread and therefore one meter, `stallMeter`. A label reads the clock once, which
+// costs 0.3% of a put.
 
 import { Histogram } from "../base/metrics.ts";
 
-/** Steps shorter than this are only counted. Nearly all are. */
+/** Shorter steps, which are nearly all of them, are only recorded in the histogram. */
 const NOTED_MS = 1;
 /** Report steps longer than this: half of raft's default heartbeat interval. */
 const REPORTED_MS = 50;
-/** Shortest interval between two reports: a machine without free CPU has stalls all the time. */
+/** Minimum interval between reports, because a CPU-starved host stalls constantly. */
 const REPORT_PAUSE_MS = 1000;
 /** `longestSeconds` covers the current period of this length and the one before. */
 const SPAN_MS = 60_000;
 
-/** The client or member that a part of a step was done for. */
+/** The client or peer on whose behalf the work runs. */
 export interface Peer {
   readonly remoteAddress: string;
 }
@@ -28,7 +29,7 @@ export interface Peer {
 export interface Stall {
   /** Duration of the whole step. */
   readonly tookMs: number;
-  /** The longest part of the step: a method or a kind of work, "" if no part was named. */
+  /** The label of the step's longest part: an RPC method or a job name, or "" if unlabeled. */
   readonly what: string;
   readonly partMs: number;
   /** "" for internal work of the member. */
@@ -62,10 +63,7 @@ export class StallMeter {
     this.#nowMs = nowMs;
   }
 
-  /**
-   * Runs a callback of the event loop as one step, with the argument that the loop has for it. A
-   * nested call belongs to the outer step.
-   */
+  /** Runs and times an event-loop callback as one step. A nested call is part of the outer step. */
   run(task: () => void): void;
   run<Argument>(task: (argument: Argument) => void, argument: Argument): void;
   run<Argument>(task: (argument?: Argument) => void, argument?: Argument): void {
@@ -86,7 +84,7 @@ export class StallMeter {
     }
   }
 
-  /** Names the part of the step that begins now, and the client or member that it runs for. */
+  /** Starts a new part of the current step, labeled with its operation and its client or peer. */
   about(what: string, peer: Peer | null = null): void {
     const nowMs = this.#nowMs();
     this.#endPart(nowMs);

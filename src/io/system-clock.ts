@@ -1,13 +1,13 @@
 import type { Clock, Timer } from "./io.ts";
 import { createJobQueues, type JobQueues } from "./job-queue.ts";
 
-/** setTimeout overflows (and fires at once) above this, so longer delays are split. */
+/** setTimeout overflows and fires immediately above this, so longer delays are split. */
 const TIMEOUT_MAX_MS = 0x7fff_ffff;
 
 /** Runs the task of a timer. */
 type Run = (task: () => void) => void;
 
-/** The time of the operating system, for programs that do not measure the steps of their thread. */
+/** The OS clock without stall measurement, for clients and command-line tools. */
 export class SystemClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #run: Run;
@@ -58,22 +58,22 @@ class SystemTimer implements Timer {
 }
 
 /**
- * Returns the milliseconds since a moment in the past. Not `performance.now()`, because its module
- * takes Node longer to load than a call of etcdctl takes.
+ * Returns monotonic milliseconds. Avoids `performance.now()`, because its module takes longer to
+ * load than an etcdctl request takes to complete.
  */
 export function monotonicMs(): number {
   const [seconds, nanoseconds] = process.hrtime();
   return seconds * 1e3 + nanoseconds / 1e6;
 }
 
-// Converts times to and from text. It is in this folder because only code here may use Date.
+// Time formatting and parsing. It lives here because only this layer may use Date.
 
 /** Formats a time as RFC 3339 in UTC, with milliseconds. */
 export function isoTime(wallMs: number): string {
   return new Date(wallMs).toISOString();
 }
 
-/** Parses such a text. Returns NaN if it is invalid. */
+/** Parses an RFC 3339 timestamp into Unix milliseconds. Returns NaN if it is invalid. */
 export function unixMsOfIso(text: string): number {
   return Date.parse(text);
 }

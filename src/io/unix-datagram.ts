@@ -3,7 +3,7 @@
 import { closeSync } from "node:fs";
 import { type LibcFunction, lastError, libcFunction } from "./libc.ts";
 
-// Linux's constants, which are the same on every processor that Node supports.
+// Linux constants, identical on every architecture that Node supports.
 const AF_UNIX = 1;
 const SOCK_DGRAM = 2;
 const SOCK_CLOEXEC = 0o2000000;
@@ -15,7 +15,7 @@ const PATH_BYTES_MAX = 108;
 let socket: LibcFunction | undefined;
 let sendto: LibcFunction | undefined;
 
-/** Reports whether this machine can send datagrams: it needs Linux and the package koffi. */
+/** Reports whether Unix datagrams are available, which requires Linux and koffi. */
 export function hasUnixDatagrams(): boolean {
   if (process.platform !== "linux") return false;
   socket ??= libcFunction("int socket(int domain, int type, int protocol)");

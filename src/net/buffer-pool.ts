@@ -1,12 +1,10 @@
 // Output buffers, shared by all connections of a server.
 
 /**
- * Fits one write of a busy turn, which is 200 small responses. Larger output is flushed in pieces.
+ * Fits about 200 small responses, a typical write under load. Larger output takes several flushes.
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
-/**
- * Limits the idle buffers to 4 MiB: more connections rarely have unsent output at the same time.
- */
+/** Caps the pool at 4 MiB. It is rare for more connections to have unsent output at once. */
 const POOLED_COUNT_MAX = 64;
 
 export class BufferPool {
@@ -18,7 +16,7 @@ export class BufferPool {
     return this.#free.pop() ?? Buffer.allocUnsafeSlow(OUTPUT_BUFFER_BYTES);
   }
 
-  /** Takes back a buffer that is no longer in use; odd sizes are left to the garbage collector. */
+  /** Returns a buffer to the pool. Oversized buffers are left to the garbage collector. */
   give(bytes: Uint8Array): void {
     if (bytes.length !== OUTPUT_BUFFER_BYTES) return;
     if (this.#free.length < POOLED_COUNT_MAX) this.#free.push(bytes);

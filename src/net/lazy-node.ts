@@ -1,8 +1,8 @@
-// Modules of Node that take long to load, loaded at their first use. Importing a built-in module
-// evaluates all of its exports; for node:http that includes the whole of fetch (70 ms on Node 26
-// instead of 6). `createRequire` would load Node's loader of ES modules.
+// Lazy accessors for Node modules that are slow to load. A static import of a built-in module
+// evaluates all its exports; for node:http that includes fetch (70 ms on Node 26 instead of 6 ms).
+// `createRequire` is no alternative, because it loads Node's ESM loader.
 
-// Older versions can run a part of the code, and what fails then looks like a damaged file.
+// Fail early on older versions, where later failures would look like file corruption.
 if (process.getBuiltinModule === undefined) {
   throw new Error(`this needs Node.js 20.19 or newer, and runs on ${process.version}`);
 }

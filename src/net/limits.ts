@@ -1,35 +1,32 @@
-// Every limit of the transport with its reason. The operator's settings are in `Limits`.
+// All transport limits and their rationale. `Limits` holds the configurable subset.
 
 import { memoryLimitBytes } from "../io/memory-limit.ts";
 
 export interface Limits {
-  /** Largest request message: --max-request-bytes and 512 KiB for the envelope, as etcd has it. */
+  /** Maximum request message size: --max-request-bytes plus 512 KiB of overhead, as in etcd. */
   readonly messageBytesMax: number;
   /** --max-concurrent-streams, per connection. */
   readonly concurrentStreamsMax: number;
   /** --grpc-keepalive-min-time: pings more frequent than this are strikes. */
   readonly keepaliveMinTimeMs: number;
-  /** --grpc-keepalive-interval: silence after which we ping; 0 = never. */
+  /** --grpc-keepalive-interval: idle time before the server pings; 0 disables pings. */
   readonly keepaliveIntervalMs: number;
-  /** --grpc-keepalive-timeout: silence after our ping that ends the connection. */
+  /** --grpc-keepalive-timeout: how long to wait after that ping before closing the connection. */
   readonly keepaliveTimeoutMs: number;
-  /** Limits the connections; above it the network with the most loses its newest one. */
+  /** Maximum open connections. Above it, the network with the most loses its newest connection. */
   readonly connectionsMax: number;
   /**
-   * Parts of large responses that the kernel has not taken, over all connections: above this, less
-   * is built ahead. Enough to keep a hundred fast ones busy.
+   * Soft limit on the unsent bytes of all streamed responses. Above it, less is encoded ahead.
+   * Enough to saturate 100 fast clients.
    */
   readonly largeResponseBytesMax: number;
-  /**
-   * Limits what all clients together make the server hold: requests that have arrived in part, and
-   * responses that nobody reads.
-   */
+  /** The size of the `SharedBudget` for partial requests and unread responses of all clients. */
   readonly heldBytesMax: number;
 }
 
 const MIB = 1024 * 1024;
 
-/** What an open connection costs; without TLS it is a fifth. */
+/** Memory per open TLS connection. A plaintext connection needs a fifth of this. */
 const TLS_CONNECTION_BYTES = 64 * 1024;
 
 export const defaultLimits: Limits = {
@@ -43,7 +40,7 @@ export const defaultLimits: Limits = {
   heldBytesMax: Math.min(1024 * MIB, memoryLimitBytes() / 4),
 };
 
-/** etcd's default for the flag is "no limit"; this is far above what a client opens. */
+/** etcd's default is unlimited. This is far more than a legitimate client opens. */
 export const CONNECTION_STREAMS_MAX = 65_536;
 /** Heap held by an open stream with the usual headers. A client opens one with about 10 bytes. */
 export const STREAM_BYTES = 4096;
@@ -57,20 +54,18 @@ export const HEADER_OVERHEAD_BYTES = 160;
 /** A connection remembers its user agent for as long as it is open, so the text is truncated. */
 export const USER_AGENT_BYTES_MAX = 512;
 
-/**
- * Receive window of a stream: small requests never wait, large ones get more (request-memory.ts).
- */
+/** A stream's initial receive window. Larger requests must be admitted (request-memory.ts). */
 export const STREAM_WINDOW_BYTES = 65_535;
 /**
- * Receive window of a connection. It is refunded on arrival, so it limits only what is in flight.
+ * A connection's receive window. It is replenished on receipt, so it only limits data in flight.
  */
 export const CONNECTION_WINDOW_BYTES: number = 8 * MIB;
 
-/** Compressed header block with all its CONTINUATIONs; a request of etcd's has about 200 bytes. */
+/** Limits an encoded header block, including CONTINUATIONs. A typical request has 200 bytes. */
 export const HEADER_BLOCK_BYTES_MAX: number = 32 * 1024;
 /** Limits the frames of a header block after the first (CVE-2024-27316: endless CONTINUATION). */
 export const CONTINUATION_FRAMES_MAX = 16;
-/** Decoded header list, SETTINGS_MAX_HEADER_LIST_SIZE: the token is the only large field. */
+/** SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field. */
 export const HEADER_LIST_BYTES_MAX: number = 32 * 1024;
 
 /**
@@ -81,73 +76,73 @@ export const HEADER_LIST_BYTES_MAX: number = 32 * 1024;
 export const RESET_BURST_MAX: number = CONNECTION_STREAMS_MAX;
 export const RESETS_PER_SECOND_MAX = 1000;
 /**
- * Limits the control frames per second without a response sent: floods of PING, SETTINGS, PRIORITY
- * …
+ * Limits control frames per second while no response is sent, against PING, SETTINGS and PRIORITY
+ * floods.
  */
 export const CONTROL_FRAMES_PER_SECOND_MAX = 10_000;
 /**
- * Limits the SETTINGS per second that enlarge the windows of all streams, because each visits up to
- * 65,536 streams that wait. A client that measures its link doubles them some eight times in all.
+ * Limits SETTINGS frames that enlarge all stream windows, because each can wake up to 65,536
+ * blocked streams. A client's bandwidth estimator doubles the window about eight times in total.
  */
 export const WINDOW_GROWTHS_PER_SECOND_MAX = 20;
-/** A smaller window update is as cheap for the peer as a PING and counts as one. */
+/** A smaller WINDOW_UPDATE counts toward the control frame limit, like a PING. */
 export const WINDOW_UPDATE_BYTES_FAIR = 1024;
 
-/** Queued responses of one connection: above this, new streams are refused. */
+/** New streams are refused while a connection has more response bytes queued than this. */
 export const QUEUED_BYTES_SOFT_MAX: number = 64 * MIB;
-/** What a queued response costs besides its bytes. */
+/** Estimated memory overhead of a queued response. */
 export const QUEUED_OVERHEAD_BYTES = 256;
 
-/** Size of one part: a quarter of a millisecond of reading, and a few writes. */
+/** Chunk size of a streamed response. Reading one takes about 0.25 ms. */
 export const LARGE_RESPONSE_PART_BYTES: number = 256 * 1024;
-/** Built in one turn before other requests are served: about half a millisecond. */
+/** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
 export const LARGE_RESPONSE_TURN_BYTES: number = 512 * 1024;
-/** A socket with a larger backlog gets no further part: it keeps a fast link busy. */
+/** A socket gets no more chunks while its backlog exceeds this, which saturates a fast link. */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /** Abort a response after the client has read nothing for this long. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 
-/** Large requests of one connection that may arrive at the same time: others wait. */
+/** Limits the total size of the large requests that one connection receives concurrently. */
 export const LARGE_REQUEST_BYTES_MAX: number = 64 * MIB;
-/** Abort a request message that has not grown for this long. */
+/** Abort a request message after receiving none of it for this long. */
 export const REQUEST_STALL_MS = 60_000;
 
-/** Limits connections that wait until the server is ready: as many as the kernel would queue. */
+/** Limits connections held until the server is ready. Matches the kernel's accept backlog. */
 export const WAITING_CONNECTIONS_MAX = 4096;
 
 /** Limits the time until the client's first bytes, and then until its SETTINGS. */
 export const PREFACE_TIMEOUT_MS = 20_000;
 export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 /**
- * Limits the connections whose TLS handshake has not begun; each has a socket and a few hundred
- * bytes. The thread does about a thousand handshakes per second, so a client at the end of this
- * queue waits one second.
+ * Limits connections waiting for their TLS handshake. Each costs a socket and a few hundred bytes.
+ * At about 1,000 handshakes per second, the last client in the queue waits one second.
  */
 export const HANDSHAKES_WAITING_MAX = 1024;
 /**
- * Limits the handshakes in progress, in which the server has answered and the client must continue.
- * Each takes 50 KiB, and OpenSSL works as soon as the client sends: if all clients did so at once,
- * other requests would wait for some 50 ms. When a flood evicts the oldest handshakes, clients
- * still have a tenth of a second to answer.
+ * Limits handshakes in which the server has responded and is waiting for the client. Each holds 50
+ * KiB, and OpenSSL runs as soon as the client replies, so simultaneous replies from all of them
+ * stall the thread for about 50 ms. When a flood evicts the oldest handshakes, clients still have
+ * 100 ms to reply.
  */
 export const HANDSHAKES_UNDER_WAY_MAX = 128;
 /**
- * Limits the thread's time for all handshakes while other requests are served, to one part in this
- * number. So a flood of connections costs at most a quarter of the thread.
+ * While requests are being served, handshakes get at most 1/N of the thread, so a connection flood
+ * costs at most 25%.
  */
 export const HANDSHAKES_SHARE_OF = 4;
 /** Limits the time until our SETTINGS are acknowledged; generous, as nothing depends on it. */
 export const SETTINGS_ACK_TIMEOUT_MS = 60_000;
-/** Close a connection when the kernel has taken none of its output for this long. */
+/** Close a connection when the kernel has accepted none of its output for this long. */
 export const WRITE_STALL_MS = 60_000;
 /**
- * After GOAWAY with an error, keep reading (and dropping) for this long, so that TCP delivers it.
+ * After a GOAWAY with an error, discard input for this long, so that a TCP reset does not destroy
+ * the GOAWAY before the client reads it.
  */
 export const LINGER_MS = 1000;
-/** Time between the two GOAWAYs of a drain when the client does not answer our PING. */
+/** Time between the two GOAWAYs of a graceful shutdown if the client ignores our PING. */
 export const DRAIN_PING_TIMEOUT_MS = 1000;
 
-/** Period of the server's one timer: deadlines and timeouts have this precision. */
+/** Period of the server's shared timer, and therefore the precision of deadlines and timeouts. */
 export const TICK_MS = 100;
-/** Rates are counted and stalls detected every this many ticks: once a second. */
+/** Ticks between sweeps, which refill rate limits and detect stalls once a second. */
 export const TICKS_PER_SWEEP = 10;

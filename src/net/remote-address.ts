@@ -2,12 +2,11 @@ import type { Socket } from "node:net";
 import type { Duplex } from "node:stream";
 import type { Certificate, TLSSocket } from "node:tls";
 
-/** Prefix of IPv4 addresses on a socket for both families. */
+/** Prefix of IPv4-mapped addresses on a dual-stack socket. */
 const MAPPED_PREFIX = "::ffff:";
 
 /**
- * Returns "127.0.0.1:50312", "[::1]:50312", "@" for a socket file, or "" when the client has gone
- * already.
+ * Returns "127.0.0.1:50312", "[::1]:50312", "@" for a Unix socket, or "" if already disconnected.
  */
 export function remoteAddressOf(socket: Socket): string {
   const { remoteAddress, remotePort } = socket;
@@ -18,8 +17,8 @@ export function remoteAddressOf(socket: Socket): string {
 }
 
 /**
- * Returns what a caller is known by when callers share something: its address, and for IPv6 the
- * network, because every machine has billions of addresses.
+ * Returns the key that groups clients for fair sharing: the IPv4 address, or the /64 prefix for
+ * IPv6, because a single host can use any address in its prefix.
  */
 export function networkOf(address = ""): string {
   if (!address.includes(":") || address.includes(".")) return address;
@@ -39,7 +38,7 @@ export function clientNameOf(socket: Duplex): string {
   return commonNameIn(getPeerCertificate.call(socket)?.subject);
 }
 
-/** Returns the common name in a subject, or "". If there are several, the last counts, as in Go. */
+/** Returns a subject's common name, or "". If there are several, the last wins, as in Go. */
 export function commonNameIn(subject: Certificate | undefined): string {
   const names: string | string[] | undefined = subject?.CN;
   return (Array.isArray(names) ? names.at(-1) : names) ?? "";

@@ -1,21 +1,21 @@
-// Received bytes that are not parsed yet. Reads of the socket are not copied while they are parsed
-// completely, so a caller may keep views into them. Only what spans several reads is assembled, in
-// memory that doubles: a byte is copied a few times at most, however small the packets are.
+// A buffer of received bytes that are not parsed yet. A socket read that is fully consumed is never
+// copied, so callers may keep views into it. Only data that spans reads is copied, into a buffer
+// that grows geometrically, so the cost stays linear however small the packets are.
 
-/** Extra room, because the last read of a large frame may contain the beginning of the next. */
+/** Extra capacity, because the last read of a large frame may include the start of the next. */
 const READ_BYTES = 64 * 1024;
 
 const nothing = new Uint8Array(0);
 
 export class UnreadBytes {
   bytes: Uint8Array = nothing;
-  /** The unread bytes begin here … */
+  /** Start offset of the unread bytes. */
   at = 0;
-  /** … and end here. */
+  /** End offset of the unread bytes, exclusive. */
   end = 0;
-  /** How many bytes the reader wants, if it knows; it only helps to allocate memory. */
+  /** Allocation hint: the size of the frame that the parser is waiting for, or 0. */
   wantedBytes = 0;
-  /** True when the memory is ours: no view reaches beyond `end`. */
+  /** True if we allocated `bytes`, so it is safe to write beyond `end`. */
   #isOwned = false;
 
   get available(): number {
@@ -41,7 +41,7 @@ export class UnreadBytes {
     this.wantedBytes = 0;
   }
 
-  /** Releases the memory of bytes that were read, unless others follow them. */
+  /** Drops the buffer if it has been fully consumed. */
   release(): void {
     if (this.at === this.end) this.append(nothing);
   }

@@ -1,6 +1,6 @@
-// A call that came as JSON: the API's view of it. Answers are encoded as for gRPC, then printed; a
-// large one part by part (messages.ts). Its account has the text of an unfinished request,
-// and the responses that are not written yet.
+// The server side of one JSON gateway call. Methods encode their responses as protobuf, as for
+// gRPC, and the gateway converts them to JSON, incrementally if they are large (messages.ts). The
+// partial request and the unwritten responses are charged to the call's memory account.
 
 import type { Account, Holder } from "../../io/shared-budget.ts";
 import type { ServiceMethod } from "../../wire/generated/services.ts";
@@ -56,8 +56,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   #large: LargeMessage | null = null;
 
   /**
-   * `onDone` is called once: with true when the method has ended the call itself, with false when
-   * the method must still learn of the end.
+   * `onDone` is called once, with true if the method ended the call and false if the method still
+   * has to be notified.
    */
   constructor(parts: {
     count: CallCount;
@@ -172,7 +172,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
     if (!this.#isDone) this.#fail(error, false);
   }
 
-  /** Ends the call because the client has gone: nothing can be sent any more. */
+  /** Ends the call after the client has disconnected. */
   drop(): void {
     this.#large?.close();
     this.#messages.close();
@@ -180,7 +180,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
     if (!this.#isDone) this.#finish(false, Code.Canceled);
   }
 
-  /** Breaks the connection, because others need the memory. */
+  /** Frees memory for `SharedBudget` by aborting the response. */
   giveUp(): void {
     this.drop();
     this.#output.abandon();
@@ -199,17 +199,16 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   }
 }
 
-// One request of the gateway, from its first byte to the end of the call: it turns JSON into
-// messages and passes them to the method. A method with one request takes only the first value. A
-// stream takes value after value, and a value that cannot be read ends the client's side of it, as
-// in etcd.
+// Parses a gateway request body into messages and passes them to the method. A method with a single
+// request takes only the first JSON value. A bidirectional stream takes a sequence of values, and a
+// malformed value half-closes it, as in etcd.
 //
 //   push(bytes) ─► JsonMessageReader ─► handle() or onMessage()
 //   end()       ─► the rest              onEnd()
 //
-// Text is read as it arrives, so no packet blocks the thread, however large the body is.
+// The body is parsed incrementally, so its size does not affect how long the thread is blocked.
 
-/** JSON is longer than its message: base64 by a third, escaped characters up to six times. */
+/** Allowed ratio of JSON size to message size. Base64 adds a third, and an escape takes 6 bytes. */
 const JSON_EXPANSION_MAX = 4;
 
 const nothing: Uint8Array = new Uint8Array(0);
@@ -224,18 +223,18 @@ export class GatewayRequest {
   readonly #limits: RequestLimits;
   readonly #reader: JsonMessageReader;
   /**
-   * True if a message goes to the method as soon as it is complete, before the request has ended.
+   * True if each message is delivered as soon as it is parsed, without waiting for the body to end.
    */
   readonly #isEager: boolean;
   #handler: { onCancel(): void } | null = null;
-  /** The single message, or the error in it, until the request has ended. */
+  /** The single message or its parse error, held until the body ends. */
   #result: Uint8Array | JsonError | undefined;
   /** Bytes of the body since the last message. */
   #textBytes = 0;
   #heldBytes = 0;
   #ignoresInput = false;
 
-  /** `isEager`: the first value counts as soon as it is complete, although more may come. */
+  /** `isEager` delivers the first value without waiting for the body to end. */
   constructor(parts: {
     call: GatewayCall;
     method: Method;
@@ -277,7 +276,9 @@ export class GatewayRequest {
     else this.#deliver(result);
   }
 
-  /** Handles the end of the call, and tells the method if it did not end the call itself. */
+  /**
+   * Handles the end of the call, and cancels the handler unless the method ended the call itself.
+   */
   onDone(byMethod: boolean): void {
     this.#stopListening();
     const handler = this.#handler;
@@ -299,7 +300,7 @@ export class GatewayRequest {
     if (this.#isEager && this.#reader.isIdle) this.#textBytes = 0;
   }
 
-  /** Some values, such as a number, end only with the text. */
+  /** Some values, such as a number, are complete only at the end of the input. */
   #readEnd(): void {
     try {
       if (this.#reader.finish()) this.#take(this.#reader.take());

@@ -1,11 +1,11 @@
-// JSON over HTTP/1.1 (and WebSocket) for clients without gRPC. Every path is one method, and one
-// generic mapping leads all of them to the MethodTable that gRPC serves.
+// The JSON gateway, over HTTP and WebSocket, for clients without gRPC. Each path maps to one method
+// in the same MethodTable that gRPC serves, and all paths share one generic transcoder.
 //
 //   POST /v3/kv/put ──► GatewayRequest ──► methods.get("/etcdserverpb.KV/Put")
 //                       JSON → protobuf         │ GatewayCall
 //   HttpOutput ◄──────── protobuf → JSON ◄──────┘
 //
-// Statuses, headers and texts are those of etcd's gateway. CORS and Host checks are in
+// Status codes, headers and error messages match etcd's grpc-gateway. CORS and Host checks are in
 // http1/web-requests.ts.
 
 import type { Logger } from "../../base/log.ts";
@@ -31,9 +31,7 @@ import {
 import type { GatewayResponses } from "./messages.ts";
 import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
 
-/**
- * etcd's gateway is a client of its own server, and reports the end of that connection like this.
- */
+/** etcd's gateway is a gRPC client of its own server, so it reports a shutdown with this error. */
 const serverStops: RpcError = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
 interface JsonGatewayOptions {
@@ -42,7 +40,7 @@ interface JsonGatewayOptions {
   readonly methods: MethodTable;
   readonly limits: Pick<Limits, "messageBytesMax">;
   readonly metrics: GrpcMetrics;
-  /** What clients make the server hold. */
+  /** The budget for memory held on behalf of clients. */
   readonly held: SharedBudget;
 }
 
@@ -68,7 +66,7 @@ export class JsonGateway {
     this.#limits = options.limits;
   }
 
-  /** Returns false for a path that is not its own. */
+  /** Returns false if the path does not belong to the gateway. */
   handle(exchange: HttpExchange): boolean {
     const path = gatewayPath(exchange.url);
     if (path === undefined) return false;
@@ -98,7 +96,7 @@ export class JsonGateway {
     return true;
   }
 
-  /** Fails all open calls, because the server stops. */
+  /** Fails all open calls during shutdown. */
   cut(): void {
     for (const call of this.#responses.calls) call.abort(serverStops);
   }
@@ -107,7 +105,7 @@ export class JsonGateway {
     return gatewayPath(url) !== undefined;
   }
 
-  /** Serves a WebSocket on a path of the gateway: a frame of text is a message. */
+  /** Serves a WebSocket on a gateway path. Each WebSocket message is one JSON message. */
   handleWebSocket(exchange: Http1Exchange): void {
     acceptWebSocket(exchange, this.#clock.jobs.clients, (webSocket) =>
       this.#talk(exchange, webSocket),
@@ -187,7 +185,7 @@ export class JsonGateway {
   }
 }
 
-/** Shorter timeouts fail at once: no method could answer in time. */
+/** Shorter timeouts fail immediately, because no method could respond in time. */
 const DEADLINE_MS_MIN = 0.01;
 
 /** Returns the path without query if it belongs to the gateway; /v3beta is its old name. */
@@ -210,7 +208,7 @@ function originOf({ origin, headers }: HttpExchange): ClientInfo {
   return info;
 }
 
-// The paths of the JSON gateway. Three methods of leases have an older path as well.
+// Gateway routes. Three lease methods also have a legacy path under /v3/kv/.
 
 const ROUTES: readonly (readonly [path: string, method: string])[] = [
   ["/v3/kv/range", Paths.KV.Range],

@@ -1,7 +1,7 @@
-// Writes the responses of a gateway call to an HTTP response, or to the frames of a WebSocket
-// (websocket.ts). A unary call has one response; a stream has messages, one JSON object each, and
-// an error is the last of them. Headers are sent with the first response, so that an error before
-// it still has its HTTP status.
+// Writes a gateway call's responses over HTTP. websocket.ts implements the same interface for
+// WebSockets. A unary call has one response. A stream has one JSON object per message, and an error
+// is sent as its last object. Headers are deferred until the first response, so that an early error
+// still gets its own HTTP status.
 
 import { type JsonStyle, quoteJson } from "../../wire/json/to-json.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -19,16 +19,16 @@ export interface GatewayOutput {
   responsePart(text: string, isLast: boolean): void;
   /** Sends an error instead of the response. */
   fail(error: RpcError): void;
-  /** Sends one message of a stream, whose JSON may come in pieces. */
+  /** Sends one message of a stream, whose JSON may be split into chunks. */
   message(json: readonly Uint8Array[]): void;
   /** Ends the stream with an error. */
   failStream(error: RpcError): void;
   end(): void;
-  /** Breaks the connection, because a response was begun that cannot be completed. */
+  /** Aborts a partially sent response that cannot be completed. */
   abandon(): void;
 }
 
-/** What surrounds the JSON of a stream's message. */
+/** The envelope around each message of a stream. */
 export const MESSAGE_BEGIN: Uint8Array = Buffer.from('{"result":');
 export const MESSAGE_END: Uint8Array = Buffer.from("}\n");
 
@@ -67,7 +67,7 @@ export class HttpOutput implements GatewayOutput {
     this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...more], body);
   }
 
-  /** Clients take a chunk of HTTP/1.1 for a message, so each message becomes one. */
+  /** Sends each message as exactly one HTTP/1.1 chunk, because clients parse chunks as messages. */
   message(json: readonly Uint8Array[]): void {
     this.#begin();
     this.#exchange.write([MESSAGE_BEGIN, ...json, MESSAGE_END]);
@@ -93,7 +93,7 @@ export class HttpOutput implements GatewayOutput {
   }
 }
 
-// Texts of the gateway: errors as JSON, their HTTP status, and the metadata in request headers.
+// Gateway formats: JSON errors, their HTTP status codes, and metadata in request headers.
 
 const STATUS_OF_CODE: Readonly<Record<Code, number>> = {
   [Code.OK]: 200,
@@ -131,7 +131,8 @@ export const notFound: RpcError = new RpcError(Code.NotFound, "Not Found");
 export const methodNotAllowed: RpcError = new RpcError(Code.Unimplemented, "Method Not Allowed");
 
 /**
- * Parses a Grpc-Timeout header into milliseconds; 0 means none. Texts and rules differ from gRPC's.
+ * Parses a Grpc-Timeout header into milliseconds; 0 means none. The syntax and the error message
+ * differ from gRPC's.
  */
 export function parseGatewayTimeout(text: string): number | RpcError {
   const match = /^([+-]?[0-9]+)([HMSmun])$/.exec(text);
@@ -140,8 +141,8 @@ export function parseGatewayTimeout(text: string): number | RpcError {
 }
 
 /**
- * Metadata by lower-case name: `Authorization` as it is, `Grpc-Metadata-X` as x, and other headers
- * as grpcgateway-x.
+ * Looks up metadata by lowercase name. `Authorization` maps to authorization, `Grpc-Metadata-X` to
+ * x, and any other header `X` to grpcgateway-x.
  */
 export function gatewayMetadata(headers: HttpHeaders, name: string): string | undefined {
   if (name === "authorization" && headers[name] !== undefined) return headers[name];

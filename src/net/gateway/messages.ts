@@ -1,6 +1,6 @@
-// Sends the messages of one stream in order. A large one is printed part by part, in turn with
-// other work, and messages that the method sends meanwhile are queued behind it. Its text is
-// collected and sent as one, because many clients take each chunk of HTTP/1.1 for a whole message.
+// Sends a gateway stream's messages in order. A large message is converted to JSON in time slices,
+// and later messages queue up after it. Its JSON is buffered and sent in one write, because many
+// clients parse each HTTP/1.1 chunk as a complete message.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -12,7 +12,7 @@ import type { RpcError } from "../../wire/status.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
-/** Maximum size of a message that is printed in one step. With small fields that takes 5 ms. */
+/** The largest message converted in one step, which takes 5 ms if its fields are small. */
 export const WHOLE_BYTES_MAX: number = 256 * 1024;
 
 export class GatewayMessages {
@@ -48,13 +48,13 @@ export class GatewayMessages {
     if (this.#large === null) this.#next();
   }
 
-  /** Runs `task` behind the messages that were sent before. */
+  /** Runs `task` after all previously queued messages have been sent. */
   afterwards(task: () => void): void {
     this.#waiting.push(task);
     if (this.#large === null) this.#next();
   }
 
-  /** Called when the client has gone. */
+  /** Called when the client disconnects. */
   close(): void {
     for (const one of this.#waiting) if (typeof one !== "function") this.#forget(one);
     this.#waiting.length = 0;
@@ -104,16 +104,15 @@ export class GatewayMessages {
   }
 }
 
-// Prints messages of the JSON gateway that are too large for one string. Each is printed part by
-// part, as its client reads it. All of them take turns (io/job-queue.ts), so that a hundred large
-// responses delay other requests no longer than one.
+// Converts a large message to JSON incrementally, as its client reads it. All conversions share one
+// job queue (io/job-queue.ts), so 100 large responses delay other requests no more than one does.
 //
-//   source ─ part ─► JsonMessagePrinter ─ text ─► GatewayOutput ─► client
-//      ▲──────────────── when there is room ────────────┘
+//   source ─ chunk ─► JsonMessagePrinter ─ text ─► GatewayOutput ─► client
+//      ▲──────────────── when drained ───────────────────┘
 
-/** Size of a part: printing it takes about a millisecond. */
+/** Input chunk size. Converting one chunk takes about 1 ms. */
 const PART_BYTES: number = 64 * 1024;
-/** Limits the text queued for one client; above it no further part is printed. */
+/** Backpressure: conversion pauses while more output than this is queued for the client. */
 const QUEUED_BYTES_MAX: number = 512 * 1024;
 
 interface CallInProgress {
@@ -123,12 +122,12 @@ interface CallInProgress {
 export interface GatewayResponses {
   readonly clock: Clock;
   readonly log: Logger;
-  /** What clients make the server hold. */
+  /** The budget for memory held on behalf of clients. */
   readonly held: SharedBudget;
   readonly calls: Set<CallInProgress>;
 }
 
-/** Takes a part of a message's text. */
+/** Receives a chunk of a message's JSON. */
 type PartWriter = (text: string, isLast: boolean) => void;
 
 export class LargeMessage implements ResponseStream {
@@ -157,14 +156,14 @@ export class LargeMessage implements ResponseStream {
     this.#watch();
   }
 
-  /** Breaks the connection, because the rest cannot be produced or the client does not read it. */
+  /** Aborts the response because its source failed or the client stopped reading. */
   abort(): void {
     if (this.#isOver) return;
     this.close();
     this.#output.abandon();
   }
 
-  /** Called when the client has gone or has received everything. */
+  /** Called when the client disconnects or the message is complete. */
   close(): void {
     if (this.#isOver) return;
     this.#isOver = true;
@@ -192,7 +191,9 @@ export class LargeMessage implements ResponseStream {
     else this.#output.whenDrained(QUEUED_BYTES_MAX, this.#takeTurn);
   };
 
-  /** Returns undefined if it cannot be printed: a value of 400 MB is too long for a string. */
+  /**
+   * Returns undefined on failure, such as a 400 MB value that exceeds the maximum string length.
+   */
   #textOf(part: Uint8Array): string | undefined {
     try {
       return this.#printer.push(part);
@@ -207,7 +208,7 @@ export class LargeMessage implements ResponseStream {
   readonly #takeTurn = (): void => this.#responses.clock.jobs.clients.take(this.#print);
 
   /**
-   * Aborts the response if the client stops reading, because it keeps a revision from compaction.
+   * Aborts the response if the client stops reading, because it pins a revision against compaction.
    */
   #watch(): void {
     const { clock } = this.#responses;
@@ -219,7 +220,7 @@ export class LargeMessage implements ResponseStream {
   }
 }
 
-/** A response that is in memory as a whole. */
+/** A `ResponseSource` for a response that is already fully in memory. */
 export class HeldResponse implements ResponseSource {
   readonly #pieces: readonly Uint8Array[];
   readonly #onClose: () => void;

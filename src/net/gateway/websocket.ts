@@ -1,8 +1,7 @@
-// The server's side of a WebSocket for the gateway: text in, text out. The protocol is that of the
-// package `ws`, which is loaded when the first client asks for a WebSocket.
+// WebSocket transport for the gateway, built on the `ws` package, which is loaded on first use.
 //
-// There are no extensions (a compressed message could grow a thousandfold), and no sub-protocol but
-// "Bearer", which carries a token, because browsers can set no header here.
+// Extensions are disabled, because a compressed message could expand a thousandfold. The only
+// subprotocol is "Bearer", which carries the auth token because browsers cannot set headers here.
 
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
@@ -16,23 +15,23 @@ import { DrainWatch } from "../http1/exchange.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
 import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./http-output.ts";
 
-/** Limits a message, which is one JSON value: four times the largest request, as for bodies. */
+/** Limits one JSON message to four times the largest request, as for HTTP bodies. */
 const MESSAGE_BYTES_MAX: number = 8 * 1024 * 1024;
-/** Limits the parts of a message: each costs memory of its own, however small it is. */
+/** Limits a message's fragments, because each has a fixed memory overhead. */
 const FRAGMENTS_MAX = 4096;
-/** Limits the packets of a frame, for the same reason: 2 MiB arrive in 1,500 of the usual size. */
+/** Limits a frame's socket reads, for the same reason. 2 MiB take about 1,500 typical packets. */
 const PACKETS_MAX = 4096;
 
-/** What is read in one step: a text may have millions of JSON values. */
+/** Bytes parsed per step, because one message may contain millions of JSON values. */
 const PART_BYTES = 16 * 1024;
 
 const CLOSE_NORMAL = 1000;
 const LINE_END: Uint8Array = Uint8Array.of(10);
 
 interface WebSocketSink {
-  /** A part of a message. */
+  /** Receives a chunk of a message. */
   onText(bytes: Uint8Array): void;
-  /** The client has gone or broke the protocol. */
+  /** The client disconnected or violated the protocol. */
   onClose(): void;
 }
 
@@ -44,7 +43,7 @@ async function load(): Promise<WebSocketServer> {
     noServer: true,
     clientTracking: false,
     perMessageDeflate: false,
-    // Each message has a turn of its own: a packet may have ten thousand.
+    // Yield between messages, because one socket read may contain 10,000 of them.
     allowSynchronousEvents: false,
     maxPayload: MESSAGE_BYTES_MAX,
     maxFragments: FRAGMENTS_MAX,
@@ -53,7 +52,7 @@ async function load(): Promise<WebSocketServer> {
   });
 }
 
-/** Answers the handshake in a turn of `queue`, and calls `accepted` unless it was refused. */
+/** Completes the handshake in `queue`, and calls `accepted` if it succeeds. */
 export function acceptWebSocket(
   exchange: Http1Exchange,
   queue: JobQueue,
@@ -66,8 +65,7 @@ export function acceptWebSocket(
     const { method, headers } = exchange;
     const request = { method, headers } as unknown as IncomingMessage;
     server.handleUpgrade(request, socket, head, (webSocket) => {
-      // Close a connection whose client has read nothing for this long, as for all other
-      // connections.
+      // Apply the same write stall timeout as for other connections.
       socket.setTimeout(WRITE_STALL_MS, () => {
         if (webSocket.bufferedAmount > 0) webSocket.terminate();
       });
@@ -90,7 +88,7 @@ export function acceptWebSocket(
     .catch(fail);
 }
 
-/** The token in "Sec-WebSocket-Protocol: Bearer, <token>", as an Authorization header has it. */
+/** Converts "Sec-WebSocket-Protocol: Bearer, <token>" to an Authorization header value. */
 export function bearerOf(protocol: string | undefined): string | undefined {
   const prefix = "Bearer,";
   if (protocol?.startsWith(prefix) !== true) return undefined;
@@ -102,7 +100,7 @@ export class WebSocketOutput implements GatewayOutput {
   readonly #socket: Duplex;
   readonly #drain: DrainWatch;
   #account: Account | null = null;
-  /** What the account contains of the output. */
+  /** Output bytes currently charged to the account. */
   #chargedBytes = 0;
 
   constructor(webSocket: WebSocket, socket: Duplex) {
@@ -118,8 +116,8 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   /**
-   * `account` pays for the output that the client has not read, and for messages until they are
-   * read, in turns of `queue`.
+   * Starts passing messages to `sink`, in time slices of `queue`. Unparsed input and unsent output
+   * are charged to `account`.
    */
   listen(sink: WebSocketSink, account: Account, queue: JobQueue, peer: Peer): void {
     this.#account = account;
@@ -187,7 +185,7 @@ export class WebSocketOutput implements GatewayOutput {
 
   end(): void {
     this.#webSocket.close(CLOSE_NORMAL);
-    // Nothing follows: the client need not answer for the connection to end.
+    // Close the socket without waiting for the client's close frame.
     this.#socket.end();
   }
 

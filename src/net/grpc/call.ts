@@ -1,8 +1,8 @@
-// One gRPC call: the API's view of a stream, unary or bidirectional. The request of a unary call is
-// usually one whole DATA frame, which goes to the handler as a view, without a MessageReader.
+// The server side of one gRPC call, unary or streaming. A unary request usually arrives in a single
+// DATA frame, and is then passed to the handler as a view, without a MessageReader or a copy.
 //
 //   waiting ── request message ──► running ── send, end, fail ──► done
-//      └──────────── cancelled, deadline, connection lost ──────────▲
+//      └──────────── canceled, deadline, connection lost ───────────▲
 
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
@@ -40,7 +40,7 @@ export interface Route {
   readonly method: Method;
 }
 
-/** What all calls of a server share. */
+/** State shared by all calls of a server. */
 export interface GrpcCallContext {
   readonly metrics: GrpcMetrics;
   readonly messageBytesMax: number;
@@ -59,12 +59,12 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   readonly #authority: HeaderField | null;
   readonly #isGzip: boolean;
   #reader: MessageReader | null = null;
-  /** The handler of a stream; null for unary calls and before the method was called. */
+  /** The streaming handler; null for unary calls and until the method is invoked. */
   #handler: { onCancel(): void } | null = null;
   #hasRequest = false;
   #isDone = false;
   #reservedBytes = 0;
-  /** The decompressed size of the messages that ended in the present frame. */
+  /** Total decompressed size of the messages completed by the current frame. */
   #inflatedBytes = 0;
   /** Set only when call durations are measured. */
   #beganMs = 0;
@@ -87,13 +87,13 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     if (context.metrics.handlingSeconds !== null) this.#beganMs = stream.owner.nowMs();
   }
 
-  /** Calls the handler of a bidirectional stream, before any message. */
+  /** Invokes the handler of a bidirectional stream before the first message arrives. */
   open(): void {
     const method = this.#route.method;
     if (method.kind === "bidi-stream") this.#handler = method.open(this);
   }
 
-  // ── the API's side ──
+  // ── Called by the API layer ──
 
   get transport(): "grpc" {
     return "grpc";
@@ -168,7 +168,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     return { abort: abandon };
   }
 
-  /** Counts the response of a unary call. */
+  /** Records the metrics for a successful unary response. */
   #answered(sizeBytes: number): void {
     this.#countMessage(sizeBytes);
     this.#countCall(Code.OK);
@@ -214,7 +214,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#stream.charge(bytes);
   }
 
-  // ── the stream's side ──
+  // ── Called by the HTTP/2 stream ──
 
   onData(bytes: Uint8Array, start: number, end: number): void {
     if (this.#isDone) return;
@@ -244,7 +244,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   onDeadline(): void {
-    // The call is answered, but the client's window has not let all of it through.
+    // The response is complete but still blocked by the client's flow-control window.
     if (this.#isDone) this.#stream.reset(ErrorCode.Cancel);
     else this.#giveUp(deadlineExceeded);
   }
@@ -271,7 +271,8 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       this.#giveUp(compressedWithoutEncoding);
       return;
     }
-    // The limit is for all messages of a frame: eight of 2 MiB each take only 16 KiB.
+    // The limit applies to all messages of a frame together, because a 16 KiB frame can hold eight
+    // compressed messages of 2 MiB each.
     const max = this.#context.messageBytesMax;
     const maxOutputLength = Math.max(1, max - this.#inflatedBytes);
     let message: Uint8Array;
@@ -291,7 +292,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#deliver(message, 0, message.length);
   }
 
-  // ── helpers ──
+  // ── Helpers ──
 
   #deliver(bytes: Uint8Array, start: number, end: number): void {
     const { metrics } = this.#context;
@@ -311,7 +312,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     }
   }
 
-  /** Ends the call from this side. The handler sees it as cancelled. */
+  /** Fails the call from the transport side. The handler sees a cancellation. */
   #giveUp(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
@@ -352,13 +353,13 @@ function prefixOf(sizeBytes: number): Uint8Array {
   return prefix;
 }
 
-// Assembles the messages of a stream that did not arrive as one whole DATA frame:
+// Reassembles gRPC messages that do not map one-to-one to DATA frames:
 //
 //   | compressed? 1 | length 4 | message … | compressed? | length | …
 //
-// Whole messages inside a frame are passed on as views. A partial message gets a buffer that grows
-// with it: a client that announces 2 MB and sends one byte makes us hold some bytes. A large one
-// waits until the connection lets it in (request-memory.ts). Until then the window stays closed.
+// Complete messages within a frame are passed on as views. A partial message's buffer grows as data
+// arrives, so a client that declares 2 MB and sends one byte costs little memory. A large message
+// gets no more flow-control window until it is admitted (request-memory.ts).
 
 interface MessageSink {
   /** The bytes are valid only during the call. */
@@ -367,7 +368,7 @@ interface MessageSink {
 }
 
 const nothing = new Uint8Array(0);
-/** A buffer has this many times the bytes that have arrived, so that few bytes are copied again. */
+/** The buffer grows to this multiple of the bytes received, to keep recopying cheap. */
 const GROWTH = 4;
 const BUFFER_BYTES_MIN = 1024;
 
@@ -389,7 +390,7 @@ class MessageReader implements PartialMessage {
     this.#messageBytesMax = messageBytesMax;
   }
 
-  /** True when a message has arrived in part. */
+  /** True while a message is partially received. */
   get isInside(): boolean {
     return this.#prefixBytes > 0;
   }
@@ -402,12 +403,12 @@ class MessageReader implements PartialMessage {
     }
     if (this.#isOver) return;
     const missingBytes = this.wantedBytes - this.receivedBytes;
-    // Within a message open the window just enough for it, between messages completely.
+    // Between messages, restore the full window. Within a message, grant only what it needs.
     if (this.#prefixBytes < MESSAGE_PREFIX_BYTES) this.#stream.topUpWindow();
     else if (this.#isAdmitted) this.#stream.ensureWindow(missingBytes);
   }
 
-  /** Releases the memory, because the stream is over. */
+  /** Releases the buffer when the stream closes. */
   drop(): void {
     this.#isOver = true;
     this.#stream.owner.requestMemory.end(this);

@@ -1,11 +1,10 @@
-// One gRPC call of a client over an HTTP/2 stream: reads the messages and the status.
+// The client side of one gRPC call: reads the messages and the status from an HTTP/2 stream.
 //
-//   send ─► [0|length|message]…  ─► END_STREAM        (a unary call ends at once)
+//   send ─► [0|length|message]…  ─► END_STREAM        (immediately for a unary call)
 //   :status, content-type ─► [0|length|message]… ─► grpc-status, grpc-message   (trailers)
 //
-// A call settles once: with its last message and status OK, or with an error. Clients decide by
-// the error whether they may call again, so it matters whether the server can have seen the call:
-// `Unprocessed` says that it certainly has not.
+// A call settles exactly once, with status OK or with an error. Whether a retry is safe depends on
+// whether the server may have seen the call. `Unprocessed` guarantees that it has not.
 
 import { readUint32 } from "../../base/big-endian.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
@@ -25,33 +24,33 @@ export interface CallOptions {
   readonly metadata?: Readonly<Record<string, string>> | undefined;
   readonly timeoutMs?: number | undefined;
   readonly signal?: AbortSignal | undefined;
-  /** Contains the call until it ends, so that others can see it and end it. */
+  /** The call is registered in this set while it is open, so that its owner can abort it. */
   readonly openCalls?: Set<OpenCall> | undefined;
   /** See `OpenCall`. */
   readonly isMovable?: boolean | undefined;
 }
 
 export interface OpenCall {
-  /** True if the call may be made again at another member, whatever has become of this one. */
+  /** True if the call is safe to retry on another member, whatever its outcome on this one. */
   readonly isMovable: boolean;
-  /** Ends the call with this error. */
+  /** Aborts the call with this error. */
   abandon(error: RpcError): void;
 }
 
 /** A call with any number of messages in both directions. */
 export interface ClientStream {
   send(message: Uint8Array): void;
-  /** Ends the client's side of the stream. */
+  /** Half-closes the stream. */
   end(): void;
   cancel(): void;
   /** Returns the next message, or undefined after the last. @throws RpcError | Unprocessed */
   next(): Promise<Uint8Array | undefined>;
 }
 
-/** Limits the unread messages; above it the stream is paused and the server has to wait. */
+/** Backpressure: the stream is paused while this many messages are unread. */
 const QUEUED_MESSAGES_MAX = 64;
 
-/** The server counts the deadline as well and may reset the stream this much earlier. */
+/** The server enforces the deadline too, and may reset the stream up to this many ms early. */
 const DEADLINE_MARGIN_MS = 20;
 
 const codeOfHttpStatus: Readonly<Record<number, Code>> = {
@@ -81,7 +80,7 @@ function decodeMessage(text: string): string {
   }
 }
 
-/** The status of a call that went well. */
+/** The status of a successful call. */
 const OK = new RpcError(Code.OK, "");
 
 /** Returns the status in the headers, or undefined when they have none. */
@@ -93,7 +92,7 @@ function statusOf({ grpcStatus, grpcMessage = "" }: ResponseHead): RpcError | un
   return new RpcError((known ? code : Code.Unknown) as Code, decodeMessage(grpcMessage));
 }
 
-/** gRPC writes a timeout with eight digits; a longer one means no limit. */
+/** grpc-timeout has at most eight digits. A longer timeout is treated as unlimited. */
 const TIMEOUT_MS_MAX = 99_999_999;
 
 export function timeoutHeader(timeoutMs: number): string | undefined {
@@ -130,7 +129,8 @@ class Deframer {
     this.#bytes += chunk.length;
     while (this.#bytes >= this.#wanted) {
       const all = this.#parts.length === 1 ? this.#parts[0]! : Buffer.concat(this.#parts);
-      // Not subarray(): the fields of the message are views, and those of a Buffer take longer.
+      // Avoid subarray(), because decoded fields are views and views of a Buffer are slower to
+      // create.
       const piece = new Uint8Array(all.buffer, all.byteOffset, this.#wanted);
       this.#parts = all.length > this.#wanted ? [all.subarray(this.#wanted)] : [];
       this.#bytes = all.length - this.#wanted;
@@ -162,7 +162,7 @@ class Deframer {
   }
 }
 
-/** Returns why the connection is going down; asked when a stream ends without a status. */
+/** Returns why the connection was lost. Called when a stream closes without a status. */
 type LostReason = () => string;
 
 export class Http2Call implements ClientStream, ResponseSink, OpenCall {
@@ -269,7 +269,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       return;
     }
     this.#answered = true;
-    // An error may come without a body: its status is then in the only block of headers.
+    // In a trailers-only response, the first header block carries the status.
     this.#status = status;
     if (status !== undefined) return;
     const http = Number(head.status);
@@ -350,7 +350,7 @@ const TOO_MANY_RESPONSES = new RpcError(
     "but received another message",
 );
 
-/** Returns the error of a message above the limit. */
+/** Returns an error if the message exceeds the send limit. */
 export function tooLarge(
   { length }: Uint8Array,
   { sendBytesMax = SEND_BYTES_MAX }: CallLimits,

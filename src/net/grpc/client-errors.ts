@@ -1,4 +1,4 @@
-// The errors that clients raise themselves, without a response from a server.
+// Errors that originate in the client rather than in a server response.
 
 import { Code, RpcError } from "../../wire/status.ts";
 
@@ -10,7 +10,7 @@ export class Unprocessed {
   }
 }
 
-/** The client's deadline has passed; whether the server has acted is unknown. */
+/** The client's deadline has passed. The server may or may not have applied the request. */
 export const CONTEXT_DEADLINE_EXCEEDED: RpcError = new RpcError(
   Code.DeadlineExceeded,
   "context deadline exceeded",
@@ -28,5 +28,7 @@ export const NO_AVAILABLE_ENDPOINTS: RpcError = new RpcError(
   "etcdclient: no available endpoints",
 );
 
-/** No member was reachable before the connect timeout, so none has the request. Never retried. */
+/**
+ * No member was reachable within the connect timeout, so the request was not sent. Never retried.
+ */
 export class Unreachable extends RpcError {}

@@ -1,6 +1,5 @@
-// TLS of a client: its certificate, and the authorities that it trusts. The options have the names
-// of Node's `tls.connect`. An option that is a function is called for every connection, so that
-// certificates can be replaced while the program runs.
+// Client-side TLS: the client certificate and the trusted CAs. An option given as a function is
+// evaluated for every connection, so certificates can be rotated without a restart.
 
 import type { Socket } from "node:net";
 import type { SecureContext } from "node:tls";
@@ -15,23 +14,23 @@ export type PemText = string | Uint8Array;
 /** PEM text, or a function that reads it. */
 export type Pem = PemText | (() => PemText | undefined);
 
-/** TLS for connections to members, with the names of Node's `tls.connect`. */
+/** TLS options for connections to members, named as in Node's `tls.connect`. */
 export interface ClientTls {
-  /** The authorities to trust, instead of those that come with Node. */
+  /** The CAs to trust instead of Node's bundled CAs. */
   readonly ca?: Pem | undefined;
-  /** The client's certificate, for servers that ask for one. */
+  /** The client certificate, for servers that require one. */
   readonly cert?: Pem | undefined;
-  /** The key of `cert`. */
+  /** The private key for `cert`. */
   readonly key?: Pem | undefined;
-  /** The name that the servers' certificate must have, when it is not the endpoint's host. */
+  /** The name to verify in the server's certificate. Default: the endpoint's host. */
   readonly servername?: string | undefined;
-  /** False accepts any certificate: for tests only. */
+  /** Set to false to skip certificate verification. Insecure; use only in tests. */
   readonly rejectUnauthorized?: boolean | undefined;
 }
 
 type Target = { readonly host: string; readonly port: number } | { readonly path: string };
 
-/** The last connection. */
+/** State carried over from the previous connection, for session resumption. */
 interface Last {
   readonly context: SecureContext;
   session: Buffer | undefined;
@@ -39,7 +38,7 @@ interface Last {
   certificateEnd: string;
 }
 
-/** Makes the connections to one server, and resumes the last session where nothing has changed. */
+/** Dials one server, resuming the previous TLS session unless the credentials have changed. */
 export class TlsDialer {
   readonly #tls: ClientTls;
   #last: Last | undefined;
@@ -48,10 +47,10 @@ export class TlsDialer {
     this.#tls = tls;
   }
 
-  /** Returns Go's text for an error of TLS. */
+  /** Translates a TLS error into Go's wording. */
   readonly errorText: (error: Error) => string | undefined = tlsErrorText;
 
-  /** @throws what `readFileSync` throws, and Error for a file without a certificate */
+  /** @throws Error if a file is unreadable or contains no certificate */
   connect(target: Target): Socket {
     const { servername, rejectUnauthorized = true } = this.#tls;
     const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
@@ -61,7 +60,7 @@ export class TlsDialer {
     }
     const last = this.#last;
     const expired = (): string | null => expiryFault(last.certificateEnd, Date.now());
-    // OpenSSL would resume the session all the same.
+    // OpenSSL would resume the session even though the certificate has expired.
     if (expired() !== null) last.session = undefined;
     const socket = nodeTls().connect({
       ...("host" in target ? tcpOptions(target.host, target.port) : target),
@@ -78,7 +77,7 @@ export class TlsDialer {
         return fault === null ? undefined : new Error(unverified(fault));
       },
     });
-    // Node discards an expired certificate together with the connection, so look at it before.
+    // Record the expiry now, because Node discards an expired certificate with the connection.
     socket.prependListener("secure", () => {
       // A resumed session has no certificate of its own.
       last.certificateEnd = socket.getPeerCertificate()?.valid_to ?? last.certificateEnd;
@@ -106,12 +105,12 @@ interface Made {
   readonly context: SecureContext;
 }
 
-/** All connections of a client share one: the system's authorities take 0.1 s to parse. */
+/** A client's connections share one context, because parsing the system CAs takes 100 ms. */
 const made = new WeakMap<ClientTls, Made>();
 
 /**
- * Returns the same context until one of the texts has changed.
- * @throws what `readFileSync` throws, and Error for a file without a certificate
+ * Returns a cached context, which is rebuilt when the CA, certificate or key changes.
+ * @throws Error if a file is unreadable or contains no certificate
  */
 export function contextOf(tls: ClientTls): SecureContext {
   const texts = [tls.ca, tls.cert, tls.key].map(read);
@@ -119,7 +118,7 @@ export function contextOf(tls: ClientTls): SecureContext {
   if (last?.texts.every((text, at) => isEqual(text, texts[at])) === true) return last.context;
   const [ca, cert, key] = texts;
   const options = {
-    // As in Go, each certificate of the bundle is trusted, also one that another authority signed.
+    // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
     ...(ca === undefined ? {} : { ca }),
     ...(cert === undefined ? {} : { cert }),

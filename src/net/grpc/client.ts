@@ -3,13 +3,13 @@
 //            connect()                 first SETTINGS
 //   idle ─────────────► connecting ───────────────────► ready
 //    ▲                    │    ▲                          │
-//    │ close()      fails │    │ after a growing pause    │ lost, or GOAWAY
+//    │ close()      fails │    │ exponential backoff      │ lost, or GOAWAY
 //    └── closed           └────┴──────────────────────────┘
 //
 // An exhausted connection (see `ClientSession`) is replaced while its open calls continue.
 //
-// The connection is ready when the server has spoken HTTP/2, so a plain connection to a TLS port
-// (or the other way round) never counts. `onChange` is called after every change of the state.
+// A connection becomes ready only once the server has spoken HTTP/2, so a plaintext connection to a
+// TLS port, or the reverse, is never used. `onChange` listeners run after every state change.
 
 import { connect as connectSocket, type Socket } from "node:net";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -31,41 +31,40 @@ export interface ChannelOptions extends CallLimits {
   readonly address: Address;
   /** The `:authority` of the calls. */
   readonly authority: string;
-  /** Without it, connections are plaintext. */
+  /** Omit for plaintext connections. */
   readonly tls?: ClientTls | undefined;
-  /** After how long without a ping a server with open calls gets one. 0: never. */
+  /** Interval between keepalive pings while calls are open. 0 disables them. */
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
-  /** Eight bytes for a ping that leaves with the first bytes of each connection. */
+  /** The 8-byte payload of a PING to send with each connection's preface. */
   readonly greeting?: Uint8Array | undefined;
-  /** Receives one sentence for each event of the connection. */
+  /** Receives a debug message for each connection event. */
   readonly trace?: ((event: string) => void) | undefined;
 }
 
 export type ChannelState = "idle" | "connecting" | "ready" | "failed" | "closed";
 
-/** The socket of a connection, which knows the addresses of both ends. */
+/** The local and remote addresses of a connection. */
 export type Peer = Pick<Socket, "localAddress" | "localPort" | "remoteAddress" | "remotePort">;
 
-/** What a client needs from a connection. `Channel` implements it; tests have their own. */
+/** What a client needs from a connection. Implemented by `Channel` and by test fakes. */
 export interface Connection {
   readonly state: ChannelState;
   /** Why the last attempt failed, or "". */
   readonly lastError: string;
   /** Undefined unless ready. */
   readonly peer: Peer | undefined;
-  /** Grows while data moves on the connection: see `ClientSession.progress`. */
+  /** Increases while data is being transferred; see `ClientSession.progress`. */
   readonly progress?: number;
   connect(): void;
   onChange(listener: () => void): void;
-  /** While a call waits, an attempt to connect keeps the process alive. */
+  /** While `isWaiting`, reconnect attempts keep the process alive. */
   hold?(isWaiting: boolean): void;
   /**
-   * Connects again, as the member behind this connection is of no use. Calls that are open have
-   * `graceMs` to end.
+   * Replaces the connection because its member is unhealthy. Open calls get `graceMs` to finish.
    */
   renew?(reason: string, graceMs: number): void;
-  /** Ends the calls of the connection before `renew`, unless it has come to life again. */
+  /** Aborts the calls on the connection that `renew` replaced, unless it has recovered. */
   endRenewed?(): void;
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array>;
   stream(path: string, options: CallOptions): ClientStream;
@@ -77,18 +76,18 @@ const KEEPALIVE_TIMEOUT_MS = 6_000;
 /** Servers close connections that ping more often; grpc-go has the same minimum. */
 const KEEPALIVE_TIME_MIN_MS = 10_000;
 
-/** Limits the time for a new connection, so that a silent host does not block for minutes. */
+/** Bounds a connection attempt, so that an unresponsive host does not block for minutes. */
 const CONNECT_TIMEOUT_MS = 20_000;
 
 /**
- * Pause between attempts: short at first, because members restart within seconds. The longest one
- * limits how long a client stays away after an outage.
+ * Exponential backoff for reconnects. It starts short because members restart within seconds, and
+ * the cap bounds how long a client takes to recover after an outage.
  */
 const RECONNECT_FIRST_MS = 100;
 const RECONNECT_FACTOR = 1.6;
 const RECONNECT_MAX_MS = 1_000;
 
-/** Go's words before an error between the handshake and the server's first frame. */
+/** Go's prefix for errors between the handshake and the server's first frame. */
 const NO_PREFACE = "error reading server preface: ";
 
 export class Channel implements Connection {
@@ -97,15 +96,15 @@ export class Channel implements Connection {
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
   #session: ClientSession | undefined;
-  /** Connections that take no new calls, but have some that may end. */
+  /** Connections that accept no new calls but still have calls in flight. */
   readonly #leaving = new Set<ClientSession>();
-  /** The last of them that `renew` has replaced, until it answers a ping. */
+  /** The connection most recently replaced by `renew`, until it acknowledges a ping. */
   #renewed: ClientSession | undefined;
   #socket: Socket | undefined;
   #lastError = "";
   #pauseMs = RECONNECT_FIRST_MS;
   #pause: NodeJS.Timeout | undefined;
-  /** Ends an attempt to connect. */
+  /** Times out the current connection attempt. */
   #deadline: NodeJS.Timeout | undefined;
   #keepalive: NodeJS.Timeout | undefined;
   #isHeld = false;
@@ -260,8 +259,8 @@ export class Channel implements Connection {
   }
 
   #watchErrors(session: ClientSession, socket: Socket, address: ReachableAddress): void {
-    // Errors after the handshake get Go's texts, too: a TLS 1.3 server checks the client's
-    // certificate only after the client has finished its handshake.
+    // Translate errors after the handshake too, because a TLS 1.3 server verifies the client
+    // certificate only after the client considers the handshake complete.
     let before = "";
     socket.once(this.#dialer ? "secureConnect" : "connect", () => {
       before = NO_PREFACE;
@@ -273,7 +272,7 @@ export class Channel implements Connection {
     );
     socket.on("close", () => {
       fail("EOF");
-      // After GOAWAY the session is no longer ours, but its last calls must still end.
+      // After a GOAWAY the session is no longer current, but its remaining calls must still fail.
       session.destroy();
       this.#leaving.delete(session);
     });
@@ -298,8 +297,7 @@ export class Channel implements Connection {
     this.#options.trace?.(`${this.#options.authority}: ${reason}`);
     const wasReady = this.#state === "ready";
     this.#change("failed");
-    // Reconnect at once after a working connection; the pause is for addresses that fail
-    // repeatedly.
+    // Reconnect immediately if the connection was working. Back off only on repeated failures.
     this.#pause = setTimeout(() => this.#attempt(), wasReady ? 0 : this.#pauseMs);
     if (!this.#isHeld) this.#pause.unref();
     this.#pauseMs = Math.min(RECONNECT_MAX_MS, this.#pauseMs * RECONNECT_FACTOR);
@@ -339,13 +337,13 @@ export class Channel implements Connection {
   }
 }
 
-// The address of a server, and why connecting failed, in the words of Go's dialer and TLS:
-// operators search their logs for them.
+// Server addresses and dial errors. The errors use the wording of Go's net and crypto/tls packages,
+// because operators search their logs for it.
 
 export type Address =
   | { readonly kind: "tcp"; readonly host: string; readonly port: number }
   | { readonly kind: "unix"; readonly path: string }
-  /** An address that cannot be connected to; every attempt fails with `reason`. */
+  /** An invalid address. Every attempt fails with `reason`. */
   | { readonly kind: "bad"; readonly reason: string };
 
 type ReachableAddress = Exclude<Address, { kind: "bad" }>;
@@ -361,8 +359,8 @@ const systemErrors: Readonly<Record<string, string>> = {
 };
 
 /**
- * `isConnecting`: no connection was made yet, with TLS none that is secured. `tlsErrorText` returns
- * the text of an error of TLS.
+ * Translates a socket error into Go's wording. `isConnecting` is true until the connection is
+ * established, including its TLS handshake.
  */
 export function dialErrorText(
   error: Error,

@@ -1,12 +1,12 @@
-// Counters of calls for Prometheus: grpc_server_{started,handled,msg_received,msg_sent}_total. They
-// are plain arrays by method; `api/metrics/metrics` names them.
+// Prometheus counters for calls: grpc_server_{started,handled,msg_received,msg_sent}_total. They
+// are plain arrays indexed by method; `api/metrics/metrics` exports them under those names.
 
 import { Counter, Family, Histogram } from "../../base/metrics.ts";
 import type { MethodTable } from "../../wire/rpc.ts";
 import type { Code } from "../../wire/status.ts";
 
 export const CODE_COUNT = 17;
-/** Seconds: the default buckets of a Go server. */
+/** In seconds. The default buckets of Go's Prometheus client. */
 const HANDLING_BOUNDS = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10];
 
 interface MethodName {
@@ -61,7 +61,7 @@ export class GrpcMetrics {
   }
 }
 
-/** Counts one call that did not arrive as gRPC, because dashboards should include it. */
+/** Records a gateway call in the gRPC metrics, so that dashboards include it. */
 export class CallCount {
   readonly #metrics: GrpcMetrics;
   readonly #place: number;

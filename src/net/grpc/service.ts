@@ -1,5 +1,5 @@
-// Turns a request's headers into a call: finds the method and rejects malformed requests. The order
-// of the checks and the texts are grpc-go's.
+// Turns request headers into a gRPC call: routes to the method and rejects malformed requests. The
+// order of the checks and the error messages match grpc-go.
 
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -41,7 +41,7 @@ export class GrpcService {
     this.#context = { metrics, messageBytesMax };
   }
 
-  /** Reports whether the request is gRPC, or may have been before its header list was cut. */
+  /** Reports whether the request is gRPC. A truncated header list is assumed to be. */
   isGrpc(head: RequestHead): boolean {
     const contentType = head.contentType;
     if (head.isTooLarge || contentType === null) return head.isTooLarge;
@@ -62,9 +62,7 @@ export class GrpcService {
     return answer(stream, 415, new RpcError(Code.InvalidArgument, text));
   }
 
-  /**
-   * Refuses a gRPC call on a port that serves HTTP only. Clients may retry it on another endpoint.
-   */
+  /** Rejects a gRPC call on an HTTP-only port. Clients may retry it on another endpoint. */
   refuseHere(stream: Http2Stream): StreamSink {
     return answer(stream, 200, httpOnly);
   }
@@ -113,7 +111,7 @@ const httpOnly = new RpcError(
   "this address serves HTTP only, not gRPC: see --listen-client-urls",
 );
 
-/** Answers a stream for which there is no call. */
+/** Sends a trailers-only error response without creating a call. */
 function answer(stream: Http2Stream, httpStatus: number, error: RpcError): StreamSink {
   const fields = [
     [":status", String(httpStatus)],

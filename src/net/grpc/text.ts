@@ -1,5 +1,5 @@
-// Small texts of the gRPC protocol: timeouts, messages, and grpc-go's sentences for malformed
-// calls. Clients show these to people, and some compare them.
+// gRPC's text formats: timeouts, status messages, and grpc-go's errors for malformed calls. The
+// wording must match, because some clients compare it.
 
 import type { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -79,7 +79,7 @@ export function unknownEncoding(encoding: string): RpcError {
   );
 }
 
-/** For a request that a method cannot decode. */
+/** The error for a request message that fails to decode. */
 export function unreadableRequest({ message }: ProtoError): RpcError {
   return new RpcError(Code.Internal, `grpc: error unmarshalling request: ${message}`);
 }
@@ -115,7 +115,7 @@ export const deadlineExceeded: RpcError = new RpcError(
   "context deadline exceeded",
 );
 
-/** Our own error: etcd has no such limit. */
+/** Specific to Quorate. etcd has no such timeout. */
 export const requestStalled: RpcError = new RpcError(
   Code.Canceled,
   "grpc: the request message did not arrive in time",

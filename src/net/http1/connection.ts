@@ -1,10 +1,10 @@
-// One connection of HTTP/1.1. Requests are handled one by one, each in a turn of its own: the next
-// head is read when the response before it has left.
+// One HTTP/1.1 connection. Requests are handled sequentially: the next request head is parsed only
+// after the previous response has been written.
 //
 //   socket ─► HttpReader ─► Http1Exchange ─► serve() ─► response ─► socket ─► next request
 //
-// Meanwhile at most PIPELINED_BYTES_MAX of further requests are read, so that the end of the
-// connection is noticed. The response has the headers of Go's net/http, in its order.
+// In the meantime, up to MAX_PIPELINED_BYTES of further input is buffered, so that a disconnect is
+// still detected. Responses have the same headers, in the same order, as Go's net/http.
 
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
@@ -31,15 +31,15 @@ import {
   type Unannounced,
 } from "./http-reader.ts";
 
-/** What is read in one step: a packet may have thousands of JSON values. */
+/** Bytes parsed per step, because one socket read may contain thousands of JSON values. */
 const PART_BYTES = 4 * 1024;
 /** A smaller read is charged by the next sweep, which saves work for ordinary requests. */
 const LARGE_READ_BYTES = 1024;
-/** Limits the requests that wait for the response to an earlier one. */
+/** Limits buffered pipelined requests. */
 const PIPELINED_BYTES_MAX = 64 * 1024;
 /**
- * Limits what is read and dropped of a body that nobody wants, so that the connection can be used
- * again. The same value as in Go.
+ * Limits how much of an unwanted body is discarded to keep the connection reusable. Go uses the
+ * same value.
  */
 const DROPPED_BYTES_MAX = 256 * 1024;
 
@@ -48,20 +48,20 @@ const LINE_END: Uint8Array = Buffer.from("\r\n");
 const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n");
 
 export interface Http1Timeouts {
-  /** Limits the time until the whole head of a request has arrived. */
+  /** Timeout for receiving a complete request head. */
   readonly headMs: number;
   /** Limits the time between two requests. */
   readonly idleMs: number;
-  /** Limits the time in which a client takes nothing of its response. */
+  /** Timeout for a client that reads none of its response. */
   readonly stallMs: number;
 }
 
 export interface Http1Owner {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly timeouts: Http1Timeouts;
-  /** Lets the connections take turns when all of them have something to say. */
+  /** Shares the thread fairly among connections with pending input. */
   readonly input: JobQueue;
-  /** What clients make the server hold. */
+  /** The budget for memory held on behalf of clients. */
   readonly held: SharedBudget;
   serve(exchange: Http1Exchange): void;
   onClosed(connection: Http1Connection): void;
@@ -74,20 +74,20 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   readonly #owner: Http1Owner;
   readonly #account: Account;
   readonly #reader = new HttpReader(this);
-  /** Input that the reader does not have yet. */
+  /** Input not yet passed to the reader. */
   #unread: Uint8Array = nothing;
   #exchange: Http1Exchange | null = null;
-  /** When the client must have sent the next head, or must have gone. */
+  /** The deadline for the next request head, or for closing a lingering connection. */
   #endMs: number;
   /** Whether `#endMs` applies to a head that has begun to arrive. */
   #isInHead = false;
   /** Set when no further request is read. */
   #isLast = false;
   #isOver = false;
-  /** Set when the socket belongs to another protocol. */
+  /** Set once the socket has been handed to another protocol. */
   #isTaken = false;
   #droppedBytes = 0;
-  /** Bytes written that the kernel has taken, and since when the number is unchanged. */
+  /** Total bytes written, the total accepted by the kernel, and when the latter last changed. */
   #writtenBytes = 0;
   #takenBytes = 0;
   #takenSinceMs: number;
@@ -113,7 +113,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     return this.#exchange === null && !this.#reader.isInHead;
   }
 
-  /** Reads what has arrived, now or in a later turn. */
+  /** Parses input, immediately or in a later time slice. */
   receive(bytes: Uint8Array): void {
     const isWaiting = this.#unread.length > 0;
     this.#unread = isWaiting ? Buffer.concat([this.#unread, bytes]) : bytes;
@@ -145,8 +145,9 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   }
 
   /**
-   * Pauses the socket while any input waits, and resumes it otherwise. One place decides, because
-   * the end of one reason must not resume it: `#unread` would grow without a limit.
+   * Pauses the socket while any input is pending, and resumes it otherwise. All reasons to pause
+   * are checked here, because resuming when only one of them clears would let `#unread` grow
+   * unbounded.
    */
   #flow(): void {
     if (this.#isTaken) return;
@@ -156,7 +157,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     else this.socket.resume();
   }
 
-  /** Closes the connection after the present request, or now if there is none. */
+  /** Closes the connection after the current request, or immediately if it is idle. */
   drain(): void {
     this.#isLast = true;
     if (this.isIdle) this.#finish();
@@ -166,19 +167,19 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.socket.destroy();
   }
 
-  /** Ends the connection, because others need the memory. */
+  /** Frees memory for `SharedBudget` by closing the connection. */
   giveUp(): void {
     this.#account.close();
     this.socket.destroy();
   }
 
-  /** Called about once a second. Closes a connection whose client does nothing for too long. */
+  /** Enforces the timeouts. Called about once a second. */
   sweep(nowMs: number): void {
     const { headMs, stallMs } = this.#owner.timeouts;
     const queuedBytes = this.socket.writableLength;
     this.#settle();
     const takenBytes = this.#writtenBytes - queuedBytes;
-    // Behind so many further requests we do not notice that the client has gone.
+    // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed.
     const isBlind = this.#reader.unreadBytes > PIPELINED_BYTES_MAX;
     if ((queuedBytes === 0 && !isBlind) || takenBytes !== this.#takenBytes) {
       this.#takenBytes = takenBytes;
@@ -194,7 +195,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     else this.#refuse(new HttpFault(408, "the head did not arrive in time"));
   }
 
-  // ── from the reader ──
+  // ── Called by the reader ──
 
   onHead(firstLine: string, headers: HttpHeaders): Unannounced {
     const exchange = new Http1Exchange(this, firstLine, headers);
@@ -221,7 +222,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.goOn();
   }
 
-  // ── from the exchange ──
+  // ── Called by the exchange ──
 
   get isRequestWhole(): boolean {
     return this.#reader.isWhole;
@@ -243,7 +244,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#settle();
   }
 
-  /** Reads the next request when the present one is over in both directions. */
+  /** Advances to the next request once the current request and its response are both complete. */
   goOn(): void {
     const exchange = this.#exchange;
     if (exchange === null || !exchange.isSent) return;
@@ -275,14 +276,14 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   /** Charges unsent output, unparsed input and the current request's headers. */
   #settle(): void {
     if (this.#isTaken) return;
-    // Headers are kept rather than charged because a watch holds them for as long as it runs.
+    // Headers count as long-lived memory, because a watch holds them for as long as it runs.
     this.#account.keep(this.#reader.headMemoryBytes);
     const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
     this.#account.charge(heldBytes - this.#account.heldBytes);
   }
 
-  /** Gives the socket, which is paused, to another protocol, with the bytes that were not read. */
+  /** Hands the paused socket and its unread bytes to another protocol, like Go's Hijack. */
   takeSocket(): { socket: Socket; head: Buffer } {
     const { socket } = this;
     socket.off("data", this.#onData);
@@ -321,7 +322,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     }
   }
 
-  /** Responds to bytes that are not a request, with Go's text. */
+  /** Rejects a malformed request with Go's response text. */
   #refuse({ status, message }: HttpFault): void {
     if (this.#exchange === null || !this.#exchange.hasBegun) {
       const reason = status === 400 ? `: ${message}` : "";
@@ -332,7 +333,9 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#finish();
   }
 
-  /** Ends the connection. What the client still sends is dropped, so that it reads the response. */
+  /**
+   * Closes gracefully. Further input is discarded, so that the client can still read the response.
+   */
   #finish(): void {
     if (this.#isOver) return;
     this.#isOver = true;
@@ -342,7 +345,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#flow();
   }
 
-  /** Drops what nobody wants. Too much of it ends the connection at once. */
+  /** Discards unwanted input, and destroys the connection if there is too much. */
   #drop({ length }: Uint8Array): void {
     this.#droppedBytes += length;
     if (this.#droppedBytes > DROPPED_BYTES_MAX) this.socket.destroy();
@@ -369,9 +372,9 @@ export class Http1Exchange implements HttpExchange {
   readonly headers: HttpHeaders;
   body: BodySink = ignoreBody;
   hasBegun = false;
-  /** The last byte of the response was written … */
+  /** The whole response has been written to the socket. */
   isEnded = false;
-  /** … and the kernel has taken it. */
+  /** The kernel has accepted the whole response. */
   isSent = false;
   isRequestOver = false;
   /** The connection ends with this response. */
@@ -394,7 +397,7 @@ export class Http1Exchange implements HttpExchange {
     this.#connection = connection;
     this.#isOld = version === "1.0";
     this.method = method;
-    // A client that takes us for a proxy sends the whole URL, whose host counts then.
+    // An absolute-form target, as sent to a proxy, overrides the Host header.
     const [, host, path] = /^https?:\/\/([^/?#]+)(.*)$/i.exec(target) ?? [];
     this.url = path === undefined ? target : path.startsWith("/") ? path : `/${path}`;
     this.headers = host === undefined ? headers : { ...headers, host };
@@ -471,7 +474,7 @@ export class Http1Exchange implements HttpExchange {
     this.#connection.resumeBody();
   }
 
-  /** Gives the connection to another protocol, with the bytes that were not read. */
+  /** Hands the socket and its unread bytes to another protocol, like Go's Hijack. */
   takeSocket(): { socket: Socket; head: Buffer } {
     this.#isClosed = true;
     return this.#connection.takeSocket();
@@ -486,7 +489,7 @@ export class Http1Exchange implements HttpExchange {
   #head(status: number, headers: HeaderList, length: HeaderList, encoding: HeaderList): Buffer {
     this.hasBegun = true;
     const connection = this.#connection;
-    // The client must not wait until it has sent everything, but cannot use the connection again.
+    // Responding before the request is complete makes the connection unusable for another request.
     if (!connection.isRequestWhole && this.body !== ignoreBody) this.isLast = true;
     if (connection.isLast) this.isLast = true;
     const isNamed = this.isLast && !this.#isOld;
@@ -508,7 +511,7 @@ export class Http1Exchange implements HttpExchange {
   }
 }
 
-/** What the first line of a response says besides the status. */
+/** Reason phrases for the status line. */
 const TEXTS: Readonly<Record<number, string>> = {
   200: "OK",
   204: "No Content",

@@ -1,5 +1,5 @@
-// One plain HTTP request and its response, over HTTP/1.1 (connection.ts) or HTTP/2
-// (stream-exchange.ts). Health, metrics, the JSON gateway and the peer port see only this.
+// One HTTP request and its response, over HTTP/1.1 (connection.ts) or HTTP/2 (stream-exchange.ts).
+// The health and metrics endpoints, the JSON gateway and the peer server all use this abstraction.
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 import type { HttpHeaders } from "./http-reader.ts";
@@ -7,14 +7,13 @@ import type { HttpHeaders } from "./http-reader.ts";
 export type HeaderList = readonly (readonly [string, string])[];
 
 /**
- * Receives the request's body. The bytes do not change later, but a view of them keeps a whole read
- * of the socket in memory.
+ * Receives the request body. The bytes remain valid, but retaining them pins the whole socket read.
  */
 export interface BodySink {
   onData(bytes: Uint8Array): void;
   /** The whole request has arrived. */
   onEnd(): void;
-  /** The client has gone, or the exchange is over. Called once, last. */
+  /** The client disconnected or the exchange is complete. Called exactly once, last. */
   onClosed(): void;
 }
 
@@ -34,21 +33,23 @@ export interface HttpExchange {
   body: BodySink;
   /** True when the head of the response has been sent. */
   readonly hasBegun: boolean;
-  /** Bytes of the response that the client has not taken. */
+  /** Response bytes that are still buffered. */
   readonly queuedBytes: number;
-  /** Runs `task` once at most `belowBytes` are queued, but not inside the caller. */
+  /** Runs `task` asynchronously once at most `belowBytes` are queued. */
   whenDrained(belowBytes: number, task: () => void): void;
 
-  /** Adds a header to the response, whoever sends it. */
+  /** Sets a header on the eventual response. */
   setHeader(name: string, value: string): void;
   /** Sends the whole response. */
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void;
   /** Begins a response of unknown length: `write` its parts, and then `end` it. */
   begin(status: number, headers: HeaderList): void;
-  /** Sends the pieces as one chunk of HTTP/1.1: some clients take each for a message. */
+  /**
+   * Sends the buffers as a single HTTP/1.1 chunk, because some clients parse chunks as messages.
+   */
   write(pieces: readonly Uint8Array[]): void;
   end(): void;
-  /** Breaks the connection, because a response was begun that cannot be completed. */
+  /** Aborts a partially sent response that cannot be completed. */
   abandon(): void;
 }
 
@@ -61,7 +62,7 @@ export function sendPlainError(exchange: HttpExchange, status: number, text: str
   exchange.respond(status, headers, `${text}\n`);
 }
 
-/** Returns the headers of a response as Go's server writes them: ours by name, then the date. */
+/** Merges the headers in the order that Go's server uses: sorted by name, then Date. */
 export function withDate(own: ReadonlyMap<string, string>, more: HeaderList): [string, string][] {
   const headers = new Map([...own, ...more]);
   const sorted = [...headers].sort(([a], [b]) => (a < b ? -1 : 1));
@@ -72,12 +73,12 @@ export function withDate(own: ReadonlyMap<string, string>, more: HeaderList): [s
 export function withLength(status: number, headers: HeaderList, sizeBytes: number): HeaderList {
   if (status === 204 || status === 304) return [];
   const length: HeaderList = [["Content-Length", String(sizeBytes)]];
-  // Go detects the type of a response without one, and so writes it later.
+  // Go sniffs a missing Content-Type, and writes it after Content-Length.
   const isTyped = sizeBytes === 0 || headers.some(([name]) => name === "Content-Type");
   return isTyped ? length : [...length, ["Content-Type", "text/plain; charset=utf-8"]];
 }
 
-/** Calls back when written data has left. */
+/** Runs callbacks when a sink's write backlog falls to a threshold. */
 export class DrainWatch {
   readonly #sink: { readonly writableLength: number };
   #waiting: { belowBytes: number; task: () => void }[] = [];
@@ -90,21 +91,21 @@ export class DrainWatch {
     return this.#sink.writableLength;
   }
 
-  /** The highest limit that a task waits for, or -1. */
+  /** The highest threshold that any task is waiting for, or -1. */
   get belowBytes(): number {
     return this.#waiting.reduce((max, { belowBytes }) => Math.max(max, belowBytes), -1);
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
     if (this.queuedBytes <= belowBytes) {
-      // Run it later, not inside the caller, or a producer would recurse.
+      // Defer the task, or a producer would recurse.
       process.nextTick(task);
     } else {
       this.#waiting.push({ belowBytes, task });
     }
   }
 
-  /** Must be called after each write that has left. */
+  /** Must be called after each completed write. */
   readonly check = (): void => {
     if (this.#waiting.length === 0) return;
     const queued = this.queuedBytes;

@@ -1,30 +1,29 @@
-// Cuts the bytes of a connection into HTTP/1.1 messages: the requests of clients, and the responses
-// of peers. Bodies are passed on as views, without a copy.
+// An incremental HTTP/1.1 parser for client requests and peer responses. Bodies are passed on as
+// views, without copying.
 //
-//   first line, headers ─► onHead ─► body: chunked, of a known length, or all ─► onBody … ─► onEnd
+//   first line, headers ─► onHead ─► body: chunked, fixed length, or to EOF ───► onBody … ─► onEnd
 //        ▲─────────────────────────────────── next() ─────────────────────────────────────────┘
 //
-// After a message the reader stops until `next` is called, so a client that sends many requests at
-// once makes us hold their bytes and nothing else. Like Go, it accepts lines of a head that end
-// with LF alone. The lines around a chunk must end with CR LF, because a proxy in front of us might
-// see another end (CVE-2025-22871).
+// The reader stops after each message until `next` is called, so pipelined requests cost only their
+// raw bytes. Like Go, it accepts a bare LF in the head. Chunk framing must use CRLF, to prevent
+// request smuggling through a proxy (CVE-2025-22871).
 
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
 /** Limits the head: large enough for many tokens and cookies. */
 const HEAD_BYTES_MAX = 64 * 1024;
-/** Limits the headers, because each costs memory of its own, however short it is. */
+/** Limits the number of headers, because each has a fixed memory overhead. */
 const HEADERS_MAX = 256;
-/** Limits the line of a chunk's size with its extensions, and each trailer. */
+/** Limits a chunk-size line, including its extensions, and each trailer line. */
 const LINE_BYTES_MAX = 4096;
 
 /** Headers by lower-case name. Several with one name are joined by commas. */
 export type HttpHeaders = Readonly<Record<string, string | undefined>>;
 
-/** The bytes are not HTTP/1.1 as we read it. */
+/** A malformed or unsupported HTTP/1.1 message. */
 export class HttpFault extends Error {
-  /** The status of a response to such a request. */
+  /** The HTTP status with which to reject it. */
   readonly status: number;
 
   constructor(status: number, message: string) {
@@ -33,7 +32,9 @@ export class HttpFault extends Error {
   }
 }
 
-/** What follows a head without a length: nothing, everything up to the end, or the real head. */
+/**
+ * What follows a head that declares no length: no body, a body until EOF, or another head (1xx).
+ */
 export type Unannounced = "nothing" | "to-end" | "another-head";
 
 export interface HttpReaderHooks {
@@ -57,7 +58,7 @@ export class HttpReader {
   readonly #hooks: HttpReaderHooks;
   readonly #input = new UnreadBytes();
   #part: Part = "head";
-  /** Bytes of the present line that have no line break. */
+  /** Bytes of the current line already scanned for a line break. */
   #searchedBytes = 0;
   #firstLine = "";
   #headers: Record<string, string | undefined> = Object.create(null);
@@ -65,7 +66,7 @@ export class HttpReader {
   #headBytes = 0;
   /** Names are held twice: in their line, which the value pins, and in lower case. */
   #nameBytes = 0;
-  /** Missing bytes of the body, or of the present chunk. */
+  /** Bytes remaining in the body or in the current chunk. */
   #missingBytes = 0;
   #isChunked = false;
   #isReading = false;
@@ -126,7 +127,7 @@ export class HttpReader {
     this.#read();
   }
 
-  /** Stops in front of the next piece of the body. */
+  /** Stops before the next chunk of the body. */
   pause(): void {
     this.#isPaused = true;
   }
@@ -147,7 +148,7 @@ export class HttpReader {
   }
 
   #read(): void {
-    // A hook may call `next` or `resume`: the loop below goes on then.
+    // A hook may reenter through `next` or `resume`. The outer loop then continues the work.
     if (this.#isReading) return;
     this.#isReading = true;
     try {
@@ -158,7 +159,7 @@ export class HttpReader {
     }
   }
 
-  /** Returns false if more bytes must come. */
+  /** Returns false if more input is needed. */
   #step(): boolean {
     if (this.#part === "data" || this.#part === "to-end") return this.#readData();
     if (this.#part === "data-end") return this.#readDataEnd();
@@ -174,7 +175,7 @@ export class HttpReader {
     return true;
   }
 
-  /** Returns the next line without its end, or null if it has not arrived as a whole. */
+  /** Returns the next line without its terminator, or null if it is incomplete. */
   #readLine(bytesMax: number): string | null {
     const { bytes, at, end } = this.#input;
     const found = bytes.subarray(at + this.#searchedBytes, end).indexOf(LF);
@@ -220,7 +221,7 @@ export class HttpReader {
     if (this.#isChunked && encoding!.toLowerCase() !== "chunked") {
       throw new HttpFault(501, "Unsupported transfer encoding");
     }
-    // Two lengths: a proxy in front of us may have taken the other one.
+    // Reject ambiguous framing, which enables request smuggling through a proxy.
     if (length !== undefined && this.#isChunked) throw new HttpFault(400, "two lengths");
     if (length !== undefined && !/^\d{1,15}$/.test(length)) {
       throw new HttpFault(400, "bad Content-Length");
@@ -282,8 +283,8 @@ export class HttpReader {
 }
 
 /**
- * Removes blanks at both ends. `trim` would remove other characters as well, but a proxy in front
- * of us may see another header then. (A regular expression takes quadratic time here.)
+ * Strips spaces and tabs from both ends. `trim` would strip other characters too, so a proxy could
+ * interpret the header differently. A regular expression would take quadratic time.
  */
 function withoutBlanks(text: string): string {
   let start = 0;

@@ -1,4 +1,4 @@
-// The HTTP/1.1 connections of a port. The port accepts them and says what time it is.
+// Tracks a port's HTTP/1.1 connections. The caller accepts the sockets and calls `sweep`.
 
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
@@ -13,7 +13,7 @@ import {
 } from "./connection.ts";
 
 const TIMEOUTS: Http1Timeouts = {
-  // Bodies and responses may last forever: watches and keep-alives.
+  // Only the head has a timeout, because watch and keep-alive bodies are unbounded.
   headMs: 20_000,
   // Longer than load balancers keep idle connections, so that they close first.
   idleMs: 120_000,
@@ -41,7 +41,7 @@ export class Http1Server implements Http1Owner {
     this.timeouts = { ...TIMEOUTS, ...timeouts };
   }
 
-  /** Serves a connection, of which `received` was read already. */
+  /** Serves a connection. `received` holds bytes that were already read from the socket. */
   accept(socket: Socket, received?: Uint8Array): void {
     const connection = new Http1Connection(this, socket);
     this.connections.add(connection);

@@ -1,4 +1,4 @@
-// A plain HTTP request that came over HTTP/2: from a browser, or from curl on a TLS port.
+// An `HttpExchange` over HTTP/2, as used by browsers and by curl on a TLS port.
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
@@ -15,7 +15,7 @@ import {
 } from "./exchange.ts";
 import type { HttpHeaders } from "./http-reader.ts";
 
-/** What HTTP/1.1 allows in a method, a path and the value of a header. */
+/** The characters that HTTP/1.1 allows in a method, a path and a header value. */
 const METHOD = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
 const PATH = /^[!-~\x80-\xff]+$/;
 const VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
@@ -124,7 +124,7 @@ class StreamExchange implements HttpExchange, StreamSink {
     this.#stream.reset(ErrorCode.InternalError);
   }
 
-  // ── from the stream ──
+  // ── Called by the stream ──
 
   onData(bytes: Uint8Array, start: number, end: number): void {
     this.body.onData(bytes.subarray(start, end));
@@ -144,7 +144,7 @@ class StreamExchange implements HttpExchange, StreamSink {
     this.body.onClosed();
   }
 
-  /** A stream has one task for the time when it has drained, and an exchange may have several. */
+  /** Multiplexes the exchange's drain callbacks onto the stream, which supports only one. */
   #watchStream(): void {
     const { belowBytes } = this.#drain;
     if (this.#isOver || belowBytes < 0) return;

@@ -1,8 +1,8 @@
-// Plain HTTP on the client port, over HTTP/1.1 and HTTP/2: each request passes the access rules,
-// and then goes to the JSON gateway or to the plain endpoints (health, metrics, version).
+// Routes non-gRPC requests on the client port. After the access checks, a request goes to the JSON
+// gateway or to the plain HTTP endpoints (health, metrics, version).
 //
-// A page of metrics takes milliseconds, and thousands of requests may arrive together. So requests
-// to the plain endpoints share a slice of each turn, and networks take turns in it.
+// Rendering the metrics takes milliseconds, and thousands of requests may arrive together. Requests
+// to the plain endpoints therefore run in time slices, round-robin by client network.
 
 import { isIP } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -15,13 +15,13 @@ import { type HttpExchange, sendPlainError } from "./exchange.ts";
 
 /** JSON over HTTP (gateway/gateway.ts). */
 export interface Gateway {
-  /** Returns false for a path that is not its own. */
+  /** Returns false if the path does not belong to the gateway. */
   handle(exchange: HttpExchange): boolean;
-  /** Reports whether the path of the request takes a WebSocket. */
+  /** Reports whether the request's path accepts a WebSocket. */
   takesWebSocket?(exchange: HttpExchange): boolean;
   /** Serves a WebSocket on such a path. */
   handleWebSocket?(exchange: Http1Exchange): void;
-  /** Called before the connections are cut. */
+  /** Fails all open calls. Called during shutdown, before the connections are destroyed. */
   cut?(): void;
 }
 
@@ -33,12 +33,12 @@ interface WebOptions {
   readonly access: AccessRules;
 }
 
-/** Go's server sends the length of a response that fits into this buffer, and chunks others. */
+/** Go's server sends Content-Length for responses up to this size, and chunks larger responses. */
 const GO_BUFFER_BYTES = 2048;
 
 export class WebRequests {
   readonly #options: WebOptions;
-  /** Requests to the plain endpoints that wait for their turn, by network. */
+  /** Queued requests to the plain endpoints, by network. */
   readonly #waiting = new FairQueue<() => void>();
   #isArmed = false;
 
@@ -49,7 +49,7 @@ export class WebRequests {
   handle(exchange: HttpExchange): void {
     const { access, gateway } = this.#options;
     if (exchange instanceof Http1Exchange && this.#isWebSocket(exchange)) {
-      // A client whose WebSocket is refused does not go on with HTTP.
+      // Close the connection if the WebSocket upgrade is rejected.
       exchange.isLast = true;
       if (admit(access, exchange)) gateway?.handleWebSocket?.(exchange);
       return;
@@ -89,8 +89,8 @@ export class WebRequests {
   }
 
   /**
-   * Every other offer to change the protocol is ignored, as RFC 9110 demands: Java's HttpClient and
-   * `curl --http2` offer h2c with each plain request.
+   * All other upgrade offers are ignored, as RFC 9110 permits. Java's HttpClient and `curl --http2`
+   * offer h2c on every plaintext request.
    */
   #isWebSocket(exchange: HttpExchange): boolean {
     const isOffered = exchange.headers["upgrade"]?.toLowerCase() === "websocket";
@@ -139,39 +139,40 @@ function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
   };
 }
 
-// Restricts HTTP requests from browsers: --cors and --host-whitelist, with etcd's texts.
+// Access control for requests from browsers: --cors and --host-whitelist, with etcd's messages.
 //
-// Any web page can send requests to any address that its reader's machine reaches, such as a member
-// on that machine. A browser only keeps the response from the page, and asks nobody before it sends
-// a plain POST or opens a WebSocket. But it says which page asks, in headers that no page can
-// change:
+// Any web page can send requests to any address that its visitor's host can reach, including a
+// member on localhost (CSRF). The browser hides the response from the page, but it sends a simple
+// POST or opens a WebSocket without a preflight. It does identify the page, in headers that scripts
+// cannot modify:
 //
 //   Origin           the page's scheme, host and port; in all requests but simple GETs
-//   Sec-Fetch-Site   how the page's site is related to ours; only with TLS or on the same machine
+//   Sec-Fetch-Site   how the page's site is related to ours; only over TLS or to localhost
 //
 // Other clients are never rejected here. They send neither header, except for WebSocket libraries,
 // which make up an Origin (see `pageOriginOf`).
 
 export interface AccessRules {
   /**
-   * --cors: the origins whose pages may use the API; "*" allows all. An empty list allows pages of
-   * the same site and of the browser's own machine. null sends no CORS headers, and no page can
-   * read.
+   * --cors: the origins whose pages may use the API; "*" allows all. An empty list allows same-site
+   * and localhost pages. null sends no CORS headers, so no other page can read responses.
    */
   readonly cors: readonly string[] | null;
   /** --host-whitelist: the allowed Host names of plain HTTP; empty or "*" allows all. */
   readonly hostWhitelist: readonly string[];
-  /** Names under which clients reach this member. Its own pages may call it there. */
+  /** Host names under which clients reach this member. Its own pages may be served from them. */
   readonly ownNames?: readonly string[] | undefined;
-  /** Reports whether names in certificates are users, which the JSON gateway does not know. */
+  /**
+   * Reports whether certificate common names identify users, which the gateway does not support.
+   */
   readonly namesAreUsers?: (() => boolean) | undefined;
 }
 
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 
 /**
- * The gateway does not authenticate by the client's certificate, so a call would have no user.
- * Like etcd, it returns this error instead. The console knows that, and logs in with a password.
+ * The gateway does not authenticate by client certificate, so such a call would be anonymous. Like
+ * etcd, it returns this error instead. The console is exempt, because it logs in with a password.
  */
 const NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -181,7 +182,9 @@ function isNamedAtGateway({ url, origin, headers }: HttpExchange): boolean {
   return /^\/v3(beta)?\//.test(url) && origin.commonName !== "";
 }
 
-/** Checks Host and writes the CORS headers. Returns false when the request is answered. */
+/**
+ * Applies the access rules and sets the CORS headers. Returns false if it has sent the response.
+ */
 function admit(rules: AccessRules, exchange: HttpExchange): boolean {
   const { headers, isSecure } = exchange;
   const host = hostName(headers["host"] ?? "");
@@ -199,7 +202,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
     sendPlainError(exchange, 403, foreignPage(origin));
     return false;
   }
-  // As in etcd, clients that are no browser see these headers as well.
+  // As in etcd, non-browser clients receive these headers too.
   if (rules.cors.length === 0 || rules.cors.includes("*")) allowOrigin(exchange, "*");
   else if (origin !== undefined && isListed(rules.cors, origin)) allowOrigin(exchange, origin);
   if (exchange.method === "OPTIONS") {
@@ -213,7 +216,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
  * Returns the origin of the web page that sent a request, or undefined if no page did.
  *
  * WebSocket libraries such as Python's websocket-client send an Origin too. A page cannot add or
- * remove headers in a WebSocket handshake, so the headers of every browser tell the two apart.
+ * remove handshake headers, so the headers that every browser sends distinguish the two.
  */
 function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
   const isHandshake = method === "GET" && headers["sec-websocket-key"] !== undefined;
@@ -223,7 +226,7 @@ function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
   return isHandshake && !isBrowser ? undefined : headers["origin"];
 }
 
-/** Reports whether the page that has sent a request may do so. True for clients without a page. */
+/** Reports whether the requesting page is allowed. Always true for non-browser clients. */
 function mayAsk(
   cors: readonly string[],
   { headers, isSecure }: HttpExchange,
@@ -232,13 +235,13 @@ function mayAsk(
   const { host = "" } = headers;
   const site = headers["sec-fetch-site"];
   if (cors.includes("*")) return true;
-  // A user who follows a link leaves the page, which cannot read the response.
+  // Following a link is safe, because the linking page cannot read the response.
   if (origin === undefined)
     return site !== "cross-site" || headers["sec-fetch-mode"] === "navigate";
   const isOwn = site === "same-origin" || origin === `${isSecure ? "https" : "http"}://${host}`;
   if (isOwn || isListed(cors, origin)) return true;
   if (cors.length > 0) return false;
-  // Extensions of browsers and desktop programs have schemes that no web site has.
+  // Browser extensions and desktop applications use schemes that websites cannot have.
   if (origin !== "null" && !/^https?:/.test(origin)) return true;
   const pageHost = pageHostOf(origin);
   return site === "same-site" || isThisMachine(pageHost) || pageHost === hostName(host);
@@ -298,7 +301,10 @@ function isThisMachine(name: string): boolean {
   return name === "localhost" || name === "::1" || /^127\.[\d.]+$|\.localhost$/.test(name);
 }
 
-/** Reports whether --cors allows an origin. The flag needs a port, which browsers leave out. */
+/**
+ * Reports whether --cors allows an origin. The flag requires a port, but browsers omit default
+ * ports.
+ */
 function isListed(cors: readonly string[], origin: string): boolean {
   return cors.some((one) => one === "*" || one === origin || originOf(one) === origin);
 }

@@ -1,7 +1,8 @@
-// One HTTP/2 connection: the socket, its streams (open-streams.ts), its two halves (receiver.ts,
-// sender.ts) and its life cycle.
-// The output of a turn is flushed once, at the end of the input that caused it. One read of the
-// socket may have more than a thousand requests: these are handled in slices.
+// The server side of one HTTP/2 connection. It owns the socket, the streams (open-streams.ts), the
+// receiving and sending halves (receiver.ts, sender.ts), and the lifecycle shown below.
+//
+// Output is flushed once, after the input that produced it has been handled. One socket read can
+// contain over 1,000 requests, so input is processed in time slices.
 //
 //   open ── drain() ──► draining ── PING answered ──► drained ── last stream ended ──► lingering
 //     │     GOAWAY 2^31-1, PING       GOAWAY with the last stream                        ▲   │
@@ -66,16 +67,16 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   readonly #onClosed: (connection: Http2Connection) => void;
   readonly #openedMs: number;
   #phase: Phase = "open";
-  /** When the present phase must end, if it has a limit. */
+  /** The deadline of the current phase, if it has one. */
   #phaseEndMs = Number.POSITIVE_INFINITY;
   #hasRead = false;
-  /** Input that waits for the next turn; null if none does. */
+  /** Input deferred to a later event-loop iteration, or null. */
   #unread: Uint8Array | null = null;
-  /** When the present slice of input ends. */
+  /** The deadline of the current input slice. */
   #sliceEndMs = 0;
-  /** Output that the kernel had not taken a second ago, which the account contains. */
+  /** The socket's write backlog at the last sweep, which is charged to the account. */
   #pendingBytes = 0;
-  /** Output bytes that the kernel has taken, and since when the number is unchanged. */
+  /** Total output accepted by the kernel, and when that total last changed. */
   #takenBytes = 0;
   #takenSinceMs: number;
 
@@ -144,7 +145,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
       this.#keepStreams();
     }
     if (failure !== undefined) this.#fail(failure);
-    // TLS delivers each record by itself, although one read of the socket may have had several.
+    // TLS emits each record separately, so more input from the same socket read may follow.
     this.#sender.flushAfterInput(this.#streams.awaitedCount > 0, this.isSecure);
     if (this.#output.isBacklogged) this.#socket.pause();
   }
@@ -153,7 +154,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     return this.#context.clock.monotonicMs() >= this.#sliceEndMs;
   };
 
-  /** Handles the rest of the input in a later turn, before any other of this connection. */
+  /**
+   * Defers the remaining input to a later iteration, and pauses the socket to preserve ordering.
+   */
   #postpone(rest: Uint8Array): void {
     this.#unread = rest;
     this.#socket.pause();
@@ -166,13 +169,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     });
   }
 
-  /** Resumes the socket unless input or output still waits. */
+  /** Resumes reading unless input is deferred or output is backlogged. */
   #resume(): void {
     if (this.#unread === null && !this.#output.isBacklogged) this.#socket.resume();
   }
 
   /**
-   * Sends the first of two GOAWAYs: it asks for no new streams, and those already sent are still
+   * Starts a graceful shutdown with the first of two GOAWAYs. Streams already in flight are still
    * served.
    */
   drain(): void {
@@ -188,7 +191,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#close();
   }
 
-  /** Ends what the client does not read or complete, because others need the memory. */
+  /** Frees memory for `SharedBudget` by resetting streams or closing the connection. */
   giveUp(untilMs: number): void {
     // Output in the socket and unfinished frames are only freed by closing the connection.
     if (this.#streams.size === 0 || this.#pendingBytes * 2 > this.#account.heldBytes)
@@ -212,7 +215,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     if (isSweep && !this.#isOver()) this.#sweep(nowMs);
   }
 
-  // ── from the two halves ──
+  // ── Called by the receiver and the sender ──
 
   onSent(stream: Http2Stream): void {
     this.#streams.onSent(stream);
@@ -234,7 +237,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     if (DRAIN_PING.every((byte, at) => byte === bytes[start + at])) this.#finishDraining();
   }
 
-  // ── life ──
+  // ── Lifecycle ──
 
   /** Reports whether the connection neither reads nor writes any more. */
   #isOver(): boolean {
@@ -297,7 +300,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     else this.destroy();
   }
 
-  /** Sends the second GOAWAY, with the last stream that will be served. */
+  /** Sends the second GOAWAY, with the ID of the last stream that will be served. */
   #finishDraining(): void {
     this.#phase = "drained";
     this.#phaseEndMs = Number.POSITIVE_INFINITY;
@@ -351,13 +354,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
 // Keepalive in both directions, as in grpc-go's server.
 //
-// The client's pings: more than two early ones ("strikes") end the connection with GOAWAY
-// ENHANCE_YOUR_CALM "too_many_pings". A ping is early when it comes less than the minimum time
-// after the last one, or less than two hours after it when the client has no stream. Everything
-// that we send clears the strikes, because clients measure the link with a ping per response.
+// Enforcement: after more than two early client pings ("strikes"), the connection is closed with
+// GOAWAY ENHANCE_YOUR_CALM "too_many_pings". A ping is early if it follows the previous one by less
+// than the minimum time, or by less than two hours when no stream is open. Sending on any stream
+// clears the strikes, because clients estimate bandwidth with one ping per response.
 //
-// Our ping: we send one after `keepaliveIntervalMs` without input. If the client stays silent for
-// another `keepaliveTimeoutMs`, the connection is considered dead.
+// Probing: the server pings after `keepaliveIntervalMs` without input. If the client stays silent
+// for another `keepaliveTimeoutMs`, the connection is considered dead.
 
 const STRIKES_MAX = 2;
 const IDLE_MIN_TIME_MS = 7_200_000;
@@ -378,8 +381,8 @@ export class Keepalive {
   }
 
   /**
-   * `sentCount` grows with everything sent on streams. Returns false when there are too many
-   * strikes.
+   * Records a client ping. `sentCount` is the number of HEADERS and DATA frames sent so far.
+   * Returns false if there are too many strikes.
    */
   onPing(nowMs: number, hasStreams: boolean, sentCount: number): boolean {
     const sinceMs = nowMs - this.#lastPingMs;
@@ -394,7 +397,7 @@ export class Keepalive {
     return this.#strikes <= STRIKES_MAX;
   }
 
-  /** Called every tick. `hasRead` tells whether input came since the last one. */
+  /** Called every tick. `hasRead` is true if input has arrived since the previous tick. */
   onTick(nowMs: number, hasRead: boolean): KeepaliveAction {
     if (hasRead) {
       this.#lastReadMs = nowMs;

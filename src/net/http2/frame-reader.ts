@@ -1,10 +1,10 @@
-// Cuts the byte stream into frames. A chunk may end anywhere, even inside the nine bytes of a frame
-// header. Whole frames are passed on as views. A frame that spans chunks is gathered in a buffer of
-// exactly its size; concatenating chunks would take quadratic time.
+// Splits a byte stream into HTTP/2 frames. A chunk may end anywhere, even inside the 9-byte frame
+// header. Complete frames are passed on as views. A frame that spans chunks is copied into a buffer
+// of exactly its size, because repeated concatenation would take quadratic time.
 
 import { ConnectionError, ErrorCode, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
 
-/** Input that is handled before `shouldPause` is asked: at least a frame, and up to 20 requests. */
+/** Input handled between `shouldPause` checks: at least one frame, and up to 20 requests. */
 const BYTES_PER_LOOK = 1024;
 
 interface FrameHandler {
@@ -30,15 +30,16 @@ export class FrameReader {
     this.#handler = handler;
   }
 
-  /** Memory reserved for a frame that has arrived only in part. */
+  /** Memory reserved for a partially received frame. */
   get bufferedBytes(): number {
     return this.#payload === null ? 0 : this.#payload.length;
   }
 
   /**
-   * Returns how much of the chunk was handled: all, unless `shouldPause` returned true.
+   * Returns the number of bytes consumed, which is the whole chunk unless `shouldPause` returned
+   * true.
    *
-   * @throws ConnectionError for a frame above the limit, and what the handler throws
+   * @throws ConnectionError for an oversized frame, and any error from the handler
    */
   push(chunk: Uint8Array, shouldPause: () => boolean = never): number {
     const end = chunk.length;
@@ -71,7 +72,7 @@ export class FrameReader {
     return at;
   }
 
-  /** Keeps the beginning of a frame for the next chunk. */
+  /** Buffers the start of a frame until the next chunk. */
   #suspend(chunk: Uint8Array, start: number): void {
     const at = this.#fillHeader(chunk, start);
     if (this.#payload !== null) this.#fillPayload(this.#payload, chunk, at);
@@ -118,8 +119,8 @@ function frameLength(bytes: Uint8Array, at: number): number {
   return length;
 }
 
-// Collects a header block that spans several frames. Its bytes and frames are limited before
-// anything is stored, because endless CONTINUATION frames are a known attack.
+// Collects a header block that spans several frames. Both its size and its frame count are limited,
+// to prevent CONTINUATION floods.
 
 export class HeaderBlock {
   isOpen = false;

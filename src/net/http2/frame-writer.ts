@@ -1,6 +1,6 @@
-// Writes frames into the output of a connection and counts DATA against both send windows. It also
-// decides when the output leaves: at the end of the input that caused it, with the next response,
-// or at the end of the turn (`Outbox`).
+// Writes frames to a connection's output buffer and debits DATA from both send windows. Output is
+// flushed after the input that produced it, with the next response, or at the end of the event-loop
+// iteration (`Outbox`).
 
 import { writeUint32 } from "../../base/big-endian.ts";
 import {
@@ -18,20 +18,20 @@ import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts"
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
 
-/** Room for HEADERS, the header of DATA, and trailers. */
+/** Space for the HEADERS frame, the DATA frame header and the trailers. */
 const DIRECT_OVERHEAD_BYTES = 3 * FRAME_HEADER_BYTES + 2 * GRPC_BLOCK_BYTES_MAX;
 
 export class FrameWriter implements Flushable {
   readonly output: OutputBuffer;
   readonly encoder: HpackEncoder = new HpackEncoder();
   readonly acks: PingAcks;
-  /** True while input is being handled: the flush follows at its end. */
+  /** True while input is being handled. A flush follows afterward. */
   isCorked = false;
   isListed = false;
   isDelayed = false;
   /** The send window of the connection. */
   windowBytes: number = WINDOW_BYTES_DEFAULT;
-  /** Messages and statuses sent: they show that the peer's frames are not a mere flood. */
+  /** Messages and statuses sent. `FloodGuard` uses this as evidence of useful work. */
   responseCount = 0;
   /** HEADERS and DATA frames sent. */
   sentCount = 0;
@@ -43,7 +43,7 @@ export class FrameWriter implements Flushable {
     this.acks = new PingAcks(output, outbox, this);
   }
 
-  /** Returns false when the window would pass 2^31-1. */
+  /** Returns false if the window would exceed 2^31-1. */
   addWindow(bytes: number): boolean {
     this.windowBytes += bytes;
     return this.windowBytes <= WINDOW_BYTES_MAX;
@@ -73,7 +73,7 @@ export class FrameWriter implements Flushable {
     return dataAt + FRAME_HEADER_BYTES + this.encoder.grpcHeadBytes;
   }
 
-  /** Writes the headers around a payload that lies where `reserveData` said. */
+  /** Writes the frame headers for a payload that was encoded at the offset from `reserveData`. */
   commitData(stream: Http2Stream, payloadBytes: number): void {
     const output = this.output;
     if (!stream.headSent) this.#putGrpcHead(stream);
@@ -95,7 +95,9 @@ export class FrameWriter implements Flushable {
     this.#countData(stream, length);
   }
 
-  /** Writes as much as the windows allow, in frames that fill the buffers. Returns the size. */
+  /**
+   * Writes as much as the windows allow, sizing frames to fill the buffers. Returns the bytes sent.
+   */
   writeLargeData(stream: Http2Stream, part: Uint8Array): number {
     const { output } = this;
     let sent = 0;
@@ -140,7 +142,7 @@ export class FrameWriter implements Flushable {
     this.touch();
   }
 
-  /** Writes a frame whose payload is one number: RST_STREAM, WINDOW_UPDATE. */
+  /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
   writeNumber(type: number, streamId: number, value: number): void {
     const output = this.output;
     output.ensure(FRAME_HEADER_BYTES + 4);
@@ -180,25 +182,28 @@ export class FrameWriter implements Flushable {
   }
 }
 
-// Decides when pings are acknowledged. gRPC clients measure the link: after a response they send a
-// ping, and after its acknowledgement the next one follows the next response. Each costs both sides
-// frames, and often a write and a wake-up. It tells the client nothing while responses are small,
-// because the client wants to know whether more than its window could be in flight.
+// Delayed PING acknowledgments. gRPC clients estimate the bandwidth-delay product (BDP) by sending
+// a ping after a response, and another with the first response after each acknowledgment. Every
+// round costs both sides frames, and often a write and a wakeup. While responses are small it
+// reveals nothing, because the client only wants to know whether its window is the bottleneck.
 //
-//   ping ─► a measurement soon after the last one, little was sent since, and no data waits?
+//   ping ─► BDP probe soon after the last one, little data sent since, and none blocked?
 //            │ no                  │ yes
 //            ▼                     ▼
-//          output              rests, 20 ms at most, or until data waits ─► output
+//          output              held for up to 20 ms, or until data is blocked ─► output
 //
-// From the output it leaves with the next response; see `Outbox.addDelayed`. (Measured, put by 100
-// clients: a fifth of our writes and of the client's reads less, 7 % less CPU of both together.)
+// Once in the output buffer, the acknowledgment is sent with the next response; see
+// `Outbox.addDelayed`. With 100 clients doing puts, this saves 20% of our writes and of the
+// client's reads, and 7% of their combined CPU.
 
 /**
- * Sending this much since the last acknowledgement is no longer little: a quarter of the usual
+ * Acknowledge immediately if this much was sent since the last ping: a quarter of the default
  * window.
  */
 const LITTLE_BYTES = 16 * 1024;
-/** A client measures with one ping at a time; beyond this number they are acknowledged at once. */
+/**
+ * A BDP estimator has one ping outstanding. Beyond this many, pings are acknowledged immediately.
+ */
 const RESTING_MAX = 4;
 
 class PingAcks implements Resting {
@@ -225,20 +230,20 @@ class PingAcks implements Resting {
     return this.#output.length === this.unsentBytes;
   }
 
-  /** Lets the output wait for a response in progress. */
+  /** Delays the flush so that it can be coalesced with a pending response. */
   waitForResponse(): void {
     if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#owner);
   }
 
   /**
-   * `sentCount` grows with everything sent on streams; `isHeldBack` means that data waits for
-   * windows.
+   * `sentCount` is the number of HEADERS and DATA frames sent so far. `isHeldBack` is true if data
+   * is blocked by flow control.
    */
   onPing(payload: Uint8Array, sentCount: number, isHeldBack: boolean, nowMs: number): void {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
     const isMeasurement = sentCount !== this.#sentCount;
     const isLittle = sentBytes - this.#sentBytes < LITTLE_BYTES;
-    // Otherwise no response would come in time, and the timers would cost two more wake-ups.
+    // At a lower rate no response would come in time, and the timers would add two wakeups.
     const isSoon = nowMs - this.#lastPingMs < REST_MS;
     this.#lastPingMs = nowMs;
     this.#sentCount = sentCount;
@@ -254,8 +259,7 @@ class PingAcks implements Resting {
   }
 
   /**
-   * Moves resting acknowledgements into the output, in order, for instance because the windows must
-   * grow.
+   * Writes the held acknowledgments in order, for example so that the client enlarges its windows.
    */
   release(): void {
     if (this.#resting.length === 0) return;

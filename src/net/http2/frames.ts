@@ -1,4 +1,4 @@
-// HTTP/2 frames (RFC 9113): numbers of the protocol and the nine bytes before every payload.
+// HTTP/2 protocol constants and the 9-byte frame header (RFC 9113).
 //
 //   0        3      4       5            9
 //   | length | type | flags | 0 stream id| payload …
@@ -47,7 +47,7 @@ export const ErrorCode = {
 } as const;
 export type ErrorCode = (typeof ErrorCode)[keyof typeof ErrorCode];
 
-/** Their names in the RFC, by number. */
+/** The RFC's names for the error codes, in numeric order. */
 const ERROR_NAMES =
   "NO_ERROR PROTOCOL_ERROR INTERNAL_ERROR FLOW_CONTROL_ERROR SETTINGS_TIMEOUT STREAM_CLOSED " +
   "FRAME_SIZE_ERROR REFUSED_STREAM CANCEL COMPRESSION_ERROR CONNECT_ERROR ENHANCE_YOUR_CALM " +
@@ -67,13 +67,13 @@ export const Setting = {
   MaxHeaderListSize: 6,
 } as const;
 
-/** Size of a setting: its number and its value. */
+/** Size of one setting: a 16-bit identifier and a 32-bit value. */
 export const SETTING_BYTES = 6;
 
 export const FRAME_HEADER_BYTES = 9;
-/** gRPC writes before each message whether it is compressed (1 byte) and its length (4 bytes). */
+/** gRPC prefixes each message with a compression flag (1 byte) and its length (4 bytes). */
 export const MESSAGE_PREFIX_BYTES = 5;
-/** The smallest legal SETTINGS_MAX_FRAME_SIZE: ours, and the peer's until it announces another. */
+/** The default and minimum SETTINGS_MAX_FRAME_SIZE, which we use in both directions. */
 export const FRAME_PAYLOAD_BYTES = 16_384;
 export const FRAME_PAYLOAD_BYTES_MAX = 0xff_ffff;
 export const WINDOW_BYTES_DEFAULT = 65_535;
@@ -83,7 +83,7 @@ export const STREAM_ID_MAX = 0x7fff_ffff;
 /** The first bytes that a client sends (RFC 9113, 3.4). */
 export const PREFACE: Uint8Array = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 
-/** Thrown when the peer breaks the protocol: the connection ends with GOAWAY and this code. */
+/** A protocol violation by the peer. The connection is closed with a GOAWAY carrying `code`. */
 export class ConnectionError extends Error {
   override name = "ConnectionError";
   readonly code: ErrorCode;

@@ -1,6 +1,6 @@
-// What the header fields of requests mean to a server.
+// Classifies and validates request header fields.
 
-/** Numbers below `PSEUDO_KINDS` are the request's pseudo header fields. */
+/** Values below `PSEUDO_KINDS` are request pseudo-headers. */
 export const HeaderKind = {
   Method: 0,
   Scheme: 1,
@@ -10,12 +10,12 @@ export const HeaderKind = {
   ContentLength: 5,
   GrpcTimeout: 6,
   GrpcEncoding: 7,
-  /** A field of the transport, which no handler asks for. */
+  /** A transport-level field that is not exposed as gRPC metadata. */
   Transport: 8,
-  /** Any field that applications send. */
+  /** Application metadata. */
   Metadata: 9,
   Status: 10,
-  /** A field that requests must not have: upper case, "connection", unknown pseudo fields … */
+  /** A forbidden field, such as an uppercase name, "connection" or an unknown pseudo-header. */
   Malformed: 11,
   UserAgent: 12,
 } as const;
@@ -45,17 +45,17 @@ const kinds = new Map<string, HeaderKind>([
   ["upgrade", HeaderKind.Malformed],
 ]);
 
-/** A header field, which keeps its kind once it is known. */
+/** A header field that caches its kind. */
 interface Field {
   readonly name: string;
   readonly value: string;
   kind: HeaderKind | -1;
 }
 
-/** Token characters without capitals (RFC 9113, 8.2.1); pseudo fields are in the map above. */
+/** Lowercase token characters (RFC 9113, 8.2.1). Pseudo-headers are matched by the map above. */
 const legalName = /^[!#$%&'*+\-.^_`|~0-9a-z]+$/;
 
-/** As in Go, a value may begin or end with a blank, which RFC 9113 forbids. */
+/** As in Go, leading and trailing whitespace is accepted, although RFC 9113 forbids it. */
 const illegalValue = /[\0\r\n]/;
 
 /** Returns the kind of a field, which is derived from name and value only once. */

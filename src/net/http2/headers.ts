@@ -1,8 +1,8 @@
 import type { HeaderKind } from "./header-kind.ts";
 
-// One header field with everything that can be derived from it once. A field of the dynamic table
-// is created once per connection and reused in every request, so decoding a fully indexed header
-// block looks at no character.
+// A header field with cached derived values. A field in the dynamic table is created once per
+// connection and reused by every request, so decoding a fully indexed header block does no string
+// processing.
 
 /** The size that HPACK adds to each entry of a table (RFC 7541, 4.1). */
 export const ENTRY_OVERHEAD_BYTES = 32;
@@ -10,13 +10,13 @@ export const MEMO_UNSET = -2;
 
 export class HeaderField {
   readonly name: string;
-  /** One character per byte (latin1): what is not ASCII was not decoded. */
+  /** The raw bytes as latin1. Non-ASCII text is not decoded. */
   readonly value: string;
   readonly sizeBytes: number;
-  /** What the field means to a server; -1 until `kindOf` has derived it. */
+  /** The field's classification, or -1 until `kindOf` computes it. */
   kind: HeaderKind | -1 = -1;
   /**
-   * Space for the layer above to cache what it derived from the value (a method, milliseconds …).
+   * A cache slot for the gRPC layer's parsed form of the value, such as a route index or a timeout.
    */
   memo: number = MEMO_UNSET;
 

@@ -1,5 +1,5 @@
-// Decodes header blocks (RFC 7541). The decoder's state belongs to the connection: it must decode
-// every block, even of a refused request, or its table would differ from the client's.
+// HPACK decoder (RFC 7541). Its state is per connection, so every header block must be decoded,
+// even for a refused request, or the dynamic table would diverge from the client's.
 //
 //   1xxxxxxx  indexed field                01xxxxxx  literal, added to the table
 //   001xxxxx  table size update            000xxxxx  literal, not added (0001: never to be)
@@ -16,7 +16,7 @@ export interface FieldSink {
 
 /** Integers are string lengths or indices; a longer encoding is an attack. */
 const INTEGER_BYTES_MAX = 4;
-/** Building shorter strings by hand is faster than calling into Node. */
+/** Up to this length, building a string in JavaScript is faster than calling into Node. */
 const SHORT_STRING_BYTES = 24;
 
 const SCRATCH_BYTES_MIN = 4096;
@@ -35,8 +35,9 @@ export class HpackDecoder {
   }
 
   /**
-   * Returns false when the list exceeded the limit: `sink` has not received all of it, but the
-   * table is correct. @throws ConnectionError when the block is malformed
+   * Returns false if the header list exceeded the limit. `sink` has then received only part of it,
+   * but the table is still correct.
+   * @throws ConnectionError if the block is malformed
    */
   decode(bytes: Uint8Array, start: number, end: number, sink: FieldSink): boolean {
     const table = this.#table;
@@ -85,7 +86,7 @@ export class HpackDecoder {
     return field;
   }
 
-  /** Reads an integer whose first bits are in the byte at hand (RFC 7541, 5.1). */
+  /** Reads a prefix-coded integer that starts in the current byte (RFC 7541, 5.1). */
   #integer(mask: number): number {
     let value = this.#byte() & mask;
     if (value < mask) return value;

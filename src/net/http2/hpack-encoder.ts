@@ -1,7 +1,7 @@
-// Encodes the header blocks of responses (RFC 7541). Two fields occur in nearly every response and
-// enter the dynamic table at their first use: "content-type: application/grpc" and "grpc-status:
-// 0". Afterwards a head takes two bytes and a trailer one, which saves work on both sides. All
-// other fields are literals that are not added.
+// HPACK encoder for responses (RFC 7541). Only the two fields that occur in nearly every response
+// enter the dynamic table: "content-type: application/grpc" and "grpc-status: 0". The headers then
+// take two bytes and the trailers one, which saves CPU on both sides. All other fields are sent as
+// unindexed literals.
 //
 // The table depends on the order in which blocks reach the wire, so encode a block only when
 // writing it into the output buffer.
@@ -22,7 +22,7 @@ const contentTypeAdding = literalOfIndexedName(CONTENT_TYPE_INDEX, 0x3f, 0x40, G
 const statusOkLiteral = literal(0x00, GRPC_STATUS, "0");
 const statusOkAdding = literal(0x40, GRPC_STATUS, "0");
 
-/** Room for either block below, preceded by table size updates. */
+/** Upper bound on the gRPC headers or trailers, including table size updates. */
 export const GRPC_BLOCK_BYTES_MAX = 48;
 
 export class HpackEncoder {
@@ -37,7 +37,7 @@ export class HpackEncoder {
   setPeerLimit(bytes: number): void {
     const limitBytes = bytes < TABLE_BYTES_NEEDED ? 0 : Math.min(bytes, TABLE_BYTES_MAX);
     if (limitBytes === this.#limitBytes) return;
-    // Empty the table in every case, so that no entry has to be evicted one by one.
+    // Always clear the table, which is simpler than evicting entries individually.
     this.#limitBytes = limitBytes;
     this.#contentTypeIndex = 0;
     this.#statusOkIndex = 0;
@@ -84,8 +84,8 @@ export class HpackEncoder {
   }
 
   /**
-   * Writes any fields, ":status" first. `fieldsBytesMax` tells the room needed. Returns the new
-   * offset.
+   * Writes arbitrary fields, ":status" first, and returns the new offset. `target` needs
+   * `maxFieldsBytes` of space.
    */
   writeFields(
     target: Uint8Array,

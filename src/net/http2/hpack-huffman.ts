@@ -1,16 +1,13 @@
 // The Huffman code of HPACK (RFC 7541, appendix B). The code is canonical: symbols of the same
 // length get consecutive codes in order of their value, so the lengths alone define it.
 //
-// Decoding walks a tree of 256-way nodes, eight bits a step; the longest code (30 bits) takes
-// four steps, everything that headers are made of takes one.
+// The decoder walks a 256-ary tree, eight bits per step. The longest code (30 bits) takes four
+// steps, and common header characters take one.
 //
-//   entry ≥ 0   leaf: symbol << 4 | bits used of this step
+//   entry ≥ 0   leaf: symbol << 4 | bits consumed in this step
 //   entry < 0   ~entry is the offset of the next node
 
-/**
- * Bits of the code for each symbol, 0 to 255 and then EOS, as digits of base 36: a list of numbers
- * would make bundles larger.
- */
+/** Code lengths for symbols 0 to 255 and EOS, as base-36 digits to keep the bundles small. */
 export const CODE_LENGTHS: readonly number[] = Array.from(
   "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca" +
     "d67777777777777777777777878djde6f56565666577666567655677777fbeds" +
@@ -25,12 +22,12 @@ const NODE_SIZE = 256;
 /** How many inner nodes the code above needs (checked when the tree is built). */
 const NODE_COUNT_MAX = 16;
 
-/** Built when it is first used: many calls of etcdctl receive no such string. */
+/** Built lazily, because many etcdctl commands never receive a Huffman-coded string. */
 let tree: Int16Array | undefined;
 
 /**
- * Decodes `bytes[start, end)` into `target`, which must have room for 8/5 of that length.
- * Returns the decoded length, or -1 for a broken code or wrong padding.
+ * Decodes `bytes[start, end)` into `target`, which must hold 8/5 of that length. Returns the
+ * decoded length, or -1 for an invalid code or padding.
  */
 export function huffmanDecode(
   bytes: Uint8Array,
@@ -66,12 +63,12 @@ export function huffmanDecode(
     pendingBits -= entry & 15;
     node = 0;
   }
-  // What is left must be the first bits of EOS (all ones), and shorter than a byte.
+  // The padding must be a prefix of EOS (all ones) and shorter than a byte.
   const ones = (1 << pendingBits) - 1;
   return node === 0 && (pending & ones) === ones ? written : -1;
 }
 
-/** Returns the code of each symbol; `CODE_LENGTHS` tells how many of its low bits count. */
+/** Returns each symbol's code in the low `CODE_LENGTHS[symbol]` bits. */
 export function canonicalCodes(): Uint32Array {
   const counts = new Uint32Array(CODE_LENGTH_MAX + 1);
   for (const length of CODE_LENGTHS) counts[length]!++;

@@ -1,5 +1,5 @@
-// The two tables of HPACK (RFC 7541, 2.3): 61 static entries, then the dynamic ones, newest first.
-// The dynamic table is a ring, so adding and evicting move no entries.
+// HPACK's index space (RFC 7541, 2.3): 61 static entries, then the dynamic entries, newest first.
+// The dynamic table is a ring buffer, so insertion and eviction take constant time.
 
 import { HeaderField } from "./headers.ts";
 
@@ -11,7 +11,7 @@ export const TABLE_BYTES_MAX = 4096;
 const RING_SIZE = 128;
 export const STATIC_ENTRIES = 61;
 
-/** Fields are made when they are first used: checking them all takes long at the start. */
+/** Created lazily, to keep startup fast. */
 const staticFields: (HeaderField | undefined)[] = new Array(STATIC_ENTRIES + 1).fill(undefined);
 
 /** RFC 7541, appendix A: a name and its value, if any. */
@@ -118,7 +118,7 @@ export class HpackTable {
   }
 }
 
-/** Returns undefined for index 0, which is no entry. */
+/** Returns undefined for index 0, which is invalid. */
 function makeStaticField(index: number): HeaderField | undefined {
   if (index === 0) return undefined;
   const [name = "", ...value] = STATIC_ROWS[index - 1]!.split(" ");
@@ -127,7 +127,7 @@ function makeStaticField(index: number): HeaderField | undefined {
   return field;
 }
 
-// Integers and strings as HPACK writes them (RFC 7541, 5).
+// HPACK's primitive encodings (RFC 7541, 5).
 
 export function writeInteger(
   target: Uint8Array,

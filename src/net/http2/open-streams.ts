@@ -1,5 +1,5 @@
-// The streams of one connection: their life, their receive windows and their deadlines. What frames
-// mean is decided in receiver.ts.
+// Tracks a connection's open streams: their lifecycle, receive windows and deadlines. Frames are
+// interpreted in receiver.ts.
 
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
@@ -23,13 +23,13 @@ export class OpenStreams implements StreamOwner {
   readonly table: StreamTable<Http2Stream> = new StreamTable();
   readonly account: Account;
   readonly requestMemory: RequestMemory = new RequestMemory();
-  /** Streams whose client has ended its side and waits for the rest of the response. */
+  /** Streams that the client has half-closed and whose response is incomplete. */
   awaitedCount = 0;
   readonly #owner: StreamsOwner;
   readonly #clock: Clock;
   readonly #sender: Http2Sender;
   readonly #recentlyReset = new RecentIds();
-  /** The stream of the last HEADERS: its DATA usually follows at once. */
+  /** The most recently opened stream, cached because its DATA usually follows immediately. */
   #newest: Http2Stream | null = null;
   #earliestDeadlineMs = Number.POSITIVE_INFINITY;
   #extraHeaderBytes = 0;
@@ -63,7 +63,7 @@ export class OpenStreams implements StreamOwner {
     return this.#owner.isSecure;
   }
 
-  /** Returns the time, which is read at most once per turn. */
+  /** Returns the cached time at which the current input began to be handled. */
   nowMs(): number {
     if (this.#nowMs < 0) this.#nowMs = this.#clock.monotonicMs();
     return this.#nowMs;
@@ -126,7 +126,7 @@ export class OpenStreams implements StreamOwner {
     this.#earliestDeadlineMs = earliestMs;
     this.#forEach(expired, (stream) => {
       stream.sink.onDeadline();
-      // Its window may be shut: then it is reset the second time.
+      // Flow control may block the error response. If so, the second deadline resets the stream.
       if (!stream.isClosed) this.setDeadline(stream, nowMs + LINGER_MS);
     });
   }
@@ -167,24 +167,24 @@ export class OpenStreams implements StreamOwner {
     if (this.table.size === 0) this.#owner.onIdle();
   }
 
-  /** Resets the streams for which most is held, until half of it is free or the time is over. */
+  /** Resets the largest streams until half of the memory is freed or `untilMs` is reached. */
   giveUp(untilMs: number): void {
     const streams = this.table.all();
     const leastBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
     for (const stream of streams) {
-      // All below this have less than half together.
+      // Streams below this threshold hold less than half of the memory in total.
       if (stream.heldBytes + stream.extraHeaderBytes < leastBytes) continue;
       this.resetStream(stream, ErrorCode.EnhanceYourCalm);
       if (this.#clock.monotonicMs() >= untilMs) return;
     }
   }
 
-  /** Ends all streams after the connection. Their output is discarded. */
+  /** Closes all streams when the connection closes, discarding their output. */
   closeAll(): void {
     this.#forEach(this.table.all(), (stream) => this.remove(stream));
   }
 
-  /** Visits the open streams; if there are thousands, in slices that take turns. */
+  /** Visits the streams that are still open, in time slices because there may be thousands. */
   #forEach(streams: readonly Http2Stream[], visit: (stream: Http2Stream) => void): void {
     let next = 0;
     const slice = (untilMs = this.#clock.monotonicMs() + SLICE_MS): void => {
@@ -204,8 +204,8 @@ export class OpenStreams implements StreamOwner {
   }
 }
 
-// The streams that we reset most recently. Frames that the client had already sent for them are
-// ignored (RFC 9113, 5.1); these arrive within a round trip, so a few ids are enough.
+// The most recently reset stream IDs. Frames that the client had already sent on them must be
+// ignored (RFC 9113, 5.1). Those arrive within a round trip, so a small ring is enough.
 
 const REMEMBERED_COUNT = 256;
 

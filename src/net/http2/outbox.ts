@@ -1,25 +1,25 @@
-// Connections with unsent output that no caller is about to flush: responses given in a later turn
-// than the request. The server loop flushes once per batch; the end of the turn is the safety net.
+// Write coalescing for responses that complete after their request's input was handled. The server
+// loop flushes once per apply batch, with the end of the event-loop iteration as a fallback.
 //
-// Responses of a batch come in the order of the requests, so those of one connection are usually
-// adjacent. When the next connection begins, the previous one is flushed: its client continues
-// while the rest of the batch is applied (measured: put with 100 clients + 10 %, and hardly more
-// writes). The last one is flushed after all others. Those get watch events, and a client that
-// learns of a completed change should find that the watchers of the key were sent it.
+// A batch's responses are in request order, so one connection's responses are usually adjacent.
+// When a response for another connection arrives, the previous connection is flushed, which lets
+// its client continue while the rest of the batch is applied (10% more put throughput with 100
+// clients, for almost no extra writes). The last connection is flushed after all others, so that
+// watch events are sent before the writer learns that its change has completed.
 
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 
 /**
- * Limits how long output may wait for a response that leaves with the same write. Clients measure
- * the link with a ping per response. Alone, its acknowledgement costs a write here and a wake-up
- * there, a quarter of all writes of puts by 100 clients (measured: + 7 %; one client: + 15 %).
+ * How long a PING acknowledgment may wait to share a write with a response. Clients send one ping
+ * per response, and separate acknowledgments were a quarter of all writes with 100 clients doing
+ * puts. Coalescing gains 7% with 100 clients and 15% with one.
  */
 const DELAY_MS = 5;
-/** How long a client's measurement may wait; see `PingAcks`. */
+/** How long the acknowledgment of a BDP probe may be held; see `PingAcks`. */
 export const REST_MS = 20;
 
-/** Is called back after at most `REST_MS`, together with others. */
+/** Held acknowledgments, which are released in a batch after at most `ACK_HOLD_MS`. */
 export interface Resting {
   onRested(): void;
 }
@@ -27,7 +27,7 @@ export interface Resting {
 export interface Flushable {
   /** True while the connection is in the outbox's list; only the outbox changes it. */
   isListed: boolean;
-  /** True while the connection is in the list of those whose output may wait for a response. */
+  /** True while the connection is waiting for a delayed flush. */
   isDelayed: boolean;
   flush(): void;
 }
@@ -35,7 +35,7 @@ export interface Flushable {
 export class Outbox {
   readonly clock: Clock;
   #dirty: Flushable[] = [];
-  /** The connection whose calls were answered last. */
+  /** The connection that most recently completed a response. */
   #answering: Flushable | null = null;
   #isArmed = false;
   readonly #delayed: Flushable[] = [];
@@ -61,7 +61,7 @@ export class Outbox {
     });
   }
 
-  /** Adds a connection whose output may leave with a response in progress, or soon. */
+  /** Flushes the connection within `DELAY_MS`, unless a response flushes it first. */
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
@@ -72,7 +72,9 @@ export class Outbox {
     this.#gather(this.#resting, one, REST_MS, endRest);
   }
 
-  /** Calls `end` for all that are waiting when the delay of the first one is over. */
+  /**
+   * Batches items under one timer, which calls `end` on each `delayMs` after the first was added.
+   */
   #gather<T>(waiting: T[], one: T, delayMs: number, end: (one: T) => void): void {
     waiting.push(one);
     if (waiting.length > 1) return;
@@ -86,13 +88,15 @@ export class Outbox {
     const before = this.#answering;
     if (before !== connection) {
       this.#answering = connection;
-      // It stays in the list: a second flush finds nothing to write.
+      // It stays in the list, because a second flush is a no-op.
       if (before?.isListed) before.flush();
     }
     this.add(connection);
   }
 
-  /** Writes the output of all connections; if there are thousands, of some in each turn. */
+  /**
+   * Flushes all dirty connections, continuing in the next iteration if that exceeds a time slice.
+   */
   flush(): void {
     const dirty = this.#dirty;
     if (dirty.length === 0) return;

@@ -1,24 +1,24 @@
-// Gathers the output of a turn, so that it costs one write. A system call costs more than
-// everything else about a small request; see docs/ARCHITECTURE.md.
+// Coalesces a connection's output into one write, because the system call is the largest cost of a
+// small request.
 //
-// Messages are encoded in place into `bytes` at `length`. The 64 KiB buffers come from a pool and
-// are borrowed only while they contain something, so idle connections hold none. When the kernel
-// takes a write at once (`writableLength` is 0) the buffer is free again; otherwise it waits until
-// the write is done.
+// Messages are encoded in place into `bytes` at `length`. The 64 KiB buffers are borrowed from a
+// pool only while they hold data, so idle connections hold none. A buffer returns to the pool
+// immediately if the kernel accepts the write synchronously (`writableLength` is 0), and otherwise
+// after the write completes.
 
 import type { BufferPool } from "../buffer-pool.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
   write(bytes: Uint8Array, taken?: (() => void) | undefined): boolean;
-  /** Bytes passed to `write` that the kernel has not taken. */
+  /** Bytes passed to `write` that the kernel has not accepted yet. */
   readonly writableLength: number;
 }
 
 /**
- * Above this backlog only small control frames are written, and reading stops: TCP slows the client
- * down, and unwritten responses can still be cancelled. Large enough to keep a fast link busy for a
- * turn.
+ * Backpressure threshold. Above this backlog, only small control frames are written and reading
+ * stops, so TCP slows the client down and unwritten responses can still be canceled. It is large
+ * enough to saturate a fast link for one event-loop iteration.
  */
 export const SOCKET_BACKLOG_BYTES_MAX: number = 1024 * 1024;
 
@@ -29,9 +29,9 @@ export class OutputBuffer {
   length = 0;
   /** True when the socket's backlog is above the limit, until its "drain" event (see `onDrain`). */
   isBacklogged = false;
-  /** Bytes given to the socket since the start, for tests and for detecting a stuck client. */
+  /** Total bytes passed to the socket, for detecting a stalled client and for tests. */
   writtenBytes = 0;
-  /** Called when the kernel has taken everything written. */
+  /** Called when the kernel has accepted a write. */
   onTaken: (() => void) | undefined;
   readonly #sink: ByteSink;
   readonly #pool: BufferPool;
@@ -43,18 +43,18 @@ export class OutputBuffer {
     this.#pool = pool;
   }
 
-  /** Bytes that the kernel has not taken yet. */
+  /** Bytes that the kernel has not accepted yet. */
   get pendingBytes(): number {
     return this.length + this.#sink.writableLength;
   }
 
-  /** Makes room for `size` more bytes at `length`; `bytes` may change. */
+  /** Ensures space for `size` more bytes at `length`. May flush and replace `bytes`. */
   ensure(size: number): void {
     if (this.length + size <= this.bytes.length) return;
     this.flush();
     if (this.bytes.length < size) {
       this.#pool.give(this.bytes);
-      // TLS never takes a write at once, but has usually done so by the next turn.
+      // TLS writes never complete synchronously, but usually do by the next iteration.
       if (this.#inFlight.length > 0 && this.#sink.writableLength === 0) this.#reclaim();
       this.bytes = this.#pool.take(size);
     }

@@ -1,5 +1,5 @@
-// Sends the large responses of one connection part by part, whenever response-scheduler.ts gives it
-// a turn and windows and socket have room.
+// Sends a connection's streamed responses chunk by chunk, whenever response-scheduler.ts schedules
+// them and the flow-control windows and the socket have capacity.
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
@@ -9,7 +9,7 @@ import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts"
 import type { SendQueue } from "./send-queue.ts";
 import type { Http2Stream } from "./stream.ts";
 
-/** The rest of a large response, which `source` produces as it is sent. */
+/** The remainder of a streamed response, which `source` produces on demand. */
 export interface UnsentResponse {
   readonly source: ResponseSource;
   leftBytes: number;
@@ -27,7 +27,7 @@ export class PartSender implements ResponseFeeder {
   #reportedBytes = 0;
   #isClosed = false;
 
-  /** Calls `onComplete` when all of a response has been written: the stream can end. */
+  /** Calls `onComplete` when a whole response has been written and its stream can end. */
   constructor(
     frames: FrameWriter,
     queue: SendQueue,
@@ -50,7 +50,7 @@ export class PartSender implements ResponseFeeder {
     if (this.#responseCount++ === 0) this.#frames.output.onTaken = this.#onTaken;
   }
 
-  /** Asks for a turn, unless the socket has too much; then the stream is queued later. */
+  /** Schedules the stream's next chunk, or parks the stream if the socket is backlogged. */
   want(stream: Http2Stream): void {
     if (!this.#blockIfBacklogged(stream)) this.#responses.want(this, stream);
   }
@@ -70,7 +70,7 @@ export class PartSender implements ResponseFeeder {
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
     const wanted = Math.min(maxBytes, Math.max(windowBytes, FRAME_PAYLOAD_BYTES));
     const part = response.source.next(wanted);
-    // It could not be made, and the stream was reset.
+    // The source failed, and the stream was reset.
     if (stream.unsentResponse === null) return -1;
     if (part.length === 0 && response.source.whenReady !== undefined) {
       response.source.whenReady(() => this.#responses.want(this, stream));
@@ -90,7 +90,7 @@ export class PartSender implements ResponseFeeder {
     return part.length;
   }
 
-  /** Ends the stream's large response, if it has one, complete or not. */
+  /** Closes the stream's streamed response, if any, whether or not it is complete. */
   end(stream: Http2Stream): void {
     const response = stream.unsentResponse;
     if (response === null) return;

@@ -1,13 +1,13 @@
-// The receiving half of a connection (RFC 9113): it handles the client's frames and passes requests
-// to the layer above (`Http2Context.open`). open-streams.ts keeps the streams.
+// The receiving half of a connection (RFC 9113). It validates the client's frames and passes
+// requests to `Http2Context.open`. Stream state is in open-streams.ts.
 //
 //   FrameReader ── onFrame ─┬─ HEADERS ── header block ── HPACK ── open() ──► StreamSink
 //                           ├─ DATA ── windows ─────────────────────────────► StreamSink
 //                           ├─ WINDOW_UPDATE, SETTINGS ─────────────────────► Http2Sender
 //                           └─ PING, RST_STREAM, PRIORITY …
 //
-// A protocol violation of the connection throws ConnectionError; one of a stream resets that
-// stream. The FloodGuard counts frames that cost the peer nothing.
+// A connection error throws ConnectionError, and a stream error resets the stream. `FloodGuard`
+// limits frames that are cheap to send but make the server work.
 
 import { readUint32 } from "../../base/big-endian.ts";
 import type { Logger } from "../../base/log.ts";
@@ -188,9 +188,9 @@ export class Http2Receiver {
   }
 
   /**
-   * Counts DATA against the connection's window and refunds it at once, in large pieces:
-   * RequestMemory counts what is stored. A frame is smaller than half the window, so the client
-   * cannot exceed it.
+   * Debits DATA from the connection window, and replenishes the window once half is used. Buffered
+   * data is limited by RequestMemory instead. A frame is smaller than half the window, so the
+   * client cannot overrun it.
    */
   #takeWindow(length: number): void {
     this.#windowBytes -= length;
@@ -350,7 +350,8 @@ export class Http2Receiver {
     const sender = this.#sender;
     const windowBytes = sender.peerWindowBytes;
     applySettings(sender, bytes, start, end);
-    // The client must know that the new window holds before it gets the data that it allows.
+    // Acknowledge first, so that the client applies the new window before data that needs it
+    // arrives.
     sender.sendFrame(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
     if (sender.peerWindowBytes <= windowBytes) return;
     if (!this.#flood.onWindowsGrown()) throw calm("too many changes of the windows");
@@ -427,7 +428,7 @@ function decimal(text: string): number {
   return /^[0-9]{1,15}$/.test(text) ? Number(text) : -1;
 }
 
-// What all HTTP/2 connections of a server share.
+// State shared by all HTTP/2 connections of a server.
 
 export interface Http2Context {
   readonly clock: Clock;
@@ -436,7 +437,7 @@ export interface Http2Context {
   readonly outbox: Outbox;
   readonly input: JobQueue;
   readonly pool: BufferPool;
-  /** What clients make this server hold. */
+  /** The budget for memory held on behalf of clients. */
   readonly held: SharedBudget;
   readonly responses: ResponseScheduler;
   /** GOAWAYs with an error, by code. */
@@ -445,10 +446,10 @@ export interface Http2Context {
   open(stream: Http2Stream, head: RequestHead): StreamSink;
 }
 
-// Counts the work that a peer causes without being served for it. Honest clients send PINGs and
-// WINDOW_UPDATEs by the thousand (grpc-go measures the link with one of each per response), so a
-// plain rate limit would hit them. Instead, every response sent clears the count of control frames,
-// and every successful call compensates for one reset.
+// Rate limits for frames that cause work without producing a response. Legitimate clients send
+// thousands of PINGs and WINDOW_UPDATEs (grpc-go sends one of each per response), so a plain rate
+// limit would reject them. Instead, every response clears the control frame count and earns one
+// reset token.
 
 export class FloodGuard {
   #controlFrames = 0;
@@ -457,7 +458,7 @@ export class FloodGuard {
   #answersAtLastRefill = 0;
   #windowGrowths = 0;
 
-  /** Counts a frame that costs the peer nothing. Returns false above the limit. */
+  /** Counts a control frame. Returns false above the limit. */
   onControlFrame(responseCount: number): boolean {
     if (responseCount !== this.#answersAtLastFrame) {
       this.#answersAtLastFrame = responseCount;
@@ -466,13 +467,15 @@ export class FloodGuard {
     return ++this.#controlFrames <= CONTROL_FRAMES_PER_SECOND_MAX;
   }
 
-  /** Counts a stream that the peer reset or broke. Returns false above the limit. */
+  /**
+   * Counts a stream that the peer reset or that had a stream error. Returns false above the limit.
+   */
   onReset(responseCount: number): boolean {
     this.#refillResets(responseCount, 0);
     return --this.#resetTokens >= 0;
   }
 
-  /** Counts SETTINGS that let all streams continue. Returns false above the limit. */
+  /** Counts a SETTINGS frame that enlarges all stream windows. Returns false above the limit. */
   onWindowsGrown(): boolean {
     return ++this.#windowGrowths <= WINDOW_GROWTHS_PER_SECOND_MAX;
   }
@@ -490,10 +493,10 @@ export class FloodGuard {
   }
 }
 
-// Applies the peer's SETTINGS (RFC 9113, 6.5). They may arrive after responses were sent: the
-// windows of open streams change by the difference, and may become negative. One frame may change
-// the windows of 65,536 streams 2,730 times, so the streams are not visited. A stream's window may
-// therefore pass 2^31-1 here, which the RFC forbids; it only allows us to send more.
+// Applies the peer's SETTINGS (RFC 9113, 6.5). A new initial window size shifts the windows of all
+// open streams, possibly below zero. One frame can contain 2,730 such changes for 65,536 streams,
+// so the streams are not visited. As a result, a stream window may exceed 2^31-1, which the RFC
+// forbids but which only permits us to send more.
 
 /** @throws ConnectionError for a value that the protocol does not allow */
 function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, end: number): void {
@@ -511,7 +514,7 @@ function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, en
       sender.peerWindowBytes = value;
     } else if (id === Setting.EnablePush) check(value <= 1, "ENABLE_PUSH");
     else if (id === Setting.MaxFrameSize) {
-      // We could send larger frames then, but 16 KiB let streams take turns.
+      // Keep sending 16 KiB frames regardless, so that streams interleave fairly.
       check(value >= FRAME_PAYLOAD_BYTES && value <= FRAME_PAYLOAD_BYTES_MAX, "MAX_FRAME_SIZE");
     }
   }

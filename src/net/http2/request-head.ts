@@ -1,19 +1,19 @@
-// The header list of one request, as the checks of RFC 9113 (8.2, 8.3) need it. There is one object
-// per connection, refilled for every request: copy what you keep.
+// Collects and validates a request's header list (RFC 9113, 8.2 and 8.3). A connection reuses one
+// instance for all its requests, so callers must copy anything they retain.
 
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { HeaderKind, kindOf, PSEUDO_KINDS } from "./header-kind.ts";
 import type { HeaderField } from "./headers.ts";
 import type { FieldSink } from "./hpack-decoder.ts";
 
-/** All bits at and above this one are regular fields: no pseudo field may follow them. */
+/** This bit and all higher bits are regular fields, which no pseudo-header may follow. */
 const FIRST_REGULAR_BIT = 1 << PSEUDO_KINDS;
 const REQUIRED_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Scheme) | (1 << HeaderKind.Path);
 const CONNECT_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Authority);
 const PSEUDO_BITS = FIRST_REGULAR_BIT - 1;
 
 export class RequestHead implements FieldSink {
-  /** Regular fields; those from `fieldCount` on belong to an earlier request. */
+  /** Regular fields. Elements from `fieldCount` on are stale. */
   readonly fields: HeaderField[] = [];
   fieldCount = 0;
   /** How many of `fields` are of kind Metadata. */
@@ -30,7 +30,7 @@ export class RequestHead implements FieldSink {
   userAgent: HeaderField | null = null;
   /** Set by the connection: the list was larger than allowed and is incomplete. */
   isTooLarge = false;
-  /** Set by the connection: END_STREAM came with it. */
+  /** Set by the connection: the HEADERS frame had END_STREAM. */
   isEnd = false;
   #seen = 0;
   #isMalformed = false;

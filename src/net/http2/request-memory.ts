@@ -1,8 +1,8 @@
-// Request messages that have arrived in part. Small ones (up to a stream's window) come as they
-// like. A large one needs more window, and the large ones of a connection take turns for it: so
-// 1,000 puts of 1 MiB do not all arrive at once, half-way each.
+// Admission control for partially received requests. A message that fits in the initial stream
+// window needs no admission. Larger messages are granted window in FIFO order, up to a limit per
+// connection, so that 1,000 puts of 1 MiB are not all buffered half-complete at the same time.
 //
-// A message that stops growing is aborted, so that the next one has its turn.
+// A message that stops making progress is aborted, so that it does not block the queue.
 
 import { LARGE_REQUEST_BYTES_MAX, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "../limits.ts";
 
@@ -25,7 +25,7 @@ export class RequestMemory {
   /** Every partial message, in order of arrival. */
   readonly #partial = new Map<PartialMessage, Progress>();
   readonly #waiting = new Set<PartialMessage>();
-  /** The sum of the large messages that may arrive now. */
+  /** Total size of the admitted large messages. */
   #admittedBytes = 0;
 
   get count(): number {

@@ -1,14 +1,14 @@
-// Sends responses that are too large to be built at once: each part is built when its connection
-// can send it. All connections share one queue: a stream that has sent a part goes to the end, so a
-// hundred large responses progress at the same pace.
+// Schedules streamed responses, which are too large to encode in one step. Each chunk is encoded
+// only when its connection can send it. All connections share one round-robin queue, so 100 large
+// responses progress at the same rate.
 //
-//   window open, socket has room ─► queue ──(a turn's worth)──► sender.feed ──┐
-//        ▲                                                                    │
-//        └──────── window update, bytes taken by the kernel ◄─────────────────┘
+//   window open, socket writable ─► queue ──(once per iteration)──► sender.feed ──┐
+//        ▲                                                                        │
+//        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
-// When many clients read slowly, each gets one small part at a time. None has to wait for another.
-// A client that does not read costs almost nothing, because without a window no part is built for
-// it. After a minute its stream is reset, because the revision that it reads is kept for it.
+// When many clients read slowly, each gets one small chunk at a time, and none blocks another. A
+// client that does not read costs almost nothing, because no chunk is encoded without window. Its
+// stream is reset after a minute, because it pins the revision that it is reading.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
@@ -23,9 +23,9 @@ import {
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
 
-/** The sending half of a connection, as far as large responses need it. */
+/** The part of a connection's sender that the scheduler drives. */
 export interface ResponseFeeder {
-  /** Sends a part of the stream's response. Returns its size, or -1 when it could not be sent. */
+  /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
   feed(stream: Http2Stream, maxBytes: number): number;
 }
 
@@ -35,14 +35,14 @@ interface Waiting {
 }
 
 export class ResponseScheduler {
-  /** Above this, less is built ahead. */
+  /** Soft limit on `usedBytes`. Above it, less is encoded ahead. */
   readonly limitBytes: number;
-  /** Built parts that the kernel has not taken. */
+  /** Bytes that are encoded but not yet accepted by the kernel. */
   usedBytes = 0;
   /** The highest value of `usedBytes` so far. */
   peakBytes = 0;
   readonly #clock: Clock;
-  /** When each stream last produced a part. */
+  /** When each stream last produced a chunk. */
   readonly #fedMs = new Map<Http2Stream, number>();
   readonly #queue = new Fifo<Waiting>();
   #isArmed = false;
@@ -57,7 +57,7 @@ export class ResponseScheduler {
     return this.#fedMs.size;
   }
 
-  /** The backlog up to which a connection's socket gets more parts. */
+  /** A socket gets more chunks only while its backlog is at most this size. */
   get backlogBytes(): number {
     return this.usedBytes > this.limitBytes ? 0 : LARGE_RESPONSE_BACKLOG_BYTES;
   }
@@ -70,13 +70,13 @@ export class ResponseScheduler {
     this.#fedMs.delete(stream);
   }
 
-  /** Queues a stream that can take a part now. */
+  /** Queues a stream that is ready for its next chunk. */
   want(feeder: ResponseFeeder, stream: Http2Stream): void {
     this.#queue.push({ feeder, stream });
     this.#arm();
   }
 
-  /** Records that a connection holds more, or less, memory. */
+  /** Adds `bytes`, which may be negative, to `usedBytes`. */
   charge(bytes: number): void {
     this.usedBytes += bytes;
     if (this.usedBytes > this.peakBytes) this.peakBytes = this.usedBytes;
@@ -99,7 +99,8 @@ export class ResponseScheduler {
     this.#isArmed = false;
     stallMeter.about("parts of large responses");
     let left = LARGE_RESPONSE_TURN_BYTES;
-    // A part of short KeyValues takes much longer than one of large ones.
+    // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
+    // encode.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     while (left > 0 && this.#queue.length > 0) {
       const isShort = this.usedBytes > this.limitBytes;

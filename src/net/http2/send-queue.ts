@@ -1,7 +1,6 @@
-// Data that waits for a window or for the socket. The streams of a connection take turns: the first
-// one sends one frame and goes to the end, as long as the windows and the socket have room.
-// A stream whose own window is shut waits in a second queue. After a slice of time the others go on
-// in a later turn, in turn with other long work.
+// Queues data that is blocked by flow control or by the socket. A connection's streams are served
+// round-robin, one frame at a time. A stream whose own window is exhausted waits in a separate
+// queue. If sending exceeds a time slice, it continues in the clients' job queue.
 
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
@@ -15,14 +14,14 @@ export class SendQueue {
   readonly #outbox: Outbox;
   readonly #onEmpty: (stream: Http2Stream) => void;
   readonly #ready = new StreamQueue();
-  /** Streams that wait for their own windows. */
+  /** Streams blocked on their own flow-control window. */
   readonly #shut = new StreamQueue();
-  /** What the queued data of all streams costs. */
+  /** Memory held by the queued data of all streams, including overhead. */
   #heldBytes = 0;
-  /** True inside `pump`, and while the rest of its work waits for a later turn. */
+  /** True during `pump`, and while its continuation is queued. */
   #isPumping = false;
 
-  /** Calls `onEmpty` when it is a stream's turn and it has nothing queued (any more). */
+  /** Calls `onEmpty` when a stream is served and has no queued data left. */
   constructor(frames: FrameWriter, outbox: Outbox, onEmpty: (stream: Http2Stream) => void) {
     this.#frames = frames;
     this.#outbox = outbox;
@@ -41,7 +40,7 @@ export class SendQueue {
   /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
   add(stream: Http2Stream, bytes: Uint8Array): void {
     this.#charge(stream, bytes.length + QUEUED_OVERHEAD_BYTES);
-    // The windows must grow, and clients enlarge them by what their pings measure.
+    // Clients enlarge their windows based on their pings, so stop holding the acknowledgments.
     this.#frames.acks.release();
     if (!stream.headSent) this.#frames.writeGrpcHead(stream);
     const backlog = backlogOf(stream);
@@ -53,7 +52,7 @@ export class SendQueue {
     this.enqueue(stream);
   }
 
-  /** Puts a stream that can send at the end of the queue. */
+  /** Appends a stream to the ready queue. */
   enqueue(stream: Http2Stream): void {
     const backlog = backlogOf(stream);
     if (backlog.isWaiting) {
@@ -64,7 +63,7 @@ export class SendQueue {
     this.#ready.add(backlog);
   }
 
-  /** Lets a stream wait until its own window opens. */
+  /** Parks a stream until its window opens. */
   shut(stream: Http2Stream): void {
     const backlog = backlogOf(stream);
     backlog.leave();
@@ -72,7 +71,7 @@ export class SendQueue {
     this.#shut.add(backlog);
   }
 
-  /** The windows of all streams have grown. */
+  /** Unblocks all streams after the initial window size has grown. */
   openAll(): void {
     this.#ready.append(this.#shut);
     this.pump();
@@ -116,7 +115,7 @@ export class SendQueue {
     backlog.drainedTask = null;
   }
 
-  /** Runs `task` once at most `belowBytes` are queued, but not inside the caller. */
+  /** Runs `task` asynchronously once at most `belowBytes` are queued. */
   whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
     const backlog = backlogOf(stream);
     backlog.drainedBelowBytes = belowBytes;
@@ -161,7 +160,7 @@ export class SendQueue {
     stream.charge(bytes);
   }
 
-  /** The tasks take turns, because one frame of a client can drain thousands of streams. */
+  /** Runs the task in the job queue, because one client frame can drain thousands of streams. */
   #checkDrained(backlog: Backlog): void {
     if (!isDrained(backlog)) return;
     this.#outbox.clock.jobs.clients.take(() => {
@@ -181,9 +180,9 @@ function backlogOf(stream: Http2Stream): Backlog {
   return (stream.backlog ??= new Backlog(stream));
 }
 
-// The queued data of a stream, and queues of streams that wait. A queue is a ring with one fixed
-// member, so a stream leaves its queue, and a whole queue joins another one, in a few steps: a
-// client may have 65,536 streams wait, and change all their windows with one frame.
+// Per-stream backlogs and the queues that link them. A queue is an intrusive circular list with a
+// sentinel, so removing a stream and splicing two queues take constant time. That matters because a
+// client can block 65,536 streams and change all their windows with one frame.
 //
 //   ┌─► queue ◄─► stream 7 ◄─► stream 3 ◄─► stream 9 ◄─┐
 //   └─────────────────────────────────────────────────┘
@@ -209,13 +208,13 @@ class Place {
   }
 }
 
-/** The queued data of one stream. Most streams never have any, and so no such object. */
+/** One stream's queued data. Allocated lazily, because most streams never queue any. */
 export class Backlog extends Place {
   readonly stream: Http2Stream;
   first: QueuedData | null = null;
   last: QueuedData | null = null;
   sizeBytes = 0;
-  /** The stream waits for its own window; after a change of SETTINGS possibly no more. */
+  /** The stream was parked on its own window. May be stale after a SETTINGS change. */
   isShut = false;
   drainedBelowBytes = 0;
   drainedTask: (() => void) | null = null;

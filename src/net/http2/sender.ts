@@ -1,10 +1,10 @@
-// The sending half of a connection. Messages take one of three ways to the wire:
+// The sending half of a connection. A message takes one of three paths:
 //
-//   direct  the message fits the windows, a frame and the socket: it is encoded in place, with
-//           HEADERS and trailers in one go: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
-//   queued  it does not fit, or earlier data of the stream waits: it gets a buffer of its own, and
-//           `SendQueue` sends it frame by frame as windows allow, with the streams taking turns
-//   fed     it is too large to be built at once: `PartSender` sends it part by part
+//   direct    It fits the windows, one frame and the socket. It is encoded in place, together with
+//             its headers and trailers: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
+//   queued    It does not fit, or the stream has a backlog. It gets its own buffer, and `SendQueue`
+//             sends it frame by frame as the windows allow.
+//   streamed  It is too large to encode in one step. `PartSender` sends it chunk by chunk.
 //
 // Header blocks are encoded when written, as HPACK requires.
 
@@ -37,7 +37,7 @@ export class Http2Sender {
   #reservedFor: Http2Stream | null = null;
   #reservedBytes = 0;
   #isDirect = false;
-  /** Streams to end when all input was handled. */
+  /** Streams to end once the current input has been handled. */
   readonly #ending: Http2Stream[] = [];
 
   constructor(
@@ -58,7 +58,7 @@ export class Http2Sender {
     return this.#frames.encoder;
   }
 
-  /** Messages and statuses sent: they show that the peer's frames are not a mere flood. */
+  /** Messages and statuses sent. `FloodGuard` uses this as evidence of useful work. */
   get responseCount(): number {
     return this.#frames.responseCount;
   }
@@ -73,7 +73,10 @@ export class Http2Sender {
     return this.#queue.isOverloaded;
   }
 
-  /** Reserves room for one DATA payload in `buffer`. Fill and commit it before any other call. */
+  /**
+   * Reserves one DATA payload in `buffer` and returns its offset. Fill it and `commit` it before
+   * any other call.
+   */
   reserve(stream: Http2Stream, payloadBytes: number): number {
     this.#reservedFor = stream;
     this.#reservedBytes = payloadBytes;
@@ -95,8 +98,7 @@ export class Http2Sender {
   }
 
   /**
-   * Sends what was reserved, after the head of a gRPC answer if that was not sent yet, followed by
-   * `ending`.
+   * Sends the reserved message, preceded by the gRPC headers if necessary and followed by `ending`.
    */
   commit(stream: Http2Stream, ending: Ending | null): void {
     assert(this.#reservedFor === stream, "message committed for a stream that has reserved none");
@@ -127,7 +129,7 @@ export class Http2Sender {
     this.#enqueue(stream, bytes, null);
   }
 
-  /** Queues all pieces, like `sendData`; each is released when it is sent. */
+  /** Queues the chunks, like `sendData`. Each is released once it is sent. */
   sendChunks(stream: Http2Stream, pieces: readonly Uint8Array[], ending: Ending | null): void {
     for (const piece of pieces) this.#queue.add(stream, piece);
     stream.ending = ending;
@@ -149,9 +151,9 @@ export class Http2Sender {
   }
 
   /**
-   * Ends the stream after its queued data. While input is handled, the ending waits until all of it
-   * was read: clients that make one request per stream send END_STREAM and RST_STREAM together, and
-   * then need no ending.
+   * Ends the stream after its queued data. While input is being handled, this is deferred, because
+   * clients that make one request per stream send END_STREAM and RST_STREAM together and then need
+   * no trailers.
    */
   end(stream: Http2Stream, ending: Ending): void {
     if (stream.isQueued) {
@@ -170,7 +172,7 @@ export class Http2Sender {
     this.#frames.isCorked = true;
   }
 
-  /** Continues after input has been handled. */
+  /** Ends the deferred streams after input has been handled. */
   uncork(): void {
     const ending = this.#ending;
     for (let i = 0; i < ending.length; i++) {
@@ -190,19 +192,19 @@ export class Http2Sender {
     this.#frames.acks.onPing(payload, this.#frames.sentCount, this.#isHeldBack(), nowMs);
   }
 
-  /** Sends a frame whose payload is one number: RST_STREAM, WINDOW_UPDATE. */
+  /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
   sendNumber(type: number, streamId: number, value: number): void {
     this.#frames.writeNumber(type, streamId, value);
   }
 
-  /** Returns false when the window would pass 2^31-1. */
+  /** Returns false if the window would exceed 2^31-1. */
   addWindow(bytes: number): boolean {
     if (!this.#frames.addWindow(bytes)) return false;
     this.#queue.pump();
     return true;
   }
 
-  /** Continues with all streams after `peerWindowBytes` has grown. */
+  /** Resumes all blocked streams after `peerWindowBytes` has grown. */
   onPeerWindowGrown(): void {
     this.#queue.openAll();
   }
@@ -216,7 +218,7 @@ export class Http2Sender {
     return true;
   }
 
-  /** Sends queued data after the socket has taken some. */
+  /** Sends queued data after the socket has drained. */
   pump(): void {
     this.#queue.pump();
   }
@@ -228,15 +230,15 @@ export class Http2Sender {
     stream.ending = null;
   }
 
-  /** Runs `task` once at most `belowBytes` of the stream are queued, but not inside the caller. */
+  /** Runs `task` asynchronously once at most `belowBytes` of the stream are queued. */
   whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
     this.#queue.whenDrained(stream, belowBytes, task);
   }
 
   /**
-   * Lets acknowledgements wait for a response in progress, unless data waits for the client's
-   * windows, which grow by what the pings measure. `isPartial`: more of the same read may follow at
-   * once, and the output of all of it is to leave together.
+   * Flushes after input has been handled. PING acknowledgments alone wait for a pending response,
+   * unless data is blocked and the client needs them to enlarge its windows. `isPartial` means that
+   * more input from the same socket read may follow, so the flush is deferred.
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;
@@ -264,7 +266,7 @@ export class Http2Sender {
     this.#queue.pump();
   }
 
-  /** Continues with a stream that has nothing queued: with its large response, or its ending. */
+  /** Advances a stream with an empty backlog to its next chunk or its ending. */
   #goOn(stream: Http2Stream): void {
     if (stream.unsentResponse !== null) this.#feed.want(stream);
     else if (stream.ending !== null) this.#putEnding(stream, stream.ending);

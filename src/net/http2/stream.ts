@@ -1,5 +1,5 @@
-// One HTTP/2 stream: both windows, which sides have ended, and its queued data. The layer above
-// calls the methods here and receives events through its `StreamSink`.
+// One HTTP/2 stream: its flow-control windows, half-close state and queued data. The layer above
+// calls these methods and receives events through its `StreamSink`.
 //
 //            HEADERS                  END_STREAM received          END_STREAM sent
 //   (idle) ───────────► open ──────────► remoteEnded ─────────────────► closed
@@ -14,10 +14,10 @@ import type { RequestMemory } from "./request-memory.ts";
 import type { Backlog } from "./send-queue.ts";
 import type { Http2Sender } from "./sender.ts";
 
-/** The layer above. Bytes are views that are valid only during the call. */
+/** Receives a stream's events. `bytes` is valid only during the call. */
 export interface StreamSink {
   onData(bytes: Uint8Array, start: number, end: number): void;
-  /** The client has ended its side. */
+  /** The client has half-closed the stream. */
   onEnd(): void;
   /** `deadlineMs` has passed. */
   onDeadline(): void;
@@ -50,7 +50,7 @@ export type Ending =
 export const grpcOk: Ending = { kind: "grpc-ok" };
 export const emptyData: Ending = { kind: "empty-data" };
 
-/** The sink of a stream that has been answered already. */
+/** A sink that ignores all events, for a stream that already has its response. */
 export const nothingMore: StreamSink = { onData() {}, onEnd() {}, onDeadline() {}, onClosed() {} };
 
 export class Http2Stream implements TableEntry {
@@ -76,7 +76,7 @@ export class Http2Stream implements TableEntry {
    */
   announcedBytes = -1;
 
-  /** Bytes that the client makes this server hold for the stream, in both directions. */
+  /** Memory charged for this stream's partial request and unsent responses. */
   heldBytes = 0;
 
   // Written by the FrameWriter.
@@ -84,11 +84,11 @@ export class Http2Stream implements TableEntry {
   windowChange = 0;
   headSent = false;
 
-  /** How the stream ends after everything that it still has to send. Written by the Http2Sender. */
+  /** How the stream ends once its data is sent. Written by the Http2Sender. */
   ending: Ending | null = null;
   /** Written by the SendQueue. */
   backlog: Backlog | null = null;
-  /** Written by the Http2Sender, which feeds large responses. */
+  /** Written by the PartSender. */
   unsentResponse: UnsentResponse | null = null;
 
   constructor(id: number, owner: StreamOwner, sender: Http2Sender) {
@@ -97,12 +97,12 @@ export class Http2Stream implements TableEntry {
     this.sender = sender;
   }
 
-  /** The client's SETTINGS change the windows of all its streams, so these are not stored. */
+  /** Computed rather than stored, because one SETTINGS frame shifts the windows of all streams. */
   get sendWindowBytes(): number {
     return this.sender.peerWindowBytes + this.windowChange;
   }
 
-  /** Reports whether data of the stream waits for a window or for the socket. */
+  /** Reports whether the stream has data blocked by flow control or by the socket. */
   get isQueued(): boolean {
     return this.backlog !== null && this.backlog.first !== null;
   }
@@ -111,13 +111,13 @@ export class Http2Stream implements TableEntry {
     return this.backlog === null ? 0 : this.backlog.sizeBytes;
   }
 
-  /** Records that more, or less, is held for the stream. */
+  /** Charges `bytes` to the stream and its connection. A negative value releases memory. */
   charge(bytes: number): void {
     this.heldBytes += bytes;
     this.owner.account.charge(bytes);
   }
 
-  /** Opens the receive window again. Called when the sink holds no partial message. */
+  /** Replenishes the receive window. Called when the sink holds no partial message. */
   topUpWindow(): void {
     const missing = WINDOW_BYTES_DEFAULT - this.receiveWindowBytes;
     if (missing * 2 < WINDOW_BYTES_DEFAULT || this.remoteEnded || this.isClosed) return;
@@ -139,18 +139,17 @@ export class Http2Stream implements TableEntry {
   }
 }
 
-// The open streams of a connection by id: a hash table whose slots are lists of streams. A client's
-// ids grow by two, so nearly every stream has its own slot, whatever old ones (watches) remain.
+// A hash table of a connection's open streams by ID, with separate chaining. Client IDs increase by
+// two, so nearly every stream gets its own slot, even when old streams such as watches remain.
 //
 //   slots   … □ │ 61 │ 63 ─► 4001 │ 65 │ □ …
 //
-// Clients choose the ids, so the higher bits of an id are mixed with a secret: otherwise thousands
-// of chosen ids would share one slot.
+// The high bits of an ID are mixed with a secret, because a client could otherwise choose thousands
+// of IDs that collide.
 //
-// This is not a Map, because V8 gives a Map a new table after as many additions as it has slots,
-// and the old table points to the new one. Once a table is old garbage it keeps the next one alive,
-// and that the one after it, each with its streams: all requests of several seconds survived
-// scavenges.
+// A Map is unsuitable. Under constant insertion and deletion, V8 keeps reallocating a Map's backing
+// table, and each old table points to its successor. Once one is promoted to the old generation, it
+// keeps the whole chain and its streams alive, so several seconds of requests survived scavenges.
 
 const SLOTS_MIN = 16;
 const LOW_BITS = 16;

@@ -1,9 +1,9 @@
-// Checks whether two members are compatible, by the headers that they exchange.
+// Checks whether two members are compatible, based on the headers that they exchange.
 //
 //   X-Server-From, X-Server-Version, X-Min-Cluster-Version, X-Etcd-Cluster-ID, X-PeerURLs
 //
-// Versions are compared by major and minor: the other member must not be older than what this one
-// understands, nor require more than this one supports.
+// Only major and minor versions are compared. Each member's version must be at least the other's
+// minimum cluster version.
 
 import type { Logger } from "../../base/log.ts";
 import type { PeerHandlers } from "../../io/io.ts";
@@ -34,7 +34,7 @@ export function hexId(id: bigint): string {
   return id.toString(16);
 }
 
-/** Returns undefined for a text that is no 64-bit hexadecimal number. */
+/** Returns undefined unless `text` is a 64-bit hexadecimal number. */
 export function parseHexId(text: string): bigint | undefined {
   return /^[0-9a-fA-F]{1,16}$/.test(text) ? BigInt(`0x${text}`) : undefined;
 }
@@ -51,9 +51,9 @@ export function ownHeaders(self: PeerHandlers): Record<string, string> {
 }
 
 /**
- * Encodes a text as UTF-8 in the form that Node accepts for a header. Peer URLs come from the
- * membership, where Go members allow nearly every character. If Node refused one of them, this
- * member could not open any link.
+ * Encodes text as UTF-8 in a form that Node accepts as a header value. Peer URLs come from the
+ * membership, where etcd allows almost any character. If Node rejected one, this member could not
+ * open any peer connection.
  */
 function headerText(text: string): string {
   return Buffer.from(text)
@@ -61,7 +61,7 @@ function headerText(text: string): string {
     .replace(/[^\t\x20-\x7e\x80-\xff]/g, "?");
 }
 
-/** Returns the text of a 412 answer, or null when the members are compatible. */
+/** Returns the body of a 412 response, or null if the members are compatible. */
 export function refusal(
   self: PeerHandlers,
   header: (name: string) => string | undefined,
@@ -108,7 +108,7 @@ function versionError(
   return null;
 }
 
-/** Reports whether a peer with this version can send streams. Newer ones always can. */
+/** Reports whether a peer with this version supports streams. */
 export function hasStreams(version: string | undefined): boolean {
   const remote = parseVersion(version || VERSION_BEFORE_HEADERS);
   return remote !== undefined && compareVersions(remote, parseVersion(FIRST_WITH_STREAMS)!) >= 0;

@@ -1,8 +1,8 @@
-// A connection to a peer URL: http, https, unix, unixs.
+// Dials a peer URL with the scheme http, https, unix or unixs.
 //
-// Peer URLs are part of the replicated membership, and etcd accepts some that lead nowhere, such as
-// one with port 238000. This code never throws for them: the connection fails like any other that
-// is refused, and is retried later, when the member may have another URL.
+// Peer URLs are part of the replicated membership, and etcd accepts invalid URLs, for example with
+// port 238000. This code never throws for them. The dial fails like a refused connection and is
+// retried later, when the URL may have been corrected.
 
 import { connect, Socket } from "node:net";
 import { parseEtcdUrl } from "../../base/urls.ts";
@@ -12,7 +12,7 @@ import { configureSocket, tcpOptions } from "../tcp.ts";
 import type { PeerTls } from "./peer-tls.ts";
 
 const PORT_MAX = 65_535;
-/** The port of a URL that ends with its colon, as in Go. */
+/** As in Go, a URL with an empty port uses the scheme's default. */
 const DEFAULT_PORTS = { http: 80, https: 443 } as const;
 
 interface PeerAddress {
@@ -24,13 +24,13 @@ interface PeerAddress {
   readonly port: number;
   /** "127.0.0.1:2380", for logs. */
   readonly text: string;
-  /** The value of the Host header, in which Go's server allows no path. */
+  /** The Host header value. Go's server rejects one that contains a path. */
   readonly authority: string;
-  /** Why no connection to this address can succeed, or null. */
+  /** Why the address is invalid, or null. */
   readonly fault: string | null;
 }
 
-/** Parses a peer URL. Never throws: `fault` says what is wrong with it. */
+/** Parses a peer URL. Never throws; an invalid URL is reported in `error`. */
 export function peerAddress(url: string): PeerAddress {
   try {
     const { scheme, host, hostname, port: digits, path } = parseEtcdUrl(url);
@@ -56,13 +56,13 @@ export function peerAddress(url: string): PeerAddress {
 /** Options for outgoing connections. */
 export interface DialOptions {
   readonly tls: PeerTls | undefined;
-  /** The local address that other members see; undefined lets the system choose. */
+  /** The source address for outgoing connections; undefined lets the kernel choose. */
   readonly localAddress: string | undefined;
 }
 
 /**
- * Calls `onReady` once, when bytes can be sent. All errors come as the socket's "error" event,
- * including a wrong address and certificate files that cannot be read at the moment.
+ * Calls `onReady` once the socket is writable. All errors, including an invalid address and
+ * unreadable certificate files, are emitted as the socket's "error" event.
  */
 export function dial(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
   try {

@@ -1,5 +1,5 @@
-// Reads bodies of requests to the peer port in bounded memory: there is a limit for each body and
-// one for all together. A larger body is refused and discarded, and its connection is closed.
+// Reads request bodies on the peer port, with a size limit per body and a shared memory budget. An
+// oversized body is rejected and its connection is closed.
 
 import type { Clock, PeerHandlers, PeerResponse } from "../../io/io.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
@@ -22,9 +22,9 @@ export class RequestBodies {
     this.#held = held;
   }
 
-  /** Calls `done` once, with an error for a body that is too large or too slow, or was cut. */
+  /** Calls `done` once, with an error if the body is too large, too slow or truncated. */
   read(exchange: Http1Exchange, bytesMax: number, done: (body: Uint8Array | Error) => void): void {
-    // Not a list of chunks: a client could send each byte in one of its own.
+    // Use one buffer rather than a list of chunks, because a client could send one byte per chunk.
     const input = new UnreadBytes();
     let isOver = false;
     const finish = (body: Uint8Array | Error): void => {
@@ -72,15 +72,17 @@ export function sendMethodNotAllowed(exchange: HttpExchange, allow: string): voi
   sendPlainError(exchange, 405, "Method Not Allowed");
 }
 
-/** In the refusal of a message from a removed member; Go members send the same text. */
+/** Part of the response to a message from a removed member. etcd sends the same text. */
 export const REMOVED_TEXT = "from removed member";
-/** The refusal of what is for another member, which had this URL before or has it now. */
+/** The response to traffic addressed to another member, such as the URL's previous owner. */
 export const TO_MISMATCH = "to field mismatch";
 
 /**
- * Returns the refusal of a message that this member must not accept. Go members take every 403 for
- * their own removal and stop for good. So a message for another member gets 412, like its stream.
- * Here etcd answers 403, and ends the sender.
+ * Returns the error response for a message that this member must reject, or null.
+ *
+ * etcd interprets every 403 as its own removal and shuts down permanently. A message addressed to
+ * another member therefore gets 412, as a misaddressed stream does. etcd responds with 403 in that
+ * case, which stops the sender.
  */
 export function messageRefusal(self: PeerHandlers, message: Message): PeerResponse | null {
   if (self.isRemoved(message.from)) {

@@ -1,5 +1,5 @@
-// Requests to other members outside the streams: raft messages by POST, snapshots, probes and other
-// requests. Connections are reused, but not longer than etcd's server keeps them.
+// HTTP client for all peer traffic except streams: pipelined raft messages, snapshots, probes and
+// other requests. Connections are pooled, with a shorter idle timeout than etcd's server has.
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
@@ -18,7 +18,7 @@ const IDLE_MS = 4000;
 /** Enough idle connections for the lease renewals that a follower forwards to an etcd leader. */
 const IDLE_CONNECTIONS_MAX = 512;
 const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: IDLE_CONNECTIONS_MAX };
-/** Fits a list of members and similar answers. */
+/** Large enough for a member list and similar responses. */
 const RESPONSE_BYTES_MAX = 16 * 1024 * 1024;
 
 interface HttpCall {
@@ -28,9 +28,9 @@ interface HttpCall {
   readonly path: string;
   readonly headers: Readonly<Record<string, string>>;
   readonly body?: Uint8Array | undefined;
-  /** Limit for the whole call. */
+  /** Timeout for the whole call. */
   readonly timeoutMs: number;
-  /** True for a call that needs a connection of its own. */
+  /** Uses a dedicated connection instead of the pool. */
   readonly isAlone?: boolean;
 }
 
@@ -55,8 +55,8 @@ export class HttpClient implements DialOptions {
   }
 
   /**
-   * Begins the request; the caller sends the body and listens for the response. @throws Error for
-   * an unusable URL or unreadable certificate files
+   * Starts the request. The caller sends the body and listens for the response.
+   * @throws Error for an invalid URL or unreadable certificate files
    */
   open(call: HttpCall, headers: Readonly<Record<string, string>>): ClientRequest {
     const address = peerAddress(call.url);
@@ -91,8 +91,8 @@ export class HttpClient implements DialOptions {
   }
 
   /**
-   * Returns an agent for the current certificates. When they change, the connections and sessions
-   * made with the previous ones are not reused; requests in progress on them still finish.
+   * Returns an agent for the current certificates. After a rotation, old connections and sessions
+   * are not reused, but requests in flight on them still finish.
    */
   #secureAgent(context: SecureContext | undefined): Agent {
     if (this.#secure === null || this.#secure.context !== context) {
@@ -125,7 +125,7 @@ class CallTask {
     try {
       this.#send();
     } catch (error) {
-      // Not before the caller has returned.
+      // Never call `done` synchronously.
       process.nextTick(() => this.#finish(error as Error));
     }
   }
@@ -155,8 +155,8 @@ class CallTask {
   }
 
   /**
-   * Reports whether a request that met a closing connection is sent once more. Only a GET is: the
-   * peer may have processed a POST before the reset, and a proposal in it would be done twice.
+   * Reports whether to retry after a pooled connection was reset. Only a GET is retried, once,
+   * because the peer may have processed a POST, and a proposal would then be applied twice.
    */
   #mayRepeat(): boolean {
     return this.#call.method === "GET" && !this.#isRetry && !this.#isOver;
@@ -197,7 +197,7 @@ export function collect(response: IncomingMessage, done: Answered): void {
   response.on("error", (error) => done(error));
 }
 
-// Network errors in Go's words, as in etcd's logs, where operators search for them.
+// Network errors in Go's wording, because operators search etcd's logs for it.
 
 const texts: Readonly<Record<string, string>> = {
   ECONNREFUSED: "connect: connection refused",
@@ -209,7 +209,7 @@ const texts: Readonly<Record<string, string>> = {
   ENOENT: "connect: no such file or directory",
 };
 
-/** `address`: "127.0.0.1:2380". */
+/** Translates a socket error. `address` is host:port, such as "127.0.0.1:2380". */
 export function networkErrorText(error: Error & { code?: string }, address: string): string {
   const code = error.code ?? "";
   if (code === "ENOTFOUND" || code === "EAI_AGAIN") {

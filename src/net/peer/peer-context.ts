@@ -1,4 +1,4 @@
-// What all parts of the transport share.
+// Dependencies and timeouts shared by the components of the peer transport.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, PeerHandlers } from "../../io/io.ts";
@@ -9,10 +9,7 @@ import type { PeerMetrics } from "./peer-metrics.ts";
 export interface PeerTimeouts {
   /** Limits the time to establish a connection. */
   readonly dialMs: number;
-  /**
-   * Limits the time between two reads of a stream, and two writes: --raft-read-timeout,
-   * --raft-write-timeout.
-   */
+  /** Stream read and write timeouts: --raft-read-timeout and --raft-write-timeout. */
   readonly readMs: number;
   readonly writeMs: number;
   /** Time between two attempts to open a stream. */
@@ -36,7 +33,7 @@ export interface PeerContext {
   readonly pool: BufferPool;
   readonly client: HttpClient;
   readonly self: PeerHandlers;
-  /** This member's id in hex. */
+  /** This member's ID in hex. */
   readonly localId: string;
   /** Returns the headers of every request to other members. */
   ownHeaders(): Record<string, string>;

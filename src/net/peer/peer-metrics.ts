@@ -1,5 +1,5 @@
-// Counters of the traffic between members: etcd's etcd_network_* metrics of peers. Labels are ids
-// in hex. Children used per message are looked up once per link.
+// etcd's etcd_network_* metrics for peer traffic. Labels are member IDs in hex. Counters that are
+// updated per message are resolved once per connection.
 
 import { Counter, exponentialBounds, Family, Gauge, Histogram } from "../../base/metrics.ts";
 

@@ -29,22 +29,21 @@ import type { PeerContext } from "./peer-context.ts";
 import { SnapshotDownload } from "./snapshots.ts";
 import { FRAME_BYTES_MAX, type StreamKind } from "./stream-codecs.ts";
 
-/** Knows the peers: passes streams to their receivers, and records unknown senders. */
+/** The peer server's view of the transport's peers. */
 export interface PeerDirectory {
-  /** Returns false when no peer with this id is known. */
+  /** Returns false if no peer with this ID is known. */
   hasPeer(id: bigint): boolean;
   attach(id: bigint, kind: StreamKind, socket: Socket): void;
-  /** Lets no newer caller take the place of this one. */
+  /** Exempts the connection from this remote address from eviction. */
   keep(address: string): void;
   addRemote(id: bigint, urls: readonly string[]): void;
 }
 
 /**
- * Limits what callers make the port hold, incomplete bodies above all, with room for the largest
- * possible message.
+ * The peer port's memory budget, mostly for partial bodies. It fits the largest possible message.
  */
 const HELD_BYTES_MAX: number = FRAME_BYTES_MAX;
-/** Longer than our own and Go's clients keep an idle connection. */
+/** Longer than the idle timeouts of our client and etcd's, so that the client closes first. */
 const IDLE_TIMEOUT_MS = 15_000;
 
 const STREAM_PREFIX = "/raft/stream/";
@@ -86,7 +85,7 @@ export class PeerServer {
     const target = exchange.url;
     const question = target.indexOf("?");
     const path = question < 0 ? target : target.slice(0, question);
-    // Browsers add an Origin to what pages send, and members do not. A page can promote learners.
+    // Only browsers send Origin. Without this check, a web page could promote a learner (CSRF).
     if (exchange.headers["origin"] !== undefined) {
       sendPlainError(exchange, 403, "web pages are not members");
     } else if (path === "/raft") this.#onMessage(exchange);
@@ -97,7 +96,7 @@ export class PeerServer {
     else this.#onQuestion(exchange, target);
   }
 
-  // ── streams ──
+  // ── Streams ──
 
   #onStream(exchange: Http1Exchange, path: string): void {
     const { log, self } = this.#context;
@@ -167,7 +166,7 @@ export class PeerServer {
     return from === undefined ? fields : { ...fields, "remote-peer-id-from": hexId(from) };
   }
 
-  // ── messages ──
+  // ── Messages ──
 
   #onMessage(exchange: Http1Exchange): void {
     if (exchange.method !== "POST") {
@@ -196,7 +195,7 @@ export class PeerServer {
         return;
       }
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
-      // The server also refuses and logs messages for another member.
+      // Pass it on even if it is rejected below, because the server checks and logs it too.
       self.message(message);
       const refused = messageRefusal(self, message);
       sendResponse(exchange, refused ?? { status: 204, headers: {}, body: new Uint8Array(0) });
@@ -222,7 +221,7 @@ export class PeerServer {
     exchange.respond(200, [], `{"OK":true,"Now":"${new Date().toISOString()}"}\n`);
   }
 
-  // ── all else ──
+  // ── Other requests ──
 
   #onQuestion(exchange: Http1Exchange, path: string): void {
     const { method } = exchange;
@@ -239,13 +238,13 @@ export class PeerServer {
     });
   }
 
-  /** Answers 412 and returns false if the members are not compatible. */
+  /** Responds with 412 and returns false if the members are incompatible. */
   #isCompatible(exchange: Http1Exchange): boolean {
     const { log, self } = this.#context;
     exchange.setHeader("X-Etcd-Cluster-Id", this.#clusterId);
     const reason = refusal(self, (name) => exchange.headers[name], log);
     if (reason === null) return true;
-    // Close the connection, so that the rest of the body is not transferred for nothing.
+    // Close the connection, so that the rest of the body is not transferred needlessly.
     if (exchange.method === "POST") exchange.isLast = true;
     sendPlainError(exchange, 412, reason);
     return false;

@@ -1,5 +1,5 @@
-// Tracks whether a peer is reachable: any link that comes up makes it active, any that fails
-// inactive.
+// Tracks whether a peer is reachable. Any successful connection marks it active, and any failure
+// marks it inactive.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -9,7 +9,7 @@ interface StatusParts {
   readonly clock: Clock;
   readonly log: Logger;
   readonly metrics: PeerMetrics;
-  /** This member's id in hex. */
+  /** This member's ID in hex. */
   readonly localId: string;
 }
 
@@ -39,7 +39,7 @@ export class PeerStatus {
     metrics.activePeers.with(localId, this.#id).add(1);
   }
 
-  /** `source` and `action` are etcd's words: "stream Message", "dial". */
+  /** `source` and `action` use etcd's terms, such as "stream Message" and "dial". */
   deactivate(source: string, action: string, reason: string): void {
     const { log, metrics, localId } = this.#parts;
     const error = `failed to ${action} ${this.#id} on ${source} (${reason})`;
@@ -54,7 +54,7 @@ export class PeerStatus {
     metrics.disconnectedPeers.with(localId, this.#id).add();
   }
 
-  /** Ends the tracking of a removed peer, without logging. */
+  /** Stops tracking a removed peer, without logging. */
   forget(): void {
     const { metrics, localId } = this.#parts;
     if (this.#sinceMs !== undefined) metrics.activePeers.with(localId, this.#id).add(-1);

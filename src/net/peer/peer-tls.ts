@@ -1,5 +1,6 @@
-// TLS between members. For outgoing connections: which certificate this member shows, and which
-// ones it trusts. Incoming connections use the same acceptor as those of clients.
+// TLS between members. This module configures outgoing connections: the certificate that this
+// member presents and the CAs that it trusts. Incoming connections use the same acceptor as client
+// ports.
 
 import { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
@@ -22,7 +23,7 @@ export interface PeerTlsParts {
   readonly handshakes?: HandshakeQueue | undefined;
 }
 
-/** Warns at the start, because otherwise only the logs of other members have the reason. */
+/** Warns at startup, because otherwise the reason would appear only in other members' logs. */
 function warnOfUsage({ certFile }: PeerTlsOptions, log: Logger): void {
   if (isForClients(new X509Certificate(readCredentials(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";
@@ -58,7 +59,7 @@ export class PeerTls {
     if (canServe && demandsCertificate(options)) warnOfUsage({ ...options, ...own }, log);
   }
 
-  /** Receives the connections of other members that have passed the handshake and the checks. */
+  /** Sets the callback for peer connections that have passed the handshake and all checks. */
   serve(onSecure: (socket: TLSSocket) => void): void {
     this.#onSecure = onSecure;
   }
@@ -75,7 +76,7 @@ export class PeerTls {
       ...sniOption(host),
       secureContext: this.#context.current(),
       rejectUnauthorized: !isSelfMade,
-      // Node calls this before it sends any data of ours.
+      // Node calls this before sending any application data.
       checkServerIdentity: (_, { raw }) => {
         if (isSelfMade) return undefined;
         const certificate = new X509Certificate(raw);
@@ -97,10 +98,10 @@ export class PeerTls {
 export interface PeerTlsOptions extends TlsOptions {
   readonly skipClientSanVerification: boolean;
   /**
-   * This member made its own certificate (--peer-auto-tls), as did the others. So no member can
-   * verify another one.
+   * True with --peer-auto-tls, where every member has a self-signed certificate and peers cannot be
+   * verified.
    */
   readonly isSelfMade: boolean;
-  /** The domain of --discovery-srv: members may have certificates for it instead of their hosts. */
+  /** The --discovery-srv domain, which a peer's certificate may match instead of its host. */
   readonly serverName?: string | undefined;
 }

@@ -1,4 +1,4 @@
-// All links between this member and another one.
+// All connections between this member and one peer.
 //
 //   StreamReader msgapp, message ◄── its messages to us (we dial)
 //   StreamWriter msgapp, message ──► our messages to it (it dials)
@@ -59,7 +59,10 @@ export class Peer {
     context.log.info("started remote peer", { "remote-peer-id": id });
   }
 
-  /** Sends the message on the best link. Messages without room are dropped and reported. */
+  /**
+   * Sends the message on a stream if one is attached, or else through the pipeline. If the queue is
+   * full, the message is dropped and the peer is reported as unreachable.
+   */
   send(message: Message): void {
     const { msgapp, message: other } = this.#writers;
     if (message.type === MessageType.MsgApp && msgapp.isAttached) {
@@ -127,7 +130,9 @@ export class Peer {
   }
 }
 
-/** A member outside the known configuration: it is answered by POST and not dialled. */
+/**
+ * A sender that is not in the known membership yet. It gets messages by POST only, without streams.
+ */
 export class Remote {
   readonly #context: PeerContext;
   readonly #status: PeerStatus;

@@ -1,5 +1,5 @@
-// Sends messages by POST /raft, one per request, while there is no stream, and to members that are
-// not dialled.
+// Sends raft messages with one POST /raft each. Used while a peer has no stream attached, and for
+// remotes that are not in the membership yet.
 
 import type { PeerResponse } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
@@ -10,7 +10,7 @@ import type { PeerStatus } from "./peer-status.ts";
 import { encodeRaftMessage } from "./raft-message.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
-/** etcd's limit: enough to bridge a second without network. */
+/** etcd's limit, enough to ride out a one-second network outage. */
 const QUEUED_MESSAGES_MAX = 64;
 const REQUESTS_MAX = 4;
 
@@ -107,8 +107,8 @@ const statusTexts: Readonly<Record<number, string>> = {
 };
 
 /**
- * Returns null when the message was accepted. Otherwise logs the reason, reports a removal and
- * returns it.
+ * Returns null if the message was accepted, or else the error text. Logs mismatches, and notifies
+ * the server if this member has been removed.
  */
 export function postError(
   context: PeerContext,
@@ -122,7 +122,7 @@ export function postError(
     case 204:
       return null;
     case 403:
-      // A Go member also refuses what is for another member with 403, and so may a proxy.
+      // etcd also sends 403 for a misaddressed message, and a proxy may send it for other reasons.
       if (!Buffer.from(response.body).toString("latin1").includes(REMOVED_TEXT)) break;
       context.removed();
       return "the member has been permanently removed from the cluster";

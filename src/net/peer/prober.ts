@@ -1,6 +1,6 @@
-// Asks a peer every few seconds for its health and its time, for the log and for the metric of the
-// round trip. As in etcd, two probers run per peer: one on connections like those of raft messages,
-// one on those of snapshots.
+// Probes a peer's health and clock every few seconds, for log warnings and the round-trip time
+// metric. As in etcd, each peer has two probers: one for the raft message transport and one for the
+// snapshot transport.
 
 import type { Histogram } from "../../base/metrics.ts";
 import type { PeerResponse, Timer } from "../../io/io.ts";
@@ -9,10 +9,10 @@ import type { PeerContext } from "./peer-context.ts";
 
 type RoundTripper = "ROUND_TRIPPER_RAFT_MESSAGE" | "ROUND_TRIPPER_SNAPSHOT";
 
-/** Time between two reports, to the log and the metric. */
+/** Intervals between reports to the log and the metric. */
 const HEALTHY_REPORT_MS = 30_000;
 const UNHEALTHY_REPORT_MS = 5_000;
-/** Weight of the newest in the smoothed round trip. */
+/** Weight of the newest sample in the round-trip time's exponentially weighted moving average. */
 const NEWEST_WEIGHT = 0.125;
 const CLOCK_DRIFT_MAX_MS = 1000;
 

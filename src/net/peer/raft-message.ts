@@ -20,7 +20,7 @@ import {
   writeUint32,
 } from "../../wire/protobuf/writer.ts";
 
-/** Keeps an idle stream alive. It never reaches raft: no member has id 0. */
+/** Keeps an idle stream alive. It is recognized by member ID 0 and never reaches raft. */
 export const linkHeartbeat: Message = { ...newMessage(), type: MessageType.MsgHeartbeat };
 
 export function isLinkHeartbeat(message: Message): boolean {

@@ -2,8 +2,8 @@
 //
 //   | 8 bytes length | raftpb.Message | the database file, to the end |
 //
-// The database is read in pieces, each when the connection has taken the previous one. So it is
-// never in memory as a whole, and a slow peer costs only time.
+// The database is streamed in chunks with backpressure, so it is never fully in memory and a slow
+// peer only makes the transfer take longer.
 
 import type { ClientRequest } from "node:http";
 import { humanSize } from "../../base/human-size.ts";
@@ -22,17 +22,17 @@ import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-messa
 import { MessageDecoder, writeLength } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
-/** Size of a piece that is read and written in one turn: a fraction of a millisecond. */
+/** Chunk size. Reading and writing one chunk takes a fraction of a millisecond. */
 const SEND_BYTES = 128 * 1024;
 /** Time between two log lines about a transfer. */
 const PROGRESS_LOG_MS = 5000;
 /**
- * Give up if the peer reads nothing for this long, or does not answer for this long after the last
- * byte (it then syncs its disk).
+ * Abort if the peer reads nothing for this long, or takes this long to respond after the last byte
+ * while it syncs its disk.
  */
 const STUCK_MS = 60_000;
 
-/** After the last byte, the peer also verifies the database, at this speed or better. */
+/** The slowest expected rate at which the peer verifies the database. It extends the timeout. */
 const VERIFIED_BYTES_PER_MS_MIN = 10_000;
 
 const PATH = "/raft/snapshot";
@@ -57,7 +57,7 @@ export class SnapshotUpload {
   #request: ClientRequest | null = null;
   #positionBytes = 0;
   #fetchedBytes = 0;
-  /** Holds one piece at a time. */
+  /** Reused for every chunk. */
   readonly #piece = Buffer.allocUnsafeSlow(SEND_BYTES);
   #loggedMs: number;
   #isOver = false;
@@ -152,7 +152,7 @@ export class SnapshotUpload {
     }
     this.#positionBytes += count;
     this.#logProgress();
-    // Send the next piece in a later turn, so that other work gets its share.
+    // Yield between chunks, so that other work can run.
     const { clock } = this.#parts.context;
     const next = (): void => clock.jobs.own.take(() => this.#writePiece());
     this.#request!.write(piece.subarray(0, count), next);
@@ -202,17 +202,16 @@ export class SnapshotUpload {
   }
 }
 
-// Receives a snapshot from the leader: the body of POST /raft/snapshot. It contains the MsgSnap and
-// then the database file, which goes to the server's sink piece by piece; nothing is read while the
-// sink is busy. Raft receives the message when the file is durable.
+// Receives a snapshot from the leader. The body of POST /raft/snapshot is the MsgSnap followed by
+// the database file, which is streamed to the server's sink. Reading pauses while the sink is busy.
+// Raft receives the message once the file is durable.
 //
-// Input is gathered into larger pieces: most of a write's cost is handing it to a thread of the
-// pool, which is the same for 16 KiB and for many times that. Each piece has its own memory,
-// because the next one begins while it is written.
+// Input is coalesced into larger chunks, because most of a write's cost is the fixed handoff to the
+// thread pool. Each chunk has its own buffer, because the next one fills while it is being written.
 
-/** etcd's snapshotLimitByte, for the message alone with the list of members. */
+/** etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list. */
 const ENVELOPE_BYTES_MAX = 64 * 1024 * 1024;
-/** Size of the pieces for the sink. */
+/** Size of the chunks written to the sink. */
 const WRITE_BYTES = 512 * 1024;
 const UNKNOWN_SENDER = "UNKNOWN_SNAPSHOT_SENDER";
 
@@ -224,7 +223,7 @@ export class SnapshotDownload {
   readonly #decoder = new MessageDecoder(ENVELOPE_BYTES_MAX);
   readonly #beganMs: number;
   #loggedMs: number;
-  /** The sender's id in hex. */
+  /** The sender's ID in hex. */
   #from = "0";
   #fields: Readonly<Record<string, unknown>> = {};
   #sink: SnapshotSink | null = null;
@@ -233,7 +232,7 @@ export class SnapshotDownload {
   #timer: Timer | null = null;
   #piece: Buffer = NO_BYTES;
   #pieceBytes = 0;
-  /** True until the sink has taken the last piece. */
+  /** True while a sink operation is in flight. */
   #isBusy = false;
   #hasEnded = false;
   #isOver = false;
@@ -264,7 +263,7 @@ export class SnapshotDownload {
     this.#watch();
   }
 
-  /** Detects a sender that stops in the middle. The time while the sink is busy does not count. */
+  /** Times out a stalled sender. Time spent waiting for the sink does not count. */
   #watch(): void {
     const { clock, timeouts } = this.#context;
     const before = this.#receivedBytes;
@@ -452,7 +451,7 @@ export class SnapshotDownload {
     this.#responseText(400, "wrong raft message type");
   }
 
-  /** The rest of the body is useless, so the connection ends with the response. */
+  /** Sends an error response, and closes the connection if part of the body is still unread. */
   #responseText(status: number, text: string): void {
     if (!this.#hasEnded) this.#exchange.isLast = true;
     sendPlainError(this.#exchange, status, text);

@@ -1,5 +1,5 @@
-// The names of the streams in their paths. "msgapp" carries what a leader replicates and "message"
-// everything else, so that a heartbeat does not wait behind a megabyte of entries.
+// Wire formats of rafthttp's two streams. "msgapp" carries log replication and "message" carries
+// everything else, which keeps heartbeats from being blocked by large appends.
 
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
 import {
@@ -38,8 +38,8 @@ export function newDecoder(kind: StreamKind, localId: bigint, remoteId: bigint):
   return kind === "msgapp" ? new MsgAppDecoder(localId, remoteId) : new MessageDecoder();
 }
 
-// The two kinds of streams between members. A stream has one sender and one receiver; both keep the
-// state that its frames refer to, from the first frame on.
+// A stream has one sender and one receiver. The codecs are stateful, so both ends must process
+// every frame from the first.
 
 /** Memory that is written in place: call `ensure(n)`, then write n bytes at `length`. */
 export interface FrameOutput {
@@ -47,8 +47,8 @@ export interface FrameOutput {
   length: number;
   ensure(sizeBytes: number): void;
   /**
-   * Sends `data` behind what was written, without a copy, so it must not change any more. The rest
-   * of the room continues in other memory: read `bytes` and `length` again.
+   * Appends `data` without copying it, so it must not change afterward. The remaining reserved
+   * space moves to a new buffer, so callers must reload `bytes` and `length`.
    */
   sendApart(data: Uint8Array): void;
 }
@@ -67,7 +67,7 @@ export interface StreamDecoder {
   next(): Message | undefined;
 }
 
-/** etcd's readBytesLimit: a message is held in memory. */
+/** etcd's readBytesLimit. A message must fit in memory. */
 export const FRAME_BYTES_MAX: number = 512 * 1024 * 1024;
 
 // The stream "message": any message, preceded by its length.
@@ -120,9 +120,9 @@ export class MessageDecoder implements StreamDecoder {
 //   1   entries             | 01 | 8 count | per entry: 8 length, raftpb.Entry | 8 commit |
 //   2   any MsgApp          | 02 | 8 length | raftpb.Message |
 //
-// Both ends keep a term and an index. Kind 2 sets them to the message's term and its last entry.
-// Kind 1 is a MsgApp that continues from there: its log term and term are the kept term, its index
-// is the kept index, which then grows by the number of entries.
+// Both ends track a term and an index. Kind 2 sets them to the message's term and last entry index.
+// Kind 1 is a MsgApp that continues from there: its term and log term are the tracked term, and its
+// index is the tracked index, which then advances by the number of entries.
 
 const Kind = { LinkHeartbeat: 0, Entries: 1, Message: 2 } as const;
 
@@ -131,8 +131,8 @@ const KIND_BYTES = 1;
 const ENTRY_OVERHEAD_BYTES = 48;
 
 /**
- * Data of this size are sent without a copy. A leader with many values of a megabyte would copy
- * them for each follower otherwise, which takes ten milliseconds.
+ * Entry data of at least this size is sent without copying. Otherwise a batch of 1 MB values would
+ * be copied once per follower, which takes 10 ms.
  */
 const LARGE_BYTES = 128 << 10;
 
@@ -207,7 +207,7 @@ export class MsgAppDecoder implements StreamDecoder {
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
   #term = 0;
   #index = 0;
-  /** For an incomplete frame of entries: the entries not seen yet, and where they begin. */
+  /** Scan state for an incomplete frame: the number of entries left, and the offset of the next. */
   #missing = -1;
   #seenBytes = 0;
 
@@ -237,7 +237,9 @@ export class MsgAppDecoder implements StreamDecoder {
     }
   }
 
-  /** Continues where it stopped, so that a large frame in small pieces stays cheap. */
+  /**
+   * Resumes the previous scan, so that a large frame arriving in small chunks takes linear time.
+   */
   #hasAllEntries(): boolean {
     const input = this.#input;
     const { end } = input;
@@ -320,7 +322,7 @@ function lastIndexOf(message: Message): number {
 
 // Received bytes that do not form a whole frame yet.
 
-/** Thrown when the input violates the protocol: the connection cannot be used any more. */
+/** A protocol violation in the input. The connection must be closed. */
 export class FrameError extends Error {}
 
 class FrameInput extends UnreadBytes {

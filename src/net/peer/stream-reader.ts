@@ -1,10 +1,10 @@
-// One stream from a peer. The receiver dials:
+// Reads one message stream from a peer. The receiving side dials:
 //
 //   dial ─► GET /raft/stream/<kind>/<own id> ─► 200 ─► frames ─► deliver
-//     ▲                                          └ else, or an end: log, next URL
+//     ▲                                          └ error or EOF: log, try the next URL
 //     └──────────── at most 10 times a second ◄──┘
 //
-// A sender without messages sends link heartbeats, so silence means a dead link.
+// An idle sender sends link heartbeats, so a read timeout means that the connection is dead.
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
@@ -27,7 +27,7 @@ import {
 } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
-/** Limits a response other than 200, which is one line. */
+/** Limits the body of an error response, which is normally one line. */
 const REFUSAL_BYTES_MAX = 4096;
 
 interface StreamReaderParts {
@@ -103,7 +103,7 @@ export class StreamReader {
     this.#redialLater();
   }
 
-  /** Allows one attempt at once, then one per interval, like etcd's limiter. */
+  /** Redials immediately the first time and then once per interval, like etcd's rate limiter. */
   #redialLater(): void {
     const { clock, timeouts } = this.#parts.context;
     const nowMs = clock.monotonicMs();
@@ -134,7 +134,7 @@ interface Refusal {
   readonly headers: HttpHeaders;
 }
 
-/** One connection, from dialling to its end. */
+/** One connection attempt, from dial to close. */
 class Attempt {
   readonly #parts: StreamReaderParts;
   readonly #hooks: AttemptHooks;
@@ -179,8 +179,7 @@ class Attempt {
       try {
         work();
       } catch (error) {
-        // The peer violated the protocol, so the connection is useless. Any other error is a bug of
-        // ours.
+        // A protocol violation only fails the connection. Any other error is a bug.
         if (!isProtocolError(error)) throw error;
         this.#fail(error.message);
       }
@@ -193,7 +192,7 @@ class Attempt {
     socket.on("end", () => guarded(() => reader.receiveEnd()));
   }
 
-  /** Ends the connection without reporting it. */
+  /** Closes the connection without reporting a failure. */
   cut(): void {
     this.#isOver = true;
     this.#socket?.destroy();
@@ -300,7 +299,7 @@ class Attempt {
   }
 }
 
-/** Reports whether all addresses of the name refused the connection. */
+/** Reports whether every address of the host refused the connection. */
 function isRefusal(error: Error & { code?: string; errors?: readonly unknown[] }): boolean {
   return (error.errors ?? [error]).every(
     (one) => (one as { code?: string }).code === "ECONNREFUSED",

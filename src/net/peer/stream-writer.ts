@@ -1,6 +1,6 @@
-// The sending end of a stream: the connection that the peer dialled. A new connection replaces the
-// old one. Messages are encoded as they come, into the memory that the next `flush` writes. What
-// the kernel does not take waits in the socket, and that queue has limits.
+// The sending end of a stream, on a connection that the peer dialed. A new connection replaces the
+// old one. Messages are encoded directly into the buffer that the next `flush` writes. Output that
+// the kernel does not accept is queued in the socket, bounded by message count and size.
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
@@ -21,11 +21,9 @@ import {
 
 /** etcd's streamBufSize. */
 const QUEUED_MESSAGES_MAX = 4096;
-/**
- * A follower that does not read must not fill the leader's memory; raft sends the messages again.
- */
+/** Keeps a stalled follower from exhausting the leader's memory. Raft resends dropped messages. */
 const QUEUED_BYTES_MAX = 64 * 1024 * 1024;
-/** Link heartbeats per read timeout: two may be late. */
+/** Link heartbeats per read timeout, so that two can be late without a timeout. */
 export const HEARTBEATS_PER_TIMEOUT = 3;
 
 interface StreamWriterParts {
@@ -56,7 +54,7 @@ export class StreamWriter {
     return this.#link !== null;
   }
 
-  /** `socket` has sent the head of the response already. */
+  /** Starts writing to `socket`, on which the HTTP response head has already been sent. */
   attach(socket: Socket): void {
     const { context, kind, status } = this.#parts;
     const { log } = context;
@@ -144,7 +142,7 @@ class Link {
     this.#encoder = encoder;
     this.#output = new ChunkedOutput(socket, context.pool);
     this.#closeMs = context.timeouts.writeMs;
-    // The HTTP server's timeouts are for requests; `tick` notices a peer that does not read.
+    // Disable the HTTP request timeouts. `tick` detects a peer that does not read.
     socket.setTimeout(0);
     socket.on("error", (error) => {
       if (!this.#isClosed) onBroken(networkErrorText(error, ""));
@@ -169,7 +167,7 @@ class Link {
     this.#output.flush();
   }
 
-  /** Returns for how many ticks the kernel has taken none of the waiting output. */
+  /** Returns the number of consecutive ticks in which pending output made no progress. */
   countStuckTicks(): number {
     const output = this.#output;
     this.#stuckTicks = output.frames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;
@@ -177,12 +175,12 @@ class Link {
     return this.#stuckTicks;
   }
 
-  /** Returns whether messages were lost with the connection. */
+  /** Closes the connection. Returns true if messages may have been lost. */
   close(): boolean {
     const socket = this.#socket;
     this.#isClosed = true;
     const isLossy = this.#output.frames > 0;
-    // Output in transit may still arrive: a stopping leader has just named its successor.
+    // Flush first, because the last message of a stopping leader may be a leadership transfer.
     this.#output.flush();
     socket.end(LAST_CHUNK);
     socket.setTimeout(this.#closeMs, () => socket.destroy());
@@ -190,7 +188,8 @@ class Link {
   }
 }
 
-// The body of an outgoing stream: frames of one turn become one HTTP/1.1 chunk and one write.
+// The chunked body of an outgoing stream. All frames since the last flush form one HTTP/1.1 chunk
+// and one write.
 //
 //   | size in 8 hex digits, CR LF | frames … | CR LF |
 //     └ filled in at the end
@@ -219,7 +218,7 @@ const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n", "latin1");
 export class ChunkedOutput implements FrameOutput {
   bytes: Uint8Array = nothing;
   length = 0;
-  /** True when the kernel has taken something since this was last set to false. */
+  /** Set whenever a write completes. The caller resets it. */
   hasProgressed = false;
   readonly #sink: ChunkSink;
   readonly #pool: BufferPool;
@@ -227,7 +226,7 @@ export class ChunkedOutput implements FrameOutput {
     this.hasProgressed = true;
     this.#queuedFrames -= this.#writes.shift() ?? 0;
   };
-  /** The number of frames in each write that the kernel has not taken, oldest first. */
+  /** The number of frames in each pending write, oldest first. */
   readonly #writes: number[] = [];
   #queuedFrames = 0;
   #openFrames = 0;
@@ -237,7 +236,7 @@ export class ChunkedOutput implements FrameOutput {
     this.#pool = pool;
   }
 
-  /** Frames that the kernel has not taken. */
+  /** Frames that the kernel has not accepted yet. */
   get frames(): number {
     return this.#queuedFrames + this.#openFrames;
   }
@@ -246,7 +245,7 @@ export class ChunkedOutput implements FrameOutput {
     return this.#sink.writableLength + Math.max(0, this.length - HEAD_BYTES);
   }
 
-  /** Makes room; may write earlier frames. */
+  /** Ensures space for `sizeBytes`, flushing earlier frames if necessary. */
   ensure(sizeBytes: number): void {
     if (this.length > 0) {
       if (this.length + sizeBytes + TAIL_BYTES <= this.bytes.length) return;
@@ -295,7 +294,7 @@ export class ChunkedOutput implements FrameOutput {
       this.#sink.write(data, ignore);
       this.#sink.write(TAIL, this.#onWritten);
     }
-    // Usually the kernel has taken it already; otherwise the garbage collector gets the memory.
+    // Reuse the buffer if the write completed synchronously, as it usually does.
     if (this.#sink.writableLength === 0) this.#pool.give(bytes);
   }
 }

@@ -4,7 +4,7 @@
 //   PeerServer ◄── other members dial us: streams that we write, POSTs, requests
 //   Peer …     ──► we dial them: streams that we read, POSTs, snapshots, probes
 //
-// `send` costs one write per stream, because raft passes all messages of a turn in one call.
+// `send` costs one write per stream, because raft passes all messages of a Ready in one call.
 
 import type { Socket } from "node:net";
 import { assert } from "../../base/assert.ts";
@@ -34,19 +34,19 @@ import type { PeerTls } from "./peer-tls.ts";
 import type { StreamKind } from "./stream-codecs.ts";
 import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 
-/** Limits the time of a request to another member. */
+/** Default timeout for a request to a peer. */
 const ASK_TIMEOUT_MS = 5000;
 /**
- * Limits the senders that are not in the log yet and only known by their own request headers,
- * because any caller of the port can invent some. A growing cluster has one of them. Above the
- * limit the oldest is dropped.
+ * Limits remotes, which are senders known only from their own request headers, because anyone who
+ * can reach the port can invent them. A growing cluster has one. Above the limit, the oldest is
+ * dropped.
  */
 const REMOTES_MAX = 64;
 
 /**
- * Limits the incoming connections, without the members' streams and snapshots, so that files of the
- * log and the database find descriptors. A cluster of seven has about fifty. Above the limit, the
- * address with the most loses its oldest one: silent callers, not the member that dials now.
+ * Limits incoming connections other than streams and snapshots, to leave file descriptors for the
+ * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the address with the
+ * most connections loses its oldest, which evicts idle connections rather than a dialing member.
  */
 const CALLERS_MAX = 64;
 
@@ -71,7 +71,7 @@ export class PeerTransport implements Network, PeerDirectory {
   readonly #peers = new Map<bigint, Peer>();
   readonly #remotes = new Map<bigint, Remote>();
   readonly #sockets = new Set<Socket>();
-  /** Those that count towards `CALLERS_MAX`, by the addresses at their other ends. */
+  /** Remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`. */
   readonly #callers = new FairQueue<string>();
   readonly #callerSockets = new Map<string, Socket>();
   #context: PeerContext | null = null;
@@ -223,11 +223,11 @@ export class PeerTransport implements Network, PeerDirectory {
     this.#peers.clear();
     this.#server?.close();
     this.#client.close();
-    // Close after the output in transit has left.
+    // Close once pending output has been written.
     for (const socket of this.#sockets) socket.destroySoon();
   }
 
-  // ── for the peer port ──
+  // ── PeerDirectory ──
 
   hasPeer(id: bigint): boolean {
     return this.#peers.has(id);
@@ -245,7 +245,7 @@ export class PeerTransport implements Network, PeerDirectory {
     this.#callers.delete(networkOf(socket.remoteAddress), address);
   }
 
-  /** With TLS there are two objects for a connection, so its address stands for it. */
+  /** Tracks a connection by its remote address, because with TLS it has two socket objects. */
   #countCaller(socket: Socket): void {
     const address = remoteAddressOf(socket);
     const network = networkOf(socket.remoteAddress);
@@ -276,9 +276,7 @@ export class PeerTransport implements Network, PeerDirectory {
     else this.#tls.accept(socket);
   }
 
-  /**
-   * Warns of unusable URLs, which the membership may contain. The peer cannot be reached at them.
-   */
+  /** Logs a warning for each invalid peer URL in the membership. */
   #warnOfFaults(id: bigint, urls: readonly string[]): void {
     for (const url of urls.length === 0 ? [""] : urls) {
       const { fault: error } = peerAddress(url);

@@ -1,5 +1,5 @@
-// Chooses one of a peer's URLs. All links to the peer use the same one; a failure moves all to the
-// next.
+// Selects one of a peer's URLs. All connections to the peer share the selection, and a failure
+// advances it to the next URL.
 
 export class UrlPicker {
   #urls: readonly string[];
@@ -23,8 +23,8 @@ export class UrlPicker {
   }
 
   /**
-   * Moves on to the next URL if `url` is the present one: when four requests fail at the same time,
-   * only the first of them moves the picker.
+   * Advances to the next URL if `url` is still the current one, so that concurrent failures advance
+   * it only once.
    */
   unreachable(url: string): void {
     if (url === this.#urls[this.#picked]) this.#picked = (this.#picked + 1) % this.#urls.length;

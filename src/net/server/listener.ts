@@ -1,6 +1,6 @@
-// Binds one address. Errors such as a port in use become one clear sentence, as in Go.
+// Binds one listen address, and reports errors such as "address already in use" in Go's wording.
 //
-// Binding and serving are two steps, so that a server can secure its addresses before it touches
+// Binding and serving are separate steps, so that a server can claim its ports before it does
 // anything else. Clients that connect in between wait.
 
 import { unlinkSync } from "node:fs";
@@ -11,9 +11,9 @@ import { joinHostPort, lookupHost } from "../resolver.ts";
 import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
 
 /**
- * Limits how many connections the kernel accepts while this thread is busy. As in Go it is as high
- * as possible; Linux lowers it to net.core.somaxconn. Node's default of 511 is too low when all
- * clients of a member reconnect: the others try again after a second.
+ * The accept backlog. As in Go, it is as large as possible, and Linux caps it at
+ * net.core.somaxconn. Node's default of 511 overflows when all of a member's clients reconnect,
+ * which delays the rest by a one-second SYN retransmit.
  */
 const BACKLOG_MAX = 65_535;
 
@@ -28,8 +28,8 @@ export const SUPPORTS_REUSE_PORT: boolean =
   !/^(2[01]\.|22\.(\d|1[01])\.|23\.0\.)/.test(process.versions.node);
 
 /**
- * Binds the addresses of `urls`: all or none. @throws Error (rejects) for a bad URL or an
- * unavailable address
+ * Binds all addresses in `urls`, or none of them.
+ * @throws Error (rejects) for an invalid URL or an unavailable address
  */
 export async function bindAll(
   urls: readonly string[],
@@ -83,7 +83,7 @@ export class Listener {
     });
   }
 
-  /** @throws Error (rejects) with Go's text when the address cannot be had */
+  /** @throws Error (rejects) with Go's text if the address cannot be bound */
   async bind(options: BindOptions = {}): Promise<void> {
     const { path, host, port } = this.endpoint;
     const tcp = { port, reusePort: SUPPORTS_REUSE_PORT && options.reusePort === true };
@@ -106,7 +106,7 @@ export class Listener {
     }
   }
 
-  /** Binds one socket for IPv6 and IPv4, as Go does, or for IPv4 where there is no IPv6. */
+  /** Binds a dual-stack socket, as Go does, and falls back to IPv4 if IPv6 is unavailable. */
   async #listenToAll(tcp: ListenOptions): Promise<void> {
     try {
       await this.#listen({ ...tcp, host: "::" });
@@ -141,7 +141,7 @@ export class Listener {
     return this.#waiting.size;
   }
 
-  /** "127.0.0.1:2379" with the port that was really bound, or the path. */
+  /** The bound address with its actual port, such as "127.0.0.1:2379", or the socket path. */
   get address(): string {
     const address = this.#server.address();
     if (address === null || typeof address === "string") return this.endpoint.path ?? "";
@@ -153,7 +153,7 @@ export class Listener {
     for (const socket of this.#waiting) socket.destroy();
   }
 
-  /** Data that a client sends meanwhile stays in the socket's buffer, whose size is limited. */
+  /** Holds a connection until `serve`. Its input stays in the socket's bounded buffer. */
   #keepWaiting(socket: Socket): void {
     if (this.#waiting.size >= WAITING_CONNECTIONS_MAX) {
       socket.destroy();
@@ -165,9 +165,9 @@ export class Listener {
   }
 }
 
-/** Each of these hosts means every address of the machine, for IPv4 and IPv6. */
+/** Each of these hosts means all interfaces, for both IPv4 and IPv6. */
 const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
-/** Errors of a kernel without IPv6 when a program binds an IPv6 address. */
+/** Errors from binding an IPv6 address on a kernel without IPv6. */
 const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
 
 const reasons: Readonly<Record<string, string>> = {
@@ -186,9 +186,8 @@ function removeStaleSocket(path: string): void {
   }
 }
 
-// Listen URLs as etcd writes them: http://, https://, unix:// and unixs:// (a socket file, with
-// TLS). URLs that name the same address share one port, where the first byte of a connection shows
-// whether it is http or https.
+// Parses etcd's listen URLs: http://, https://, unix:// and unixs:// (a Unix socket with TLS). URLs
+// with the same address share one listener, which detects TLS from a connection's first byte.
 
 interface ListenUrl {
   readonly text: string;
@@ -228,11 +227,11 @@ export interface ListenAddress {
   readonly acceptsTls: boolean;
 }
 
-/** Returns the addresses of `urls`, each once. */
+/** Returns the distinct addresses in `urls`. */
 export function endpointsOf(urls: readonly string[]): ListenAddress[] {
   const endpoints = new Map<string, ListenAddress>();
   for (const url of urls.map(parseListenUrl)) {
-    // Like Go: the name means the IPv4 loopback address.
+    // As in Go, localhost means the IPv4 loopback address.
     const host = url.host === "localhost" ? "127.0.0.1" : url.host;
     const key = url.path ?? `${host}:${url.port}`;
     const known = endpoints.get(key);

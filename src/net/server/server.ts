@@ -1,13 +1,13 @@
-// The client port: gRPC over our own HTTP/2, and HTTP/1.1, with and without TLS, all on one
-// address if the URLs say so.
+// The client port. It serves gRPC over our own HTTP/2 implementation, and HTTP/1.1, with or without
+// TLS. All of these can share one address.
 //
 //   const server = new ClientServer({ clock, log, methods, http, gateway?, limits, tls?, … });
 //   await server.listen(["http://127.0.0.1:2379"]);    server.addresses
-//   server.flush();              // after each batch of responses given in a later turn
-//   await server.close(graceMs); // GOAWAY, calls under way, then the end
+//   server.flush();              // after each batch of asynchronous responses
+//   await server.close(graceMs); // send GOAWAY, wait for calls in flight, then close
 //
-// Responses to requests that are handled at once are flushed with the input that caused them; for
-// all others `flush` writes once per connection, and the end of the turn is the safety net.
+// Synchronous responses are flushed after the input that produced them. For all others, `flush`
+// writes once per connection, with the end of the event-loop iteration as a fallback.
 
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
@@ -53,22 +53,22 @@ export interface ClientServerOptions {
   readonly http: HttpHandler;
   readonly gateway?: Gateway | undefined;
   readonly limits?: Partial<Limits> | undefined;
-  /** For servers that share the memory of their clients. */
+  /** A memory budget to share with other servers. Default: a new budget. */
   readonly held?: SharedBudget | undefined;
   /** Needed for https:// and unixs:// URLs. */
   readonly tls?: TlsOptions | undefined;
-  /** If true, a client's certificate must be valid for the address that the client calls from. */
+  /** If true, a client's certificate must be valid for the client's source address. */
   readonly checksCaller?: boolean | undefined;
   /** Shared by all ports of a process. */
   readonly handshakes?: HandshakeQueue | undefined;
   readonly access?: AccessRules | undefined;
   /** The counters of `methods`. The gateway may count its calls there as well. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
-  /** Called for each connection that a TLS handshake has refused. */
+  /** Called for each connection that is rejected during the TLS handshake. */
   readonly onRefused?: ((refused: RejectedConnection) => void) | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
-  /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */
+  /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
   /** Until `admitAll`, connections wait unless their first bytes match this. */
   readonly admitsOnly?: RegExp | undefined;
@@ -91,7 +91,7 @@ export class ClientServer {
   readonly #http1: Http1Server;
   readonly #tls: TlsAcceptor | null;
   readonly #outbox: Outbox;
-  /** All that take a slice of each turn. */
+  /** Every job queue that gets a slice of each event-loop iteration. */
   readonly #queues: readonly JobQueue[];
   readonly #listeners: Listener[] = [];
   readonly #connections = new Set<Http2Connection>();
@@ -156,7 +156,7 @@ export class ClientServer {
           });
   }
 
-  /** "127.0.0.1:2379" or the path of a socket file, for each address bound. */
+  /** The bound addresses, such as "127.0.0.1:2379" or a Unix socket path. */
   get addresses(): string[] {
     return this.#listeners.map((listener) => listener.address);
   }
@@ -165,23 +165,23 @@ export class ClientServer {
     return this.#sockets.size;
   }
 
-  /** What clients make this server hold. */
+  /** The budget for memory held on behalf of clients. */
   get held(): SharedBudget {
     return this.#context.held;
   }
 
-  /** Large responses under way: how many, and their memory. */
+  /** The count and memory usage of streamed responses in progress. */
   get largeResponses(): ResponseScheduler {
     return this.#context.responses;
   }
 
-  /** @throws Error (rejects) for a bad URL or an unavailable address; nothing is bound then */
+  /** @throws Error (rejects) for an invalid URL or an unavailable address, leaving nothing bound */
   async listen(urls: readonly string[]): Promise<void> {
     this.#checkTls(endpointsOf(urls));
     this.serve(await bindAll(urls));
   }
 
-  /** Serves addresses that were bound before. */
+  /** Serves listeners that are already bound. */
   serve(listeners: readonly Listener[]): void {
     this.#checkTls(listeners.map((listener) => listener.endpoint));
     for (const listener of listeners) {
@@ -194,7 +194,7 @@ export class ClientServer {
     }
   }
 
-  /** Ends `admitsOnly`, and serves the connections that have waited. */
+  /** Lifts the `admitsOnly` restriction and serves the waiting connections. */
   admitAll(): void {
     this.#admitsOnly = undefined;
     for (const serve of this.#waiting.values()) this.#context.input.take(serve);
@@ -205,7 +205,7 @@ export class ClientServer {
     this.#outbox.flush();
   }
 
-  /** Lets open calls end within `graceMs`, then closes all connections. */
+  /** Gives open calls `graceMs` to finish, then closes all connections. */
   close(graceMs: number): Promise<void> {
     this.#closeListeners();
     this.#isClosing = true;
@@ -236,7 +236,7 @@ export class ClientServer {
     });
   }
 
-  // ── connections ──
+  // ── Connections ──
 
   #onSocket(socket: Socket, endpoint: ListenAddress): void {
     socket.on("error", () => socket.destroy());
@@ -270,7 +270,7 @@ export class ClientServer {
     this.#tls.accept(socket, bytes);
   }
 
-  /** Called after the handshake. ALPN names the protocol, but not every client uses ALPN. */
+  /** Called after the TLS handshake. The protocol is sniffed because not every client uses ALPN. */
   #onSecure(socket: TLSSocket): void {
     socket.on("error", () => socket.destroy());
     this.#sniff(socket, (protocol, bytes) => this.#serve(socket, protocol, bytes));
@@ -323,7 +323,7 @@ export class ClientServer {
     return openExchange(stream, head, (exchange) => this.#web.handle(exchange));
   }
 
-  // ── time ──
+  // ── Timers ──
 
   #tick(): void {
     if (this.#sockets.size === 0) {
@@ -359,8 +359,8 @@ export class ClientServer {
   }
 }
 
-// Recognises the protocol of a new connection by its first bytes: TLS begins with 0x16, HTTP/2 with
-// a fixed preface, HTTP/1.1 with a method. Other connections get no response.
+// Protocol sniffing on a new connection: TLS begins with 0x16, HTTP/2 with a fixed preface, and
+// HTTP/1.1 with a method. Anything else is closed without a response.
 
 type Protocol = "tls" | "http2" | "http1" | "unknown";
 
@@ -379,8 +379,8 @@ const METHODS: ReadonlySet<string> = new Set([
 const METHOD_CHARS_MAX = 7;
 
 /**
- * Calls `found` once with all bytes read so far (for "http2" those after the preface). The socket
- * then flows without listeners.
+ * Calls `found` once with the bytes read so far, excluding an HTTP/2 preface. The socket is left
+ * flowing, so `found` must attach a listener or pause it.
  */
 function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer) => void): void {
   let pending: Buffer | null = null;
@@ -395,7 +395,7 @@ function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer
   socket.on("data", onData);
 }
 
-/** Returns null while the protocol is not certain. */
+/** Returns null if more bytes are needed. */
 function protocolOf(bytes: Uint8Array): Protocol | null {
   if (bytes[0] === TLS_HANDSHAKE_RECORD) return "tls";
   if (isPrefix(bytes, PREFACE)) return bytes.length < PREFACE.length ? null : "http2";

@@ -1,12 +1,11 @@
-// Secures the connections that a port has accepted. Every port of a member uses this class, so the
-// same rules apply everywhere: who must show a certificate, which authority must have signed it,
-// which names it must have, and that it is not revoked.
+// Server-side TLS for accepted connections. Every port uses this class, so the same rules apply
+// everywhere: whether a client certificate is required, which CA must have signed it, which names
+// it must have, and that it is not revoked.
 //
-//   accept ─► first message is there ─► turn in the handshake queue ─► OpenSSL: chain, time, usage
+//   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
-// Refused connections are logged with Go's texts, because operators and their scripts search for
-// them.
+// Rejected connections are logged in Go's wording, because operators and scripts search for it.
 
 import type { X509Certificate } from "node:crypto";
 import { lookup, reverse } from "node:dns/promises";
@@ -40,9 +39,9 @@ export interface TlsAcceptorOptions {
   readonly tls: TlsOptions;
   /** The name in the log: "rejected connection on client endpoint". */
   readonly endpoint: "client" | "peer";
-  /** If true, a client's certificate must be valid for the address that the client calls from. */
+  /** If true, a client's certificate must be valid for the client's source address. */
   readonly checksCaller: boolean;
-  /** Reports whether a client that speaks both versions of HTTP, as browsers do, gets 1.1. */
+  /** Reports whether ALPN should prefer HTTP/1.1 for clients that offer both, such as browsers. */
   readonly prefersHttp1?: () => boolean;
   /** Shared by all ports of a process. */
   readonly handshakes: HandshakeQueue;
@@ -51,28 +50,28 @@ export interface TlsAcceptorOptions {
   readonly onClientCertificate?:
     | ((socket: TLSSocket, certificate: X509Certificate) => void)
     | undefined;
-  /** Called after a refused connection has been logged. */
+  /** Called after a rejected connection has been logged. */
   onRejected(refused: RejectedConnection): void;
 }
 
-/** What Node's own TLS server uses of a socket, and its types do not declare. */
+/** Socket internals that Node's own TLS server uses but its types do not declare. */
 interface ServerSocket extends TLSSocket {
   readonly _handle: { verifyError(): { readonly code: string } | null } | null;
-  /** Lets errors after the handshake end the socket. */
+  /** Makes errors after the handshake destroy the socket. */
   _releaseControl(): boolean;
 }
 
-/** A new connection. */
+/** The state of one incoming connection. */
 interface Attempt {
-  /** Kept because a closed socket has none. */
+  /** Saved because a closed socket no longer reports it. */
   readonly address: string;
-  /** True after the handshake, and when the client was refused before. */
+  /** True once the handshake has completed or the client was rejected. */
   isOver: boolean;
 }
 
 const NO_CERTIFICATE = "tls: client didn't provide a certificate";
 
-/** The client has left during the handshake. */
+/** The client disconnected during the handshake. */
 const CLOSED: Error & { readonly code: string } = Object.assign(new Error(), {
   code: "ECONNRESET",
 });
@@ -82,7 +81,7 @@ export class TlsAcceptor {
   readonly #demands: boolean;
   readonly #context: WatchedContext;
   readonly #revoked: WatchedFiles<RevocationList | undefined>;
-  /** Sockets that are not secured yet. */
+  /** Sockets that have not completed the handshake. */
   readonly #pending = new Set<Socket>();
 
   /** @throws Error when options contradict each other or files cannot be used */
@@ -126,14 +125,14 @@ export class TlsAcceptor {
     });
   }
 
-  /** Cuts connections that are not secured yet. */
+  /** Destroys the connections that have not completed the handshake. */
   close(): void {
     for (const socket of this.#pending) socket.destroy();
   }
 
   /**
-   * Returns why a client with this certificate is refused, or null. Its chain was verified before,
-   * perhaps in an earlier connection whose session it resumes.
+   * Returns why this client certificate is rejected, or null. Its chain has already been verified,
+   * possibly in an earlier connection whose session is being resumed.
    */
   certificateFault(certificate: X509Certificate): string | null {
     const expired = expiryFault(certificate.validTo, this.#options.clock.wallMs());
@@ -144,14 +143,14 @@ export class TlsAcceptor {
     );
   }
 
-  /** Calls `onHandshaken` when the client has passed OpenSSL's part. */
+  /** Runs the handshake, and calls `onHandshaken` when OpenSSL has completed it. */
   #secure(raw: Socket, attempt: Attempt, onHandshaken: () => void): void {
     const { endpoint, log } = this.#options;
     const socket = new (nodeTls().TLSSocket)(raw, {
       isServer: true,
       secureContext: this.#context.current(),
-      // Members use HTTP/1.1 among themselves. etcd offers h2 as well, and curl then gets no
-      // answer.
+      // Peers speak HTTP/1.1. etcd also advertises h2 on this port, which leaves curl without a
+      // response.
       ALPNProtocols:
         endpoint === "peer"
           ? ["http/1.1"]
@@ -173,9 +172,9 @@ export class TlsAcceptor {
       onHandshaken();
       socket._releaseControl();
       socket.on("error", () => socket.destroy());
-      // A second handshake could bring another certificate. Go's servers refuse it as well.
+      // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
-      // No caller would catch an error here, and one connection must not end the member.
+      // An unhandled rejection here would let one connection crash the member.
       this.#onHandshaken(socket, attempt).catch((error: Error) => {
         log.error("failed to serve a connection", {
           error: error.message,
@@ -187,8 +186,8 @@ export class TlsAcceptor {
   }
 
   /**
-   * Calls `onSecure` if the client may connect: at once, unless DNS must be asked. @throws Error
-   * (rejects)
+   * Calls `onSecure` if the client passes all checks, synchronously unless a DNS lookup is needed.
+   * @throws Error (rejects)
    */
   async #onHandshaken(socket: ServerSocket, attempt: Attempt): Promise<void> {
     const certificate = socket.getPeerX509Certificate();
@@ -205,7 +204,7 @@ export class TlsAcceptor {
     else this.#options.onSecure(socket);
   }
 
-  /** Returns what OpenSSL has found wrong with a client's certificate, or null. */
+  /** Returns OpenSSL's verification error for the client certificate, or null. */
   #chainFault({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
@@ -223,7 +222,7 @@ export class TlsAcceptor {
     certificate: X509Certificate,
   ): Promise<void> {
     const address = socket.remoteAddress?.replace(/^::ffff:/, "");
-    // A client on a socket file has no address to check.
+    // A client on a Unix socket has no address to check.
     const fault = address === undefined ? null : await callerFault(certificate, address);
     if (fault !== null) this.#reject(socket, attempt, fault, certificate);
     else if (!socket.destroyed) this.#options.onSecure(socket);
@@ -243,7 +242,7 @@ export class TlsAcceptor {
         : { "ip-addresses": names.ipAddresses, "dns-names": names.dnsNames }),
     };
     this.#refuse(error, address, fields, certificate);
-    // This ends TLS properly first, so the client sees an end instead of a lost connection.
+    // Send close_notify first, so that the client sees EOF rather than a reset.
     socket.destroySoon();
   }
 
@@ -264,7 +263,7 @@ export class TlsAcceptor {
   }
 }
 
-/** Reads a client's first message, and keeps it until TLS takes over the socket. */
+/** Buffers the ClientHello until OpenSSL takes over the socket. */
 class FirstMessage {
   readonly #socket: Socket;
   readonly #hello = new ClientHello();
@@ -276,9 +275,8 @@ class FirstMessage {
   }
 
   /**
-   * Calls `done` once, when the message is complete or with an error. The socket is read further
-   * while the handshake waits: otherwise it would not notice that its client has left, and the
-   * handshake would be wasted.
+   * Calls `done` once, when the message is complete or invalid. Reading continues while the
+   * handshake is queued, so that a disconnect is detected and no handshake is wasted on it.
    */
   read(received: Buffer | null, done: (error: string | null) => void): void {
     this.#done = done;
@@ -286,7 +284,7 @@ class FirstMessage {
     if (received !== null) this.#onData(received);
   }
 
-  /** Puts the bytes back into the socket's buffer. TLS reads them itself. */
+  /** Pushes the bytes back into the socket's buffer for OpenSSL to read. */
   putBack(): void {
     this.#stop();
     this.#socket.unshift(this.#hello.bytes);
@@ -295,8 +293,7 @@ class FirstMessage {
   readonly #onData = (chunk: Buffer): void => {
     const found = this.#hello.push(chunk);
     if (this.#isComplete) {
-      // A client waits for the response before it sends more. Do not collect what another one
-      // sends.
+      // A well-behaved client now waits for the server. Stop reading, to bound the buffered input.
       this.#stop();
       return;
     }
@@ -326,12 +323,10 @@ function plainText(error: Error & { code?: string }): string {
   return error.code === "ECONNRESET" || error.code === "EPIPE" ? "EOF" : error.message.trim();
 }
 
-// Checks whether a client's certificate is valid for the address that it calls from: the
-// certificate must contain the address, or a name that DNS resolves to it.
+// Source address verification: a client's certificate must contain its IP address, or a name that
+// resolves to it.
 
-/**
- * Returns null if the client at `address` may use this certificate, else the reason. May ask DNS.
- */
+/** Returns null if the certificate is valid for `address`, or else the reason. May query DNS. */
 async function callerFault(certificate: X509Certificate, address: string): Promise<string | null> {
   const { ipAddresses, dnsNames } = namesOf(certificate);
   if (ipAddresses.length > 0) {

@@ -1,10 +1,10 @@
-// Checks the other side's certificate after its chain was verified. The rules are etcd's:
+// Checks applied to the remote certificate after its chain has been verified. The rules are etcd's:
 //
 //   all ports           the certificate has an allowed name (--…-cert-allowed-cn,
 //                       --…-allowed-hostname)
-//   peers, metrics      the client calls from an address for which the certificate is valid; a
-//                       certificate without names is valid for all addresses
-//   clients and peers   no certificate that the other side has sent is revoked (--…-crl-file)
+//   peers, metrics      the certificate is valid for the client's source address; a certificate
+//                       without names is valid for all addresses
+//   clients and peers   no certificate in the presented chain is revoked (--…-crl-file)
 
 import type { X509Certificate } from "node:crypto";
 import { isIP, isIPv6 } from "node:net";
@@ -12,12 +12,12 @@ import { nodeTls } from "../lazy-node.ts";
 import { commonNameIn } from "../remote-address.ts";
 import type { TlsOptions } from "./options.ts";
 
-/** Maximum length of a chain; OpenSSL does not follow longer ones. */
+/** Maximum chain length, the same as OpenSSL's. */
 const CHAIN_MAX = 100;
 /** Maximum number of names in an error text, as in Go. */
 const NAMES_SHOWN_MAX = 100;
 
-/** Each certificate in a PEM file. */
+/** Matches each certificate in a PEM file. */
 export const CERTIFICATES: RegExp = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 
 interface Names {
@@ -39,14 +39,14 @@ function shortAddress(address: string): string {
 
 /** Returns the common name of the subject, or "". */
 export function commonNameOf(certificate: X509Certificate): string {
-  // If the next line is the first to need node:tls, Node 20 leaves half of that module undefined.
+  // Load node:tls first. If the next line triggers the load, Node 20 leaves it half initialized.
   nodeTls();
   return commonNameIn(certificate.toLegacyObject().subject);
 }
 
 /**
- * Returns null if the certificate is valid for this host, else the reason as Go words it. The
- * common name is ignored.
+ * Returns null if the certificate is valid for `host`, or else Go's error text. The common name is
+ * ignored.
  */
 export function hostFault(certificate: X509Certificate, host: string): string | null {
   const isAddress = isIP(host) !== 0;
@@ -73,8 +73,8 @@ export function hostFault(certificate: X509Certificate, host: string): string | 
 }
 
 /**
- * Returns null unless a certificate that is valid to `end` has expired, else the reason as Go words
- * it. OpenSSL checks this too, but not when it resumes a session that began before.
+ * Returns Go's error text if the notAfter date `end` has passed, or else null. OpenSSL checks this
+ * too, but not when it resumes a session.
  */
 export function expiryFault(end: string, nowMs: number): string | null {
   const endMs = Date.parse(end);
@@ -83,7 +83,9 @@ export function expiryFault(end: string, nowMs: number): string | null {
   return `x509: certificate has expired or is not yet valid: ${text}`;
 }
 
-/** Returns the name that fits the host, or undefined. OpenSSL's own extensions are off. */
+/**
+ * Returns the name that matches `host`, or undefined. OpenSSL's nonstandard matching is disabled.
+ */
 function checkName(certificate: X509Certificate, host: string): string | undefined {
   if (host.startsWith(".")) return undefined;
   return certificate.checkHost(host.replace(/\.$/, ""), {
@@ -110,8 +112,8 @@ export function allowedFault(
 }
 
 /**
- * Returns an error if a certificate that the other side has sent is revoked. The authority's own
- * certificate is not checked.
+ * Returns an error if any certificate in the presented chain is revoked. The trusted CA itself is
+ * not checked.
  */
 export function revokedFault(
   certificate: X509Certificate,
@@ -148,7 +150,7 @@ export function isForClients(certificate: X509Certificate): boolean {
 // encoded and each lookup is cached. @peculiar/x509 is not an option: it needs about 100 ms for
 // 1,000 entries and rejects a CRL with 10,000.
 
-/** Maximum number of remembered answers. */
+/** Maximum number of cached lookups. */
 const KNOWN_MAX = 10_000;
 
 const BEGIN = "-----BEGIN X509 CRL-----";
@@ -159,7 +161,7 @@ export class RevocationList {
   readonly #entries: readonly Uint8Array[];
   #known = new Map<string, boolean>();
 
-  /** The file may have several lists. @throws Error if it is not a revocation list */
+  /** The file may contain several CRLs. @throws Error if it is malformed */
   constructor(file: Uint8Array) {
     const lists = decodePem(file) ?? file;
     if (lists.length === 0) throw malformed();
@@ -167,7 +169,7 @@ export class RevocationList {
     const element = new DerReader(lists);
     while (element.next()) entries.push(entriesOf(element.sequence()));
     this.#entries = entries;
-    // This reads all entries, so that a damaged list is noticed now.
+    // Scan all entries now, so that a corrupted CRL is detected at load time.
     this.has("");
   }
 
@@ -188,7 +190,7 @@ function serialText(hex: string): string {
   return hex.toLowerCase().replace(/^0+(?=.)/, "");
 }
 
-/** Returns the lists in a PEM file one after the other, or undefined if it has none. */
+/** Returns the concatenated DER of the CRLs in a PEM file, or undefined if it has none. */
 function decodePem(file: Uint8Array): Buffer | undefined {
   const text = Buffer.from(file.buffer, file.byteOffset, file.length);
   const lists: Buffer[] = [];
@@ -234,8 +236,7 @@ function isAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
   return true;
 }
 
-// Reads DER, the encoding of revocation lists. An element is a tag, a length and a content, which
-// may consist of elements itself.
+// A minimal DER reader for CRLs. Elements are tag-length-value triples and may be nested.
 
 const Tag = {
   Integer: 0x02,
@@ -244,7 +245,7 @@ const Tag = {
   Sequence: 0x30,
 } as const;
 
-/** An element of DER, which moves on to the next one. Its content is [start, end). */
+/** A cursor over DER elements. The current element's content is [start, end). */
 class DerReader {
   tag = 0;
   start = 0;
@@ -257,7 +258,7 @@ class DerReader {
     this.#limit = bytes.length;
   }
 
-  /** Continues before the first element inside `outer`. */
+  /** Positions the cursor before the first child of `outer`. */
   enter(outer: DerReader): void {
     this.#limit = outer.end;
     this.end = outer.start;

@@ -1,12 +1,11 @@
-// Collects the first message of a TLS client. Its handshake is queued only when the message is
-// complete, because OpenSSL then does the expensive part at once. Otherwise many clients could hold
-// back the last byte and then all send it together.
+// Reassembles a TLS ClientHello. A handshake is queued only once the message is complete, so that
+// OpenSSL does the expensive work when the queue schedules it. Otherwise many clients could
+// withhold the last byte and then send it simultaneously, bypassing the queue.
 //
-//   record  = { 0x16, version (2 bytes), length (2 bytes), a piece of the message }
+//   record  = { 0x16, version (2 bytes), length (2 bytes), a fragment of the message }
 //   message = { 0x01, length (3 bytes), … }
 //
-// A client may send the message in records of one byte, and each byte of them in a packet of its
-// own. So each packet continues where the last one ended.
+// A client may send one-byte records in one-byte packets, so parsing is incremental to stay linear.
 
 import { UnreadBytes } from "../unread-bytes.ts";
 
@@ -15,8 +14,8 @@ const CLIENT_HELLO = 0x01;
 const RECORD_HEADER_BYTES = 5;
 const MESSAGE_HEADER_BYTES = 4;
 /**
- * Limits the first message with the headers of its records. A large one, with a key share for
- * post-quantum exchange and many extensions, has 2 KiB.
+ * Limits the ClientHello, including its record headers. A large one, with a post-quantum key share
+ * and many extensions, is 2 KiB.
  */
 const HELLO_BYTES_MAX: number = 32 * 1024;
 
@@ -24,21 +23,21 @@ export class ClientHello {
   readonly #input = new UnreadBytes();
   /** Where the last record begins. */
   #recordAt = 0;
-  /** Bytes of the message in the records before. */
+  /** Message bytes in the preceding records. */
   #foundBytes = 0;
-  /** The message's first bytes as one number, and how many of them have arrived. */
+  /** The message header as a uint32, and how many of its bytes have arrived. */
   #header = 0;
   #headerBytes = 0;
 
-  /** Everything that was pushed. */
+  /** All bytes pushed so far. */
   get bytes(): Buffer {
     const { bytes, end } = this.#input;
     return Buffer.from(bytes.buffer, bytes.byteOffset, end);
   }
 
   /**
-   * Returns "partial" if more bytes must come, and "wrong" if this is not TLS or larger than the
-   * limit.
+   * Returns "partial" if more bytes are needed, and "wrong" if the input is not TLS or is too
+   * large.
    */
   push(chunk: Buffer): "whole" | "partial" | "wrong" {
     this.#input.append(chunk);

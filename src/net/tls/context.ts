@@ -1,4 +1,4 @@
-// Creates OpenSSL's options for one side of a connection from flags and files.
+// Builds OpenSSL context options from flags and files.
 
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import type { SecureContext, SecureContextOptions } from "node:tls";
@@ -7,20 +7,20 @@ import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
 
-/** The last line of each part of a PEM file. */
+/** The last line of a PEM block. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
 
 type Version = "TLSv1.2" | "TLSv1.3";
 
 /**
- * Required by OpenSSL to resume sessions with client certificates; any text will do. Sessions of
- * another context are never resumed, because each context has its own keys.
+ * OpenSSL requires this to resume sessions with client certificates, and any value works. Sessions
+ * never resume across contexts, because each context has its own ticket keys.
  */
 const SESSION_ID_CONTEXT = "quorate";
 
 /**
- * Checks the TLS files at the start, so that errors do not appear only with the first connection.
- * @throws Error when options contradict each other or files cannot be used
+ * Validates the TLS files at startup, so that errors surface before the first connection.
+ * @throws Error if options conflict or files are unusable
  */
 export function checkTlsFiles(tls: TlsOptions): void {
   checkOptions(tls);
@@ -43,7 +43,7 @@ type ContextOptions = SecureContextOptions & {
   readonly ca?: Buffer;
 };
 
-/** @throws Error with Go's text for unknown names, and what `readFileSync` throws */
+/** @throws Error with Go's text for an unknown version or cipher suite, or if a file is unusable */
 export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
   const maxVersion = versionOf(tls.maxVersion ?? "");
@@ -51,7 +51,7 @@ export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptio
   return {
     ...(certFile === "" && keyFile === "" ? {} : readPair(certFile, keyFile)),
     ...(ca === undefined ? {} : { ca }),
-    // As in Go, each certificate of the bundle is trusted, also one that another authority signed.
+    // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
     sessionIdContext: SESSION_ID_CONTEXT,
     minVersion: versionOf(tls.minVersion ?? "") ?? "TLSv1.2",
@@ -71,7 +71,7 @@ function readPair(certFile: string, keyFile: string): Pair {
   naming(certFile, keyFile, () => {
     checkPem(pair.cert, "certificate");
     checkPem(pair.key, "key");
-    // OpenSSL keeps one pair for each type of key, so it accepts the parts of two pairs.
+    // OpenSSL stores one pair per key type, so it accepts an RSA certificate with an EC key.
     if (new X509Certificate(pair.cert).checkPrivateKey(createPrivateKey(pair.key))) return;
     throw new Error("tls: private key does not match public key");
   });
@@ -83,7 +83,7 @@ function checkPem(content: Buffer, kind: string): void {
   throw new Error(`tls: failed to find any PEM data in ${kind} input`);
 }
 
-/** Calls `use`, and adds the names of the files to its error. */
+/** Calls `use`, and adds the file names to any error. */
 function naming(certFile: string, keyFile: string, use: () => void): void {
   try {
     use();
@@ -92,7 +92,7 @@ function naming(certFile: string, keyFile: string, use: () => void): void {
   }
 }
 
-/** Reads a file that may be half written: OpenSSL would use the complete certificates in it. */
+/** Reads a PEM file and rejects it if it is partially written, which OpenSSL would not notice. */
 function readPem(path: string): Buffer {
   const content = readCredentials(path);
   const text = content.toString("latin1");
@@ -116,12 +116,12 @@ function versionOf(name: string): Version | undefined {
   throw new Error(`unexpected TLS version ${quoted} (must be one of: TLS1.2, TLS1.3)`);
 }
 
-// Creates OpenSSL's context for either side of a connection. Errors have Go's texts where operators
-// may look for them.
+// Creates an OpenSSL context for a client or a server. Errors that operators may search for use
+// Go's wording.
 
 /**
- * Reports whether a PEM file has a certificate. OpenSSL accepts authorities without one, and then
- * trusts no other side.
+ * Reports whether a PEM file contains a certificate. OpenSSL accepts an empty CA bundle and then
+ * rejects every connection.
  */
 export function hasCertificate(pem: Buffer): boolean {
   return /-----BEGIN ([A-Z0-9]+ )?CERTIFICATE-----/.test(pem.toString("latin1"));
@@ -139,11 +139,10 @@ export function makeContext(options: SecureContextOptions): SecureContext {
   }
 }
 
-// Finds the authorities that this machine trusts. Node has its own list, in which authorities that
-// a company has installed on its machines are missing. Go programs read the system's list, so this
-// program does as well.
+// Loads the system CA bundle, as Go programs do. Node's built-in list lacks private CAs installed
+// on the host.
 
-/** Where distributions keep the list as one file. The first file that exists counts, as in Go. */
+/** CA bundle locations by distribution. The first that exists wins, as in Go. */
 const BUNDLES: readonly string[] = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
@@ -153,20 +152,20 @@ const BUNDLES: readonly string[] = [
   "/etc/ssl/cert.pem",
 ];
 
-/** Returns a PEM bundle, or undefined if the system has none; Node's list is used then. */
+/** Returns the system's PEM bundle, or undefined to fall back to Node's built-in list. */
 export function systemAuthorities(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? BUNDLES : [chosen]) {
     try {
       return readCredentials(path);
     } catch {
-      // Try the place of the next distribution.
+      // Try the next location.
     }
   }
   return undefined;
 }
 
-// Translates Go's names of cipher suites (those of IANA) into OpenSSL's, for --cipher-suites.
+// Translates Go's (IANA) cipher suite names into OpenSSL's, for --cipher-suites.
 
 /** The suites of TLS 1.2 that both Go and OpenSSL support. */
 const openSslNames: Readonly<Record<string, string>> = {
@@ -207,8 +206,8 @@ const tls13Names = [
 ];
 
 /**
- * The suites to offer when the flag lists none: Go's, in its order. Node's own list contains suites
- * without forward secrecy, and begins with the slower AES.
+ * Go's default suites, in Go's order. Node's default list includes suites without forward secrecy
+ * and prefers the slower AES-256.
  */
 const DEFAULT_NAMES: readonly string[] = [
   "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",

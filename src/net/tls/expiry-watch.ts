@@ -46,7 +46,7 @@ interface PortFiles {
 interface ConnectedClient {
   readonly certificate: X509Certificate;
   readonly expiry: CertificateExpiry;
-  /** The CA that had signed it when it connected. */
+  /** The issuing CA, as determined when the client connected. */
   readonly issuer: X509Certificate | undefined;
   connectionCount: number;
 }
@@ -145,7 +145,8 @@ export class ExpiryWatch {
   }
 
   /**
-   * Returns the CA that signed a certificate: the last to expire, if it was renewed with its key.
+   * Returns the CA that signed a certificate. If it was renewed with the same key, the last to
+   * expire.
    */
   #issuerOf(
     certificate: X509Certificate,

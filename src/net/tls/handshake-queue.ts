@@ -1,15 +1,14 @@
-// Schedules the TLS handshakes of all ports. A handshake is the most expensive work that an unknown
-// client can cause, about a millisecond with an RSA key, and one thread serves all clients. So the
-// queue begins one handshake per turn of the event loop, and other requests are served in between.
+// Admission control for the TLS handshakes of all ports. A handshake is the most expensive work
+// that an unauthenticated client can cause, about 1 ms with an RSA key, and one thread serves all
+// clients. The queue therefore starts one handshake per event-loop iteration.
 //
-//   add ─► waits for the client's first message ─ ready ─► its turn ─ begin ─► under way ─ done ─►
+//   add ─► awaiting ClientHello ─ ready ─► queued ─ begin ─► in progress ─ done ─►
 //
-// While the thread has other work, all handshakes together get a quarter of it: after each one the
-// queue pauses three times as long as the handshake took. Addresses take turns, and the newest
-// client of each comes first. Otherwise a member without enough CPU would only serve clients that
-// give up before the response, and its peers could not connect for minutes. When there are too many
-// handshakes, the address with the most of them loses its oldest one, so a flood from one machine
-// does not lock out the others.
+// While the thread has other work, handshakes get 25% of it: after each handshake, the queue pauses
+// for three times its duration. Addresses are served round-robin, and each address's connections in
+// LIFO order. With FIFO, an overloaded member would only serve clients that have already timed out,
+// and its peers could not connect for minutes. When the queue is full, the address with the most
+// handshakes loses its oldest, so a flood from one host does not lock out the others.
 
 import type { Socket } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -25,17 +24,17 @@ import {
 import { networkOf } from "../remote-address.ts";
 
 /**
- * The thread counts as busy above this load. Heartbeats and timers cause less, a single client
- * causes more.
+ * The thread counts as busy above this utilization. Heartbeats and timers stay below it, and a
+ * single active client exceeds it.
  */
 const BUSY_SHARE = 0.01;
-/** Time between two checks for timeouts, and so their precision. */
+/** Interval between timeout checks. */
 const SWEEP_MS = 1000;
 
 interface HandshakeSteps {
   /** Begins the expensive part of the handshake. */
   begin(): void;
-  /** Refuses the client, because it took too long or because newer handshakes need the place. */
+  /** Rejects the client after a timeout or an eviction. */
   refuse(reason: string): void;
 }
 
@@ -46,20 +45,20 @@ export interface Handshake {
 }
 
 export class HandshakeQueue {
-  /** Handshakes that were evicted to make room. */
+  /** Handshakes evicted because the queue was full. */
   readonly evicted: Counter = new Counter();
   readonly #clock: Clock;
   readonly #limits: { readonly waiting: number; readonly underWay: number };
-  /** Returns the seconds that the thread has worked since the start, without handshakes. */
+  /** Returns the thread's cumulative busy time in seconds, excluding handshakes. */
   readonly #workedSeconds: () => number;
   readonly #waiting = new FairQueue<Handshake>();
-  /** Waiting handshakes whose first message has arrived. */
+  /** Waiting handshakes whose ClientHello has arrived. */
   readonly #ready = new FairQueue<Handshake>();
   readonly #underWay = new FairQueue<Handshake>();
-  /** All handshakes in order of arrival, so the first ones time out first. */
+  /** All handshakes in arrival order, which is also deadline order. */
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
-  /** When the last handshake began, and how long the thread had worked until then. */
+  /** The time of the last handshake, and the thread's cumulative busy time at that point. */
   #last = { atMs: 0, workedSeconds: 0 };
   #sweep: Timer | null = null;
 
@@ -76,7 +75,7 @@ export class HandshakeQueue {
     this.#workedSeconds = workedSeconds;
   }
 
-  /** Connections that are not secured yet. */
+  /** Connections that have not completed the handshake. */
   get size(): number {
     return this.#all.size;
   }
@@ -91,14 +90,14 @@ export class HandshakeQueue {
     return handshake;
   }
 
-  /** Called when the client's first message has arrived as a whole. */
+  /** Called when the complete ClientHello has arrived. */
   ready(handshake: Handshake): void {
     if (!this.#all.has(handshake)) return;
     this.#ready.add(handshake.owner, handshake);
     this.#schedule();
   }
 
-  /** Called when the connection is secured or closed. */
+  /** Called when the handshake completes or the connection closes. */
   done(handshake: Handshake): void {
     if (!this.#all.delete(handshake)) return;
     const { owner } = handshake;
@@ -139,7 +138,7 @@ export class HandshakeQueue {
     });
   }
 
-  /** Reports whether the thread has worked for others since the last handshake. */
+  /** Reports whether the thread has had other work since the last handshake. */
   #isBusy(): boolean {
     const workedMs = (this.#workedSeconds() - this.#last.workedSeconds) * 1000;
     return workedMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_SHARE;

@@ -3,12 +3,10 @@
 export interface TlsOptions {
   readonly certFile: string;
   readonly keyFile: string;
-  /**
-   * Shown to servers instead of `certFile`, for connections in which this process is the client.
-   */
+  /** Presented instead of `certFile` on outgoing connections. */
   readonly clientCertFile?: string | undefined;
   readonly clientKeyFile?: string | undefined;
-  /** The file with the trusted authorities; "" means those of the system. */
+  /** The trusted CA bundle; "" means the system CAs. */
   readonly trustedCaFile?: string | undefined;
   /** If true, clients must show a certificate. Setting `trustedCaFile` has the same effect. */
   readonly clientCertAuth?: boolean | undefined;

@@ -6,7 +6,7 @@ const pipeContents = new Map<string, Buffer>();
  * Reads a certificate, key or revocation list. These files are read repeatedly to pick up
  * rotations, but a pipe such as `--cacert <(command)` can be read only once, so it is cached.
  *
- * @throws what `readFileSync` throws
+ * @throws Error if the file is unreadable
  */
 export function readCredentials(path: string): Buffer {
   const kept = pipeContents.get(path);

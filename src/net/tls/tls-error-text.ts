@@ -1,7 +1,7 @@
-// Translates errors of OpenSSL and Node into Go's texts, because operators and scripts search the
-// logs of etcd and the output of etcdctl for those.
+// Translates OpenSSL and Node errors into Go's wording, because operators and scripts search for it
+// in etcd's logs and etcdctl's output.
 
-/** Texts for the alerts of the other side, by their number in RFC 8446. */
+/** Descriptions of remote alerts, by their number in RFC 8446. */
 const alertTexts: Readonly<Record<number, string>> = {
   10: "unexpected message",
   20: "bad record MAC",
@@ -32,7 +32,7 @@ const alertTexts: Readonly<Record<number, string>> = {
 const UNKNOWN_AUTHORITY = "certificate signed by unknown authority";
 const NOT_VALID_NOW = "certificate has expired or is not yet valid";
 
-/** Texts for faults of the other side's certificates, by OpenSSL's name of the fault. */
+/** Descriptions of certificate verification errors, by OpenSSL error name. */
 const chainTexts: Readonly<Record<string, string>> = {
   DEPTH_ZERO_SELF_SIGNED_CERT: UNKNOWN_AUTHORITY,
   SELF_SIGNED_CERT_IN_CHAIN: UNKNOWN_AUTHORITY,
@@ -49,7 +49,7 @@ const chainTexts: Readonly<Record<string, string>> = {
 
 const NOT_TLS = "tls: first record does not look like a TLS handshake";
 
-/** Texts for handshakes that this side has refused, by Node's code. */
+/** Descriptions of handshakes rejected locally, by Node error code. */
 const handshakeTexts: Readonly<Record<string, string>> = {
   ERR_TLS_HANDSHAKE_TIMEOUT: "i/o timeout",
   ERR_SSL_HTTP_REQUEST: NOT_TLS,
@@ -69,13 +69,13 @@ export function tlsErrorText(error: Error & { code?: string }): string | undefin
   return chainErrorText(code) ?? handshakeTexts[code];
 }
 
-/** Returns Go's text for a chain that OpenSSL has refused, by OpenSSL's name of the fault. */
+/** Returns Go's text for an OpenSSL verification error name, or undefined if it is unknown. */
 export function chainErrorText(code: string): string | undefined {
   const text = chainTexts[code];
   return text === undefined ? undefined : unverified(`x509: ${text}`);
 }
 
-/** Adds Go's prefix for faults found while verifying the other side's chain. */
+/** Adds Go's prefix for certificate verification errors. */
 export function unverified(fault: string): string {
   return `tls: failed to verify certificate: ${fault}`;
 }

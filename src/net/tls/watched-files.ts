@@ -1,6 +1,5 @@
-// A value that is read from files which an operator may replace while the process runs:
-// certificates, authorities, revocation lists. It is read again when the inode, size or time of a
-// file has changed.
+// Hot reloading for files that an operator may replace at runtime: certificates, CAs and CRLs. The
+// value is reloaded on access if a file's inode, size or timestamps have changed.
 
 import { statSync } from "node:fs";
 import type { SecureContext } from "node:tls";
@@ -16,13 +15,10 @@ export class WatchedFiles<Value> {
   readonly #read: () => Value;
   readonly #onFault: (error: NodeJS.ErrnoException) => void;
   #value: Value;
-  /**
-   * The state of the files at the last attempt to read them, so that each fault is reported only
-   * once.
-   */
+  /** The files' metadata at the last load attempt, so that each error is reported only once. */
   #stamp: string;
 
-  /** `read` reads the value. @throws what `read` throws */
+  /** Loads the initial value with `read`, and propagates its error. */
   constructor(
     files: readonly string[],
     read: () => Value,
@@ -43,8 +39,7 @@ export class WatchedFiles<Value> {
     try {
       this.#value = this.#read();
     } catch (error) {
-      // For example only one file of a new pair was replaced. The previous value is used until both
-      // fit.
+      // For example, only one file of a new key pair has been replaced so far.
       this.#onFault(error as NodeJS.ErrnoException);
     }
     return this.#value;
@@ -55,9 +50,7 @@ export class WatchedFiles<Value> {
   }
 }
 
-/**
- * Returns the state of a file. Never throws, because no caller would catch an error in a handshake.
- */
+/** Returns a file's metadata as a string. Never throws, because it runs inside handshakes. */
 function stampOf(file: string): string {
   try {
     const { ino, size, mtimeMs, ctimeMs } = statSync(file);
@@ -67,12 +60,11 @@ function stampOf(file: string): string {
   }
 }
 
-// Keeps the certificate, key and authorities of one side of a connection up to date: the files are
-// read again when one of them has changed.
+// A TLS context that is rebuilt when its certificate, key or CA files change.
 //
-// OpenSSL parses the system's 150 authorities in 0.1 s, and each context needs its own. A port
-// without --trusted-ca-file therefore builds its next context in turns, and uses the last one until
-// that is complete.
+// OpenSSL takes 100 ms to parse the system's 150 CAs, and each context needs its own copy. A port
+// without --trusted-ca-file therefore builds the new context in time slices, and keeps using the
+// old context until then.
 
 /** The native part of a context, which Node's types do not describe. */
 interface Native {
@@ -81,7 +73,7 @@ interface Native {
 
 interface PartialContext {
   readonly context: SecureContext;
-  /** Authorities that were not added to the context yet. */
+  /** CAs not yet added to the context. */
   readonly missing: string[];
 }
 
@@ -92,8 +84,8 @@ export class WatchedContext {
   #complete: SecureContext;
 
   /**
-   * If `verifies`, the other side must show a certificate.
-   * @throws Error when a file is missing, or does not contain a certificate or key
+   * If `verifies`, the remote side must present a certificate.
+   * @throws Error if a file is missing, or does not contain a certificate or key
    */
   constructor(tls: TlsOptions, verifies: boolean, clock: Clock, log: Logger) {
     const { certFile, keyFile, trustedCaFile = "", crlFile = "" } = tls;
@@ -147,7 +139,7 @@ function begin(tls: TlsOptions, verifies: boolean): PartialContext {
   return { context: nodeTls().createSecureContext(options), missing: [] };
 }
 
-/** Adds one authority. Returns true when none is missing. */
+/** Adds one CA. Returns true once all have been added. */
 function addAuthority({ context, missing }: PartialContext): boolean {
   const next = missing.pop();
   if (next !== undefined) nativeOf(context).addCACert!(next);

@@ -1,11 +1,11 @@
-// A client's HTTP/2 connection: opens streams on a socket and passes on what arrives for them.
+// The client side of an HTTP/2 connection: opens streams and dispatches incoming frames to them.
 //
 //   socket ─► FrameReader ─► HEADERS  ─► HpackDecoder ─► onHead of the stream
-//                            DATA     ─────────────────► onData, and new windows for the server
+//                            DATA     ─────────────────► onData, and WINDOW_UPDATE to the server
 //                            the rest ─► SETTINGS, PING, GOAWAY, WINDOW_UPDATE, RST_STREAM
 //
-// The receive window of the connection opens at once, that of a stream only while its reader keeps
-// up: a slow reader delays no other stream and costs at most one window of memory.
+// The connection's receive window is replenished on receipt, but a stream's only while its reader
+// keeps up. A slow reader therefore blocks no other stream and buffers at most one window.
 
 import type { Socket } from "node:net";
 import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
@@ -35,7 +35,7 @@ import { type CommonFields, RequestEncoder, type RequestHead } from "./request-e
 /** Flow-control windows that let large responses and snapshots arrive without pauses. */
 const STREAM_WINDOW_BYTES = 4 << 20;
 const CONNECTION_WINDOW_BYTES = 16 << 20;
-/** Limits the decoded headers of a response, in which an error text may be long. */
+/** Limits a response's decoded headers, which may include a long error message. */
 const HEADER_LIST_BYTES_MAX = 1 << 20;
 const CONTINUATION_FRAMES_MAX = 64;
 
@@ -50,20 +50,20 @@ const ADMISSION_TIMEOUT_MS = 500;
  */
 const CANCELABLE_STREAMS_MAX = 50_000;
 /**
- * An empty SETTINGS frame follows each this many bytes of requests. Kernel buffers hide how
- * fast a slow link drains, and the acknowledgments reveal it. PING frames would serve as well, but
- * gRPC servers punish frequent ones with GOAWAY.
+ * An empty SETTINGS frame is sent after each interval of request bytes. Kernel buffers hide how
+ * fast a slow link drains, and the acknowledgments reveal it. PING frames would work too, but gRPC
+ * servers respond to frequent pings with GOAWAY.
  */
 const PROBE_INTERVAL_BYTES = 32 * 1024;
 
 interface SessionListener {
   /** The server has sent its first SETTINGS. */
   onReady(): void;
-  /** The server accepts no more streams here; those that are open may end. */
+  /** The server accepts no new streams on this connection. Open streams may finish. */
   onGoaway(): void;
-  /** New streams need a new connection, although the server is fine. Open streams continue. */
+  /** New streams need a new connection, although the server is healthy. Open streams continue. */
   onExhausted(): void;
-  /** The server broke the protocol. */
+  /** The server violated the protocol. */
   onBroken(reason: string): void;
 }
 
@@ -75,7 +75,7 @@ export class ClientSession {
   readonly #listener: SessionListener;
   readonly #encoder: RequestEncoder;
   readonly #output: OutputBuffer;
-  /** Streams with data that waits for a window. */
+  /** Streams blocked by flow control. */
   readonly #blocked = new Set<RequestStream>();
   #windowBytes = WINDOW_BYTES_DEFAULT;
   #hasFlush = false;
@@ -88,7 +88,7 @@ export class ClientSession {
   readonly #block = new HeaderBlock(HEADER_LIST_BYTES_MAX, CONTINUATION_FRAMES_MAX);
   readonly #head: ResponseHead = cleared({});
   readonly #streams = new Map<number, RequestStream>();
-  /** Requests above the server's limit of open streams. */
+  /** Requests waiting for a slot under the server's concurrent stream limit. */
   readonly #waiting = new Set<RequestStream>();
   #streamsMax = Number.POSITIVE_INFINITY;
   #headerListBytesMax = Number.POSITIVE_INFINITY;
@@ -101,7 +101,7 @@ export class ClientSession {
   #unprobedBytes = 0;
   #peerWindowBytes = WINDOW_BYTES_DEFAULT;
   #nextId = 1;
-  /** Bytes that have arrived on the connection without a new window for the server. */
+  /** Bytes received since the last connection-level WINDOW_UPDATE. */
   #owedBytes = 0;
   #pongs: (() => void)[] = [];
   #isReady = false;
@@ -134,14 +134,14 @@ export class ClientSession {
     return this.#streams.size > 0 || this.#waiting.size > 0;
   }
 
-  /** False when the server is leaving or the connection is over. */
+  /** False once the connection is draining or closed. */
   get isOpen(): boolean {
     return !this.#isLeaving && !this.#isClosed;
   }
 
   /**
-   * Grows while data moves in either direction, which explains why a ping or health check is stuck
-   * behind it. A trickle of small messages does not count, because it delays nothing.
+   * Increases while bulk data moves in either direction, which explains a delayed ping or health
+   * check. A trickle of small messages does not count, because it delays nothing.
    */
   get progress(): number {
     const frames = Math.floor(this.#receivedBytes / FRAME_PAYLOAD_BYTES);
@@ -216,13 +216,13 @@ export class ClientSession {
     }
   }
 
-  /** Stops and continues the arrival of data. */
+  /** Pauses or resumes the stream by withholding window updates. */
   pause(stream: RequestStream, isPaused: boolean): void {
     stream.isPaused = isPaused;
     if (!isPaused) this.#openWindow(stream);
   }
 
-  /** Sends a ping with eight bytes, and calls back with its acknowledgement. */
+  /** Sends a PING with an 8-byte payload, and calls `onPong` when it is acknowledged. */
   ping(onPong: () => void, payload: Uint8Array = new Uint8Array(8)): void {
     this.#pongs.push(onPong);
     this.#writeControl(FrameType.Ping, 0, 0, payload);
@@ -235,7 +235,7 @@ export class ClientSession {
     this.#rest();
   }
 
-  /** Closes the connection; its streams are lost. */
+  /** Closes the connection and fails all its streams. */
   destroy(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
@@ -302,7 +302,7 @@ export class ClientSession {
         if (streamId === 0 || this.#blocked.has(stream!)) this.#resume();
         break;
       }
-      // Ignore unknown types (RFC 9113, 4.1), and priorities. The client has refused pushes.
+      // Ignore PRIORITY and unknown frame types (RFC 9113, 4.1). Server push is disabled.
     }
   }
 
@@ -330,12 +330,12 @@ export class ClientSession {
     stream.windowBytes = this.#peerWindowBytes;
     this.#streams.set(stream.id, stream);
     this.#writeHead(stream);
-    // Data may have waited for the headers.
+    // Send any data that was queued before the stream had a slot.
     if (stream.queue.length > 0 || stream.isEnding) {
       this.#blocked.add(stream);
       this.#resume();
     }
-    // Stream ids run out after a billion requests.
+    // Stream IDs run out after a billion requests.
     const isExhausted =
       this.#nextId > STREAM_ID_MAX ||
       this.#streams.size + this.#canceledCount >= CANCELABLE_STREAMS_MAX;
@@ -369,7 +369,7 @@ export class ClientSession {
     }, ADMISSION_TIMEOUT_MS).unref();
   }
 
-  /** `sizeBytes` is that of the frame, with its padding. */
+  /** `sizeBytes` is the frame's payload length, including padding. */
   #onData(flags: number, streamId: number, data: Uint8Array, sizeBytes: number): void {
     this.#owedBytes += sizeBytes;
     if (this.#owedBytes >= CONNECTION_WINDOW_BYTES / 2) {
@@ -377,7 +377,7 @@ export class ClientSession {
       this.#owedBytes = 0;
     }
     const stream = this.#streams.get(streamId);
-    // A cancelled stream may still get data that was under way.
+    // A canceled stream may still receive data that was in flight.
     if (stream === undefined) return;
     stream.owedBytes += sizeBytes;
     if (data.length > 0) stream.sink.onData(data);
@@ -405,18 +405,20 @@ export class ClientSession {
 
   #onBlock(flags: number, streamId: number, bytes: Uint8Array, start: number, end: number): void {
     const head = cleared(this.#head);
-    // Blocks of cancelled streams count, too: the table belongs to the connection.
+    // Decode even for canceled streams, because the HPACK table is per connection.
     this.#decoder.decode(bytes, start, end, this);
     this.#headerBlockCount++;
     const stream = this.#streams.get(streamId);
-    // Responses from 100 to 199 are provisional: the real one follows.
+    // A 1xx response is informational. The final response follows.
     if (stream === undefined || head.status?.startsWith("1") === true) return;
     stream.hasResponse = true;
     stream.sink.onHead(head);
     if (flags & Flag.EndStream) this.#finish(stream);
   }
 
-  /** The server has ended its side. A gRPC call is over then, even if ours is open. */
+  /**
+   * Handles the server's END_STREAM, which completes a gRPC call even if our side is still open.
+   */
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
     if (!stream.hasEnded) this.#writeNumber(FrameType.RstStream, stream.id, 0);
@@ -434,7 +436,7 @@ export class ClientSession {
     stream.sink.onClosed(code);
   }
 
-  /** Lets the process end, or the connection, when no stream is left. */
+  /** When no streams remain, closes a draining connection or lets the process exit. */
   #rest(): void {
     if (this.hasStreams) return;
     if (this.#isLeaving) this.destroy();
@@ -470,16 +472,16 @@ export class ClientSession {
   #onGoaway(lastId: number): void {
     // First, because closing a stream below would start a queued one, which the server ignores.
     this.#refuseWaiting();
-    // The server has not acted on later streams, so they are as if refused.
+    // The server has not processed streams above `lastId`, so treat them as refused.
     for (const stream of [...this.#streams.values()]) {
       if (stream.id > lastId) this.#close(stream.id, ErrorCode.RefusedStream);
     }
     this.#listener.onGoaway();
   }
 
-  // Sending. All requests of a turn leave with one write.
+  // Sending. All requests issued in the same tick are coalesced into one write.
   //
-  //   send ─► window free? ─► output ─► flush at the end of the turn
+  //   send ─► window free? ─► output ─► flush on the next tick
   //              │ no                          ▲
   //              └─► queue of the stream ──────┘ WINDOW_UPDATE, SETTINGS, "drain"
 
@@ -517,14 +519,14 @@ export class ClientSession {
     this.#touch();
   }
 
-  /** Writes a frame whose payload is one number: RST_STREAM, WINDOW_UPDATE. */
+  /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
   #writeNumber(type: number, streamId: number, value: number): void {
     const payload = new Uint8Array(4);
     writeUint32(payload, 0, value);
     this.#writeControl(type, 0, streamId, payload);
   }
 
-  /** Sends queued data as far as the windows allow; the streams take turns, a frame each. */
+  /** Sends queued data as far as the windows allow, round-robin with one frame per stream. */
   #resume(): void {
     let sentAny = this.#blocked.size > 0;
     while (sentAny) {
@@ -579,7 +581,7 @@ export class ClientSession {
     this.#touch();
   }
 
-  /** Flushes after the callbacks that are due now, since they may send more. */
+  /** Schedules a flush after the current callbacks, which may send more. */
   #touch(): void {
     if (this.#hasFlush) return;
     this.#hasFlush = true;
@@ -605,9 +607,9 @@ function prefaceFault(chunk: Uint8Array, error: ConnectionError): string {
   );
 }
 
-// One request on a client's HTTP/2 connection: both windows, and the data that waits for a window.
+// Per-request client state: both flow-control windows and the data blocked on them.
 
-/** The fields of a response that gRPC gives a meaning to. */
+/** The response headers that gRPC uses. */
 export interface ResponseHead {
   status: string | undefined;
   contentType: string | undefined;
@@ -615,15 +617,15 @@ export interface ResponseHead {
   grpcMessage: string | undefined;
 }
 
-/** The layer above. */
+/** Receives a stream's response. */
 export interface ResponseSink {
-  /** The first block of headers, and the trailers. The object is valid only during the call. */
+  /** Called for the headers and for the trailers. `head` is valid only during the call. */
   onHead(head: ResponseHead): void;
-  /** The bytes stay valid. */
+  /** The bytes remain valid after the call. */
   onData(bytes: Uint8Array): void;
   /**
-   * The stream has ended: by the server if `reset` is 0, with an error code, or, if it is
-   * undefined, because the connection was lost.
+   * The stream has closed. `reset` is 0 for a normal end, an HTTP/2 error code for a reset, or
+   * undefined if the connection was lost.
    */
   onClosed(reset: number | undefined): void;
 }
@@ -631,21 +633,21 @@ export interface ResponseSink {
 export class RequestStream {
   readonly head: RequestHead;
   readonly sink: ResponseSink;
-  /** 0 while the request waits, because the server limits the number of open streams. */
+  /** 0 while the request is waiting for a slot under the server's concurrent stream limit. */
   id = 0;
   windowBytes = 0;
-  /** True when our side has ended. */
+  /** True once END_STREAM has been sent. */
   hasEnded = false;
   /** True when response headers have arrived. */
   hasResponse = false;
-  /** Bytes that have arrived and for which the server was given no new window. */
+  /** Bytes received since the stream's last WINDOW_UPDATE. */
   owedBytes = 0;
-  /** While true, the server gets no new window. */
+  /** While true, no WINDOW_UPDATE is sent. */
   isPaused = false;
-  /** Data that waits for a window; the first part was sent up to `sentBytes`. */
+  /** Data blocked by flow control. The first `sentBytes` of the first element have been sent. */
   readonly queue: Uint8Array[] = [];
   sentBytes = 0;
-  /** True when the queue is the last data of the request. */
+  /** True if END_STREAM follows the queued data. */
   isEnding = false;
 
   constructor(head: RequestHead, sink: ResponseSink) {

@@ -1,6 +1,6 @@
-// Encodes the header blocks of requests (RFC 7541). Nearly all fields of a client's calls repeat,
-// so they enter the dynamic table once and take a byte each afterwards. Blocks of the same method
-// are equal as long as the table does not change, so they are kept and copied.
+// HPACK encoder for requests (RFC 7541). Nearly all of a client's header fields repeat, so they
+// enter the dynamic table once and then take one byte each. While the table is unchanged, a
+// method's header block is constant, so it is cached.
 //
 // The table depends on the order in which blocks reach the wire, so encode a block only when
 // writing it into the output buffer.
@@ -10,7 +10,7 @@ import { STATIC_ENTRIES, TABLE_BYTES_MAX, writeInteger, writeString } from "../h
 
 export type Metadata = Readonly<Record<string, string>>;
 
-/** The fields in which the calls of one connection differ. */
+/** The fields that vary between calls on a connection. */
 export interface RequestHead {
   readonly path: string;
   readonly metadata: Metadata | undefined;
@@ -34,7 +34,7 @@ const NAMES: Readonly<Record<string, number>> = {
   "content-type": 31,
   "user-agent": 58,
 };
-/** A larger field would displace all others, so it is sent as it is. */
+/** A larger field would evict too much of the table, so it is sent as an unindexed literal. */
 const ENTRY_BYTES_MAX = TABLE_BYTES_MAX / 4;
 const USER_AGENT = "quorate";
 const TIMEOUT_NAME = "grpc-timeout";
@@ -58,7 +58,7 @@ interface Block {
 
 export class RequestEncoder {
   readonly #common: CommonFields;
-  /** The table: name and value of a field → the number of its insertion, oldest first. */
+  /** The dynamic table: maps a field's name and value to its insertion number, oldest first. */
   readonly #numbers = new Map<string, number>();
   #sizeBytes = 0;
   #insertedCount = 0;
@@ -75,7 +75,7 @@ export class RequestEncoder {
   setPeerLimit(bytes: number): void {
     const limitBytes = Math.min(bytes, TABLE_BYTES_MAX);
     if (limitBytes === this.#limitBytes) return;
-    // Empty the table in every case, so that no entry has to be evicted one by one.
+    // Always clear the table, which is simpler than evicting entries individually.
     this.#limitBytes = limitBytes;
     this.#hasNewLimit = true;
     this.#numbers.clear();
@@ -106,7 +106,7 @@ export class RequestEncoder {
       const start = this.#writeNewLimit(target, at);
       const before = this.#insertedCount;
       offset = this.#writeFields(target, start, path, metadata);
-      // A block that adds fields must not be sent twice.
+      // A block that inserts table entries must not be replayed.
       if (before === this.#insertedCount) {
         const bytes = Uint8Array.from(target.subarray(start, offset));
         this.#blocks.set(path, { metadata, insertedCount: before, bytes });
