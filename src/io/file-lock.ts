@@ -29,8 +29,8 @@ export function lockFile(path: string, descriptor: number, kind: LockKind): bool
   const isLocked = lockByLibrary(path, descriptor, kind) ?? lockByProgram(path, descriptor, kind);
   if (isLocked !== undefined) return isLocked;
   throw new Error(
-    `cannot lock ${path}: neither the package koffi nor the program "flock" was found; ` +
-      "install this program with its optional dependencies, or the package util-linux",
+    `cannot lock ${path}: neither the koffi package nor the "flock" command is available; ` +
+      "reinstall Quorate with its optional dependencies, or install util-linux",
   );
 }
 

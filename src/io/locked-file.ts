@@ -65,7 +65,10 @@ export class LockedFile {
     this.#lock!.async(address, sizeBytes, (_, result) => {
       if (this.#isClosed) return;
       if (result === 0) onLocked();
-      else this.#fail(new Error("more memory may not be locked (LimitMEMLOCK, ulimit -l)"));
+      else
+        this.#fail(
+          new Error("mlock failed; raise the locked memory limit (LimitMEMLOCK, ulimit -l)"),
+        );
     });
   }
 

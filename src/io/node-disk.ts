@@ -407,7 +407,7 @@ class NodeFile implements File {
 
   close(): void {
     // The thread pool would keep using the descriptor number, which may be reused for another file.
-    assert(this.#inFlight === 0, "file closed while writes or syncs are under way", this.path);
+    assert(this.#inFlight === 0, "file closed while writes or syncs are in flight", this.path);
     if (!this.#open) return;
     this.#open = false;
     close(this.#descriptor);

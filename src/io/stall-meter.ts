@@ -40,8 +40,7 @@ const NO_STALL: Stall = { tookMs: 0, what: "", partMs: 0, remoteAddress: "" };
 
 export class StallMeter {
   readonly seconds: Histogram = new Histogram([
-    ...[0.001, 0.002, 0.005, 0.01, 0.02, 0.05],
-    ...[0.1, 0.2, 0.5, 1, 2, 5],
+    0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5,
   ]);
   onStall: ((stall: Stall) => void) | undefined;
   readonly #nowMs: () => number;

@@ -4,7 +4,7 @@
 
 // Fail early on older versions, where later failures would look like file corruption.
 if (process.getBuiltinModule === undefined) {
-  throw new Error(`this needs Node.js 20.19 or newer, and runs on ${process.version}`);
+  throw new Error(`Node.js 20.19 or newer is required, but this is ${process.version}`);
 }
 
 export function nodeHttp(): typeof import("node:http") {

@@ -200,7 +200,7 @@ export class LargeMessage implements ResponseStream {
     } catch (error) {
       const { message, stack } = error as Error;
       const fields = { error: message, stacktrace: stack };
-      this.#responses.log.error("a response cannot be printed as JSON", fields);
+      this.#responses.log.error("failed to encode response as JSON", fields);
       return undefined;
     }
   }

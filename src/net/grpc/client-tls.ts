@@ -125,7 +125,7 @@ export function contextOf(tls: ClientTls): SecureContext {
     ...(key === undefined ? {} : { key }),
   };
   if (ca !== undefined && !hasCertificate(ca)) {
-    throw new Error("x509: no certificate among the trusted authorities");
+    throw new Error("x509: the CA bundle contains no certificates");
   }
   const context = makeContext(options);
   made.set(tls, { texts, context });

@@ -192,7 +192,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     }
     if (nowMs < this.#endMs) return;
     if (this.#isOver || !this.#reader.isInHead) this.socket.destroy();
-    else this.#refuse(new HttpFault(408, "the head did not arrive in time"));
+    else this.#refuse(new HttpFault(408, "timed out reading the request headers"));
   }
 
   // ── Called by the reader ──

@@ -222,7 +222,8 @@ export class HttpReader {
       throw new HttpFault(501, "Unsupported transfer encoding");
     }
     // Reject ambiguous framing, which enables request smuggling through a proxy.
-    if (length !== undefined && this.#isChunked) throw new HttpFault(400, "two lengths");
+    if (length !== undefined && this.#isChunked)
+      throw new HttpFault(400, "both Content-Length and Transfer-Encoding are set");
     if (length !== undefined && !/^\d{1,15}$/.test(length)) {
       throw new HttpFault(400, "bad Content-Length");
     }

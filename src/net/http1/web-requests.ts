@@ -315,10 +315,10 @@ function originOf(url: string): string | undefined {
 
 function foreignPage(origin: string | undefined): string {
   const from = origin !== undefined && URL.canParse(origin) ? new URL(origin) : undefined;
-  if (from === undefined) return "pages of other sites may not use this member: see --cors";
+  if (from === undefined) return "cross-origin request rejected; see --cors";
   const port = from.port || (from.protocol === "https:" ? 443 : 80);
   const flag = `--cors=${from.protocol}//${from.hostname}:${port}`;
-  return `pages of ${from.origin} may not use this member: start it with ${flag} to allow them`;
+  return `cross-origin request from ${from.origin} rejected; to allow it, start the member with ${flag}`;
 }
 
 function allows(list: readonly string[], value: string): boolean {

@@ -97,7 +97,7 @@ export class ResponseScheduler {
 
   readonly #turn = (): void => {
     this.#isArmed = false;
-    stallMeter.about("parts of large responses");
+    stallMeter.about("streamed responses");
     let left = LARGE_RESPONSE_TURN_BYTES;
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
     // encode.

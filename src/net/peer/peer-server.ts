@@ -87,7 +87,7 @@ export class PeerServer {
     const path = question < 0 ? target : target.slice(0, question);
     // Only browsers send Origin. Without this check, a web page could promote a learner (CSRF).
     if (exchange.headers["origin"] !== undefined) {
-      sendPlainError(exchange, 403, "web pages are not members");
+      sendPlainError(exchange, 403, "browser requests are not allowed on the peer port");
     } else if (path === "/raft") this.#onMessage(exchange);
     else if (path.startsWith(STREAM_PREFIX)) this.#onStream(exchange, path);
     else if (path === "/raft/snapshot") this.#onSnapshot(exchange);

@@ -28,7 +28,7 @@ function warnOfUsage({ certFile }: PeerTlsOptions, log: Logger): void {
   if (isForClients(new X509Certificate(readCredentials(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";
   const fields = { "cert-file": certFile, reason };
-  log.warn("other members will refuse this member's certificate", fields);
+  log.warn("other members will reject this member's certificate", fields);
 }
 
 export class PeerTls {

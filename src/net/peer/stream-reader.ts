@@ -185,7 +185,7 @@ class Attempt {
       }
     };
     const receive = (bytes: Buffer): void => {
-      stallMeter.about("messages of a peer", { remoteAddress: address.text });
+      stallMeter.about("peer messages", { remoteAddress: address.text });
       if (!this.#isOver) reader.receive(bytes);
     };
     socket.on("data", (bytes: Buffer) => stallMeter.run(() => guarded(() => receive(bytes))));

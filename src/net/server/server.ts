@@ -143,7 +143,10 @@ export class ClientServer {
       tls === undefined
         ? null
         : new TlsAcceptor({
-            ...{ clock, log, tls, endpoint: "client" },
+            clock,
+            log,
+            tls,
+            endpoint: "client",
             prefersHttp1: () => this.#admitsOnly !== undefined,
             checksCaller: options.checksCaller === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
