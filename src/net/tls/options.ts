@@ -8,11 +8,11 @@ export interface TlsOptions {
   readonly clientKeyFile?: string | undefined;
   /** The trusted CA bundle; "" means the system CAs. */
   readonly trustedCaFile?: string | undefined;
-  /** If true, clients must show a certificate. Setting `trustedCaFile` has the same effect. */
+  /** If true, clients must present a certificate. Setting `trustedCaFile` has the same effect. */
   readonly clientCertAuth?: boolean | undefined;
-  /** A file with revoked certificates, as DER or PEM; "" means none. */
+  /** A certificate revocation list, as DER or PEM; "" means none. */
   readonly crlFile?: string | undefined;
-  /** Common names, or host names, of which the other side's certificate must have one. */
+  /** If set, the remote certificate must have one of these common names or host names. */
   readonly allowedCns?: readonly string[] | undefined;
   readonly allowedHostnames?: readonly string[] | undefined;
   /** --tls-min-version and --tls-max-version: "" (TLS 1.2 and later), "TLS1.2" or "TLS1.3". */
@@ -22,7 +22,7 @@ export interface TlsOptions {
   readonly cipherSuites?: readonly string[] | undefined;
 }
 
-/** Reports whether a client must show a certificate: as in etcd, either flag demands it. */
+/** Reports whether clients must present a certificate. As in etcd, either flag requires it. */
 export function demandsCertificate(tls: TlsOptions): boolean {
   return (tls.trustedCaFile ?? "") !== "" || tls.clientCertAuth === true;
 }
