@@ -30,7 +30,7 @@ interface PeerAddress {
   readonly fault: string | null;
 }
 
-/** Parses a peer URL. Never throws; an invalid URL is reported in `error`. */
+/** Parses a peer URL. Never throws; an invalid URL is reported in `invalidReason`. */
 export function peerAddress(url: string): PeerAddress {
   try {
     const { scheme, host, hostname, port: digits, path } = parseEtcdUrl(url);
