@@ -102,9 +102,9 @@ test("JSON gateway requests share their connection's limit, even with different 
     clock,
     log: silentLogger,
     methods,
-    limits: { messageBytesMax: 1000 },
+    limits: { maxMessageBytes: 1000 },
     metrics: new GrpcMetrics(methods),
-    held: new SharedBudget(clock, 1 << 20),
+    budget: new SharedBudget(clock, 1 << 20),
   });
   const statuses: number[] = [];
   const put = (origin: ClientInfo, agent: string): void => {

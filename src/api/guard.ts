@@ -104,7 +104,7 @@ export class Guard {
     start: number,
     end: number,
   ): void {
-    stallMeter.about(policy.path, original.origin);
+    stallMeter.label(policy.path, original.origin);
     const permit = this.#deps.admission.newPermit(policy, end - start);
     const call = permit === undefined ? original : releaseOnCompletion(original, permit);
     try {
@@ -125,7 +125,7 @@ export class Guard {
     start: number,
     end: number,
   ): Cancelable {
-    stallMeter.about(policy.path, call.origin);
+    stallMeter.label(policy.path, call.origin);
     try {
       const rejection = this.#admit(policy, call, "stream");
       if (rejection === null) return this.#supervise(call, handle(call, bytes, start, end));
@@ -201,7 +201,7 @@ export class Guard {
     };
     return {
       onMessage(bytes, start, end) {
-        stallMeter.about(path, call.origin);
+        stallMeter.label(path, call.origin);
         try {
           supervised.onMessage(bytes, start, end);
         } catch (error) {
@@ -302,7 +302,7 @@ class RequireLeaderMonitor {
       const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
       if (isLeaderLost) this.#leaderlessChecks = 0;
       const remaining = this.#streams.values();
-      const purpose = { what: "streams that require a leader", peer: null };
+      const purpose = { operation: "streams that require a leader", peer: null };
       clock.jobs.clients.run(
         { step: () => this.#checkBatch(remaining, isLeaderLost) },
         purpose,

@@ -254,7 +254,7 @@ class SnapshotStream {
     const fields = { "total-bytes": image.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
     // Start asynchronously, because one backend commit may start the snapshots of many clients.
-    this.#member.clock.jobs.clients.take(this.#pump);
+    this.#member.clock.jobs.clients.enqueue(this.#pump);
   }
 
   cancel(): void {
@@ -288,14 +288,14 @@ class SnapshotStream {
       if (this.#sentBytes >= this.#fetchedBytes) {
         this.#fetchedBytes += PREFETCH_BYTES;
         image.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
-          this.#member.clock.jobs.clients.take(this.#pump),
+          this.#member.clock.jobs.clients.enqueue(this.#pump),
         );
         return;
       }
       this.#sendBlob(image);
       if (this.#member.clock.monotonicMs() >= untilMs) break;
     }
-    this.#member.clock.jobs.clients.take(this.#pump);
+    this.#member.clock.jobs.clients.enqueue(this.#pump);
   }
 
   #sendBlob(image: BackendSnapshot): void {

@@ -128,7 +128,7 @@ export class ClientPorts {
     this.#disks = new DiskWatch([dataDir, walDir, backup?.directory ?? ""]);
     this.#supervisor = detectSupervisor(parts.loaded.config.tls.certFile);
     this.#probes = startingHttpHandler(clock, this.#metrics);
-    this.held = new SharedBudget(clock, defaultLimits.heldBytesMax);
+    this.held = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.held.onFull = (network) => {
       parts.loaded.log.warn(
         "clients leave too many streams open, responses unread, or requests half sent; those who hold most lose theirs",
@@ -147,7 +147,7 @@ export class ClientPorts {
       traffic: "http",
       access: METRICS_ACCESS,
       // As in etcd, only this port checks the client's address against its certificate.
-      checksCaller: security.tls?.skipClientSanVerification === false,
+      verifiesSourceAddress: security.tls?.skipClientSanVerification === false,
     });
     server.serve(ports.metrics);
   }
@@ -222,7 +222,7 @@ export class ClientPorts {
       longestStepMs: 1000 * stallMeter.longestSeconds,
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
-      maxConnections: this.#limits().connectionsMax,
+      maxConnections: this.#limits().maxConnections,
       disks: this.#disks.look(),
       certificates: this.#parts.security.expiry.inUse(),
       requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
@@ -256,7 +256,7 @@ export class ClientPorts {
           methods,
           limits: this.#limits(),
           metrics: grpcMetrics,
-          held: this.held,
+          budget: this.held,
         })
       : undefined;
     const hasOwnHttp = config.listenClientHttpUrls.length > 0;
@@ -291,10 +291,10 @@ export class ClientPorts {
       clock,
       log: loaded.log,
       limits: this.#limits(),
-      held: this.held,
+      budget: this.held,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
         security.expiry.trackClient(socket, certificate),
-      onRefused: (refused: RejectedConnection) => this.#audit?.connectionRejected(refused),
+      onRejected: (refused: RejectedConnection) => this.#audit?.connectionRejected(refused),
     };
     const server = new ClientServer({ ...common, ...options });
     this.#servers.push(server);
@@ -304,9 +304,9 @@ export class ClientPorts {
   #limits() {
     const { config } = this.#parts.loaded;
     return {
-      connectionsMax: Math.max(1, processFacts().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
-      messageBytesMax: config.maxRequestBytes + GRPC_OVERHEAD_BYTES,
-      concurrentStreamsMax: config.maxConcurrentStreams,
+      maxConnections: Math.max(1, processFacts().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
+      maxMessageBytes: config.maxRequestBytes + GRPC_OVERHEAD_BYTES,
+      maxConcurrentStreams: config.maxConcurrentStreams,
       keepaliveMinTimeMs: config.grpcKeepaliveMinTimeMs,
       keepaliveIntervalMs: config.grpcKeepaliveIntervalMs,
       keepaliveTimeoutMs: config.grpcKeepaliveTimeoutMs,

@@ -11,11 +11,11 @@ import type { Loaded } from "./load-config.ts";
 import { prepareStart } from "./prepare-start.ts";
 
 /** Sends requests like the transport; `failures` gets the reasons of those that fail. */
-function asking(t: TestContext, failures: string[]): Pick<Network, "ask"> {
+function asking(t: TestContext, failures: string[]): Pick<Network, "request"> {
   const client = new HttpClient({ tls: undefined, localAddress: undefined });
   t.after(() => client.close());
   return {
-    ask(url, { method, path, headers = {}, timeoutMs = 0 }, done) {
+    request(url, { method, path, headers = {}, timeoutMs = 0 }, done) {
       client.call({ method, url, path, headers, timeoutMs }, (response) => {
         if (response instanceof Error) failures.push(response.message);
         done(response);

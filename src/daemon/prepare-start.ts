@@ -33,7 +33,7 @@ export interface PreparedStart {
 }
 
 interface PrepareParts {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly clock: Clock;
   readonly disk: Disk;
   /** The bound peer port. */

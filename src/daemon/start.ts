@@ -146,7 +146,7 @@ export class Running {
       program: () => this.#clients.processStats(),
       memory: {
         ...processMemory,
-        leaveToClients: (bytes) => this.#clients.held.leave(bytes),
+        leaveToClients: (bytes) => this.#clients.held.setHeadroom(bytes),
       },
       onFatal: (error) => this.#die(error),
       onAnswered: () => this.#clients.flush(),
@@ -201,7 +201,7 @@ export class Running {
         this.#loaded.log.warn("the database is not locked in memory", { error: error.message });
         reject(new Error(`--memory-mlock: ${error.message}`));
       });
-      this.#lockedFile.keep(resolve);
+      this.#lockedFile.lock(resolve);
     });
   }
 

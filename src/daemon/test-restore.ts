@@ -7,7 +7,7 @@ import { rm } from "node:fs/promises";
 import { constants, setPriority } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { isOneFile } from "../io/embedded-files.ts";
+import { isSingleExecutable } from "../io/embedded-files.ts";
 import type { TestRestore } from "../server/backup/backups.ts";
 import type { ContentSummary } from "../state/mvcc/content-summary.ts";
 
@@ -44,7 +44,7 @@ async function restoreAndCheck(path: string): Promise<ContentSummary> {
 
 function etcdutl(...args: string[]): Promise<{ stdout: string; failure: string | undefined }> {
   // The release binary is etcdutl too. /proc/self/exe works even if an upgrade replaced the file.
-  const [program, ...firstArgs] = isOneFile()
+  const [program, ...firstArgs] = isSingleExecutable()
     ? ["/proc/self/exe", "etcdutl"]
     : [process.execPath, etcdutlPath()];
   return new Promise((resolve) => {

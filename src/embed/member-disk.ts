@@ -129,8 +129,8 @@ class MemberFile implements File {
     this.#open.truncate(sizeBytes);
   }
 
-  shorten(sizeBytes: number, done: Done): void {
-    this.#begin(done, (end) => this.#file.shorten(sizeBytes, end));
+  truncateGradually(sizeBytes: number, done: Done): void {
+    this.#begin(done, (end) => this.#file.truncateGradually(sizeBytes, end));
   }
 
   linkCount(): number {

@@ -7,18 +7,18 @@ import { join } from "node:path";
 type Sea = typeof import("node:sea");
 
 /** The virtual directory in which a Bun-compiled binary finds its embedded files. */
-const BUN_FOLDER = "/$bunfs/root/";
+const BUN_ROOT = "/$bunfs/root/";
 
 /** Reports whether this is a Node.js single executable application. Bun and Deno lack node:sea. */
-export function isOneFile(): boolean {
+export function isSingleExecutable(): boolean {
   return (process.getBuiltinModule("node:sea") as Sea | undefined)?.isSea() === true;
 }
 
 /** Returns an embedded file's content, or undefined when not running from a release binary. */
 export function embeddedFile(name: string): Uint8Array | undefined {
   // The ".bin" suffix keeps Bun from treating a ".node" file as a module.
-  if (process.argv[1]?.startsWith(BUN_FOLDER)) return readFileSync(`${BUN_FOLDER}${name}.bin`);
-  if (!isOneFile()) return undefined;
+  if (process.argv[1]?.startsWith(BUN_ROOT)) return readFileSync(`${BUN_ROOT}${name}.bin`);
+  if (!isSingleExecutable()) return undefined;
   return new Uint8Array(process.getBuiltinModule("node:sea").getRawAsset(name) as ArrayBuffer);
 }
 
@@ -30,7 +30,7 @@ export function embeddedFile(name: string): Uint8Array | undefined {
  * copied on its own writes a temporary file, in `fallbackDir` as a last resort.
  * @throws Error if none of these works
  */
-export function loadAddon(name: string, content: Uint8Array, ownFolder?: string): unknown {
+export function loadAddon(name: string, content: Uint8Array, fallbackDir?: string): unknown {
   const module = { exports: {} };
   try {
     const installed = join(process.execPath, "../../lib/quorate", name);
@@ -42,14 +42,18 @@ export function loadAddon(name: string, content: Uint8Array, ownFolder?: string)
   } catch {
     // Fall back to a temporary file.
   }
-  let fault: unknown;
-  for (const folder of [tmpdir(), "/dev/shm", ...(ownFolder === undefined ? [] : [ownFolder])]) {
+  let lastError: unknown;
+  for (const folder of [
+    tmpdir(),
+    "/dev/shm",
+    ...(fallbackDir === undefined ? [] : [fallbackDir]),
+  ]) {
     const path = join(folder, `quorate-${process.pid}.node`);
     try {
       // "wx" refuses to follow a symlink planted by another user.
       writeFileSync(path, content, { flag: "wx", mode: 0o600 });
     } catch (error) {
-      fault = error;
+      lastError = error;
       continue;
     }
     const descriptor = openSync(path, "r");
@@ -58,10 +62,10 @@ export function loadAddon(name: string, content: Uint8Array, ownFolder?: string)
       process.dlopen(module, `/proc/self/fd/${descriptor}`);
       return module.exports;
     } catch (error) {
-      fault = error;
+      lastError = error;
     } finally {
       closeSync(descriptor);
     }
   }
-  throw fault;
+  throw lastError;
 }

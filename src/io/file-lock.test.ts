@@ -3,7 +3,7 @@ import { closeSync, mkdtempSync, openSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { type Lock, lockByLibrary, lockByProgram, lockFile } from "./file-lock.ts";
+import { type Lock, lockFile, lockWithCommand, lockWithLibc } from "./file-lock.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-lock-"));
 const path = join(root, "db");
@@ -24,7 +24,7 @@ function withoutPrograms<T>(body: () => T): T {
 test("a file is locked without a helper program", () => {
   const [one, two] = [openSync(path, "a"), openSync(path, "a")];
   withoutPrograms(() => {
-    assert.equal(lockByProgram(path, one, "exclusive"), undefined);
+    assert.equal(lockWithCommand(path, one, "exclusive"), undefined);
     assert.equal(lockFile(path, one, "exclusive"), true);
     assert.equal(lockFile(path, two, "shared"), false);
     closeSync(one);
@@ -35,8 +35,8 @@ test("a file is locked without a helper program", () => {
 
 test("the library's lock and the program's lock exclude each other", () => {
   const pairs: readonly (readonly [Lock, Lock])[] = [
-    [lockByLibrary, lockByProgram],
-    [lockByProgram, lockByLibrary],
+    [lockWithLibc, lockWithCommand],
+    [lockWithCommand, lockWithLibc],
   ];
   for (const [first, second] of pairs) {
     const [one, two] = [openSync(path, "a"), openSync(path, "a")];

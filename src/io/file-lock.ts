@@ -21,12 +21,12 @@ const LOCK_SH = 1;
 const LOCK_EX = 2;
 const LOCK_NB = 4;
 /** The file's descriptor number in the `flock` child process. */
-const PROGRAM_DESCRIPTOR = 3;
+const CHILD_DESCRIPTOR = 3;
 /** The exit status of `flock` when another process holds the lock. */
 const LOCK_HELD_STATUS = 1;
 
 export function lockFile(path: string, descriptor: number, kind: LockKind): boolean {
-  const isLocked = lockByLibrary(path, descriptor, kind) ?? lockByProgram(path, descriptor, kind);
+  const isLocked = lockWithLibc(path, descriptor, kind) ?? lockWithCommand(path, descriptor, kind);
   if (isLocked !== undefined) return isLocked;
   throw new Error(
     `cannot lock ${path}: neither the koffi package nor the "flock" command is available; ` +
@@ -36,7 +36,7 @@ export function lockFile(path: string, descriptor: number, kind: LockKind): bool
 
 let flock: LibcFunction | undefined;
 
-export const lockByLibrary: Lock = (path, descriptor, kind) => {
+export const lockWithLibc: Lock = (path, descriptor, kind) => {
   flock ??= libcFunction("int flock(int fd, int operation)", dirname(path));
   if (flock === undefined) return undefined;
   const operation = (kind === "exclusive" ? LOCK_EX : LOCK_SH) | LOCK_NB;
@@ -46,9 +46,9 @@ export const lockByLibrary: Lock = (path, descriptor, kind) => {
   throw new FileError("lock", path, error);
 };
 
-export const lockByProgram: Lock = (path, descriptor, kind) => {
+export const lockWithCommand: Lock = (path, descriptor, kind) => {
   const option = kind === "exclusive" ? "-xn" : "-sn";
-  const result = spawnSync("flock", [option, String(PROGRAM_DESCRIPTOR)], {
+  const result = spawnSync("flock", [option, String(CHILD_DESCRIPTOR)], {
     stdio: ["ignore", "ignore", "pipe", descriptor],
   });
   if (result.error !== undefined) {

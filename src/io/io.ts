@@ -114,7 +114,7 @@ export interface File {
    * Truncates the file in small steps in the thread pool, because freeing 1 GB in one call blocks
    * all writes to the file system for a second.
    */
-  shorten(sizeBytes: number, done: Done): void;
+  truncateGradually(sizeBytes: number, done: Done): void;
   /**
    * Locks this open file with flock(2), exclusive or shared. Returns false when another process
    * holds a conflicting lock.
@@ -156,7 +156,7 @@ export interface Network {
   /** Sends a MsgSnap followed by the database. Closes `database` and calls `done` exactly once. */
   sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void;
   /** Sends a request to a peer URL. `done` is called exactly once, with an Error on timeout. */
-  ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void;
+  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void;
   /** Returns the monotonic time at which the peer became reachable, or undefined if it is not. */
   activeSinceMs(id: bigint): number | undefined;
   /** Closes all connections. No more messages are received. */
@@ -263,7 +263,7 @@ export function removeQuietly(disk: Pick<Disk, "remove">, path: string): void {
 
 // Helpers for small text files.
 
-const BYTES_MAX = 4096;
+const MAX_SMALL_FILE_BYTES = 4096;
 
 /** Writes and syncs a file. The caller syncs the directory. */
 export function writeSmall(disk: Disk, path: string, text: string): void {
@@ -280,7 +280,7 @@ export function writeSmall(disk: Disk, path: string, text: string): void {
 export function readSmall(disk: Disk, path: string): string {
   const file = disk.open(path, { mode: "read" });
   try {
-    const bytes = new Uint8Array(Math.min(BYTES_MAX, file.sizeBytes()));
+    const bytes = new Uint8Array(Math.min(MAX_SMALL_FILE_BYTES, file.sizeBytes()));
     file.read(bytes, 0);
     return Buffer.from(bytes).toString();
   } finally {

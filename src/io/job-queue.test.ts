@@ -20,7 +20,7 @@ class Bench {
       this.nowMs += STEP_MS;
       return --left === 0;
     };
-    this.queue.run({ step }, { what: name, peer: null }, () => void this.ended.push(name));
+    this.queue.run({ step }, { operation: name, peer: null }, () => void this.ended.push(name));
   }
 
   /** Runs what waits for the end of this turn. Returns how long that took. */
@@ -52,7 +52,12 @@ test("a job that must begin now makes one step before those that wait", () => {
   const bench = new Bench();
   bench.begin("long", 100);
   let steps = 0;
-  bench.queue.run({ step: () => ++steps === 3 }, { what: "urgent", peer: null }, () => {}, true);
+  bench.queue.run(
+    { step: () => ++steps === 3 },
+    { operation: "urgent", peer: null },
+    () => {},
+    true,
+  );
   assert.deepEqual([steps, bench.queue.waitingCount], [1, 2]);
   const tookMs = bench.turn() + bench.turn();
   assert.deepEqual([steps, bench.queue.waitingCount, bench.queue.busyMs], [3, 1, tookMs]);
@@ -61,7 +66,7 @@ test("a job that must begin now makes one step before those that wait", () => {
 test("slices are short while clients connect", () => {
   const bench = new Bench();
   bench.begin("long", 100);
-  bench.queue.hurry();
+  bench.queue.shortenSlices();
   assert.deepEqual([bench.turn(), bench.turn()], [STEP_MS, STEP_MS]);
   assert.equal(bench.turn(), SLICE_MS);
 });
@@ -76,8 +81,8 @@ test("short work is done at once, until there is too much of it in one turn", ()
     done.push(one);
   };
   for (let one = 0; one < count; one++) {
-    if (queue.isOpen(bench.nowMs)) work(one);
-    else queue.take(() => work(one));
+    if (queue.canRunInline(bench.nowMs)) work(one);
+    else queue.enqueue(() => work(one));
   }
   assert.ok(done.length > 0 && done.length <= 2 * SLICE_MS + 1, `${done.length} at once`);
   while (done.length < count) {
@@ -85,19 +90,20 @@ test("short work is done at once, until there is too much of it in one turn", ()
     bench.turn();
     const now = done.length - before;
     assert.ok(now > 0 && now <= SLICE_MS, `${now} in one turn`);
-    if (done.length < count) assert.ok(!queue.isOpen(bench.nowMs), "new work does not overtake");
+    if (done.length < count)
+      assert.ok(!queue.canRunInline(bench.nowMs), "new work does not overtake");
   }
   assert.deepEqual(
     done,
     Array.from({ length: count }, (_, at) => at),
   );
-  assert.ok(queue.isOpen(bench.nowMs));
+  assert.ok(queue.canRunInline(bench.nowMs));
 });
 
 test("short work that comes in many short turns never waits", () => {
   const bench = new Bench();
   for (let turn = 0; turn < 100; turn++) {
-    assert.ok(bench.queue.isOpen(bench.nowMs));
+    assert.ok(bench.queue.canRunInline(bench.nowMs));
     bench.nowMs++;
     bench.turn();
   }
@@ -105,10 +111,10 @@ test("short work that comes in many short turns never waits", () => {
 
 test("work that throws does not stop the queue", () => {
   const bench = new Bench();
-  bench.queue.take(() => {
+  bench.queue.enqueue(() => {
     throw new Error("fault");
   });
-  bench.queue.take(() => void bench.ended.push("next"));
+  bench.queue.enqueue(() => void bench.ended.push("next"));
   assert.throws(() => bench.turn(), /fault/);
   bench.turn();
   assert.deepEqual(bench.ended, ["next"]);

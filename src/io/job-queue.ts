@@ -39,8 +39,8 @@ const SHORT_SLICE_MS = 0.5;
 export const SLICE_STEPS = 8;
 
 /** Identifies a job, and the client or peer that it runs for, in `stallMeter` reports. */
-export interface Purpose {
-  readonly what: string;
+export interface JobLabel {
+  readonly operation: string;
   readonly peer: Peer | null;
 }
 
@@ -48,7 +48,7 @@ export interface Purpose {
 type Slice = (untilMs: number) => void;
 
 /** The part of `Clock` that a queue needs. */
-interface TurnClock {
+interface QueueClock {
   monotonicMs(): number;
   endOfTurn(task: () => void): void;
 }
@@ -56,18 +56,18 @@ interface TurnClock {
 /** The queues of one event loop, by priority. See `Clock.jobs`. */
 export interface JobQueues {
   /** Work for the member itself and for its peers. */
-  readonly own: JobQueue;
+  readonly internal: JobQueue;
   readonly clients: JobQueue;
 }
 
-export function createJobQueues(clock: TurnClock): JobQueues {
-  return { own: new JobQueue(clock), clients: new JobQueue(clock) };
+export function createJobQueues(clock: QueueClock): JobQueues {
+  return { internal: new JobQueue(clock), clients: new JobQueue(clock) };
 }
 
 export class JobQueue {
   /** Total time spent running queued slices. */
   busyMs = 0;
-  readonly #clock: TurnClock;
+  readonly #clock: QueueClock;
   readonly #waiting = new Fifo<Slice>();
   /** When this queue last finished running. */
   #idleSinceMs = 0;
@@ -75,9 +75,9 @@ export class JobQueue {
   #armedMs = -1;
 
   /** The number of upcoming runs that use `SHORT_SLICE_MS`. */
-  #hurriedTurns = 0;
+  #shortSliceRuns = 0;
 
-  constructor(clock: TurnClock) {
+  constructor(clock: QueueClock) {
     this.#clock = clock;
   }
 
@@ -86,13 +86,13 @@ export class JobQueue {
    * only one per event-loop iteration, which is 60 per second with four busy queues, so a client
    * connecting faster than that would lock out all others.
    */
-  hurry(): void {
-    this.#hurriedTurns = 2;
+  shortenSlices(): void {
+    this.#shortSliceRuns = 2;
   }
 
   /** The current slice length. */
   get sliceMs(): number {
-    return this.#hurriedTurns > 0 ? SHORT_SLICE_MS : SLICE_MS;
+    return this.#shortSliceRuns > 0 ? SHORT_SLICE_MS : SLICE_MS;
   }
 
   get waitingCount(): number {
@@ -108,7 +108,7 @@ export class JobQueue {
    * Reports whether short work may bypass the queue: nothing is queued, and inline work has used
    * less than a slice of this iteration. If not, the caller must `enqueue` it.
    */
-  isOpen(nowMs: number): boolean {
+  canRunInline(nowMs: number): boolean {
     if (this.isBusy) return false;
     if (this.#armedMs >= 0) return nowMs - this.#armedMs < this.sliceMs;
     // Do not arm on every iteration, because that costs a tenth of a small request.
@@ -117,7 +117,7 @@ export class JobQueue {
   }
 
   /** Queues one slice. To continue afterward, the slice must enqueue itself again. */
-  take(slice: Slice): void {
+  enqueue(slice: Slice): void {
     this.#waiting.push(slice);
     if (this.#armedMs < 0) this.#arm(this.#clock.monotonicMs());
   }
@@ -126,21 +126,21 @@ export class JobQueue {
    * Runs the job to completion and then calls `done`, synchronously if one slice is enough. If
    * other work is queued, the job waits, except that `beginsNow` runs its first step immediately.
    */
-  run(job: Job, purpose: Purpose, done: () => void, beginsNow = false): void {
-    if (!this.isBusy) this.#slice(job, purpose, done, this.#clock.monotonicMs() + SLICE_MS);
-    else if (beginsNow) this.#slice(job, purpose, done, Number.NEGATIVE_INFINITY);
-    else this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
+  run(job: Job, label: JobLabel, done: () => void, beginsNow = false): void {
+    if (!this.isBusy) this.#slice(job, label, done, this.#clock.monotonicMs() + SLICE_MS);
+    else if (beginsNow) this.#slice(job, label, done, Number.NEGATIVE_INFINITY);
+    else this.enqueue((untilMs) => this.#slice(job, label, done, untilMs));
   }
 
   /** Like `run`, but never starts the job synchronously. */
-  add(job: Job, purpose: Purpose, done: () => void): void {
-    const take = (): void => this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
-    if (job.whenReady === undefined) take();
-    else job.whenReady(take);
+  add(job: Job, label: JobLabel, done: () => void): void {
+    const enqueue = (): void => this.enqueue((untilMs) => this.#slice(job, label, done, untilMs));
+    if (job.whenReady === undefined) enqueue();
+    else job.whenReady(enqueue);
   }
 
-  #slice(job: Job, purpose: Purpose, done: () => void, untilMs: number): void {
-    stallMeter.about(purpose.what, purpose.peer);
+  #slice(job: Job, label: JobLabel, done: () => void, untilMs: number): void {
+    stallMeter.label(label.operation, label.peer);
     for (let left = SLICE_STEPS; left > 0; left--) {
       if (job.step()) {
         done();
@@ -148,19 +148,19 @@ export class JobQueue {
       }
       if (this.#clock.monotonicMs() >= untilMs) break;
     }
-    this.add(job, purpose, done);
+    this.add(job, label, done);
   }
 
   #arm(nowMs: number): void {
     this.#armedMs = nowMs;
-    this.#clock.endOfTurn(this.#turn);
+    this.#clock.endOfTurn(this.#runQueued);
   }
 
-  readonly #turn = (): void => {
+  readonly #runQueued = (): void => {
     const beganMs = this.#clock.monotonicMs();
     let nowMs = beganMs;
     const untilMs = nowMs + this.sliceMs;
-    if (this.#hurriedTurns > 0) this.#hurriedTurns--;
+    if (this.#shortSliceRuns > 0) this.#shortSliceRuns--;
     // Slices that are requeued during this run wait for the next one.
     let left = this.#waiting.length;
     try {

@@ -19,10 +19,10 @@ test("a locked file stays in memory while it grows, until it is released", async
   writeFileSync(path, new Uint8Array(64 * 1024));
   const before = lockedKb();
   const file = new LockedFile(path, new ManualClock(), assert.fail);
-  await new Promise<void>((done) => file.keep(done));
+  await new Promise<void>((done) => file.lock(done));
   assert.equal(lockedKb() - before, 64);
   appendFileSync(path, new Uint8Array(64 * 1024));
-  await new Promise<void>((done) => file.keep(done));
+  await new Promise<void>((done) => file.lock(done));
   assert.equal(lockedKb() - before, 128);
   file.close();
   assert.equal(lockedKb(), before);

@@ -34,7 +34,7 @@ export class LockedFile {
     "intptr_t mmap(intptr_t address, size_t size, int access, int flags, int fd, intptr_t offset)",
   );
   readonly #unmap = libcFunction("int munmap(intptr_t address, size_t size)");
-  readonly #lock = libcFunction("int mlock(intptr_t address, size_t size)") as Locker | undefined;
+  readonly #mlock = libcFunction("int mlock(intptr_t address, size_t size)") as Locker | undefined;
   #mapping: Mapping | undefined;
   #timer: Timer | undefined;
   #isClosed = false;
@@ -47,9 +47,9 @@ export class LockedFile {
   }
 
   /** Locks the file, calls `done`, and relocks it every few seconds as it changes. */
-  keep(done: () => void = () => {}): void {
+  lock(done: () => void = () => {}): void {
     const onLocked = (): void => {
-      this.#timer = this.#clock.after(CHECK_MS, () => this.keep());
+      this.#timer = this.#clock.after(CHECK_MS, () => this.lock());
       done();
     };
     try {
@@ -62,7 +62,7 @@ export class LockedFile {
       return;
     }
     const { address, sizeBytes } = this.#mapping!;
-    this.#lock!.async(address, sizeBytes, (_, result) => {
+    this.#mlock!.async(address, sizeBytes, (_, result) => {
       if (this.#isClosed) return;
       if (result === 0) onLocked();
       else
@@ -80,7 +80,7 @@ export class LockedFile {
 
   /** Remaps the file if it was resized or replaced, and returns whether it was. @throws Error */
   #remap(): boolean {
-    if (this.#map === undefined || this.#unmap === undefined || this.#lock === undefined) {
+    if (this.#map === undefined || this.#unmap === undefined || this.#mlock === undefined) {
       throw new Error("the optional package koffi is missing");
     }
     const descriptor = openSync(this.#path, "r");

@@ -42,7 +42,7 @@ test("a draft of another disk behaves like a copy, and leaves the original as it
   const random = new SimRandom(1);
   for (let round = 0; round < 50; round++) {
     const draft = new MemoryDisk();
-    draft.draft(original, "/a");
+    draft.overlay(original, "/a");
     const copy = new MemoryDisk();
     const plain = copy.open("/f", { mode: "create" });
     plain.writeNow(content, 0);

@@ -6,7 +6,7 @@ import { FileError } from "../base/file-error.ts";
 import type { Disk, Done, File, OpenOptions } from "./io.ts";
 
 /** The contents of one file, shared by all its names. */
-class Contents {
+class FileContents {
   /** The bytes written so far. The file may be longer; the rest reads as zeros. */
   data: Uint8Array = new Uint8Array(0);
   sizeBytes = 0;
@@ -44,7 +44,7 @@ class Contents {
 const PAGE_BYTES = 4096;
 
 /** A copy-on-write overlay: a read-only base file plus the modified pages. */
-class Draft extends Contents {
+class OverlayContents extends FileContents {
   readonly #base: File;
   /** Beyond this offset, unmodified pages read as zeros. */
   #baseBytes: number;
@@ -117,9 +117,9 @@ class Draft extends Contents {
 
 class MemoryFile implements File {
   readonly path: string;
-  readonly #contents: Contents;
+  readonly #contents: FileContents;
 
-  constructor(path: string, contents: Contents) {
+  constructor(path: string, contents: FileContents) {
     this.path = path;
     this.#contents = contents;
   }
@@ -159,7 +159,7 @@ class MemoryFile implements File {
     this.#contents.truncate(sizeBytes);
   }
 
-  shorten(sizeBytes: number, done: Done): void {
+  truncateGradually(sizeBytes: number, done: Done): void {
     this.#contents.truncate(Math.min(sizeBytes, this.sizeBytes()));
     setImmediate(done, null);
   }
@@ -194,18 +194,18 @@ class MemoryFile implements File {
 
 export class MemoryDisk implements Disk {
   /** Files and directories by path. */
-  readonly #entries = new Map<string, Contents | "directory">([
+  readonly #entries = new Map<string, FileContents | "directory">([
     ["/", "directory"],
     [".", "directory"],
   ]);
 
   /** Overlays a directory of another disk. Changes to its files stay in memory. */
-  draft(disk: Disk, directory: string): void {
+  overlay(disk: Disk, directory: string): void {
     this.makeDirectory(directory);
     for (const name of disk.list(directory)) {
       const path = `${directory}/${name}`;
-      if (disk.isDirectory(path)) this.draft(disk, path);
-      else this.#entries.set(path, new Draft(disk.open(path, { mode: "read" })));
+      if (disk.isDirectory(path)) this.overlay(disk, path);
+      else this.#entries.set(path, new OverlayContents(disk.open(path, { mode: "read" })));
     }
   }
 
@@ -214,13 +214,13 @@ export class MemoryDisk implements Disk {
     if (mode === "create") {
       if (found !== undefined) throw fileError("open", path, "EEXIST");
       if (!this.isDirectory(dirname(path))) throw fileError("open", path, "ENOENT");
-      const contents = new Contents();
+      const contents = new FileContents();
       this.#entries.set(path, contents);
       return new MemoryFile(path, contents);
     }
     if (found === undefined) throw fileError("open", path, "ENOENT");
     // The WAL opens its directory in order to lock it.
-    return new MemoryFile(path, found === "directory" ? new Contents() : found);
+    return new MemoryFile(path, found === "directory" ? new FileContents() : found);
   }
 
   exists(path: string): boolean {

@@ -22,7 +22,7 @@ const PERMISSIONS_DIRECTORY = 0o700;
  * Bytes to free per truncate call. Each call blocks the file system's journal for a few
  * milliseconds.
  */
-const SHORTEN_STEP_BYTES = 4 << 20;
+const TRUNCATE_STEP_BYTES = 4 << 20;
 
 /** Error codes for file descriptor exhaustion, per process and system-wide. */
 const EXHAUSTED: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
@@ -48,9 +48,9 @@ export class NodeDisk implements Disk {
   }
 
   /** Runs `body`, which opens a file. On descriptor exhaustion, releases a spare and retries. */
-  #opening<T>(operation: string, path: string, body: () => T): T {
-    this.#keepSpare();
-    return attempt(operation, path, () => {
+  #withSpareDescriptor<T>(operation: string, path: string, body: () => T): T {
+    this.#refillSpares();
+    return withFileError(operation, path, () => {
       try {
         return body();
       } catch (error) {
@@ -62,7 +62,7 @@ export class NodeDisk implements Disk {
     });
   }
 
-  #keepSpare(): void {
+  #refillSpares(): void {
     try {
       while (this.#spare.length < this.#spareCount)
         this.#spare.push(fs.openSync(devNull, O_RDONLY));
@@ -79,7 +79,7 @@ export class NodeDisk implements Disk {
     const permissions = options.permissions ?? PERMISSIONS_FILE;
     const Opened = this.#isTemporary ? TemporaryFile : NodeFile;
     const open = (): number => fs.openSync(path, flags, permissions);
-    return new Opened(path, this.#opening("open", path, open));
+    return new Opened(path, this.#withSpareDescriptor("open", path, open));
   }
 
   exists(path: string): boolean {
@@ -106,7 +106,7 @@ export class NodeDisk implements Disk {
   }
 
   list(directory: string): string[] {
-    return this.#opening("open", directory, () => fs.readdirSync(directory).sort());
+    return this.#withSpareDescriptor("open", directory, () => fs.readdirSync(directory).sort());
   }
 
   makeDirectory(path: string): void {
@@ -115,18 +115,18 @@ export class NodeDisk implements Disk {
     const parent = dirname(path);
     if (parent !== path && !fs.existsSync(parent)) this.makeDirectory(parent);
     if (this.isDirectory(path)) return;
-    attempt("mkdir", path, () => fs.mkdirSync(path, PERMISSIONS_DIRECTORY));
+    withFileError("mkdir", path, () => fs.mkdirSync(path, PERMISSIONS_DIRECTORY));
   }
 
   rename(from: string, to: string): void {
-    attempt("rename", `${from} ${to}`, () => fs.renameSync(from, to));
+    withFileError("rename", `${from} ${to}`, () => fs.renameSync(from, to));
   }
 
   remove(path: string): void {
     // Holding the file open defers freeing its blocks to `close`, which does so in the background.
     const descriptor = openIfLarge(path);
     try {
-      attempt("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
+      withFileError("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
     } finally {
       if (descriptor !== undefined) close(descriptor);
     }
@@ -138,16 +138,16 @@ export class NodeDisk implements Disk {
       return;
     }
     const open = (): number => fs.openSync(directory, O_RDONLY);
-    const descriptor = this.#opening("open", directory, open);
+    const descriptor = this.#withSpareDescriptor("open", directory, open);
     if (done !== undefined) {
       fs.fsync(descriptor, (error) => {
         fs.closeSync(descriptor);
-        stallMeter.run(done, named("sync", directory, error));
+        stallMeter.run(done, toFileError("sync", directory, error));
       });
       return;
     }
     try {
-      attempt("sync", directory, () => fs.fsyncSync(descriptor));
+      withFileError("sync", directory, () => fs.fsyncSync(descriptor));
     } finally {
       fs.closeSync(descriptor);
     }
@@ -155,7 +155,7 @@ export class NodeDisk implements Disk {
 }
 
 /** Runs `body`. @throws FileError that wraps Node's error */
-function attempt<T>(operation: string, path: string, body: () => T): T {
+function withFileError<T>(operation: string, path: string, body: () => T): T {
   try {
     return body();
   } catch (error) {
@@ -163,7 +163,7 @@ function attempt<T>(operation: string, path: string, body: () => T): T {
   }
 }
 
-function named(operation: string, path: string, error: Error | null): Error | null {
+function toFileError(operation: string, path: string, error: Error | null): Error | null {
   return error === null ? null : new FileError(operation, path, error);
 }
 
@@ -174,10 +174,10 @@ function named(operation: string, path: string, error: Error | null): Error | nu
 /** Descriptors of unlinked files. The first is being truncated. */
 const removed: number[] = [];
 /** Bounds `removed`. Further files are freed in a single call. */
-const REMOVED_MAX = 32;
+const MAX_REMOVED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
-  return stats.isFile() && stats.blocks * 512 > SHORTEN_STEP_BYTES;
+  return stats.isFile() && stats.blocks * 512 > TRUNCATE_STEP_BYTES;
 }
 
 function openIfLarge(path: string): number | undefined {
@@ -200,7 +200,7 @@ function isLargeAndRemoved(descriptor: number): boolean {
 
 function close(descriptor: number): void {
   if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
-  else if (removed.length === REMOVED_MAX || probeOtherOpens(descriptor) !== "none")
+  else if (removed.length === MAX_REMOVED_FILES || probeOtherOpens(descriptor) !== "none")
     fs.close(descriptor, () => {});
   else if (removed.push(descriptor) === 1) freeFirst();
 }
@@ -208,7 +208,7 @@ function close(descriptor: number): void {
 function freeFirst(): void {
   const descriptor = removed[0]!;
   // If truncation fails, closing the file frees the remainder.
-  shorten(descriptor, 0, () => {
+  truncateGradually(descriptor, 0, () => {
     fs.close(descriptor, () => {
       removed.shift();
       if (removed.length > 0) freeFirst();
@@ -250,17 +250,17 @@ function isOnNetwork(path: string): boolean {
   }
 }
 
-function shorten(descriptor: number, endBytes: number, done: Done): void {
+function truncateGradually(descriptor: number, endBytes: number, done: Done): void {
   fs.fstat(descriptor, (failure, stats) => {
     if (failure !== null || stats.size <= endBytes) {
       done(failure);
       return;
     }
     const beganMs = performance.now();
-    fs.ftruncate(descriptor, Math.max(endBytes, stats.size - SHORTEN_STEP_BYTES), (error) => {
+    fs.ftruncate(descriptor, Math.max(endBytes, stats.size - TRUNCATE_STEP_BYTES), (error) => {
       if (error !== null) done(error);
       // Pause for as long as the step took, to leave half of the time to other writes.
-      else setTimeout(shorten, performance.now() - beganMs, descriptor, endBytes, done);
+      else setTimeout(truncateGradually, performance.now() - beganMs, descriptor, endBytes, done);
     });
   });
 }
@@ -301,7 +301,7 @@ class NodeFile implements File {
   }
 
   sizeBytes(): number {
-    return attempt("stat", this.path, () => fs.fstatSync(this.#descriptor).size);
+    return withFileError("stat", this.path, () => fs.fstatSync(this.#descriptor).size);
   }
 
   read(target: Uint8Array, position: number): number {
@@ -373,28 +373,28 @@ class NodeFile implements File {
     this.#inFlight++;
     fs.fdatasync(this.#descriptor, (error) => {
       this.#inFlight--;
-      stallMeter.run(done, named("sync", this.path, error));
+      stallMeter.run(done, toFileError("sync", this.path, error));
     });
   }
 
   syncNow(): void {
-    attempt("sync", this.path, () => fs.fdatasyncSync(this.#descriptor));
+    withFileError("sync", this.path, () => fs.fdatasyncSync(this.#descriptor));
   }
 
   truncate(sizeBytes: number): void {
-    attempt("truncate", this.path, () => fs.ftruncateSync(this.#descriptor, sizeBytes));
+    withFileError("truncate", this.path, () => fs.ftruncateSync(this.#descriptor, sizeBytes));
   }
 
-  shorten(sizeBytes: number, done: Done): void {
+  truncateGradually(sizeBytes: number, done: Done): void {
     this.#inFlight++;
-    shorten(this.#descriptor, sizeBytes, (error) => {
+    truncateGradually(this.#descriptor, sizeBytes, (error) => {
       this.#inFlight--;
-      stallMeter.run(done, named("truncate", this.path, error));
+      stallMeter.run(done, toFileError("truncate", this.path, error));
     });
   }
 
   linkCount(): number {
-    return attempt("stat", this.path, () => fs.fstatSync(this.#descriptor).nlink);
+    return withFileError("stat", this.path, () => fs.fstatSync(this.#descriptor).nlink);
   }
 
   isOpenElsewhere(): boolean {
@@ -421,7 +421,7 @@ class NodeFile implements File {
         return;
       }
       this.#inFlight--;
-      stallMeter.run(done, named("write", this.path, error));
+      stallMeter.run(done, toFileError("write", this.path, error));
     });
   }
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { JobQueue } from "./job-queue.ts";
-import { type Account, type Holder, SharedBudget } from "./shared-budget.ts";
+import { type Evictable, type MemoryAccount, SharedBudget } from "./shared-budget.ts";
 
 const LIMIT_BYTES = 1000;
 
@@ -13,9 +13,9 @@ class Bench {
   readonly ended: string[] = [];
 
   /** A caller that holds `bytes` and gives all of them up when asked. */
-  hold(name: string, network: string, bytes: number): Account {
-    const holder: Holder = {
-      giveUp: () => {
+  hold(name: string, network: string, bytes: number): MemoryAccount {
+    const holder: Evictable = {
+      evict: () => {
         this.ended.push(name);
         account.close();
       },
@@ -78,7 +78,7 @@ test("a caller that frees a part at a time is asked again, and the time of a tur
   const budget = new SharedBudget(clock, LIMIT_BYTES);
   let calls = 0;
   const account = budget.open("a", {
-    giveUp: (untilMs) => {
+    evict: (untilMs) => {
       assert.ok(untilMs > clock.monotonicMs());
       calls++;
       account.charge(-100);
@@ -101,7 +101,7 @@ test("memory is taken back before other long work goes on", () => {
     endOfTurn: (task) => bench.clock.endOfTurn(task),
   });
   for (let at = 0; at < 100; at++) {
-    queue.take(() => {
+    queue.enqueue(() => {
       slices++;
       // Only the first ones run before the budget is exceeded and the next turn ends.
       if (slices === 1) bench.hold("large", "a", 2 * LIMIT_BYTES);
@@ -125,10 +125,10 @@ test("a closed account holds nothing, whatever is charged later", () => {
 
 test("what is kept for long does not become dearer with time", () => {
   const bench = new Bench();
-  bench.hold("watches", "a", 0).keep(300);
+  bench.hold("watches", "a", 0).setLongLived(300);
   bench.clock.pass(1_000_000);
   const late = bench.hold("stranger", "b", 0);
-  late.keep(800);
+  late.setLongLived(800);
   bench.clock.pass(1);
   assert.deepEqual(bench.ended, ["stranger"]);
   assert.equal(bench.budget.usedBytes, 300);
@@ -136,16 +136,16 @@ test("what is kept for long does not become dearer with time", () => {
 
 test("when memory is short, callers give back what they hold, but not what they keep", () => {
   const bench = new Bench();
-  bench.hold("watch", "a", 0).keep(100);
+  bench.hold("watch", "a", 0).setLongLived(100);
   bench.hold("stranger", "b", 800);
-  assert.ok(!bench.budget.leave(100));
-  assert.ok(bench.budget.leave(-100));
+  assert.ok(!bench.budget.setHeadroom(100));
+  assert.ok(bench.budget.setHeadroom(-100));
   bench.clock.pass(1);
   assert.deepEqual(bench.ended, ["stranger"]);
-  assert.ok(!bench.budget.leave(-1000));
+  assert.ok(!bench.budget.setHeadroom(-1000));
   bench.hold("late", "b", 500);
   bench.clock.pass(1);
   assert.deepEqual(bench.ended, ["stranger", "late"]);
-  bench.budget.leave(1000);
+  bench.budget.setHeadroom(1000);
   assert.equal(bench.budget.limitBytes, LIMIT_BYTES);
 });

@@ -33,28 +33,28 @@ import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";
 
 /** Added to an account's idle time, so that freshly charged bytes have a nonzero score. */
-const LEAST_MS = 1000;
+const BASE_AGE_MS = 1000;
 /** Eviction frees this fraction of the limit (hysteresis), so that scoring all accounts is rare. */
-const FREED_SHARE = 1 / 8;
+const EVICTED_FRACTION = 1 / 8;
 
 /** The fraction of the maximum limit that `setHeadroom` always leaves to clients. */
-const LEAST_SHARE = 1 / 8;
+const MIN_LIMIT_FRACTION = 1 / 8;
 /** The limit stays above this multiple of the long-lived bytes, so that watches are not evicted. */
-const KEPT_TIMES = 4;
+const LONG_LIVED_FACTOR = 4;
 
 /** Minimum interval between `onFull` calls. */
 const REPORT_MS = 60_000;
 
-export interface Holder {
+export interface Evictable {
   /**
    * Aborts this client's work until at least half of its memory is freed or `untilMs` is reached.
    * Each call must free something. It is called again if more is needed.
    */
-  giveUp(untilMs: number): void;
+  evict(untilMs: number): void;
 }
 
 /** The sum and the maximum of the eviction scores of a network's accounts. */
-interface Debt {
+interface NetworkScore {
   sum: number;
   highest: number;
 }
@@ -63,45 +63,45 @@ export class SharedBudget {
   limitBytes: number;
   usedBytes = 0;
   /** The long-lived part of `usedBytes`. */
-  keptBytes = 0;
-  readonly #mostBytes: number;
+  longLivedBytes = 0;
+  readonly #maxBytes: number;
   /** The number of `evict` calls so far. */
-  takenBackCount = 0;
+  evictionCount = 0;
   /** Called with the highest-scoring network when eviction is needed. */
   onFull: (network: string) => void = () => {};
   #reportedMs = Number.NEGATIVE_INFINITY;
   readonly #clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
   /** Accounts with a nonzero balance. */
-  readonly #accounts = new Set<Account>();
-  #isTakingBack = false;
+  readonly #accounts = new Set<MemoryAccount>();
+  #isEvicting = false;
 
   constructor(clock: Pick<Clock, "monotonicMs" | "endOfTurn">, limitBytes: number) {
     this.#clock = clock;
     this.limitBytes = limitBytes;
-    this.#mostBytes = limitBytes;
+    this.#maxBytes = limitBytes;
   }
 
   /**
    * Sets the limit to the current usage plus `bytes`, which may be negative, clamped to the allowed
    * range. Returns true while eviction is in progress.
    */
-  leave(bytes: number): boolean {
-    const leastBytes = this.#mostBytes * LEAST_SHARE + KEPT_TIMES * this.keptBytes;
-    const wantedBytes = Math.max(leastBytes, this.usedBytes + bytes);
-    this.limitBytes = Math.min(this.#mostBytes, wantedBytes);
+  setHeadroom(bytes: number): boolean {
+    const minBytes = this.#maxBytes * MIN_LIMIT_FRACTION + LONG_LIVED_FACTOR * this.longLivedBytes;
+    const wantedBytes = Math.max(minBytes, this.usedBytes + bytes);
+    this.limitBytes = Math.min(this.#maxBytes, wantedBytes);
     this.#check();
-    return this.#isTakingBack;
+    return this.#isEvicting;
   }
 
   /** Opens the account of one connection or request from `network` (see `networkOf`). */
-  open(network: string, holder: Holder): Account {
-    return new Account(this, network, holder);
+  open(network: string, owner: Evictable): MemoryAccount {
+    return new MemoryAccount(this, network, owner);
   }
 
   /** Internal to `MemoryAccount`. */
-  change(account: Account, bytes: number): void {
+  change(account: MemoryAccount, bytes: number): void {
     this.usedBytes += bytes;
-    if (account.heldBytes + account.keptBytes === 0) this.#accounts.delete(account);
+    if (account.heldBytes + account.longLivedBytes === 0) this.#accounts.delete(account);
     // Releasing memory counts as progress, and so does an account's first charge.
     if (bytes < 0 || account.heldBytes === bytes) account.progressMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
@@ -110,30 +110,31 @@ export class SharedBudget {
   }
 
   #check(): void {
-    if (this.usedBytes <= this.limitBytes || this.#isTakingBack) return;
-    this.#isTakingBack = true;
-    this.#clock.endOfTurn(this.#takeBack);
+    if (this.usedBytes <= this.limitBytes || this.#isEvicting) return;
+    this.#isEvicting = true;
+    this.#clock.endOfTurn(this.#evict);
   }
 
   /**
    * Runs for one slice per event-loop iteration. It bypasses the job queues, because they may hold
    * thousands of requests that will allocate more memory.
    */
-  readonly #takeBack = (): void => {
-    const enoughBytes = this.limitBytes * (1 - FREED_SHARE);
+  readonly #evict = (): void => {
+    const targetBytes = this.limitBytes * (1 - EVICTED_FRACTION);
     const nowMs = this.#clock.monotonicMs();
     const untilMs = nowMs + SLICE_MS;
-    const debts = new Map<string, Debt>();
+    const scores = new Map<string, NetworkScore>();
     let highestSum = 0;
     let worst = "";
     for (const account of this.#accounts) {
-      const bill = account.billAt(nowMs);
-      let debt = debts.get(account.network);
-      if (debt === undefined) debts.set(account.network, (debt = { sum: 0, highest: 0 }));
-      debt.sum += bill;
-      debt.highest = Math.max(debt.highest, bill);
-      if (debt.sum > highestSum) worst = account.network;
-      highestSum = Math.max(highestSum, debt.sum);
+      const score = account.evictionScoreAt(nowMs);
+      let networkScore = scores.get(account.network);
+      if (networkScore === undefined)
+        scores.set(account.network, (networkScore = { sum: 0, highest: 0 }));
+      networkScore.sum += score;
+      networkScore.highest = Math.max(networkScore.highest, score);
+      if (networkScore.sum > highestSum) worst = account.network;
+      highestSum = Math.max(highestSum, networkScore.sum);
     }
     if (nowMs - this.#reportedMs >= REPORT_MS) {
       this.#reportedMs = nowMs;
@@ -142,33 +143,33 @@ export class SharedBudget {
     // Evict every account with at least half the top score in one pass, because an attacker may
     // have thousands of identical connections.
     for (const account of this.#accounts) {
-      const { sum, highest } = debts.get(account.network)!;
-      if (sum * 2 < highestSum || account.billAt(nowMs) * 2 < highest) continue;
-      this.takenBackCount++;
-      account.holder.giveUp(untilMs);
-      if (this.usedBytes <= enoughBytes || this.#clock.monotonicMs() >= untilMs) break;
+      const { sum, highest } = scores.get(account.network)!;
+      if (sum * 2 < highestSum || account.evictionScoreAt(nowMs) * 2 < highest) continue;
+      this.evictionCount++;
+      account.owner.evict(untilMs);
+      if (this.usedBytes <= targetBytes || this.#clock.monotonicMs() >= untilMs) break;
     }
-    if (this.usedBytes > enoughBytes) this.#clock.endOfTurn(this.#takeBack);
-    else this.#isTakingBack = false;
+    if (this.usedBytes > targetBytes) this.#clock.endOfTurn(this.#evict);
+    else this.#isEvicting = false;
   };
 }
 
 /** The memory charged to one connection or request. */
-export class Account {
+export class MemoryAccount {
   heldBytes = 0;
   /** See `setLongLived`. */
-  keptBytes = 0;
+  longLivedBytes = 0;
   /** When the account last released memory. */
   progressMs = 0;
   readonly network: string;
-  readonly holder: Holder;
+  readonly owner: Evictable;
   readonly #budget: SharedBudget;
   #isClosed = false;
 
-  constructor(budget: SharedBudget, network: string, holder: Holder) {
+  constructor(budget: SharedBudget, network: string, owner: Evictable) {
     this.#budget = budget;
     this.network = network;
-    this.holder = holder;
+    this.owner = owner;
   }
 
   /** Charges `bytes` to the account. A negative value releases memory. */
@@ -179,22 +180,24 @@ export class Account {
   }
 
   /** Sets the total of the account's long-lived memory, whose score does not grow with time. */
-  keep(bytes: number): void {
-    const change = bytes - this.keptBytes;
+  setLongLived(bytes: number): void {
+    const change = bytes - this.longLivedBytes;
     if (change === 0 || this.#isClosed) return;
-    this.keptBytes = bytes;
-    this.#budget.keptBytes += change;
+    this.longLivedBytes = bytes;
+    this.#budget.longLivedBytes += change;
     this.#budget.change(this, change);
   }
 
   /** Releases all memory. Later charges are ignored. */
   close(): void {
     this.charge(-this.heldBytes);
-    this.keep(0);
+    this.setLongLived(0);
     this.#isClosed = true;
   }
 
-  billAt(nowMs: number): number {
-    return this.heldBytes * (LEAST_MS + nowMs - this.progressMs) + this.keptBytes * LEAST_MS;
+  evictionScoreAt(nowMs: number): number {
+    return (
+      this.heldBytes * (BASE_AGE_MS + nowMs - this.progressMs) + this.longLivedBytes * BASE_AGE_MS
+    );
   }
 }

@@ -14,10 +14,10 @@ class Bench {
     this.meter.onStall = (stall) => this.stalls.push(stall);
   }
 
-  step(...parts: (readonly [what: string, tookMs: number, peer?: typeof ONE])[]): void {
+  step(...parts: (readonly [operation: string, tookMs: number, peer?: typeof ONE])[]): void {
     this.meter.run(() => {
-      for (const [what, tookMs, peer] of parts) {
-        this.meter.about(what, peer);
+      for (const [operation, tookMs, peer] of parts) {
+        this.meter.label(operation, peer);
         this.nowMs += tookMs;
       }
     });
@@ -27,7 +27,7 @@ class Bench {
 test("a long step is reported with its longest part", () => {
   const bench = new Bench();
   bench.step(["put", 2, ONE], ["range", 60, OTHER], ["put", 3, ONE]);
-  const stall = { tookMs: 65, what: "range", partMs: 60, remoteAddress: "10.0.0.2:2" };
+  const stall = { tookMs: 65, operation: "range", partMs: 60, remoteAddress: "10.0.0.2:2" };
   assert.deepEqual(bench.stalls, [stall]);
   assert.deepEqual(bench.meter.takeLongest(), stall);
   assert.equal(bench.meter.takeLongest().tookMs, 0, "it is taken once");

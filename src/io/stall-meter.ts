@@ -13,7 +13,7 @@
 import { Histogram } from "../base/metrics.ts";
 
 /** Shorter steps, which are nearly all of them, are only recorded in the histogram. */
-const NOTED_MS = 1;
+const TRACKED_MS = 1;
 /** Report steps longer than this: half of raft's default heartbeat interval. */
 const REPORTED_MS = 50;
 /** Minimum interval between reports, because a CPU-starved host stalls constantly. */
@@ -30,13 +30,13 @@ export interface Stall {
   /** Duration of the whole step. */
   readonly tookMs: number;
   /** The label of the step's longest part: an RPC method or a job name, or "" if unlabeled. */
-  readonly what: string;
+  readonly operation: string;
   readonly partMs: number;
   /** "" for internal work of the member. */
   readonly remoteAddress: string;
 }
 
-const NO_STALL: Stall = { tookMs: 0, what: "", partMs: 0, remoteAddress: "" };
+const NO_STALL: Stall = { tookMs: 0, operation: "", partMs: 0, remoteAddress: "" };
 
 export class StallMeter {
   readonly seconds: Histogram = new Histogram([
@@ -47,16 +47,16 @@ export class StallMeter {
   #isInStep = false;
   #beganMs = 0;
   #partBeganMs = 0;
-  #what = "";
+  #operation = "";
   #peer: Peer | null = null;
   #longestPartMs = 0;
-  #longestWhat = "";
+  #longestOperation = "";
   #longestPeer: Peer | null = null;
   #longest = NO_STALL;
   #reportedMs = Number.NEGATIVE_INFINITY;
   #spanBeganMs = 0;
   #spanMaxMs = 0;
-  #spanBeforeMaxMs = 0;
+  #previousSpanMaxMs = 0;
 
   constructor(nowMs: () => number) {
     this.#nowMs = nowMs;
@@ -73,7 +73,7 @@ export class StallMeter {
     this.#isInStep = true;
     this.#beganMs = this.#partBeganMs = this.#nowMs();
     this.#longestPartMs = 0;
-    this.#what = "";
+    this.#operation = "";
     this.#peer = null;
     try {
       task(argument);
@@ -84,11 +84,11 @@ export class StallMeter {
   }
 
   /** Starts a new part of the current step, labeled with its operation and its client or peer. */
-  about(what: string, peer: Peer | null = null): void {
+  label(operation: string, peer: Peer | null = null): void {
     const nowMs = this.#nowMs();
     this.#endPart(nowMs);
     this.#partBeganMs = nowMs;
-    this.#what = what;
+    this.#operation = operation;
     this.#peer = peer;
   }
 
@@ -101,15 +101,15 @@ export class StallMeter {
 
   /** Returns the duration of the longest step in the last one to two minutes. */
   get longestSeconds(): number {
-    this.#turnSpan(this.#nowMs());
-    return Math.max(this.#spanMaxMs, this.#spanBeforeMaxMs) / 1000;
+    this.#rotateSpan(this.#nowMs());
+    return Math.max(this.#spanMaxMs, this.#previousSpanMaxMs) / 1000;
   }
 
   #endPart(nowMs: number): void {
     const tookMs = nowMs - this.#partBeganMs;
     if (tookMs <= this.#longestPartMs) return;
     this.#longestPartMs = tookMs;
-    this.#longestWhat = this.#what;
+    this.#longestOperation = this.#operation;
     this.#longestPeer = this.#peer;
   }
 
@@ -117,8 +117,8 @@ export class StallMeter {
     this.#endPart(nowMs);
     const tookMs = nowMs - this.#beganMs;
     this.seconds.observe(tookMs / 1000);
-    if (tookMs < NOTED_MS) return;
-    this.#turnSpan(nowMs);
+    if (tookMs < TRACKED_MS) return;
+    this.#rotateSpan(nowMs);
     if (tookMs > this.#spanMaxMs) this.#spanMaxMs = tookMs;
     if (tookMs > this.#longest.tookMs) this.#longest = this.#stall(tookMs);
     if (tookMs < REPORTED_MS || nowMs - this.#reportedMs < REPORT_PAUSE_MS) return;
@@ -128,13 +128,18 @@ export class StallMeter {
 
   #stall(tookMs: number): Stall {
     const remoteAddress = this.#longestPeer?.remoteAddress ?? "";
-    return { tookMs, what: this.#longestWhat, partMs: this.#longestPartMs, remoteAddress };
+    return {
+      tookMs,
+      operation: this.#longestOperation,
+      partMs: this.#longestPartMs,
+      remoteAddress,
+    };
   }
 
-  #turnSpan(nowMs: number): void {
+  #rotateSpan(nowMs: number): void {
     const sinceMs = nowMs - this.#spanBeganMs;
     if (sinceMs < SPAN_MS) return;
-    this.#spanBeforeMaxMs = sinceMs < 2 * SPAN_MS ? this.#spanMaxMs : 0;
+    this.#previousSpanMaxMs = sinceMs < 2 * SPAN_MS ? this.#spanMaxMs : 0;
     this.#spanMaxMs = 0;
     this.#spanBeganMs = nowMs;
   }

@@ -2,7 +2,7 @@ import type { Clock, Timer } from "./io.ts";
 import { createJobQueues, type JobQueues } from "./job-queue.ts";
 
 /** setTimeout overflows and fires immediately above this, so longer delays are split. */
-const TIMEOUT_MAX_MS = 0x7fff_ffff;
+const MAX_TIMEOUT_MS = 0x7fff_ffff;
 
 /** Runs the task of a timer. */
 type Run = (task: () => void) => void;
@@ -50,10 +50,10 @@ class SystemTimer implements Timer {
   }
 
   #start(delayMs: number, run: Run, task: () => void): NodeJS.Timeout {
-    if (delayMs <= TIMEOUT_MAX_MS) return setTimeout(run, delayMs, task);
+    if (delayMs <= MAX_TIMEOUT_MS) return setTimeout(run, delayMs, task);
     return setTimeout(() => {
-      this.#handle = this.#start(delayMs - TIMEOUT_MAX_MS, run, task);
-    }, TIMEOUT_MAX_MS);
+      this.#handle = this.#start(delayMs - MAX_TIMEOUT_MS, run, task);
+    }, MAX_TIMEOUT_MS);
   }
 }
 

@@ -10,7 +10,7 @@ const SOCK_CLOEXEC = 0o2000000;
 const MSG_DONTWAIT = 0x40;
 const MSG_NOSIGNAL = 0x4000;
 /** Size of sockaddr_un without the address family. */
-const PATH_BYTES_MAX = 108;
+const MAX_PATH_BYTES = 108;
 
 let socket: LibcFunction | undefined;
 let sendto: LibcFunction | undefined;
@@ -49,8 +49,8 @@ export function unixAddress(name: string): Uint8Array {
   // An abstract name begins with a zero byte and ends where the address ends; a path ends with a
   // zero byte.
   const path = Buffer.from(isAbstract ? `\0${name.slice(1)}` : `${name}\0`);
-  if (path.length > PATH_BYTES_MAX) {
-    throw new RangeError(`the socket name ${name} is longer than ${PATH_BYTES_MAX - 1} bytes`);
+  if (path.length > MAX_PATH_BYTES) {
+    throw new RangeError(`the socket name ${name} is longer than ${MAX_PATH_BYTES - 1} bytes`);
   }
   return Buffer.concat([new Uint8Array(Uint16Array.of(AF_UNIX).buffer), path]);
 }

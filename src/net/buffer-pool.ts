@@ -5,20 +5,20 @@
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
 /** Caps the pool at 4 MiB. It is rare for more connections to have unsent output at once. */
-const POOLED_COUNT_MAX = 64;
+const MAX_POOLED_BUFFERS = 64;
 
 export class BufferPool {
   readonly #free: Uint8Array[] = [];
 
   /** Returns a buffer of at least `size` bytes. */
-  take(size: number): Uint8Array {
+  acquire(size: number): Uint8Array {
     if (size > OUTPUT_BUFFER_BYTES) return Buffer.allocUnsafeSlow(size);
     return this.#free.pop() ?? Buffer.allocUnsafeSlow(OUTPUT_BUFFER_BYTES);
   }
 
   /** Returns a buffer to the pool. Oversized buffers are left to the garbage collector. */
-  give(bytes: Uint8Array): void {
+  release(bytes: Uint8Array): void {
     if (bytes.length !== OUTPUT_BUFFER_BYTES) return;
-    if (this.#free.length < POOLED_COUNT_MAX) this.#free.push(bytes);
+    if (this.#free.length < MAX_POOLED_BUFFERS) this.#free.push(bytes);
   }
 }

@@ -4,9 +4,9 @@ import { memoryLimitBytes } from "../io/memory-limit.ts";
 
 export interface Limits {
   /** Maximum request message size: --max-request-bytes plus 512 KiB of overhead, as in etcd. */
-  readonly messageBytesMax: number;
+  readonly maxMessageBytes: number;
   /** --max-concurrent-streams, per connection. */
-  readonly concurrentStreamsMax: number;
+  readonly maxConcurrentStreams: number;
   /** --grpc-keepalive-min-time: pings more frequent than this are strikes. */
   readonly keepaliveMinTimeMs: number;
   /** --grpc-keepalive-interval: idle time before the server pings; 0 disables pings. */
@@ -14,14 +14,14 @@ export interface Limits {
   /** --grpc-keepalive-timeout: how long to wait after that ping before closing the connection. */
   readonly keepaliveTimeoutMs: number;
   /** Maximum open connections. Above it, the network with the most loses its newest connection. */
-  readonly connectionsMax: number;
+  readonly maxConnections: number;
   /**
    * Soft limit on the unsent bytes of all streamed responses. Above it, less is encoded ahead.
    * Enough to saturate 100 fast clients.
    */
-  readonly largeResponseBytesMax: number;
+  readonly maxLargeResponseBytes: number;
   /** The size of the `SharedBudget` for partial requests and unread responses of all clients. */
-  readonly heldBytesMax: number;
+  readonly maxHeldBytes: number;
 }
 
 const MIB = 1024 * 1024;
@@ -30,18 +30,18 @@ const MIB = 1024 * 1024;
 const TLS_CONNECTION_BYTES = 64 * 1024;
 
 export const defaultLimits: Limits = {
-  messageBytesMax: 2 * MIB,
-  concurrentStreamsMax: 0xffff_ffff,
+  maxMessageBytes: 2 * MIB,
+  maxConcurrentStreams: 0xffff_ffff,
   keepaliveMinTimeMs: 5000,
   keepaliveIntervalMs: 7_200_000,
   keepaliveTimeoutMs: 20_000,
-  connectionsMax: Math.min(50_000, Math.floor(memoryLimitBytes() / 2 / TLS_CONNECTION_BYTES)),
-  largeResponseBytesMax: 32 * MIB,
-  heldBytesMax: Math.min(1024 * MIB, memoryLimitBytes() / 4),
+  maxConnections: Math.min(50_000, Math.floor(memoryLimitBytes() / 2 / TLS_CONNECTION_BYTES)),
+  maxLargeResponseBytes: 32 * MIB,
+  maxHeldBytes: Math.min(1024 * MIB, memoryLimitBytes() / 4),
 };
 
 /** etcd's default is unlimited. This is far more than a legitimate client opens. */
-export const CONNECTION_STREAMS_MAX = 65_536;
+export const MAX_CONNECTION_STREAMS = 65_536;
 /** Heap held by an open stream with the usual headers. A client opens one with about 10 bytes. */
 export const STREAM_BYTES = 4096;
 /** The part of `STREAM_BYTES` that covers headers. Anything above it is charged separately. */
@@ -52,7 +52,7 @@ export const STREAM_HEADER_BYTES = 2048;
  */
 export const HEADER_OVERHEAD_BYTES = 160;
 /** A connection remembers its user agent for as long as it is open, so the text is truncated. */
-export const USER_AGENT_BYTES_MAX = 512;
+export const MAX_USER_AGENT_BYTES = 512;
 
 /** A stream's initial receive window. Larger requests must be admitted (request-memory.ts). */
 export const STREAM_WINDOW_BYTES = 65_535;
@@ -62,53 +62,53 @@ export const STREAM_WINDOW_BYTES = 65_535;
 export const CONNECTION_WINDOW_BYTES: number = 8 * MIB;
 
 /** Limits an encoded header block, including CONTINUATIONs. A typical request has 200 bytes. */
-export const HEADER_BLOCK_BYTES_MAX: number = 32 * 1024;
+export const MAX_HEADER_BLOCK_BYTES: number = 32 * 1024;
 /** Limits the frames of a header block after the first (CVE-2024-27316: endless CONTINUATION). */
-export const CONTINUATION_FRAMES_MAX = 16;
+export const MAX_CONTINUATION_FRAMES = 16;
 /** SETTINGS_MAX_HEADER_LIST_SIZE, the decoded size. The auth token is the only large field. */
-export const HEADER_LIST_BYTES_MAX: number = 32 * 1024;
+export const MAX_HEADER_LIST_BYTES: number = 32 * 1024;
 
 /**
  * Stream resets are limited by a token bucket, against rapid reset attacks (CVE-2023-44487). The
  * burst lets a client cancel everything that it may have open, as it does when a shared deadline
  * passes. The bucket refills at the rate below, and by one token per response.
  */
-export const RESET_BURST_MAX: number = CONNECTION_STREAMS_MAX;
-export const RESETS_PER_SECOND_MAX = 1000;
+export const MAX_RESET_BURST: number = MAX_CONNECTION_STREAMS;
+export const MAX_RESETS_PER_SECOND = 1000;
 /**
  * Limits control frames per second while no response is sent, against PING, SETTINGS and PRIORITY
  * floods.
  */
-export const CONTROL_FRAMES_PER_SECOND_MAX = 10_000;
+export const MAX_CONTROL_FRAMES_PER_SECOND = 10_000;
 /**
  * Limits SETTINGS frames that enlarge all stream windows, because each can wake up to 65,536
  * blocked streams. A client's bandwidth estimator doubles the window about eight times in total.
  */
-export const WINDOW_GROWTHS_PER_SECOND_MAX = 20;
+export const MAX_WINDOW_GROWTHS_PER_SECOND = 20;
 /** A smaller WINDOW_UPDATE counts toward the control frame limit, like a PING. */
-export const WINDOW_UPDATE_BYTES_FAIR = 1024;
+export const MIN_USEFUL_WINDOW_UPDATE_BYTES = 1024;
 
 /** New streams are refused while a connection has more response bytes queued than this. */
-export const QUEUED_BYTES_SOFT_MAX: number = 64 * MIB;
+export const QUEUED_BYTES_SOFT_LIMIT: number = 64 * MIB;
 /** Estimated memory overhead of a queued response. */
 export const QUEUED_OVERHEAD_BYTES = 256;
 
 /** Chunk size of a streamed response. Reading one takes about 0.25 ms. */
-export const LARGE_RESPONSE_PART_BYTES: number = 256 * 1024;
+export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 /** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
-export const LARGE_RESPONSE_TURN_BYTES: number = 512 * 1024;
+export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
 /** A socket gets no more chunks while its backlog exceeds this, which saturates a fast link. */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /** Abort a response after the client has read nothing for this long. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 
 /** Limits the total size of the large requests that one connection receives concurrently. */
-export const LARGE_REQUEST_BYTES_MAX: number = 64 * MIB;
+export const MAX_LARGE_REQUEST_BYTES: number = 64 * MIB;
 /** Abort a request message after receiving none of it for this long. */
 export const REQUEST_STALL_MS = 60_000;
 
 /** Limits connections held until the server is ready. Matches the kernel's accept backlog. */
-export const WAITING_CONNECTIONS_MAX = 4096;
+export const MAX_WAITING_CONNECTIONS = 4096;
 
 /** Limits the time until the client's first bytes, and then until its SETTINGS. */
 export const PREFACE_TIMEOUT_MS = 20_000;
@@ -117,19 +117,19 @@ export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
  * Limits connections waiting for their TLS handshake. Each costs a socket and a few hundred bytes.
  * At about 1,000 handshakes per second, the last client in the queue waits one second.
  */
-export const HANDSHAKES_WAITING_MAX = 1024;
+export const MAX_WAITING_HANDSHAKES = 1024;
 /**
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds 50
  * KiB, and OpenSSL runs as soon as the client replies, so simultaneous replies from all of them
  * stall the thread for about 50 ms. When a flood evicts the oldest handshakes, clients still have
  * 100 ms to reply.
  */
-export const HANDSHAKES_UNDER_WAY_MAX = 128;
+export const MAX_ACTIVE_HANDSHAKES = 128;
 /**
  * While requests are being served, handshakes get at most 1/N of the thread, so a connection flood
  * costs at most 25%.
  */
-export const HANDSHAKES_SHARE_OF = 4;
+export const HANDSHAKE_CPU_DIVISOR = 4;
 /** Limits the time until our SETTINGS are acknowledged; generous, as nothing depends on it. */
 export const SETTINGS_ACK_TIMEOUT_MS = 60_000;
 /** Close a connection when the kernel has accepted none of its output for this long. */

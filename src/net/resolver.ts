@@ -8,7 +8,7 @@ import { isIP, isIPv6 } from "node:net";
 const nodeDns = () => process.getBuiltinModule("node:dns");
 
 /** Go caps the `ndots` option at this value, as glibc does. */
-const NDOTS_MAX = 15;
+const MAX_NDOTS = 15;
 
 const pendingLookups = new Map<string, Promise<readonly string[]>>();
 
@@ -86,7 +86,7 @@ function searchCandidates(name: string, resolvConf: string): string[] {
     const [keyword, ...values] = line.trim().split(/\s+/);
     if (keyword === "search" || keyword === "domain") domains = values;
     const option = keyword === "options" ? /\bndots:(\d+)/.exec(line) : null;
-    if (option !== null) ndots = Math.min(Number(option[1]), NDOTS_MAX);
+    if (option !== null) ndots = Math.min(Number(option[1]), MAX_NDOTS);
   }
   const qualified = domains
     .filter((domain) => domain !== "" && domain !== ".")

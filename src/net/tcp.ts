@@ -17,7 +17,7 @@ const lookup: LookupFunction = (host, { all, family }, done) => {
     (addresses) => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
       // Node asks for a single address when it binds a local one, whose family must match.
-      const first = found.find((one) => one.family === family) ?? found[0]!;
+      const first = found.find((candidate) => candidate.family === family) ?? found[0]!;
       if (all === true) done(null, found);
       else done(null, first.address, first.family);
     },

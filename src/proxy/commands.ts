@@ -295,7 +295,7 @@ function connectionFlags(
     keepaliveTimeMs: milliseconds(times.dial),
     keepaliveTimeoutMs: milliseconds(times.dialTimeout),
     limits: {
-      concurrentStreamsMax: Number(maxStreams.value),
+      maxConcurrentStreams: Number(maxStreams.value),
       keepaliveMinTimeMs: milliseconds(times.min),
       keepaliveIntervalMs: milliseconds(times.interval),
       keepaliveTimeoutMs: milliseconds(times.timeout),

@@ -146,8 +146,8 @@ export class GrpcProxy {
     this.#upstream = dial({
       endpoints: options.endpoints,
       tls: options.upstreamTls,
-      sendBytesMax: options.maxRequestBytes,
-      receiveBytesMax: options.maxResponseBytes,
+      maxSendBytes: options.maxRequestBytes,
+      maxReceiveBytes: options.maxResponseBytes,
       ...(options.keepaliveTimeMs === 0 ? {} : { keepaliveTimeMs: options.keepaliveTimeMs }),
       keepaliveTimeoutMs: options.keepaliveTimeoutMs,
       healthChecks: true,

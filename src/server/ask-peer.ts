@@ -9,7 +9,7 @@ import {
 } from "../state/members.ts";
 
 interface Question<Result> {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly urls: readonly string[];
   readonly request: PeerRequest;
   /**
@@ -36,7 +36,7 @@ export function askPeer<Result extends object>(
       done(last);
       return;
     }
-    network.ask(url, request, (response) => {
+    network.request(url, request, (response) => {
       const result = response instanceof Error ? response : readSafely(read, response);
       if (result instanceof Error) {
         onFailure?.(url, result);
@@ -132,7 +132,7 @@ export const NO_NETWORK: Network = {
     database.close();
     done(false);
   },
-  ask(url, _, done) {
+  request(url, _, done) {
     done(new Error(`this member runs without a network and cannot reach ${url}`));
   },
   activeSinceMs: () => undefined,

@@ -10,7 +10,7 @@
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
-import type { Purpose } from "../io/job-queue.ts";
+import type { JobLabel } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -32,7 +32,7 @@ const REVIEW_MS = 500;
  */
 const PROGRESS_JITTER = 0.1;
 
-const LISTENING: Purpose = { what: "changes of locks and elections", peer: null };
+const LISTENING: JobLabel = { operation: "changes of locks and elections", peer: null };
 
 type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
 
@@ -163,7 +163,7 @@ export class WatchScheduler {
     this.#isContinuing = false;
     const store = this.#store;
     if (this.#isStopped || !store.isDelivering) return;
-    stallMeter.about("events for watchers");
+    stallMeter.label("events for watchers");
     this.#responses += this.#send("continueDelivery", this.#clock.monotonicMs());
     if (store.isDelivering) this.wake();
     else this.#pauseAfterDelivery();
@@ -185,7 +185,7 @@ export class WatchScheduler {
     this.#isScheduled = false;
     const store = this.#store;
     if (this.#isStopped || !store.hasWork) return;
-    stallMeter.about("history for watchers");
+    stallMeter.label("history for watchers");
     const beganMs = this.#clock.monotonicMs();
     this.#send("step", beganMs);
     if (!store.hasWork) return;

@@ -365,8 +365,8 @@ test("the file length does not oscillate as the database grows", () => {
   const open = disk.open.bind(disk);
   disk.open = (path, options) => {
     const file = open(path, options);
-    const shorten = file.shorten.bind(file);
-    file.shorten = (sizeBytes, done) => {
+    const shorten = file.truncateGradually.bind(file);
+    file.truncateGradually = (sizeBytes, done) => {
       cuts++;
       shorten(sizeBytes, done);
     };

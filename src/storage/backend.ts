@@ -354,15 +354,19 @@ export class Backend {
         step: () => isCanceled() || job.step(),
         whenReady: (task: () => void) => job.whenReady(task),
       };
-      clock.jobs.own.run(cancelable, { what: "snapshot verification", peer: null }, () => {
-        const error = finish();
-        if (isCanceled()) snapshot.close();
-        else if (error === null) ready(snapshot);
-        else {
-          snapshot.close();
-          failed(error);
-        }
-      });
+      clock.jobs.internal.run(
+        cancelable,
+        { operation: "snapshot verification", peer: null },
+        () => {
+          const error = finish();
+          if (isCanceled()) snapshot.close();
+          else if (error === null) ready(snapshot);
+          else {
+            snapshot.close();
+            failed(error);
+          }
+        },
+      );
     });
   }
 

@@ -86,7 +86,7 @@ export class Store {
         const next = this.#isRetired ? undefined : freelistScan.next();
         if (next?.done === false) {
           const { start, count } = next.value;
-          const later = (): void => clock.jobs.own.take(step);
+          const later = (): void => clock.jobs.internal.enqueue(step);
           this.file.prefetch(start * pageSize, count * pageSize, later);
           return;
         }
@@ -96,7 +96,7 @@ export class Store {
       this.unpin(view);
       done(error);
     };
-    clock.jobs.own.take(step);
+    clock.jobs.internal.enqueue(step);
   }
 
   /** Loads a range into the OS page cache on the thread pool. The file stays open until `done`. */
@@ -140,7 +140,7 @@ export class Store {
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
     // Ignore errors, because they only leave the file longer than necessary.
-    this.file.shorten(this.#fileSizeBytes, () => done());
+    this.file.truncateGradually(this.#fileSizeBytes, () => done());
     return true;
   }
 

@@ -28,7 +28,7 @@ test("the server passes h2spec --strict", async () => {
     log: silentLogger,
     methods: new Map(),
     http: () => undefined,
-    limits: { concurrentStreamsMax: MAX_STREAMS },
+    limits: { maxConcurrentStreams: MAX_STREAMS },
   });
   await server.listen(["http://127.0.0.1:0"]);
   const port = server.addresses[0]!.split(":")[1]!;

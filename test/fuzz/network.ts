@@ -43,11 +43,23 @@ async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Pr
       },
     ],
   ]);
-  const limits = { messageBytesMax: 100_000 };
+  const limits = { maxMessageBytes: 100_000 };
   const gateway = withGateway
-    ? new JsonGateway({ clock, methods, log, held, limits, metrics: new GrpcMetrics(methods) })
+    ? new JsonGateway({
+        clock,
+        methods,
+        log,
+        budget: held,
+        limits,
+        metrics: new GrpcMetrics(methods),
+      })
     : undefined;
-  const { server } = new TestServer({ clock, log, held, ...(gateway && { gateway, methods }) });
+  const { server } = new TestServer({
+    clock,
+    log,
+    budget: held,
+    ...(gateway && { gateway, methods }),
+  });
   const door = new OpenDoor("http://127.0.0.1:0");
   server.serve([door.listener]);
   const socket = door.enter();

@@ -153,9 +153,12 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         const file = disk.open(`${root}/a`, { mode: "create" });
         file.truncate(10 << 20);
         disk.remove(`${root}/a`);
-        assert.equal(await new Promise((resolve) => file.shorten(9 << 20, resolve)), null);
+        assert.equal(
+          await new Promise((resolve) => file.truncateGradually(9 << 20, resolve)),
+          null,
+        );
         assert.equal(file.sizeBytes(), 9 << 20);
-        const emptied = new Promise((resolve) => file.shorten(0, resolve));
+        const emptied = new Promise((resolve) => file.truncateGradually(0, resolve));
         assert.throws(() => file.close(), /under way/);
         assert.equal(await emptied, null);
         assert.equal(file.sizeBytes(), 0);

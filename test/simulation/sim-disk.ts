@@ -409,7 +409,7 @@ class SimFile implements File {
     node.apply({ position: sizeBytes, bytes: undefined, synced: false, orphaned: false });
   }
 
-  shorten(sizeBytes: number, done: Done): void {
+  truncateGradually(sizeBytes: number, done: Done): void {
     const node = this.#writable();
     const error = this.#disk.countAndGetError("truncate", this.path);
     const position = Math.min(sizeBytes, this.sizeBytes());

@@ -112,8 +112,8 @@ export class SimNetworkFabric {
   #addressOf(url: string): string {
     let address = this.#addresses.get(url);
     if (address === undefined) {
-      const { fault, text } = peerAddress(url);
-      address = fault ?? text.toLowerCase();
+      const { invalidReason, text } = peerAddress(url);
+      address = invalidReason ?? text.toLowerCase();
       this.#addresses.set(url, address);
     }
     return address;
@@ -242,7 +242,7 @@ export class SimNetwork implements Network {
     transfer.start();
   }
 
-  ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     const { fabric, machine } = this;
     let isDone = false;
     const once = (response: PeerResponse | Error): void => {

@@ -186,7 +186,7 @@ describe("SimWorld", () => {
     });
     const responses: string[] = [];
     const ask = (url: string): void =>
-      one.ask(url, { method: "GET", path: "/version" }, (response) => {
+      one.request(url, { method: "GET", path: "/version" }, (response) => {
         if (response instanceof Error) responses.push(response.message);
         else responses.push(`${response.status} ${Buffer.from(response.body)}`);
       });

@@ -45,7 +45,11 @@ export class MembershipBench {
     const { members } = this.applied.state;
     const network = {
       activeSinceMs: (id: bigint) => this.activeSinceMs.get(id),
-      ask: (url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void) => {
+      request: (
+        url: string,
+        request: PeerRequest,
+        done: (response: PeerResponse | Error) => void,
+      ) => {
         this.asked.push({ ...request, url });
         done(this.responses.shift()?.(url) ?? new Error("connection refused"));
       },

@@ -72,7 +72,7 @@ export function runForCall(
       failWith(member, method, call, error);
     }
   };
-  const purpose = { what: method, peer: call.origin };
+  const purpose = { operation: method, peer: call.origin };
   // Run the first step synchronously, because it may read the request from the transport's buffer.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
 }

@@ -208,7 +208,7 @@ class MetricsPage {
         return true;
       }
     };
-    this.#clock.jobs.clients.run({ step: safeStep }, { what: "/metrics", peer: null }, () => {
+    this.#clock.jobs.clients.run({ step: safeStep }, { operation: "/metrics", peer: null }, () => {
       this.#isBusy = false;
       this.#render();
     });

@@ -154,7 +154,7 @@ class StreamedRange implements ResponseSource {
   measureLater(): void {
     const { clock } = this.#member;
     const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
-    clock.jobs.clients.add(job, { what: METHOD, peer: this.#call.origin }, () => {});
+    clock.jobs.clients.add(job, { operation: METHOD, peer: this.#call.origin }, () => {});
   }
 
   whenReady(task: () => void): void {

@@ -178,7 +178,7 @@ class RangeStream {
 
   #pumpLater(): void {
     const { clock, mvcc } = this.#member;
-    mvcc.records.afterPrefetch(() => clock.jobs.clients.take(this.#pump));
+    mvcc.records.afterPrefetch(() => clock.jobs.clients.enqueue(this.#pump));
   }
 
   /** Resumes after the send queue has drained. */

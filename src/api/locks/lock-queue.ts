@@ -171,7 +171,7 @@ export class LockQueue {
     const { clock } = this.member;
     this.#timer = clock.after(DISCONNECT_CHECK_MS, () => {
       const remaining = this.#waiting.values();
-      const purpose = { what: "waiting for a lock", peer: null };
+      const purpose = { operation: "waiting for a lock", peer: null };
       clock.jobs.clients.run({ step: () => this.#checkBatch(remaining) }, purpose, () => {
         this.#timer = undefined;
         if (this.#waiting.size > 0) this.#scheduleDisconnectCheck();

@@ -192,7 +192,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     for (let count = 0; this.#queued !== undefined && !this.#isCatchingUp; count++) {
       if (this.#queued.length === 0) this.#queued = undefined;
       else if (count === REPLAY_BATCH_SIZE) {
-        this.#member.clock.jobs.clients.take(() => this.#replay());
+        this.#member.clock.jobs.clients.enqueue(() => this.#replay());
         return;
       } else {
         const { request, sizeBytes, catchUpCount } = this.#queued.shift();
@@ -299,7 +299,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     }
     watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - startMs) / 1000);
     if (!isDone) {
-      clock.jobs.clients.take(() => this.#notifyProgress(watchers));
+      clock.jobs.clients.enqueue(() => this.#notifyProgress(watchers));
       return;
     }
     this.#timer = undefined;

@@ -47,7 +47,7 @@ export interface StreamMethod<Request, Response> {
    * True if the stream may be aborted to fail over from an unhealthy member, because it needs a
    * leader and its owner reopens it after `Unavailable`.
    */
-  readonly isMovable?: true;
+  readonly isRetryable?: true;
   encode(request: Request): Uint8Array;
   decode(bytes: Uint8Array): Response;
 }
@@ -393,7 +393,7 @@ export class CallEngine {
       try {
         const stream = route.connection.stream(
           method.path,
-          this.#attemptOptions(options, route, remainingMs, method.isMovable === true),
+          this.#attemptOptions(options, route, remainingMs, method.isRetryable === true),
         );
         return typed(stream, method, deadlineMs, (error) => void this.isTokenError(error, token));
       } catch (error) {
@@ -407,10 +407,16 @@ export class CallEngine {
     options: CallOptions,
     { calls }: Route,
     timeoutMs: number,
-    isMovable: boolean,
+    isRetryable: boolean,
   ): ConnectionCallOptions {
     const metadata = this.#metadata(options);
-    return { metadata, timeoutMs, signal: options.signal, openCalls: calls, isMovable };
+    return {
+      metadata,
+      timeoutMs,
+      signal: options.signal,
+      openCalls: calls,
+      isRetryable,
+    };
   }
 
   async #ensureToken(deadlineMs: number, { signal }: CallOptions): Promise<void> {

@@ -27,9 +27,9 @@ export interface ClientOptions {
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
   /** Maximum request size. Larger requests fail before they are sent. Default: 2 MiB. */
-  readonly sendBytesMax?: number | undefined;
+  readonly maxSendBytes?: number | undefined;
   /** Maximum response size. A larger response fails the call. Default: 2 GiB - 1. */
-  readonly receiveBytesMax?: number | undefined;
+  readonly maxReceiveBytes?: number | undefined;
   /** How long a call waits for a reachable member. Default: until the deadline of the call. */
   readonly connectTimeoutMs?: number | undefined;
   /** Fails over from unhealthy members (see health-checker.ts). Default: false. */

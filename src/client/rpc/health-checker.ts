@@ -139,7 +139,7 @@ export class HealthChecker {
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
-    const movable = new Set([...calls].filter(({ isMovable }) => isMovable));
+    const movable = new Set([...calls].filter(({ isRetryable }) => isRetryable));
     this.#clock.after(GRACE_MS, () => abandonAll(movable, DRAINING)).unref?.();
   }
 
@@ -235,7 +235,7 @@ export class HealthChecker {
         MAX_RECONNECT_BACKOFF_MS,
       );
     }
-    for (const call of [...calls]) if (call.isMovable) call.abandon(healthError!);
+    for (const call of [...calls]) if (call.isRetryable) call.abort(healthError!);
     // The address may be a load balancer, so a new connection may reach a healthy member.
     if (
       (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
@@ -249,5 +249,5 @@ export class HealthChecker {
 }
 
 function abandonAll(calls: Set<OpenCall>, error: RpcError): void {
-  for (const call of [...calls]) call.abandon(error);
+  for (const call of [...calls]) call.abort(error);
 }

@@ -59,7 +59,7 @@ const keepAlive = {
     LeaseKeepAliveRequest_DESCRIPTOR,
     LeaseKeepAliveResponse_DESCRIPTOR,
   ),
-  isMovable: true,
+  isRetryable: true,
 } as const;
 /** A single renewal, which is retried like a read. */
 const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> = {

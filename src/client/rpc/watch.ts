@@ -18,7 +18,7 @@ import {
 
 export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
   path: WatchPaths.Watch,
-  isMovable: true,
+  isRetryable: true,
   encode: encodeWatchRequest,
   decode: decodeWatchResponse,
 };

@@ -385,7 +385,7 @@ test("global flags become the options of the client", async () => {
   const [given] = options;
   assert.deepEqual(given?.endpoints, ["a:1", "b:2"]);
   assert.deepEqual([given.username, given.password], ["root", "pw:more"]);
-  assert.deepEqual([given.sendBytesMax, given.receiveBytesMax], [100, undefined]);
+  assert.deepEqual([given.maxSendBytes, given.maxReceiveBytes], [100, undefined]);
   assert.equal(given.tls?.rejectUnauthorized, false);
   assert.equal(given.dialTimeoutMs, 3000);
   const plain = await run(["member", "list"], status);

@@ -170,7 +170,7 @@ test("doctor reports missing files", async () => {
 /** Returns the error with which startup fails, if any. The directory is not modified. */
 function startupError(disk: SimDisk): string | undefined {
   const draft = new MemoryDisk();
-  draft.draft(disk, "/data");
+  draft.overlay(disk, "/data");
   const onFatal = (error: Error): never => {
     throw error;
   };

@@ -161,8 +161,8 @@ function dryRunStartup(
   report: Report,
 ): void {
   const disk = new MemoryDisk();
-  disk.draft(deps.disk, dataDir);
-  if (walDir !== undefined) disk.draft(deps.disk, walDir);
+  disk.overlay(deps.disk, dataDir);
+  if (walDir !== undefined) disk.overlay(deps.disk, walDir);
   const parts = {
     world: { clock: deps.clock, disk, random: new NodeRandom() },
     log: silentLogger,

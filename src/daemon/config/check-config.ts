@@ -8,7 +8,7 @@ import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
-import { demandsCertificate } from "../../net/tls/options.ts";
+import { requiresClientCertificate } from "../../net/tls/options.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
 import { hasSecureClientUrl } from "./port-tls.ts";
@@ -261,7 +261,7 @@ function warnOfIneffectiveFlags(
     if (!isSecure(url)) {
       if (flags.length > 0)
         log.warn("access restrictions are ignored on a URL without TLS", fields);
-    } else if (!demandsCertificate(tls)) {
+    } else if (!requiresClientCertificate(tls)) {
       if (flags.length > 0) log.warn(`access restrictions are ignored without ${caFlag}`, fields);
     } else if (tls.trustedCaFile === "") {
       const text = `certificates from all system CAs are accepted because ${caFlag} is not set`;

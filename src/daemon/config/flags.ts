@@ -121,7 +121,7 @@ export interface TracingConfig {
 type Given<Options> = { readonly [Name in keyof Options]-?: NonNullable<Options[Name]> };
 
 /** TLS of the client ports or of the peer port. */
-export interface TlsConfig extends Omit<Given<PeerTlsOptions>, "isSelfMade" | "serverName"> {
+export interface TlsConfig extends Omit<Given<PeerTlsOptions>, "isSelfSigned" | "serverName"> {
   /** The member generates its own certificate instead of reading files. */
   readonly isAutomatic: boolean;
   readonly madeValidityYears: number;

@@ -5,7 +5,7 @@ import { isIP } from "node:net";
 import { join } from "node:path";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import type { PeerTls, PeerTlsOptions, PeerTlsParts } from "../../net/peer/peer-tls.ts";
+import type { PeerTls, PeerTlsDeps, PeerTlsOptions } from "../../net/peer/peer-tls.ts";
 import type { PeerTransportOptions } from "../../net/peer/transport.ts";
 import { selfCertFiles } from "../../net/tls/auto-tls.ts";
 import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
@@ -54,7 +54,7 @@ async function makeOptions(
     // As in etcd: without a trusted CA file, the peers' certificates may be issued for the
     // discovery domain.
     const serverName = port === "peer" && tls.trustedCaFile === "" ? config.discoverySrv : "";
-    return { ...tls, isSelfMade: false, serverName };
+    return { ...tls, isSelfSigned: false, serverName };
   }
   if (!tls.isAutomatic) return undefined;
   const urls =
@@ -69,7 +69,7 @@ async function makeOptions(
     log,
   });
   const rules = port === "client" ? tls : withoutRules(tls, log);
-  return { ...rules, ...files, isSelfMade: true };
+  return { ...rules, ...files, isSelfSigned: true };
 }
 
 /** Reports whether clients, probes or monitors connect with TLS. */
@@ -112,7 +112,7 @@ const UNSUITABLE = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
  */
 export async function peerTransportOptions(
   config: EtcdConfig,
-  parts: PeerTlsParts & PortTlsParts,
+  parts: PeerTlsDeps & PortTlsParts,
 ): Promise<Pick<PeerTransportOptions, "timeouts" | "tls" | "localAddress">> {
   return {
     timeouts: {
@@ -153,12 +153,12 @@ export function localAddress(
 function dialOnlyOptions(tls: TlsConfig): PeerTlsOptions | undefined {
   const { trustedCaFile, allowedCns, allowedHostnames } = tls;
   const hasRules = trustedCaFile !== "" || allowedCns.length + allowedHostnames.length > 0;
-  return hasRules ? { ...tls, isSelfMade: false } : undefined;
+  return hasRules ? { ...tls, isSelfSigned: false } : undefined;
 }
 
 async function peerTls(
   config: EtcdConfig,
-  parts: PeerTlsParts & PortTlsParts,
+  parts: PeerTlsDeps & PortTlsParts,
 ): Promise<PeerTls | undefined> {
   const options = (await portTls(config, "peer", parts)) ?? dialOnlyOptions(config.peerTls);
   if (options === undefined) return undefined;

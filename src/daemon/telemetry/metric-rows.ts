@@ -99,7 +99,7 @@ export function heldRows(held: SharedBudget): Metric[] {
     ...counters({
       quorate_client_buffer_evictions_total: [
         "Total evictions of a connection's requests or responses to free client buffer memory.",
-        () => held.takenBackCount,
+        () => held.evictionCount,
       ],
     }),
   ];

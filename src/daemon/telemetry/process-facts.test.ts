@@ -27,7 +27,7 @@ test("pages of a locked file count as used, because the system cannot take them 
     const path = join(root, name);
     writeFileSync(path, new Uint8Array(sizeBytes));
     const file = new LockedFile(path, new ManualClock(), assert.fail);
-    await new Promise<void>((done) => file.keep(done));
+    await new Promise<void>((done) => file.lock(done));
     return file;
   };
   // The first one loads a library, whose pages can be taken back.

@@ -194,10 +194,10 @@ function warnOfSizes(config: EtcdConfig, log: Logger): void {
  * Logs a long step of the main thread: which client called which method, but never keys or values.
  */
 export function logStall(log: Logger): (stall: Stall) => void {
-  return ({ tookMs, what, partMs, remoteAddress }) => {
+  return ({ tookMs, operation, partMs, remoteAddress }) => {
     log.warn("a long step delayed all other requests", {
       took: `${tookMs.toFixed(3)}ms`,
-      method: what === "" ? "unknown" : what,
+      method: operation === "" ? "unknown" : operation,
       "method-took": `${partMs.toFixed(3)}ms`,
       "remote-addr": remoteAddress,
     });

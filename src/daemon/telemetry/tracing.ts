@@ -415,7 +415,7 @@ class Collector implements SpanExporter {
   constructor(address: string, log: Logger) {
     this.#address = address;
     this.#log = log;
-    this.#client = dial({ endpoints: [address], receiveBytesMax: RESPONSE_BYTES_MAX });
+    this.#client = dial({ endpoints: [address], maxReceiveBytes: RESPONSE_BYTES_MAX });
   }
 
   export(spans: ReadableSpan[], done: (result: ExportResult) => void): void {

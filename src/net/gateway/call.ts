@@ -2,7 +2,7 @@
 // gRPC, and the gateway converts them to JSON, incrementally if they are large (messages.ts). The
 // partial request and the unwritten responses are charged to the call's memory account.
 
-import type { Account, Holder } from "../../io/shared-budget.ts";
+import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
 import type { ServiceMethod } from "../../wire/generated/services.ts";
 import { JsonMessageReader } from "../../wire/json/message-reader.ts";
 import { JsonError } from "../../wire/json/scanner.ts";
@@ -21,14 +21,14 @@ import {
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { CallCount } from "../grpc/metrics.ts";
-import { messageTooLarge, tooLargeToSend, unreadableRequest } from "../grpc/text.ts";
+import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts";
 import type { GatewayOutput } from "./http-output.ts";
 import {
+  BufferedResponse,
   GatewayMessages,
   type GatewayResponses,
-  HeldResponse,
   LargeMessage,
-  WHOLE_BYTES_MAX,
+  MAX_UNCHUNKED_BYTES,
 } from "./messages.ts";
 
 export interface GatewayPeer {
@@ -38,10 +38,10 @@ export interface GatewayPeer {
   metadata(name: string): string | undefined;
 }
 
-export class GatewayCall implements UnaryCall, StreamCall, Holder {
+export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly transport = "gateway";
   readonly count: CallCount;
-  readonly account: Account;
+  readonly account: MemoryAccount;
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
   readonly #responses: GatewayResponses;
@@ -59,7 +59,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
    * `onDone` is called once, with true if the method ended the call and false if the method still
    * has to be notified.
    */
-  constructor(parts: {
+  constructor(options: {
     count: CallCount;
     peer: GatewayPeer;
     output: GatewayOutput;
@@ -68,15 +68,15 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
     isUnary: boolean;
     onDone: (byMethod: boolean) => void;
   }) {
-    this.count = parts.count;
-    this.#peer = parts.peer;
-    this.#output = parts.output;
-    this.#responses = parts.responses;
-    this.#response = parts.response;
-    this.#isUnary = parts.isUnary;
-    this.#onDone = parts.onDone;
-    this.account = parts.responses.held.open(parts.peer.network, this);
-    this.#messages = new GatewayMessages({ ...parts, account: this.account });
+    this.count = options.count;
+    this.#peer = options.peer;
+    this.#output = options.output;
+    this.#responses = options.responses;
+    this.#response = options.response;
+    this.#isUnary = options.isUnary;
+    this.#onDone = options.onDone;
+    this.account = options.responses.budget.open(options.peer.network, this);
+    this.#messages = new GatewayMessages({ ...options, account: this.account });
   }
 
   get remoteAddress(): string {
@@ -110,19 +110,19 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
 
   send(): void {
     const message = this.#buffer;
-    if (message.length > WHOLE_BYTES_MAX) {
+    if (message.length > MAX_UNCHUNKED_BYTES) {
       this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
       this.count.sent(message.length);
       this.#finish(true, Code.OK);
-      this.#output.answer(toJson(this.#response, message));
+      this.#output.respond(toJson(this.#response, message));
     }
   }
 
-  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     this.account.charge(sizeBytes);
-    this.sendFrom(sizeBytes, new HeldResponse(pieces, () => this.account.charge(-sizeBytes)));
+    this.sendFrom(sizeBytes, new BufferedResponse(chunks, () => this.account.charge(-sizeBytes)));
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
@@ -138,7 +138,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
       output: this.#output,
       printer: new JsonMessagePrinter(this.#response, sizeBytes, "spaced"),
       source,
-      write: (text, isLast) => this.#output.responsePart(text, isLast),
+      write: (text, isLast) => this.#output.responseChunk(text, isLast),
     });
     return this.#large;
   }
@@ -152,7 +152,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   end(): void {
     if (this.#isDone) return;
     this.#finish(true, Code.OK);
-    this.#messages.afterwards(() => this.#output.end());
+    this.#messages.afterPending(() => this.#output.end());
   }
 
   fail(error: RpcError): void {
@@ -160,7 +160,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
-    if (!this.#isDone) this.#messages.afterwards(() => this.#output.whenDrained(belowBytes, task));
+    if (!this.#isDone)
+      this.#messages.afterPending(() => this.#output.whenDrained(belowBytes, task));
   }
 
   charge(bytes: number): void {
@@ -181,15 +182,15 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   }
 
   /** Frees memory for `SharedBudget` by aborting the response. */
-  giveUp(): void {
+  evict(): void {
     this.drop();
-    this.#output.abandon();
+    this.#output.abort();
   }
 
   #fail(error: RpcError, byMethod: boolean): void {
     this.#finish(byMethod, error.code);
     if (this.#isUnary) this.#output.fail(error);
-    else this.#messages.afterwards(() => this.#output.failStream(error));
+    else this.#messages.afterPending(() => this.#output.failStream(error));
   }
 
   #finish(byMethod: boolean, code: Code): void {
@@ -209,12 +210,12 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
 // The body is parsed incrementally, so its size does not affect how long the thread is blocked.
 
 /** Allowed ratio of JSON size to message size. Base64 adds a third, and an escape takes 6 bytes. */
-const JSON_EXPANSION_MAX = 4;
+const MAX_JSON_EXPANSION = 4;
 
-const nothing: Uint8Array = new Uint8Array(0);
+const EMPTY: Uint8Array = new Uint8Array(0);
 
 export interface RequestLimits {
-  readonly messageBytesMax: number;
+  readonly maxMessageBytes: number;
 }
 
 export class GatewayRequest {
@@ -235,26 +236,26 @@ export class GatewayRequest {
   #ignoresInput = false;
 
   /** `isEager` delivers the first value without waiting for the body to end. */
-  constructor(parts: {
+  constructor(options: {
     call: GatewayCall;
     method: Method;
     route: ServiceMethod;
     limits: RequestLimits;
     isEager: boolean;
   }) {
-    this.#call = parts.call;
-    this.#method = parts.method;
-    this.#limits = parts.limits;
-    this.#reader = new JsonMessageReader(parts.route.request);
-    this.#isEager = parts.isEager || parts.method.kind === "bidi-stream";
-    if (parts.method.kind !== "bidi-stream") return;
-    parts.call.count.begin();
-    this.#keep(parts.method.open(parts.call));
+    this.#call = options.call;
+    this.#method = options.method;
+    this.#limits = options.limits;
+    this.#reader = new JsonMessageReader(options.route.request);
+    this.#isEager = options.isEager || options.method.kind === "bidi-stream";
+    if (options.method.kind !== "bidi-stream") return;
+    options.call.count.begin();
+    this.#setHandler(options.method.open(options.call));
   }
 
   push(bytes: Uint8Array): void {
     if (this.#ignoresInput) return;
-    const max = this.#limits.messageBytesMax * JSON_EXPANSION_MAX;
+    const max = this.#limits.maxMessageBytes * MAX_JSON_EXPANSION;
     this.#textBytes += bytes.length;
     if (this.#textBytes > max) {
       this.#call.abort(messageTooLarge(this.#textBytes, max));
@@ -269,10 +270,10 @@ export class GatewayRequest {
     if (this.#ignoresInput) return;
     if (this.#result === undefined) this.#readEnd();
     if (this.#ignoresInput) return;
-    const result = this.#result ?? nothing;
+    const result = this.#result ?? EMPTY;
     this.#stopListening();
     if (this.#method.kind === "bidi-stream") (this.#handler as StreamHandler).onEnd();
-    else if (result instanceof JsonError) this.#refuse(result);
+    else if (result instanceof JsonError) this.#reject(result);
     else this.#deliver(result);
   }
 
@@ -294,7 +295,7 @@ export class GatewayRequest {
         if (this.#reader.isDone) this.#take(this.#reader.take());
       } catch (error) {
         if (!(error instanceof JsonError)) throw error;
-        this.#onUnreadable(error);
+        this.#onParseError(error);
       }
     }
     if (this.#isEager && this.#reader.isIdle) this.#textBytes = 0;
@@ -306,14 +307,14 @@ export class GatewayRequest {
       if (this.#reader.finish()) this.#take(this.#reader.take());
     } catch (error) {
       if (!(error instanceof JsonError)) throw error;
-      this.#onUnreadable(error);
+      this.#onParseError(error);
     }
   }
 
   #take(message: Uint8Array): void {
-    const { messageBytesMax } = this.#limits;
-    if (message.length > messageBytesMax) {
-      this.#call.abort(messageTooLarge(message.length, messageBytesMax));
+    const { maxMessageBytes } = this.#limits;
+    if (message.length > maxMessageBytes) {
+      this.#call.abort(messageTooLarge(message.length, maxMessageBytes));
     } else if (!this.#isEager) {
       this.#result = message;
     } else {
@@ -325,22 +326,22 @@ export class GatewayRequest {
   #deliver(message: Uint8Array): void {
     this.#call.count.received(message.length);
     try {
-      this.#pass(message);
+      this.#dispatch(message);
     } catch (error) {
       // The message is well-formed, but it may be nested too deeply, or have too many elements.
       if (!(error instanceof ProtoError)) throw error;
-      this.#call.abort(unreadableRequest(error));
+      this.#call.abort(unmarshalError(error));
     }
   }
 
-  #pass(message: Uint8Array): void {
+  #dispatch(message: Uint8Array): void {
     const method = this.#method;
     switch (method.kind) {
       case "unary":
         method.handle(this.#call, message, 0, message.length);
         return;
       case "server-stream":
-        this.#keep(method.handle(this.#call, message, 0, message.length));
+        this.#setHandler(method.handle(this.#call, message, 0, message.length));
         return;
       case "bidi-stream":
         (this.#handler as StreamHandler).onMessage(message, 0, message.length);
@@ -348,22 +349,22 @@ export class GatewayRequest {
   }
 
   /** Remembers the handler, unless the method has ended the call before it returned. */
-  #keep(handler: { onCancel(): void }): void {
+  #setHandler(handler: { onCancel(): void }): void {
     if (this.#call.isCanceled) this.#ignoresInput = true;
     else this.#handler = handler;
   }
 
-  #onUnreadable(error: JsonError): void {
+  #onParseError(error: JsonError): void {
     if (!this.#isEager) {
       this.#result = error;
       return;
     }
     this.#stopListening();
     if (this.#method.kind === "bidi-stream") (this.#handler as StreamHandler).onEnd();
-    else this.#refuse(error);
+    else this.#reject(error);
   }
 
-  #refuse(error: JsonError): void {
+  #reject(error: JsonError): void {
     this.#call.fail(new RpcError(Code.InvalidArgument, error.message));
   }
 

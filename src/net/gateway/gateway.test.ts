@@ -204,9 +204,16 @@ const methods: MethodTable = new Map<string, Method>([
 ]);
 
 const metrics = new GrpcMetrics(methods);
-const limits = { messageBytesMax: 1000 };
+const limits = { maxMessageBytes: 1000 };
 const held = new SharedBudget(clock, 1 << 20);
-const gateway = new JsonGateway({ clock, log: silentLogger, methods, metrics, limits, held });
+const gateway = new JsonGateway({
+  clock,
+  log: silentLogger,
+  methods,
+  metrics,
+  limits,
+  budget: held,
+});
 const requests = new WebRequests({
   clock,
   ...{ log: silentLogger, gateway, access: { cors: null, hostWhitelist: [] } },
@@ -506,8 +513,8 @@ test("a stopping server reports its end to each stream, once", async () => {
   const head = "POST /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: close\r\n";
   client.send(`${head}Content-Length: ${body.length}\r\n\r\n${body}`);
   await client.untilText('"created":true}}');
-  gateway.cut();
-  gateway.cut();
+  gateway.abortAll();
+  gateway.abortAll();
   const all = await client.untilClosed();
   const last = '{"error":{"code":14,"message":"error reading from server: EOF"}}\n';
   assert.equal(all.split(last).length, 2);
@@ -573,7 +580,7 @@ test("a call ends with an error when its timeout has passed", async () => {
 });
 
 test("calls are counted like gRPC calls", async () => {
-  const place = metrics.places.get(Paths.KV.Put)!;
+  const place = metrics.indexByPath.get(Paths.KV.Put)!;
   const numbers = (): number[] => [
     metrics.started[place]!,
     metrics.messagesReceived[place]!,
@@ -589,7 +596,7 @@ test("calls are counted like gRPC calls", async () => {
     numbers().map((number, at) => number - before[at]!),
     [2, 2, 1, 1, 1],
   );
-  const streams = metrics.places.get(Paths.Lease.LeaseKeepAlive)!;
+  const streams = metrics.indexByPath.get(Paths.Lease.LeaseKeepAlive)!;
   const started = metrics.started[streams]!;
   await roundTrip("POST /v3/lease/keepalive", '{"ID":7}{"ID":8}');
   assert.equal(metrics.started[streams], started + 1);
@@ -708,7 +715,7 @@ test("WebSocket: invalid JSON, broken frames and wrong handshakes are refused", 
 
 test("WebSocket: of the messages in a packet, each is handled in a turn of its own", async () => {
   const [client] = await openSocket("/v3/lease/keepalive");
-  const place = metrics.places.get(Paths.Lease.LeaseKeepAlive)!;
+  const place = metrics.indexByPath.get(Paths.Lease.LeaseKeepAlive)!;
   const handled = (): number => metrics.messagesReceived[place]!;
   let before = handled();
   const end = before + 300;
@@ -730,7 +737,7 @@ test("WebSocket: a message that has arrived in part is charged, until it is read
   const [client] = await openSocket("/v3/lease/keepalive");
   client.send(clientFrame(1, " ".repeat(1000), false));
   // The open call itself is kept, not charged.
-  const chargedBytes = (): number => held.usedBytes - held.keptBytes;
+  const chargedBytes = (): number => held.usedBytes - held.longLivedBytes;
   await until(() => chargedBytes() > 1000, { ...atIntervals, what: "a charge" });
   client.send(clientFrame(0, '{"ID":7}'));
   await client.until((received) => framesOf(received).length === 1);
@@ -739,12 +746,12 @@ test("WebSocket: a message that has arrived in part is charged, until it is read
 });
 
 test("WebSocket: a message of many values is read in parts", async (t) => {
-  limits.messageBytesMax = 100_000;
+  limits.maxMessageBytes = 100_000;
   t.after(() => {
-    limits.messageBytesMax = 1000;
+    limits.maxMessageBytes = 1000;
   });
   const [client] = await openSocket("/v3/watch");
-  const place = metrics.places.get(Paths.Watch.Watch)!;
+  const place = metrics.indexByPath.get(Paths.Watch.Watch)!;
   const handled = (): number => metrics.messagesReceived[place]!;
   let before = handled();
   const end = before + 100_000;

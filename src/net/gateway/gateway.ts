@@ -32,16 +32,16 @@ import type { GatewayResponses } from "./messages.ts";
 import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
 
 /** etcd's gateway is a gRPC client of its own server, so it reports a shutdown with this error. */
-const serverStops: RpcError = new RpcError(Code.Unavailable, "error reading from server: EOF");
+const serverStopping: RpcError = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
 interface JsonGatewayOptions {
   readonly clock: Clock;
   readonly log: Logger;
   readonly methods: MethodTable;
-  readonly limits: Pick<Limits, "messageBytesMax">;
+  readonly limits: Pick<Limits, "maxMessageBytes">;
   readonly metrics: GrpcMetrics;
   /** The budget for memory held on behalf of clients. */
-  readonly held: SharedBudget;
+  readonly budget: SharedBudget;
 }
 
 export class JsonGateway {
@@ -57,7 +57,7 @@ export class JsonGateway {
     this.#responses = {
       clock: options.clock,
       log: options.log,
-      held: options.held,
+      budget: options.budget,
       calls: new Set(),
     };
     this.#metrics = options.metrics;
@@ -97,22 +97,22 @@ export class JsonGateway {
   }
 
   /** Fails all open calls during shutdown. */
-  cut(): void {
-    for (const call of this.#responses.calls) call.abort(serverStops);
+  abortAll(): void {
+    for (const call of this.#responses.calls) call.abort(serverStopping);
   }
 
-  takesWebSocket({ url }: HttpExchange): boolean {
+  acceptsWebSocket({ url }: HttpExchange): boolean {
     return gatewayPath(url) !== undefined;
   }
 
   /** Serves a WebSocket on a gateway path. Each WebSocket message is one JSON message. */
   handleWebSocket(exchange: Http1Exchange): void {
     acceptWebSocket(exchange, this.#clock.jobs.clients, (webSocket) =>
-      this.#talk(exchange, webSocket),
+      this.#serveWebSocket(exchange, webSocket),
     );
   }
 
-  #talk(exchange: HttpExchange, webSocket: WebSocketOutput): void {
+  #serveWebSocket(exchange: HttpExchange, webSocket: WebSocketOutput): void {
     const { headers } = exchange;
     const route = gatewayRoutes.get(gatewayPath(exchange.url) ?? "");
     if (route === undefined) {
@@ -163,7 +163,7 @@ export class JsonGateway {
       output.fail(timeout);
       return undefined;
     }
-    if (timeout !== 0 && timeout < DEADLINE_MS_MIN) {
+    if (timeout !== 0 && timeout < MIN_DEADLINE_MS) {
       call.fail(deadlineExceeded);
       return undefined;
     }
@@ -179,14 +179,14 @@ export class JsonGateway {
     if (!call.isCanceled) {
       this.#responses.calls.add(call);
       // A call's JSON reader and printer hold about as much as an HTTP/2 stream.
-      call.account.keep(STREAM_BYTES);
+      call.account.setLongLived(STREAM_BYTES);
     }
     return { call, incoming };
   }
 }
 
 /** Shorter timeouts fail immediately, because no method could respond in time. */
-const DEADLINE_MS_MIN = 0.01;
+const MIN_DEADLINE_MS = 0.01;
 
 /** Returns the path without query if it belongs to the gateway; /v3beta is its old name. */
 function gatewayPath(url: string): string | undefined {

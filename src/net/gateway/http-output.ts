@@ -14,9 +14,9 @@ export interface GatewayOutput {
   readonly queuedBytes: number;
   whenDrained(belowBytes: number, task: () => void): void;
   /** Sends the response of a unary call. */
-  answer(json: string): void;
+  respond(json: string): void;
   /** Sends a part of a large response. */
-  responsePart(text: string, isLast: boolean): void;
+  responseChunk(text: string, isLast: boolean): void;
   /** Sends an error instead of the response. */
   fail(error: RpcError): void;
   /** Sends one message of a stream, whose JSON may be split into chunks. */
@@ -25,7 +25,7 @@ export interface GatewayOutput {
   failStream(error: RpcError): void;
   end(): void;
   /** Aborts a partially sent response that cannot be completed. */
-  abandon(): void;
+  abort(): void;
 }
 
 /** The envelope around each message of a stream. */
@@ -50,11 +50,11 @@ export class HttpOutput implements GatewayOutput {
     this.#exchange.whenDrained(belowBytes, task);
   }
 
-  answer(json: string): void {
+  respond(json: string): void {
     this.#exchange.respond(200, JSON_HEADERS, json);
   }
 
-  responsePart(text: string, isLast: boolean): void {
+  responseChunk(text: string, isLast: boolean): void {
     this.#begin();
     this.#exchange.write([Buffer.from(text)]);
     if (isLast) this.#exchange.end();
@@ -84,8 +84,8 @@ export class HttpOutput implements GatewayOutput {
     this.#exchange.end();
   }
 
-  abandon(): void {
-    this.#exchange.abandon();
+  abort(): void {
+    this.#exchange.abort();
   }
 
   #begin(): void {

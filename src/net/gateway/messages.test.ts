@@ -36,17 +36,17 @@ class FakeOutput implements GatewayOutput {
     else this.#task = task;
   }
 
-  answer(json: string): void {
-    this.responsePart(json, true);
+  respond(json: string): void {
+    this.responseChunk(json, true);
   }
 
-  responsePart(text: string, isLast: boolean): void {
+  responseChunk(text: string, isLast: boolean): void {
     this.#write(text);
     if (isLast) this.ending = "end";
   }
 
   message(json: readonly Uint8Array[]): void {
-    assert.ok(json.length === 1 || json.every(({ length }) => length < PART_TEXT_MAX));
+    assert.ok(json.length === 1 || json.every(({ length }) => length < MAX_PART_TEXT));
     this.#write(`<${Buffer.concat(json)}>`);
   }
 
@@ -62,7 +62,7 @@ class FakeOutput implements GatewayOutput {
     this.ending = "end";
   }
 
-  abandon(): void {
+  abort(): void {
     this.ending = "broken";
   }
 
@@ -77,15 +77,15 @@ class FakeOutput implements GatewayOutput {
   }
 }
 
-const HELD_BYTES_MAX = 10_000_000;
+const MAX_HELD_BYTES = 10_000_000;
 
 class Bench {
   readonly clock = new SteppedClock();
-  readonly held = new SharedBudget(this.clock, HELD_BYTES_MAX);
+  readonly held = new SharedBudget(this.clock, MAX_HELD_BYTES);
   readonly responses: GatewayResponses = {
     clock: this.clock,
     log: silentLogger,
-    held: this.held,
+    budget: this.held,
     calls: new Set(),
   };
 
@@ -102,7 +102,7 @@ class Bench {
   }
 }
 
-const PART_TEXT_MAX = 200_000;
+const MAX_PART_TEXT = 200_000;
 const kv = { key: Buffer.from("key"), value: new Uint8Array(1000), version: 3 };
 const large = encodeRangeResponse({ kvs: Array.from({ length: 2000 }, () => kv), count: 2000 });
 const largeText = toJson(RangeResponse_DESCRIPTOR, large);
@@ -129,7 +129,7 @@ test("a large response is printed in parts, whether it is in memory or produced 
   for (const output of [held, pieces, made]) {
     await until(() => output.ending !== undefined);
     assert.equal(output.text, largeText);
-    assert.ok(output.parts.every(({ length }) => length < PART_TEXT_MAX));
+    assert.ok(output.parts.every(({ length }) => length < MAX_PART_TEXT));
   }
   assert.equal(source.closedCount, 1);
   assert.equal(bench.held.usedBytes, 0);
@@ -207,7 +207,7 @@ test("a stream whose client does not read is ended when others need the memory",
   const call = bench.call(output, false);
   const message = encodeRangeResponse({ kvs: [{ value: new Uint8Array(200_000) }] });
   reserveAndSend(call, large, false);
-  while (bench.held.usedBytes <= HELD_BYTES_MAX) reserveAndSend(call, message, false);
+  while (bench.held.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
   const other = new FakeOutput();
   reserveAndSend(bench.call(other), large);
   await until(() => output.ending !== undefined && other.ending !== undefined);

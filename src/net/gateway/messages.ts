@@ -4,7 +4,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import type { Account, SharedBudget } from "../../io/shared-budget.ts";
+import type { MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
 import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
@@ -13,11 +13,11 @@ import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
 /** The largest message converted in one step, which takes 5 ms if its fields are small. */
-export const WHOLE_BYTES_MAX: number = 256 * 1024;
+export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 
 export class GatewayMessages {
   readonly #responses: GatewayResponses;
-  readonly #account: Account;
+  readonly #account: MemoryAccount;
   readonly #output: GatewayOutput;
   readonly #descriptor: MessageDescriptor;
   /** Queued messages, and tasks to run when the messages before them were sent. */
@@ -25,16 +25,16 @@ export class GatewayMessages {
   #waitingBytes = 0;
   #large: LargeMessage | null = null;
 
-  constructor(parts: {
+  constructor(options: {
     responses: GatewayResponses;
-    account: Account;
+    account: MemoryAccount;
     output: GatewayOutput;
     response: MessageDescriptor;
   }) {
-    this.#responses = parts.responses;
-    this.#account = parts.account;
-    this.#output = parts.output;
-    this.#descriptor = parts.response;
+    this.#responses = options.responses;
+    this.#account = options.account;
+    this.#output = options.output;
+    this.#descriptor = options.response;
   }
 
   get queuedBytes(): number {
@@ -49,14 +49,14 @@ export class GatewayMessages {
   }
 
   /** Runs `task` after all previously queued messages have been sent. */
-  afterwards(task: () => void): void {
+  afterPending(task: () => void): void {
     this.#waiting.push(task);
     if (this.#large === null) this.#next();
   }
 
   /** Called when the client disconnects. */
   close(): void {
-    for (const one of this.#waiting) if (typeof one !== "function") this.#forget(one);
+    for (const item of this.#waiting) if (typeof item !== "function") this.#release(item);
     this.#waiting.length = 0;
     this.#large?.close();
   }
@@ -65,9 +65,9 @@ export class GatewayMessages {
     while (this.#large === null && this.#waiting.length > 0) {
       const next = this.#waiting.shift()!;
       if (typeof next === "function") next();
-      else if (next.length > WHOLE_BYTES_MAX) this.#printLarge(next);
+      else if (next.length > MAX_UNCHUNKED_BYTES) this.#printLarge(next);
       else {
-        this.#forget(next);
+        this.#release(next);
         const json = toJson(this.#descriptor, next, 0, next.length, "compact");
         this.#output.message([Buffer.from(json)]);
       }
@@ -75,11 +75,11 @@ export class GatewayMessages {
   }
 
   #printLarge(message: Uint8Array): void {
-    const pieces: Buffer[] = [];
+    const chunks: Buffer[] = [];
     let textBytes = 0;
-    const source = new HeldResponse([message], () => {
+    const source = new BufferedResponse([message], () => {
       this.#account.charge(-textBytes);
-      this.#forget(message);
+      this.#release(message);
       this.#large = null;
       this.#next();
     });
@@ -89,16 +89,16 @@ export class GatewayMessages {
       printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
       source,
       write: (text, isLast) => {
-        const piece = Buffer.from(text);
-        this.#account.charge(piece.length);
-        textBytes += piece.length;
-        pieces.push(piece);
-        if (isLast) this.#output.message(pieces);
+        const bytes = Buffer.from(text);
+        this.#account.charge(bytes.length);
+        textBytes += bytes.length;
+        chunks.push(bytes);
+        if (isLast) this.#output.message(chunks);
       },
     });
   }
 
-  #forget({ length }: Uint8Array): void {
+  #release({ length }: Uint8Array): void {
     this.#account.charge(-length);
     this.#waitingBytes -= length;
   }
@@ -111,9 +111,9 @@ export class GatewayMessages {
 //      ▲──────────────── when drained ───────────────────┘
 
 /** Input chunk size. Converting one chunk takes about 1 ms. */
-const PART_BYTES: number = 64 * 1024;
+const CHUNK_BYTES: number = 64 * 1024;
 /** Backpressure: conversion pauses while more output than this is queued for the client. */
-const QUEUED_BYTES_MAX: number = 512 * 1024;
+const MAX_QUEUED_BYTES: number = 512 * 1024;
 
 interface CallInProgress {
   abort(error: RpcError): void;
@@ -123,64 +123,64 @@ export interface GatewayResponses {
   readonly clock: Clock;
   readonly log: Logger;
   /** The budget for memory held on behalf of clients. */
-  readonly held: SharedBudget;
+  readonly budget: SharedBudget;
   readonly calls: Set<CallInProgress>;
 }
 
 /** Receives a chunk of a message's JSON. */
-type PartWriter = (text: string, isLast: boolean) => void;
+type ChunkWriter = (text: string, isLast: boolean) => void;
 
 export class LargeMessage implements ResponseStream {
   readonly #responses: GatewayResponses;
   readonly #output: GatewayOutput;
   readonly #printer: JsonMessagePrinter;
   readonly #source: ResponseSource;
-  readonly #write: PartWriter;
+  readonly #write: ChunkWriter;
   #printedMs: number;
-  #isOver = false;
+  #isClosed = false;
 
-  constructor(parts: {
+  constructor(options: {
     responses: GatewayResponses;
     output: GatewayOutput;
     printer: JsonMessagePrinter;
     source: ResponseSource;
-    write: PartWriter;
+    write: ChunkWriter;
   }) {
-    this.#responses = parts.responses;
-    this.#output = parts.output;
-    this.#printer = parts.printer;
-    this.#source = parts.source;
-    this.#write = parts.write;
+    this.#responses = options.responses;
+    this.#output = options.output;
+    this.#printer = options.printer;
+    this.#source = options.source;
+    this.#write = options.write;
     this.#printedMs = this.#responses.clock.monotonicMs();
-    this.#takeTurn();
-    this.#watch();
+    this.#schedule();
+    this.#watchForStall();
   }
 
   /** Aborts the response because its source failed or the client stopped reading. */
   abort(): void {
-    if (this.#isOver) return;
+    if (this.#isClosed) return;
     this.close();
-    this.#output.abandon();
+    this.#output.abort();
   }
 
   /** Called when the client disconnects or the message is complete. */
   close(): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isClosed) return;
+    this.#isClosed = true;
     this.#source.close();
   }
 
   readonly #print = (): void => {
-    if (this.#isOver) return;
+    if (this.#isClosed) return;
     this.#printedMs = this.#responses.clock.monotonicMs();
-    const part = this.#source.next(PART_BYTES);
+    const chunk = this.#source.next(CHUNK_BYTES);
     // The source failed, and the response was abandoned.
-    if (this.#isOver) return;
-    if (part.length === 0 && this.#source.whenReady !== undefined) {
-      this.#source.whenReady(this.#takeTurn);
+    if (this.#isClosed) return;
+    if (chunk.length === 0 && this.#source.whenReady !== undefined) {
+      this.#source.whenReady(this.#schedule);
       return;
     }
-    const text = this.#textOf(part);
+    const text = this.#textOf(chunk);
     if (text === undefined) {
       this.abort();
       return;
@@ -188,15 +188,15 @@ export class LargeMessage implements ResponseStream {
     const isLast = this.#printer.isDone;
     if (text !== "" || isLast) this.#write(text, isLast);
     if (isLast) this.close();
-    else this.#output.whenDrained(QUEUED_BYTES_MAX, this.#takeTurn);
+    else this.#output.whenDrained(MAX_QUEUED_BYTES, this.#schedule);
   };
 
   /**
    * Returns undefined on failure, such as a 400 MB value that exceeds the maximum string length.
    */
-  #textOf(part: Uint8Array): string | undefined {
+  #textOf(chunk: Uint8Array): string | undefined {
     try {
-      return this.#printer.push(part);
+      return this.#printer.push(chunk);
     } catch (error) {
       const { message, stack } = error as Error;
       const fields = { error: message, stacktrace: stack };
@@ -205,42 +205,42 @@ export class LargeMessage implements ResponseStream {
     }
   }
 
-  readonly #takeTurn = (): void => this.#responses.clock.jobs.clients.take(this.#print);
+  readonly #schedule = (): void => this.#responses.clock.jobs.clients.enqueue(this.#print);
 
   /**
    * Aborts the response if the client stops reading, because it pins a revision against compaction.
    */
-  #watch(): void {
+  #watchForStall(): void {
     const { clock } = this.#responses;
     clock.after(LARGE_RESPONSE_STALL_MS, () => {
-      if (this.#isOver) return;
+      if (this.#isClosed) return;
       if (clock.monotonicMs() - this.#printedMs >= LARGE_RESPONSE_STALL_MS) this.abort();
-      else this.#watch();
+      else this.#watchForStall();
     });
   }
 }
 
 /** A `ResponseSource` for a response that is already fully in memory. */
-export class HeldResponse implements ResponseSource {
-  readonly #pieces: readonly Uint8Array[];
+export class BufferedResponse implements ResponseSource {
+  readonly #chunks: readonly Uint8Array[];
   readonly #onClose: () => void;
   #index = 0;
   #at = 0;
 
-  constructor(pieces: readonly Uint8Array[], onClose: () => void) {
-    this.#pieces = pieces;
+  constructor(chunks: readonly Uint8Array[], onClose: () => void) {
+    this.#chunks = chunks;
     this.#onClose = onClose;
   }
 
   next(maxBytes: number): Uint8Array {
-    const piece = this.#pieces[this.#index]!;
-    const part = piece.subarray(this.#at, this.#at + maxBytes);
-    this.#at += part.length;
-    if (this.#at === piece.length) {
+    const bytes = this.#chunks[this.#index]!;
+    const chunk = bytes.subarray(this.#at, this.#at + maxBytes);
+    this.#at += chunk.length;
+    if (this.#at === bytes.length) {
       this.#index++;
       this.#at = 0;
     }
-    return part;
+    return chunk;
   }
 
   close(): void {

@@ -7,23 +7,23 @@ import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
 import type { WebSocket, WebSocketServer } from "ws";
 import type { JobQueue } from "../../io/job-queue.ts";
-import type { Account } from "../../io/shared-budget.ts";
+import type { MemoryAccount } from "../../io/shared-budget.ts";
 import { type Peer, stallMeter } from "../../io/stall-meter.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
-import { DrainWatch } from "../http1/exchange.ts";
+import { DrainWatcher } from "../http1/exchange.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
 import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./http-output.ts";
 
 /** Limits one JSON message to four times the largest request, as for HTTP bodies. */
-const MESSAGE_BYTES_MAX: number = 8 * 1024 * 1024;
+const MAX_MESSAGE_BYTES: number = 8 * 1024 * 1024;
 /** Limits a message's fragments, because each has a fixed memory overhead. */
-const FRAGMENTS_MAX = 4096;
+const MAX_FRAGMENTS = 4096;
 /** Limits a frame's socket reads, for the same reason. 2 MiB take about 1,500 typical packets. */
-const PACKETS_MAX = 4096;
+const MAX_PACKETS = 4096;
 
 /** Bytes parsed per step, because one message may contain millions of JSON values. */
-const PART_BYTES = 16 * 1024;
+const CHUNK_BYTES = 16 * 1024;
 
 const CLOSE_NORMAL = 1000;
 const LINE_END: Uint8Array = Uint8Array.of(10);
@@ -45,9 +45,9 @@ async function load(): Promise<WebSocketServer> {
     perMessageDeflate: false,
     // Yield between messages, because one socket read may contain 10,000 of them.
     allowSynchronousEvents: false,
-    maxPayload: MESSAGE_BYTES_MAX,
-    maxFragments: FRAGMENTS_MAX,
-    maxBufferedChunks: PACKETS_MAX,
+    maxPayload: MAX_MESSAGE_BYTES,
+    maxFragments: MAX_FRAGMENTS,
+    maxBufferedChunks: MAX_PACKETS,
     handleProtocols: (protocols) => (protocols.has("Bearer") ? "Bearer" : false),
   });
 }
@@ -58,9 +58,9 @@ export function acceptWebSocket(
   queue: JobQueue,
   accepted: (webSocket: WebSocketOutput) => void,
 ): void {
-  const { socket, head } = exchange.takeSocket();
+  const { socket, head } = exchange.hijack();
   loaded ??= load();
-  const answer = (server: WebSocketServer): void => {
+  const upgrade = (server: WebSocketServer): void => {
     // The package reads only the method and the headers.
     const { method, headers } = exchange;
     const request = { method, headers } as unknown as IncomingMessage;
@@ -77,9 +77,9 @@ export function acceptWebSocket(
   const fail = (): void => void socket.destroy();
   loaded
     .then((server) => {
-      queue.take(() => {
+      queue.enqueue(() => {
         try {
-          answer(server);
+          upgrade(server);
         } catch {
           fail();
         }
@@ -98,15 +98,15 @@ export function bearerOf(protocol: string | undefined): string | undefined {
 export class WebSocketOutput implements GatewayOutput {
   readonly #webSocket: WebSocket;
   readonly #socket: Duplex;
-  readonly #drain: DrainWatch;
-  #account: Account | null = null;
+  readonly #drain: DrainWatcher;
+  #account: MemoryAccount | null = null;
   /** Output bytes currently charged to the account. */
   #chargedBytes = 0;
 
   constructor(webSocket: WebSocket, socket: Duplex) {
     this.#webSocket = webSocket;
     this.#socket = socket;
-    this.#drain = new DrainWatch({
+    this.#drain = new DrainWatcher({
       get writableLength() {
         return webSocket.bufferedAmount;
       },
@@ -119,7 +119,7 @@ export class WebSocketOutput implements GatewayOutput {
    * Starts passing messages to `sink`, in time slices of `queue`. Unparsed input and unsent output
    * are charged to `account`.
    */
-  listen(sink: WebSocketSink, account: Account, queue: JobQueue, peer: Peer): void {
+  listen(sink: WebSocketSink, account: MemoryAccount, queue: JobQueue, peer: Peer): void {
     this.#account = account;
     const webSocket = this.#webSocket;
     let receivedBytes = 0;
@@ -130,9 +130,9 @@ export class WebSocketOutput implements GatewayOutput {
     const texts: Uint8Array[] = [];
     const step = (): boolean => {
       const text = texts[0]!;
-      if (text.length > PART_BYTES) texts[0] = text.subarray(PART_BYTES);
+      if (text.length > CHUNK_BYTES) texts[0] = text.subarray(CHUNK_BYTES);
       else texts.shift();
-      sink.onText(text.subarray(0, PART_BYTES));
+      sink.onText(text.subarray(0, CHUNK_BYTES));
       return texts.length === 0;
     };
     const done = (): void => {
@@ -144,8 +144,8 @@ export class WebSocketOutput implements GatewayOutput {
       texts.push(data, LINE_END);
       if (texts.length > 2) return;
       webSocket.pause();
-      const purpose = { what: "WebSocket", peer };
-      stallMeter.run(() => queue.run({ step }, purpose, done));
+      const label = { operation: "WebSocket", peer };
+      stallMeter.run(() => queue.run({ step }, label, done));
     });
     webSocket.on("error", () => sink.onClose());
     webSocket.on("close", () => sink.onClose());
@@ -159,28 +159,28 @@ export class WebSocketOutput implements GatewayOutput {
     this.#drain.whenDrained(belowBytes, task);
   }
 
-  answer(json: string): void {
-    this.responsePart(json, true);
+  respond(json: string): void {
+    this.responseChunk(json, true);
   }
 
-  responsePart(text: string, isLast: boolean): void {
+  responseChunk(text: string, isLast: boolean): void {
     this.#send(text, isLast);
     if (isLast) this.end();
   }
 
   fail(error: RpcError): void {
-    this.answer(errorJson(error, "spaced"));
+    this.respond(errorJson(error, "spaced"));
   }
 
   message(json: readonly Uint8Array[]): void {
-    const pieces = [MESSAGE_BEGIN, ...json, MESSAGE_END.subarray(0, 1)];
+    const chunks = [MESSAGE_BEGIN, ...json, MESSAGE_END.subarray(0, 1)];
     // A large message is sent in fragments, because joining it would take long.
-    const frames = json.length === 1 ? [Buffer.concat(pieces)] : pieces;
+    const frames = json.length === 1 ? [Buffer.concat(chunks)] : chunks;
     for (const [at, frame] of frames.entries()) this.#send(frame, at === frames.length - 1);
   }
 
   failStream(error: RpcError): void {
-    this.answer(`{"error":${errorJson(error, "compact")}}`);
+    this.respond(`{"error":${errorJson(error, "compact")}}`);
   }
 
   end(): void {
@@ -189,17 +189,17 @@ export class WebSocketOutput implements GatewayOutput {
     this.#socket.end();
   }
 
-  abandon(): void {
+  abort(): void {
     this.#webSocket.terminate();
   }
 
   /** Sends a fragment of a message. */
   #send(text: string | Uint8Array, isLast: boolean): void {
-    this.#webSocket.send(text, { fin: isLast, binary: false }, this.#settle);
-    this.#settle();
+    this.#webSocket.send(text, { fin: isLast, binary: false }, this.#updateCharge);
+    this.#updateCharge();
   }
 
-  readonly #settle = (): void => {
+  readonly #updateCharge = (): void => {
     const { queuedBytes } = this;
     this.#account?.charge(queuedBytes - this.#chargedBytes);
     this.#chargedBytes = queuedBytes;

@@ -31,7 +31,7 @@ import {
   percentEncode,
   requestStalled,
   tooLargeToSend,
-  unreadableRequest,
+  unmarshalError,
 } from "./text.ts";
 
 export interface Route {
@@ -43,7 +43,7 @@ export interface Route {
 /** State shared by all calls of a server. */
 export interface GrpcCallContext {
   readonly metrics: GrpcMetrics;
-  readonly messageBytesMax: number;
+  readonly maxMessageBytes: number;
 }
 
 const GRPC_HEAD: HeaderFields = [
@@ -127,7 +127,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
 
   reserve(sizeBytes: number): number {
     const sender = this.#stream.sender;
-    if (this.#isDone) return sender.reserveNothing(sizeBytes);
+    if (this.#isDone) return sender.reserveScratch(sizeBytes);
     const at = sender.reserve(this.#stream, sizeBytes + MESSAGE_PREFIX_BYTES);
     const bytes = sender.buffer;
     bytes[at] = 0;
@@ -139,15 +139,15 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     if (this.#isDone) return;
     this.#isDone = true;
     this.#stream.sender.commit(this.#stream, grpcOk);
-    this.#answered(this.#reservedBytes);
+    this.#countResponse(this.#reservedBytes);
   }
 
-  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    const message = [prefixOf(sizeBytes), ...pieces];
+    const message = [prefixOf(sizeBytes), ...chunks];
     this.#stream.sender.sendChunks(this.#stream, message, grpcOk);
-    this.#answered(sizeBytes);
+    this.#countResponse(sizeBytes);
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
@@ -164,19 +164,19 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#isDone = true;
     const prefix = prefixOf(sizeBytes);
     this.#stream.sender.sendFrom(this.#stream, prefix, sizeBytes, source, grpcOk);
-    this.#answered(sizeBytes);
+    this.#countResponse(sizeBytes);
     return { abort: abandon };
   }
 
   /** Records the metrics for a successful unary response. */
-  #answered(sizeBytes: number): void {
+  #countResponse(sizeBytes: number): void {
     this.#countMessage(sizeBytes);
     this.#countCall(Code.OK);
   }
 
-  sendMessageChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendMessageChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
-    const message = [prefixOf(sizeBytes), ...pieces];
+    const message = [prefixOf(sizeBytes), ...chunks];
     this.#stream.sender.sendChunks(this.#stream, message, null);
     this.#countMessage(sizeBytes);
   }
@@ -221,12 +221,12 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     if (this.#reader === null) {
       const length = end - start - MESSAGE_PREFIX_BYTES;
       const isWhole = length >= 0 && bytes[start] === 0 && readUint32(bytes, start + 1) === length;
-      if (isWhole && length <= this.#context.messageBytesMax) {
+      if (isWhole && length <= this.#context.maxMessageBytes) {
         this.#deliver(bytes, start + MESSAGE_PREFIX_BYTES, end);
         if (this.#route.method.kind === "bidi-stream") this.#stream.topUpWindow();
         return;
       }
-      this.#reader = new MessageReader(this.#stream, this, this.#context.messageBytesMax);
+      this.#reader = new MessageReader(this.#stream, this, this.#context.maxMessageBytes);
     }
     this.#inflatedBytes = 0;
     this.#reader.push(bytes, start, end);
@@ -234,19 +234,19 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
 
   onEnd(): void {
     if (this.#isDone) return;
-    if (this.#reader?.isInside) {
-      this.#giveUp(new RpcError(Code.Internal, "unexpected EOF"));
+    if (this.#reader?.isMidMessage) {
+      this.#cancel(new RpcError(Code.Internal, "unexpected EOF"));
       return;
     }
     const method = this.#route.method;
     if (method.kind === "bidi-stream") (this.#handler as StreamHandler).onEnd();
-    else if (!this.#hasRequest) this.#giveUp(new RpcError(Code.Unknown, "EOF"));
+    else if (!this.#hasRequest) this.#cancel(new RpcError(Code.Unknown, "EOF"));
   }
 
   onDeadline(): void {
     // The response is complete but still blocked by the client's flow-control window.
     if (this.#isDone) this.#stream.reset(ErrorCode.Cancel);
-    else this.#giveUp(deadlineExceeded);
+    else this.#cancel(deadlineExceeded);
   }
 
   onClosed(): void {
@@ -258,7 +258,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   onReadError(error: RpcError): void {
-    if (!this.#isDone) this.#giveUp(error);
+    if (!this.#isDone) this.#cancel(error);
   }
 
   onMessage(isCompressed: boolean, bytes: Uint8Array, start: number, end: number): void {
@@ -268,12 +268,12 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       return;
     }
     if (!this.#isGzip) {
-      this.#giveUp(compressedWithoutEncoding);
+      this.#cancel(compressedWithoutEncoding);
       return;
     }
     // The limit applies to all messages of a frame together, because a 16 KiB frame can hold eight
     // compressed messages of 2 MiB each.
-    const max = this.#context.messageBytesMax;
+    const max = this.#context.maxMessageBytes;
     const maxOutputLength = Math.max(1, max - this.#inflatedBytes);
     let message: Uint8Array;
     try {
@@ -282,11 +282,11 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     } catch (error) {
       const { code, message: reason } = error as Error & { code?: string };
       if (code === "ERR_BUFFER_TOO_LARGE") {
-        this.#giveUp(decompressedTooLarge(max));
+        this.#cancel(decompressedTooLarge(max));
         return;
       }
       const text = `grpc: failed to decompress the message: ${reason}`;
-      this.#giveUp(new RpcError(Code.Internal, text));
+      this.#cancel(new RpcError(Code.Internal, text));
       return;
     }
     this.#deliver(message, 0, message.length);
@@ -308,12 +308,12 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       else (this.#handler as StreamHandler).onMessage(bytes, start, end);
     } catch (error) {
       if (!(error instanceof ProtoError)) throw error;
-      this.#giveUp(unreadableRequest(error));
+      this.#cancel(unmarshalError(error));
     }
   }
 
   /** Fails the call from the transport side. The handler sees a cancellation. */
-  #giveUp(error: RpcError): void {
+  #cancel(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
     this.#abort(error);
@@ -367,41 +367,41 @@ interface MessageSink {
   onReadError(error: RpcError): void;
 }
 
-const nothing = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 /** The buffer grows to this multiple of the bytes received, to keep recopying cheap. */
 const GROWTH = 4;
-const BUFFER_BYTES_MIN = 1024;
+const MIN_BUFFER_BYTES = 1024;
 
 class MessageReader implements PartialMessage {
   wantedBytes = 0;
   receivedBytes = 0;
   readonly #stream: Http2Stream;
   readonly #sink: MessageSink;
-  readonly #messageBytesMax: number;
+  readonly #maxMessageBytes: number;
   readonly #prefix = new Uint8Array(MESSAGE_PREFIX_BYTES);
   #prefixBytes = 0;
-  #body: Uint8Array = nothing;
+  #body: Uint8Array = EMPTY;
   #isAdmitted = false;
-  #isOver = false;
+  #isClosed = false;
 
-  constructor(stream: Http2Stream, sink: MessageSink, messageBytesMax: number) {
+  constructor(stream: Http2Stream, sink: MessageSink, maxMessageBytes: number) {
     this.#stream = stream;
     this.#sink = sink;
-    this.#messageBytesMax = messageBytesMax;
+    this.#maxMessageBytes = maxMessageBytes;
   }
 
   /** True while a message is partially received. */
-  get isInside(): boolean {
+  get isMidMessage(): boolean {
     return this.#prefixBytes > 0;
   }
 
   push(bytes: Uint8Array, start: number, end: number): void {
     let at = start;
-    while (at < end && !this.#isOver) {
+    while (at < end && !this.#isClosed) {
       if (this.#prefixBytes < MESSAGE_PREFIX_BYTES) at = this.#readPrefix(bytes, at, end);
       else at = this.#readBody(bytes, at, end);
     }
-    if (this.#isOver) return;
+    if (this.#isClosed) return;
     const missingBytes = this.wantedBytes - this.receivedBytes;
     // Between messages, restore the full window. Within a message, grant only what it needs.
     if (this.#prefixBytes < MESSAGE_PREFIX_BYTES) this.#stream.topUpWindow();
@@ -410,9 +410,9 @@ class MessageReader implements PartialMessage {
 
   /** Releases the buffer when the stream closes. */
   drop(): void {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.#stream.owner.requestMemory.end(this);
-    this.#hold(nothing);
+    this.#hold(EMPTY);
   }
 
   onAdmitted(): void {
@@ -436,8 +436,8 @@ class MessageReader implements PartialMessage {
       return this.#fail(new RpcError(Code.Internal, text), end);
     }
     const length = readUint32(this.#prefix, 1);
-    if (length > this.#messageBytesMax) {
-      return this.#fail(messageTooLarge(length, this.#messageBytesMax), end);
+    if (length > this.#maxMessageBytes) {
+      return this.#fail(messageTooLarge(length, this.#maxMessageBytes), end);
     }
     if (at + length > end) {
       this.wantedBytes = length;
@@ -456,8 +456,8 @@ class MessageReader implements PartialMessage {
     const count = Math.min(end - start, this.wantedBytes - this.receivedBytes);
     const receivedBytes = this.receivedBytes + count;
     if (receivedBytes > this.#body.length) {
-      const roomBytes = Math.max(receivedBytes * GROWTH, BUFFER_BYTES_MIN);
-      const body = Buffer.allocUnsafeSlow(Math.min(roomBytes, this.wantedBytes));
+      const capacityBytes = Math.max(receivedBytes * GROWTH, MIN_BUFFER_BYTES);
+      const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.wantedBytes));
       body.set(this.#body.subarray(0, this.receivedBytes));
       this.#hold(body);
     }
@@ -466,7 +466,7 @@ class MessageReader implements PartialMessage {
     if (receivedBytes === this.wantedBytes) {
       const body = this.#body;
       this.#stream.owner.requestMemory.end(this);
-      this.#hold(nothing);
+      this.#hold(EMPTY);
       this.#prefixBytes = 0;
       this.#sink.onMessage(this.#prefix[0] === 1, body, 0, body.length);
     }
@@ -479,7 +479,7 @@ class MessageReader implements PartialMessage {
   }
 
   #fail(error: RpcError, end: number): number {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.#sink.onReadError(error);
     return end;
   }

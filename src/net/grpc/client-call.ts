@@ -27,14 +27,14 @@ export interface CallOptions {
   /** The call is registered in this set while it is open, so that its owner can abort it. */
   readonly openCalls?: Set<OpenCall> | undefined;
   /** See `OpenCall`. */
-  readonly isMovable?: boolean | undefined;
+  readonly isRetryable?: boolean | undefined;
 }
 
 export interface OpenCall {
   /** True if the call is safe to retry on another member, whatever its outcome on this one. */
-  readonly isMovable: boolean;
+  readonly isRetryable: boolean;
   /** Aborts the call with this error. */
-  abandon(error: RpcError): void;
+  abort(error: RpcError): void;
 }
 
 /** A call with any number of messages in both directions. */
@@ -48,7 +48,7 @@ export interface ClientStream {
 }
 
 /** Backpressure: the stream is paused while this many messages are unread. */
-const QUEUED_MESSAGES_MAX = 64;
+const MAX_QUEUED_MESSAGES = 64;
 
 /** The server enforces the deadline too, and may reset the stream up to this many ms early. */
 const DEADLINE_MARGIN_MS = 20;
@@ -93,68 +93,68 @@ function statusOf({ grpcStatus, grpcMessage = "" }: ResponseHead): RpcError | un
 }
 
 /** grpc-timeout has at most eight digits. A longer timeout is treated as unlimited. */
-const TIMEOUT_MS_MAX = 99_999_999;
+const MAX_TIMEOUT_MS = 99_999_999;
 
 export function timeoutHeader(timeoutMs: number): string | undefined {
-  if (timeoutMs > TIMEOUT_MS_MAX) return undefined;
+  if (timeoutMs > MAX_TIMEOUT_MS) return undefined;
   if (timeoutMs < 1000) return `${Math.max(1, Math.ceil(timeoutMs * 1000))}u`;
   return `${Math.ceil(timeoutMs)}m`;
 }
 
 export interface CallLimits {
   /** Default: 2 MiB. Servers reject more than 1.5 MiB by default. */
-  readonly sendBytesMax?: number | undefined;
+  readonly maxSendBytes?: number | undefined;
   /** Default: 2 GiB - 1. */
-  readonly receiveBytesMax?: number | undefined;
+  readonly maxReceiveBytes?: number | undefined;
 }
 
-const SEND_BYTES_MAX = 2 << 20;
-const RECEIVE_BYTES_MAX = 2 ** 31 - 1;
+const MAX_SEND_BYTES = 2 << 20;
+const MAX_RECEIVE_BYTES = 2 ** 31 - 1;
 
 /** Splits the received bytes into messages. */
 class Deframer {
-  readonly #receiveBytesMax: number;
-  #parts: Uint8Array[] = [];
+  readonly #maxReceiveBytes: number;
+  #chunks: Uint8Array[] = [];
   #bytes = 0;
   #wanted = MESSAGE_PREFIX_BYTES;
   #inHeader = true;
 
-  constructor({ receiveBytesMax = RECEIVE_BYTES_MAX }: CallLimits) {
-    this.#receiveBytesMax = receiveBytesMax;
+  constructor({ maxReceiveBytes = MAX_RECEIVE_BYTES }: CallLimits) {
+    this.#maxReceiveBytes = maxReceiveBytes;
   }
 
   /** @throws RpcError */
   push(chunk: Uint8Array, emit: (message: Uint8Array) => void): void {
-    this.#parts.push(chunk);
+    this.#chunks.push(chunk);
     this.#bytes += chunk.length;
     while (this.#bytes >= this.#wanted) {
-      const all = this.#parts.length === 1 ? this.#parts[0]! : Buffer.concat(this.#parts);
+      const all = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
       // Avoid subarray(), because decoded fields are views and views of a Buffer are slower to
       // create.
-      const piece = new Uint8Array(all.buffer, all.byteOffset, this.#wanted);
-      this.#parts = all.length > this.#wanted ? [all.subarray(this.#wanted)] : [];
+      const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wanted);
+      this.#chunks = all.length > this.#wanted ? [all.subarray(this.#wanted)] : [];
       this.#bytes = all.length - this.#wanted;
-      if (this.#inHeader) this.#header(piece);
+      if (this.#inHeader) this.#header(bytes);
       else {
         this.#inHeader = true;
         this.#wanted = MESSAGE_PREFIX_BYTES;
-        emit(piece);
+        emit(bytes);
       }
     }
   }
 
-  #header(piece: Uint8Array): void {
-    if (piece[0] !== 0) {
+  #header(bytes: Uint8Array): void {
+    if (bytes[0] !== 0) {
       throw new RpcError(
         Code.Internal,
         "grpc: compressed flag set with identity or empty encoding",
       );
     }
-    const length = readUint32(piece, 1);
-    if (length > this.#receiveBytesMax) {
+    const length = readUint32(bytes, 1);
+    if (length > this.#maxReceiveBytes) {
       throw new RpcError(
         Code.ResourceExhausted,
-        `grpc: received message larger than max (${length} vs. ${this.#receiveBytesMax})`,
+        `grpc: received message larger than max (${length} vs. ${this.#maxReceiveBytes})`,
       );
     }
     this.#inHeader = false;
@@ -166,7 +166,7 @@ class Deframer {
 type LostReason = () => string;
 
 export class Http2Call implements ClientStream, ResponseSink, OpenCall {
-  readonly isMovable: boolean;
+  readonly isRetryable: boolean;
   readonly #session: ClientSession;
   readonly #stream: RequestStream;
   readonly #limits: CallLimits;
@@ -176,7 +176,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   readonly #deframer: Deframer;
   readonly #queue: Uint8Array[] = [];
   #status: RpcError | undefined;
-  #answered = false;
+  #hasResponse = false;
   #settled = false;
   #failure: RpcError | Unprocessed | undefined;
   /** Called with the next message, or only at the end of a unary call. */
@@ -184,7 +184,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   #isUnary = false;
   #timer: NodeJS.Timeout | undefined;
   #deadlineMs = Number.POSITIVE_INFINITY;
-  readonly #onAbort = (): void => this.abandon(CONTEXT_CANCELED);
+  readonly #onAbort = (): void => this.abort(CONTEXT_CANCELED);
   readonly #onMessage = (message: Uint8Array): void => {
     this.#queue.push(message);
   };
@@ -202,12 +202,12 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     this.#deframer = new Deframer(limits);
     this.#stream = session.open(head, this);
     const { timeoutMs = Number.POSITIVE_INFINITY } = options;
-    if (timeoutMs <= TIMEOUT_MS_MAX) {
-      const late = (): void => this.abandon(CONTEXT_DEADLINE_EXCEEDED);
+    if (timeoutMs <= MAX_TIMEOUT_MS) {
+      const late = (): void => this.abort(CONTEXT_DEADLINE_EXCEEDED);
       this.#timer = setTimeout(late, timeoutMs);
       this.#deadlineMs = monotonicMs() + timeoutMs;
     }
-    this.isMovable = options.isMovable ?? false;
+    this.isRetryable = options.isRetryable ?? false;
     this.#openCalls = options.openCalls;
     this.#openCalls?.add(this);
     this.#signal = options.signal;
@@ -219,7 +219,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (this.#settled) return;
     const error = tooLarge(message, this.#limits);
     if (error === undefined) this.#session.send(this.#stream, message, false);
-    else this.abandon(error);
+    else this.abort(error);
   }
 
   end(): void {
@@ -234,22 +234,22 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       await this.#wait();
     }
     if (this.#failure !== undefined) throw this.#failure;
-    const [answer] = this.#queue;
-    if (answer === undefined) {
+    const [response] = this.#queue;
+    if (response === undefined) {
       throw new RpcError(Code.Internal, "cardinality violation: received no response message");
     }
-    return answer;
+    return response;
   }
 
   cancel(): void {
-    this.abandon(CONTEXT_CANCELED);
+    this.abort(CONTEXT_CANCELED);
   }
 
   async next(): Promise<Uint8Array | undefined> {
     for (;;) {
       const message = this.#queue.shift();
       if (message !== undefined) {
-        if (this.#stream.isPaused && this.#queue.length < QUEUED_MESSAGES_MAX) {
+        if (this.#stream.isPaused && this.#queue.length < MAX_QUEUED_MESSAGES) {
           this.#session.pause(this.#stream, false);
         }
         return message;
@@ -264,11 +264,11 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
 
   onHead(head: ResponseHead): void {
     const status = statusOf(head);
-    if (this.#answered) {
+    if (this.#hasResponse) {
       this.#status ??= status;
       return;
     }
-    this.#answered = true;
+    this.#hasResponse = true;
     // In a trailers-only response, the first header block carries the status.
     this.#status = status;
     if (status !== undefined) return;
@@ -276,10 +276,10 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (http !== 200) {
       const code = codeOfHttpStatus[http] ?? Code.Unknown;
       const text = `unexpected HTTP status code received from server: ${http}`;
-      this.abandon(new RpcError(code, text));
+      this.abort(new RpcError(code, text));
     } else if (head.contentType?.startsWith("application/grpc") !== true) {
       const text = `received unexpected content-type "${head.contentType ?? ""}"`;
-      this.abandon(new RpcError(Code.Unknown, text));
+      this.abort(new RpcError(Code.Unknown, text));
     }
   }
 
@@ -289,14 +289,14 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       this.#deframer.push(bytes, this.#onMessage);
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
-      this.abandon(error);
+      this.abort(error);
       return;
     }
     if (this.#isUnary) {
-      if (this.#queue.length > 1) this.abandon(TOO_MANY_RESPONSES);
+      if (this.#queue.length > 1) this.abort(TOO_MANY_RESPONSES);
       return;
     }
-    if (this.#queue.length >= QUEUED_MESSAGES_MAX) this.#session.pause(this.#stream, true);
+    if (this.#queue.length >= MAX_QUEUED_MESSAGES) this.#session.pause(this.#stream, true);
     if (this.#queue.length > 0) this.#wake();
   }
 
@@ -310,12 +310,12 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       const text = `error reading from server: ${this.#lost()}`;
       this.#settle(new RpcError(Code.Unavailable, text));
     } else if (reset === ErrorCode.Cancel && isLate) this.#settle(CONTEXT_DEADLINE_EXCEEDED);
-    else if (reset === ErrorCode.RefusedStream && !this.#answered) {
+    else if (reset === ErrorCode.RefusedStream && !this.#hasResponse) {
       this.#settle(new Unprocessed(resetError(reset)));
     } else this.#settle(resetError(reset));
   }
 
-  abandon(error: RpcError): void {
+  abort(error: RpcError): void {
     if (this.#settled) return;
     this.#settle(error);
     this.#session.cancel(this.#stream);
@@ -353,12 +353,12 @@ const TOO_MANY_RESPONSES = new RpcError(
 /** Returns an error if the message exceeds the send limit. */
 export function tooLarge(
   { length }: Uint8Array,
-  { sendBytesMax = SEND_BYTES_MAX }: CallLimits,
+  { maxSendBytes = MAX_SEND_BYTES }: CallLimits,
 ): RpcError | undefined {
-  if (length <= sendBytesMax) return undefined;
+  if (length <= maxSendBytes) return undefined;
   return new RpcError(
     Code.ResourceExhausted,
-    `trying to send message larger than max (${length} vs. ${sendBytesMax})`,
+    `trying to send message larger than max (${length} vs. ${maxSendBytes})`,
   );
 }
 

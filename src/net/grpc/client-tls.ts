@@ -5,9 +5,9 @@ import type { Socket } from "node:net";
 import type { SecureContext } from "node:tls";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
 import { sniOption, tcpOptions } from "../tcp.ts";
-import { expiryFault, hostFault } from "../tls/certificate-checks.ts";
+import { expiryError, hostnameError } from "../tls/certificate-checks.ts";
 import { hasCertificate, makeContext } from "../tls/context.ts";
-import { tlsErrorText, unverified } from "../tls/tls-error-text.ts";
+import { tlsErrorText, verificationError } from "../tls/tls-error-text.ts";
 
 /** A certificate or key as PEM text. */
 export type PemText = string | Uint8Array;
@@ -31,17 +31,17 @@ export interface ClientTls {
 type Target = { readonly host: string; readonly port: number } | { readonly path: string };
 
 /** State carried over from the previous connection, for session resumption. */
-interface Last {
+interface SessionState {
   readonly context: SecureContext;
   session: Buffer | undefined;
   /** When the server's certificate expires; "" if it is not known. */
-  certificateEnd: string;
+  notAfter: string;
 }
 
 /** Dials one server, resuming the previous TLS session unless the credentials have changed. */
 export class TlsDialer {
   readonly #tls: ClientTls;
-  #last: Last | undefined;
+  #last: SessionState | undefined;
 
   constructor(tls: ClientTls) {
     this.#tls = tls;
@@ -56,10 +56,10 @@ export class TlsDialer {
     const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
     const secureContext = contextOf(this.#tls);
     if (this.#last?.context !== secureContext) {
-      this.#last = { context: secureContext, session: undefined, certificateEnd: "" };
+      this.#last = { context: secureContext, session: undefined, notAfter: "" };
     }
     const last = this.#last;
-    const expired = (): string | null => expiryFault(last.certificateEnd, Date.now());
+    const expired = (): string | null => expiryError(last.notAfter, Date.now());
     // OpenSSL would resume the session even though the certificate has expired.
     if (expired() !== null) last.session = undefined;
     const socket = nodeTls().connect({
@@ -72,15 +72,15 @@ export class TlsDialer {
       checkServerIdentity: (_, { raw }) => {
         const certificate = new (nodeCrypto().X509Certificate)(raw);
         const isLocal = servername === undefined && "path" in target;
-        if (isLocal && hostFault(certificate, "localhost") === null) return undefined;
-        const fault = hostFault(certificate, host);
-        return fault === null ? undefined : new Error(unverified(fault));
+        if (isLocal && hostnameError(certificate, "localhost") === null) return undefined;
+        const reason = hostnameError(certificate, host);
+        return reason === null ? undefined : new Error(verificationError(reason));
       },
     });
     // Record the expiry now, because Node discards an expired certificate with the connection.
     socket.prependListener("secure", () => {
       // A resumed session has no certificate of its own.
-      last.certificateEnd = socket.getPeerCertificate()?.valid_to ?? last.certificateEnd;
+      last.notAfter = socket.getPeerCertificate()?.valid_to ?? last.notAfter;
     });
     socket.on("session", (session: Buffer) => {
       last.session = session;
@@ -88,8 +88,8 @@ export class TlsDialer {
     // The session may have caused the error, so the next attempt does not use it.
     socket.on("error", (error: NodeJS.ErrnoException) => {
       last.session = undefined;
-      const fault = error.code === "CERT_HAS_EXPIRED" ? expired() : null;
-      if (fault !== null) error.message = unverified(fault);
+      const reason = error.code === "CERT_HAS_EXPIRED" ? expired() : null;
+      if (reason !== null) error.message = verificationError(reason);
     });
     return socket;
   }
@@ -100,13 +100,13 @@ function socketHost(path: string): string {
   return path.slice(path.lastIndexOf("/") + 1).replace(/:\d*$/, "");
 }
 
-interface Made {
+interface CachedContext {
   readonly texts: readonly (Buffer | undefined)[];
   readonly context: SecureContext;
 }
 
 /** A client's connections share one context, because parsing the system CAs takes 100 ms. */
-const made = new WeakMap<ClientTls, Made>();
+const contextCache = new WeakMap<ClientTls, CachedContext>();
 
 /**
  * Returns a cached context, which is rebuilt when the CA, certificate or key changes.
@@ -114,7 +114,7 @@ const made = new WeakMap<ClientTls, Made>();
  */
 export function contextOf(tls: ClientTls): SecureContext {
   const texts = [tls.ca, tls.cert, tls.key].map(read);
-  const last = made.get(tls);
+  const last = contextCache.get(tls);
   if (last?.texts.every((text, at) => isEqual(text, texts[at])) === true) return last.context;
   const [ca, cert, key] = texts;
   const options = {
@@ -128,7 +128,7 @@ export function contextOf(tls: ClientTls): SecureContext {
     throw new Error("x509: the CA bundle contains no certificates");
   }
   const context = makeContext(options);
-  made.set(tls, { texts, context });
+  contextCache.set(tls, { texts, context });
   return context;
 }
 

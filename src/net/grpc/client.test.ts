@@ -72,8 +72,8 @@ function open(port: number, more: Partial<ChannelOptions> = {}): Channel {
     authority: `127.0.0.1:${port}`,
     keepaliveTimeMs: 0,
     keepaliveTimeoutMs: 1000,
-    sendBytesMax: 1 << 20,
-    receiveBytesMax: 1 << 20,
+    maxSendBytes: 1 << 20,
+    maxReceiveBytes: 1 << 20,
     ...more,
   });
   closers.push(() => channel.close());
@@ -163,8 +163,8 @@ test("responses that are not gRPC get the errors of grpc-go", async () => {
 
 test("messages above the size limits are refused in both directions", async () => {
   const channel = await ready(answer([new Uint8Array(70)]), {
-    sendBytesMax: 100,
-    receiveBytesMax: 20,
+    maxSendBytes: 100,
+    maxReceiveBytes: 20,
   });
   const large = await failure(channel.unary("/x", new Uint8Array(208), {}));
   assert.equal(large.code, Code.ResourceExhausted);

@@ -74,7 +74,7 @@ export interface Connection {
 const KEEPALIVE_TIME_MS = 10_000;
 const KEEPALIVE_TIMEOUT_MS = 6_000;
 /** Servers close connections that ping more often; grpc-go has the same minimum. */
-const KEEPALIVE_TIME_MIN_MS = 10_000;
+const MIN_KEEPALIVE_TIME_MS = 10_000;
 
 /** Bounds a connection attempt, so that an unresponsive host does not block for minutes. */
 const CONNECT_TIMEOUT_MS = 20_000;
@@ -85,7 +85,7 @@ const CONNECT_TIMEOUT_MS = 20_000;
  */
 const RECONNECT_FIRST_MS = 100;
 const RECONNECT_FACTOR = 1.6;
-const RECONNECT_MAX_MS = 1_000;
+const MAX_RECONNECT_MS = 1_000;
 
 /** Go's prefix for errors between the handshake and the server's first frame. */
 const NO_PREFACE = "error reading server preface: ";
@@ -97,13 +97,13 @@ export class Channel implements Connection {
   #state: ChannelState = "idle";
   #session: ClientSession | undefined;
   /** Connections that accept no new calls but still have calls in flight. */
-  readonly #leaving = new Set<ClientSession>();
+  readonly #draining = new Set<ClientSession>();
   /** The connection most recently replaced by `renew`, until it acknowledges a ping. */
   #renewed: ClientSession | undefined;
   #socket: Socket | undefined;
   #lastError = "";
-  #pauseMs = RECONNECT_FIRST_MS;
-  #pause: NodeJS.Timeout | undefined;
+  #backoffMs = RECONNECT_FIRST_MS;
+  #backoffTimer: NodeJS.Timeout | undefined;
   /** Times out the current connection attempt. */
   #deadline: NodeJS.Timeout | undefined;
   #keepalive: NodeJS.Timeout | undefined;
@@ -136,8 +136,8 @@ export class Channel implements Connection {
 
   hold(isWaiting: boolean): void {
     this.#isHeld = isWaiting;
-    if (isWaiting) this.#pause?.ref();
-    else this.#pause?.unref();
+    if (isWaiting) this.#backoffTimer?.ref();
+    else this.#backoffTimer?.unref();
   }
 
   connect(): void {
@@ -161,9 +161,9 @@ export class Channel implements Connection {
     const { metadata, timeoutMs = Number.POSITIVE_INFINITY } = options;
     if (timeoutMs <= 0) throw CONTEXT_DEADLINE_EXCEEDED;
     const head = { path, metadata, timeout: timeoutHeader(timeoutMs) };
-    if (session.headerListBytes(head) > session.headerListBytesMax) {
+    if (session.headerListBytes(head) > session.maxHeaderListBytes) {
       // grpc-go's text, with the code that the server would have returned.
-      const limit = `the maximum size (${session.headerListBytesMax} bytes) set by server`;
+      const limit = `the maximum size (${session.maxHeaderListBytes} bytes) set by server`;
       throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
     }
     this.#scheduleKeepalive();
@@ -189,14 +189,14 @@ export class Channel implements Connection {
 
   close(): void {
     if (this.#state === "closed") return;
-    clearTimeout(this.#pause);
+    clearTimeout(this.#backoffTimer);
     clearTimeout(this.#deadline);
     clearTimeout(this.#keepalive);
     this.#lastError = "the client was closed";
     const session = this.#session;
     this.#session = undefined;
     session?.destroy();
-    for (const one of this.#leaving) one.destroy();
+    for (const draining of this.#draining) draining.destroy();
     this.#change("closed");
   }
 
@@ -231,7 +231,7 @@ export class Channel implements Connection {
         // Calls that the server has accepted may finish; new ones use a new connection.
         onGoaway: () => this.#failed(session, "the server is going away", true),
         onExhausted: () => this.#replace(session),
-        onBroken: (reason) =>
+        onProtocolError: (reason) =>
           this.#failed(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
       },
     );
@@ -245,15 +245,15 @@ export class Channel implements Connection {
   #replace(session: ClientSession): void {
     if (this.#session !== session || this.#state !== "ready") return;
     this.#session = undefined;
-    this.#leaving.add(session);
-    session.leave();
+    this.#draining.add(session);
+    session.drain();
     this.#attempt();
   }
 
   #onReady(session: ClientSession): void {
     if (this.#session !== session) return;
     clearTimeout(this.#deadline);
-    this.#pauseMs = RECONNECT_FIRST_MS;
+    this.#backoffMs = RECONNECT_FIRST_MS;
     this.#lastError = "";
     this.#change("ready");
   }
@@ -274,7 +274,7 @@ export class Channel implements Connection {
       fail("EOF");
       // After a GOAWAY the session is no longer current, but its remaining calls must still fail.
       session.destroy();
-      this.#leaving.delete(session);
+      this.#draining.delete(session);
     });
   }
 
@@ -291,26 +291,26 @@ export class Channel implements Connection {
     this.#lastError = reason;
     this.#session = undefined;
     if (isGraceful && session !== undefined) {
-      this.#leaving.add(session);
-      session.leave();
+      this.#draining.add(session);
+      session.drain();
     } else session?.destroy();
     this.#options.trace?.(`${this.#options.authority}: ${reason}`);
     const wasReady = this.#state === "ready";
     this.#change("failed");
     // Reconnect immediately if the connection was working. Back off only on repeated failures.
-    this.#pause = setTimeout(() => this.#attempt(), wasReady ? 0 : this.#pauseMs);
-    if (!this.#isHeld) this.#pause.unref();
-    this.#pauseMs = Math.min(RECONNECT_MAX_MS, this.#pauseMs * RECONNECT_FACTOR);
+    this.#backoffTimer = setTimeout(() => this.#attempt(), wasReady ? 0 : this.#backoffMs);
+    if (!this.#isHeld) this.#backoffTimer.unref();
+    this.#backoffMs = Math.min(MAX_RECONNECT_MS, this.#backoffMs * RECONNECT_FACTOR);
   }
 
   /** Sends pings while calls are open, so that a dead server is noticed. */
   #scheduleKeepalive(): void {
     const { keepaliveTimeMs = KEEPALIVE_TIME_MS } = this.#options;
     if (this.#keepalive !== undefined || keepaliveTimeMs <= 0) return;
-    const everyMs = Math.max(KEEPALIVE_TIME_MIN_MS, keepaliveTimeMs);
+    const everyMs = Math.max(MIN_KEEPALIVE_TIME_MS, keepaliveTimeMs);
     this.#keepalive = setTimeout(() => {
       this.#keepalive = undefined;
-      for (const session of [this.#session, ...this.#leaving]) {
+      for (const session of [this.#session, ...this.#draining]) {
         if (session?.hasStreams) this.#ping(session);
       }
     }, everyMs);

@@ -25,7 +25,7 @@ const TYPES = {
 export class GrpcMetrics {
   readonly methods: readonly MethodName[];
   /** The index of a method in the arrays below, by its path. */
-  readonly places: ReadonlyMap<string, number>;
+  readonly indexByPath: ReadonlyMap<string, number>;
   readonly started: Float64Array;
   /** Indexed by method × CODE_COUNT + code. */
   readonly handled: Float64Array;
@@ -39,13 +39,13 @@ export class GrpcMetrics {
   /** The histograms of `handlingFamily`, by method. */
   readonly handlingSeconds: readonly Histogram[] | null = null;
 
-  constructor(table: MethodTable, hasTimes = false) {
+  constructor(table: MethodTable, measuresLatency = false) {
     const methods = Array.from(table, ([path, { kind }]): MethodName => {
       const slash = path.lastIndexOf("/");
       return { service: path.slice(1, slash), method: path.slice(slash + 1), type: TYPES[kind] };
     });
-    this.places = new Map([...table.keys()].map((path, at) => [path, at]));
-    if (hasTimes) {
+    this.indexByPath = new Map([...table.keys()].map((path, at) => [path, at]));
+    if (measuresLatency) {
       const labels = ["grpc_method", "grpc_service", "grpc_type"];
       const family = new Family(labels, () => new Histogram(HANDLING_BOUNDS));
       this.handlingFamily = family;
@@ -64,13 +64,13 @@ export class GrpcMetrics {
 /** Records a gateway call in the gRPC metrics, so that dashboards include it. */
 export class CallCount {
   readonly #metrics: GrpcMetrics;
-  readonly #place: number;
+  readonly #index: number;
   readonly #nowMs: () => number;
   #beganMs = -1;
 
   constructor(metrics: GrpcMetrics, path: string, nowMs: () => number) {
     this.#metrics = metrics;
-    this.#place = metrics.places.get(path)!;
+    this.#index = metrics.indexByPath.get(path)!;
     this.#nowMs = nowMs;
   }
 
@@ -78,25 +78,25 @@ export class CallCount {
   begin(): void {
     if (this.#beganMs >= 0) return;
     this.#beganMs = this.#nowMs();
-    this.#metrics.started[this.#place]!++;
+    this.#metrics.started[this.#index]!++;
   }
 
   received(bytes: number): void {
     this.begin();
-    this.#metrics.messagesReceived[this.#place]!++;
+    this.#metrics.messagesReceived[this.#index]!++;
     this.#metrics.receivedBytes.value += bytes;
   }
 
   sent(bytes: number): void {
-    this.#metrics.messagesSent[this.#place]!++;
+    this.#metrics.messagesSent[this.#index]!++;
     this.#metrics.sentBytes.value += bytes;
   }
 
   /** Counts nothing if the request did not reach a method. */
   end(code: Code): void {
     if (this.#beganMs < 0) return;
-    this.#metrics.handled[this.#place * CODE_COUNT + code]!++;
+    this.#metrics.handled[this.#index * CODE_COUNT + code]!++;
     const seconds = (this.#nowMs() - this.#beganMs) / 1000;
-    this.#metrics.handlingSeconds?.[this.#place]?.observe(seconds);
+    this.#metrics.handlingSeconds?.[this.#index]?.observe(seconds);
   }
 }

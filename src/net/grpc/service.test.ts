@@ -6,8 +6,8 @@ import { grpcHeaders, message, RawClient } from "../../../test/support/net/raw-c
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import { CODE_COUNT } from "./metrics.ts";
 
-const MESSAGE_BYTES_MAX = 100_000;
-const target = new TestServer({ limits: { messageBytesMax: MESSAGE_BYTES_MAX } });
+const MAX_MESSAGE_BYTES = 100_000;
+const target = new TestServer({ limits: { maxMessageBytes: MAX_MESSAGE_BYTES } });
 let address = "";
 let session: ClientHttp2Session;
 
@@ -91,7 +91,7 @@ test("a message may arrive in pieces of any size", async () => {
 });
 
 test("large messages pass in both directions", async () => {
-  const body = Buffer.alloc(MESSAGE_BYTES_MAX, 0x62);
+  const body = Buffer.alloc(MAX_MESSAGE_BYTES, 0x62);
   const response = await call({ path: "/test.T/Echo", chunks: [message(body)] });
   assert.equal(response.trailers["grpc-status"], "0");
   assert.ok(response.body.equals(message(body)));
@@ -156,7 +156,7 @@ test("a method other than POST gets status 405", async () => {
 });
 
 test("a message above the limit is refused as soon as its length is known", async () => {
-  const prefix = message(Buffer.alloc(MESSAGE_BYTES_MAX + 1)).subarray(0, 100);
+  const prefix = message(Buffer.alloc(MAX_MESSAGE_BYTES + 1)).subarray(0, 100);
   const response = await call({ path: "/test.T/Echo", chunks: [prefix] });
   const text = "8 grpc: received message larger than max (100001 vs. 100000)";
   assert.equal(status(response), text);
@@ -184,8 +184,8 @@ test("gzip is the only supported compression of requests", async () => {
 });
 
 test("a gzip bomb is stopped at the message limit", async () => {
-  const bomb = gzipSync(Buffer.alloc(MESSAGE_BYTES_MAX * 500));
-  assert.ok(bomb.length < MESSAGE_BYTES_MAX);
+  const bomb = gzipSync(Buffer.alloc(MAX_MESSAGE_BYTES * 500));
+  assert.ok(bomb.length < MAX_MESSAGE_BYTES);
   const headers = { "grpc-encoding": "gzip" };
   const response = await call({ path: "/test.T/Echo", headers, chunks: [message(bomb, 1)] });
   const text = "8 grpc: received message after decompression larger than max 100000";
@@ -194,7 +194,7 @@ test("a gzip bomb is stopped at the message limit", async () => {
 
 test("gzip bombs in one frame share the message limit", async () => {
   const headers = { "grpc-encoding": "gzip" };
-  const one = message(gzipSync(Buffer.alloc(MESSAGE_BYTES_MAX * 0.4)), 1);
+  const one = message(gzipSync(Buffer.alloc(MAX_MESSAGE_BYTES * 0.4)), 1);
   const path = "/test.T/Bidi";
   const two = await call({ path, headers, chunks: [Buffer.concat([one, one])] });
   assert.equal(status(two), "0 ");
@@ -353,8 +353,8 @@ test("messages and status codes are counted by method", () => {
   assert.equal(metrics.messagesReceived[bidi], 39);
   assert.equal(metrics.messagesSent[bidi], 39);
   assert.equal(metrics.handled[bidi * CODE_COUNT + 1], 1, "one was cancelled");
-  assert.ok(metrics.receivedBytes.value > MESSAGE_BYTES_MAX);
-  assert.ok(metrics.sentBytes.value > MESSAGE_BYTES_MAX);
+  assert.ok(metrics.receivedBytes.value > MAX_MESSAGE_BYTES);
+  assert.ok(metrics.sentBytes.value > MAX_MESSAGE_BYTES);
 });
 
 test("none of the calls above has ended a connection with an error", () => {

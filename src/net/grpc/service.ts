@@ -6,8 +6,8 @@ import { Code, RpcError } from "../../wire/status.ts";
 import { HeaderKind } from "../http2/header-kind.ts";
 import { type HeaderField, MEMO_UNSET } from "../http2/headers.ts";
 import type { RequestHead } from "../http2/request-head.ts";
-import { type Http2Stream, nothingMore, type StreamSink } from "../http2/stream.ts";
-import { USER_AGENT_BYTES_MAX } from "../limits.ts";
+import { discardSink, type Http2Stream, type StreamSink } from "../http2/stream.ts";
+import { MAX_USER_AGENT_BYTES } from "../limits.ts";
 import { GrpcCall, type GrpcCallContext, type Route } from "./call.ts";
 import type { GrpcMetrics } from "./metrics.ts";
 import {
@@ -32,13 +32,13 @@ export class GrpcService {
   readonly #services = new Set<string>();
   readonly #context: GrpcCallContext;
 
-  constructor(methods: MethodTable, messageBytesMax: number, metrics: GrpcMetrics) {
-    this.#routeByPath = metrics.places;
+  constructor(methods: MethodTable, maxMessageBytes: number, metrics: GrpcMetrics) {
+    this.#routeByPath = metrics.indexByPath;
     for (const [path, method] of methods) {
       this.#services.add(path.slice(1, path.lastIndexOf("/")));
       this.#routes.push({ index: this.#routes.length, method });
     }
-    this.#context = { metrics, messageBytesMax };
+    this.#context = { metrics, maxMessageBytes };
   }
 
   /** Reports whether the request is gRPC. A truncated header list is assumed to be. */
@@ -52,43 +52,43 @@ export class GrpcService {
   }
 
   /** Reports whether the request was probably meant to be gRPC, by its path or content type. */
-  isMistaken(head: RequestHead): boolean {
+  looksLikeGrpc(head: RequestHead): boolean {
     if (head.contentType?.value.startsWith("application/grpc")) return true;
     return head.path !== null && this.#routeByPath.has(head.path.value);
   }
 
-  refuse(stream: Http2Stream, head: RequestHead): StreamSink {
+  rejectContentType(stream: Http2Stream, head: RequestHead): StreamSink {
     const text = `invalid gRPC request content-type ${JSON.stringify(head.contentType?.value ?? "")}`;
-    return answer(stream, 415, new RpcError(Code.InvalidArgument, text));
+    return respondWithError(stream, 415, new RpcError(Code.InvalidArgument, text));
   }
 
   /** Rejects a gRPC call on an HTTP-only port. Clients may retry it on another endpoint. */
-  refuseHere(stream: Http2Stream): StreamSink {
-    return answer(stream, 200, httpOnly);
+  rejectHttpOnly(stream: Http2Stream): StreamSink {
+    return respondWithError(stream, 200, httpOnly);
   }
 
   open(stream: Http2Stream, head: RequestHead): StreamSink {
     if (head.isTooLarge) {
       const text = "received header list size exceeds limit";
-      return answer(stream, 431, new RpcError(Code.ResourceExhausted, text));
+      return respondWithError(stream, 431, new RpcError(Code.ResourceExhausted, text));
     }
     const timeoutMs = head.grpcTimeout === null ? -1 : timeoutOf(head.grpcTimeout);
     if (head.grpcTimeout !== null && timeoutMs === MALFORMED) {
-      return answer(stream, 400, malformedTimeout(head.grpcTimeout.value));
+      return respondWithError(stream, 400, malformedTimeout(head.grpcTimeout.value));
     }
     if (head.method!.value !== "POST") {
       const method = JSON.stringify(head.method!.value);
       const text = `Received a HEADERS frame with :method ${method} which should be POST`;
-      return answer(stream, 405, new RpcError(Code.Internal, text));
+      return respondWithError(stream, 405, new RpcError(Code.Internal, text));
     }
-    if (timeoutMs === 0) return answer(stream, 200, deadlineExceeded);
+    if (timeoutMs === 0) return respondWithError(stream, 200, deadlineExceeded);
     const route = this.#routes[this.#routeOf(head.path!)];
     if (route === undefined) {
-      return answer(stream, 200, unknownMethod(head.path!.value, this.#services));
+      return respondWithError(stream, 200, unknownMethod(head.path!.value, this.#services));
     }
     const encoding = head.grpcEncoding === null ? Encoding.Identity : encodingOf(head.grpcEncoding);
     if (encoding === Encoding.Unknown) {
-      return answer(stream, 200, unknownEncoding(head.grpcEncoding!.value));
+      return respondWithError(stream, 200, unknownEncoding(head.grpcEncoding!.value));
     }
     if (timeoutMs > 0) stream.owner.setDeadline(stream, stream.owner.nowMs() + timeoutMs);
     const { origin } = stream.owner;
@@ -112,7 +112,7 @@ const httpOnly = new RpcError(
 );
 
 /** Sends a trailers-only error response without creating a call. */
-function answer(stream: Http2Stream, httpStatus: number, error: RpcError): StreamSink {
+function respondWithError(stream: Http2Stream, httpStatus: number, error: RpcError): StreamSink {
   const fields = [
     [":status", String(httpStatus)],
     ["content-type", "application/grpc"],
@@ -120,12 +120,12 @@ function answer(stream: Http2Stream, httpStatus: number, error: RpcError): Strea
     ["grpc-message", percentEncode(error.message)],
   ] as const;
   stream.sender.end(stream, { kind: "fields", fields });
-  return nothingMore;
+  return discardSink;
 }
 
 /** Returns a truncated copy. A substring would keep the whole value alive. */
 function agentOf({ value }: HeaderField): string {
-  return Buffer.from(value, "latin1").toString("latin1", 0, USER_AGENT_BYTES_MAX);
+  return Buffer.from(value, "latin1").toString("latin1", 0, MAX_USER_AGENT_BYTES);
 }
 
 function timeoutOf(field: HeaderField): number {

@@ -14,12 +14,12 @@ export const UNIT_MS: Readonly<Record<string, number>> = {
   n: 1e-6,
 };
 /** The protocol allows eight digits and a unit. */
-const TIMEOUT_CHARS_MAX = 9;
-const STATUS_MESSAGE_CHARS_MAX = 4096;
+const MAX_TIMEOUT_CHARS = 9;
+const MAX_STATUS_MESSAGE_CHARS = 4096;
 
 /** Parses a "grpc-timeout" value into milliseconds. Returns -1 when it is malformed. */
 export function parseTimeout(text: string): number {
-  if (text.length > TIMEOUT_CHARS_MAX || !/^[0-9]+[HMSmun]$/.test(text)) return -1;
+  if (text.length > MAX_TIMEOUT_CHARS || !/^[0-9]+[HMSmun]$/.test(text)) return -1;
   return Number(text.slice(0, -1)) * UNIT_MS[text.at(-1)!]!;
 }
 
@@ -27,7 +27,7 @@ export function malformedTimeout(text: string): RpcError {
   const quoted = JSON.stringify(text);
   let reason = `transport: timeout unit is not recognized: ${quoted}`;
   if (text.length < 2) reason = `transport: timeout string is too short: ${quoted}`;
-  else if (text.length > TIMEOUT_CHARS_MAX)
+  else if (text.length > MAX_TIMEOUT_CHARS)
     reason = `transport: timeout string is too long: ${quoted}`;
   else if (UNIT_MS[text.at(-1)!] !== undefined)
     reason = `strconv.ParseUint: parsing ${JSON.stringify(text.slice(0, -1))}: invalid syntax`;
@@ -45,8 +45,8 @@ export function isGrpcContentType(value: string): boolean {
  */
 export function percentEncode(message: string): string {
   const text =
-    message.length > STATUS_MESSAGE_CHARS_MAX
-      ? message.slice(0, STATUS_MESSAGE_CHARS_MAX)
+    message.length > MAX_STATUS_MESSAGE_CHARS
+      ? message.slice(0, MAX_STATUS_MESSAGE_CHARS)
       : message;
   if (/^[ -$&-~]*$/.test(text)) return text;
   let result = "";
@@ -80,28 +80,28 @@ export function unknownEncoding(encoding: string): RpcError {
 }
 
 /** The error for a request message that fails to decode. */
-export function unreadableRequest({ message }: ProtoError): RpcError {
+export function unmarshalError({ message }: ProtoError): RpcError {
   return new RpcError(Code.Internal, `grpc: error unmarshalling request: ${message}`);
 }
 
-export function messageTooLarge(bytes: number, bytesMax: number): RpcError {
+export function messageTooLarge(bytes: number, maxBytes: number): RpcError {
   return new RpcError(
     Code.ResourceExhausted,
-    `grpc: received message larger than max (${bytes} vs. ${bytesMax})`,
+    `grpc: received message larger than max (${bytes} vs. ${maxBytes})`,
   );
 }
 
-export function decompressedTooLarge(bytesMax: number): RpcError {
+export function decompressedTooLarge(maxBytes: number): RpcError {
   return new RpcError(
     Code.ResourceExhausted,
-    `grpc: received message after decompression larger than max ${bytesMax}`,
+    `grpc: received message after decompression larger than max ${maxBytes}`,
   );
 }
 
-export function tooLargeToSend(bytes: number, bytesMax: number): RpcError {
+export function tooLargeToSend(bytes: number, maxBytes: number): RpcError {
   return new RpcError(
     Code.ResourceExhausted,
-    `grpc: trying to send message larger than max (${bytes} vs. ${bytesMax})`,
+    `grpc: trying to send message larger than max (${bytes} vs. ${maxBytes})`,
   );
 }
 

@@ -9,14 +9,14 @@
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
-import type { Account, Holder, SharedBudget } from "../../io/shared-budget.ts";
+import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
 import { LINGER_MS } from "../limits.ts";
 import { clientNameOf, networkOf, remoteAddressOf } from "../remote-address.ts";
 import {
   type BodySink,
-  DrainWatch,
+  DrainWatcher,
   type HeaderList,
   type HttpExchange,
   ignoreBody,
@@ -24,26 +24,26 @@ import {
   withLength,
 } from "./exchange.ts";
 import {
-  HttpFault,
+  type BodyFraming,
   type HttpHeaders,
+  HttpParseError,
   HttpReader,
   type HttpReaderHooks,
-  type Unannounced,
 } from "./http-reader.ts";
 
 /** Bytes parsed per step, because one socket read may contain thousands of JSON values. */
-const PART_BYTES = 4 * 1024;
+const CHUNK_BYTES = 4 * 1024;
 /** A smaller read is charged by the next sweep, which saves work for ordinary requests. */
 const LARGE_READ_BYTES = 1024;
 /** Limits buffered pipelined requests. */
-const PIPELINED_BYTES_MAX = 64 * 1024;
+const MAX_PIPELINED_BYTES = 64 * 1024;
 /**
  * Limits how much of an unwanted body is discarded to keep the connection reusable. Go uses the
  * same value.
  */
-const DROPPED_BYTES_MAX = 256 * 1024;
+const MAX_DROPPED_BYTES = 256 * 1024;
 
-const nothing = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 const LINE_END: Uint8Array = Buffer.from("\r\n");
 const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n");
 
@@ -62,44 +62,44 @@ export interface Http1Owner {
   /** Shares the thread fairly among connections with pending input. */
   readonly input: JobQueue;
   /** The budget for memory held on behalf of clients. */
-  readonly held: SharedBudget;
+  readonly budget: SharedBudget;
   serve(exchange: Http1Exchange): void;
   onClosed(connection: Http1Connection): void;
 }
 
-export class Http1Connection implements HttpReaderHooks, Holder {
+export class Http1Connection implements HttpReaderHooks, Evictable {
   readonly socket: Socket;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
   readonly #owner: Http1Owner;
-  readonly #account: Account;
+  readonly #account: MemoryAccount;
   readonly #reader = new HttpReader(this);
   /** Input not yet passed to the reader. */
-  #unread: Uint8Array = nothing;
+  #unread: Uint8Array = EMPTY;
   #exchange: Http1Exchange | null = null;
   /** The deadline for the next request head, or for closing a lingering connection. */
   #endMs: number;
   /** Whether `#endMs` applies to a head that has begun to arrive. */
   #isInHead = false;
   /** Set when no further request is read. */
-  #isLast = false;
-  #isOver = false;
+  #isDraining = false;
+  #isClosed = false;
   /** Set once the socket has been handed to another protocol. */
-  #isTaken = false;
+  #isHijacked = false;
   #droppedBytes = 0;
   /** Total bytes written, the total accepted by the kernel, and when the latter last changed. */
   #writtenBytes = 0;
-  #takenBytes = 0;
-  #takenSinceMs: number;
+  #drainedBytes = 0;
+  #lastProgressMs: number;
 
   constructor(owner: Http1Owner, socket: Socket) {
     this.#owner = owner;
     this.socket = socket;
     this.isSecure = "encrypted" in socket;
     this.origin = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
-    this.#account = owner.held.open(networkOf(socket.remoteAddress), this);
-    this.#takenSinceMs = owner.clock.monotonicMs();
-    this.#endMs = this.#takenSinceMs + owner.timeouts.headMs;
+    this.#account = owner.budget.open(networkOf(socket.remoteAddress), this);
+    this.#lastProgressMs = owner.clock.monotonicMs();
+    this.#endMs = this.#lastProgressMs + owner.timeouts.headMs;
     socket.on("data", this.#onData);
     socket.on("close", this.#onClose);
     socket.on("end", this.#onClose);
@@ -120,28 +120,27 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     if (isWaiting) return;
     const { clock, input } = this.#owner;
     const nowMs = clock.monotonicMs();
-    if (input.isOpen(nowMs)) this.#read(nowMs + input.sliceMs);
-    else this.#postpone();
+    if (input.canRunInline(nowMs)) this.#read(nowMs + input.sliceMs);
+    else this.#defer();
   }
 
   #read(untilMs: number): void {
     const isLarge = this.#unread.buffer.byteLength >= LARGE_READ_BYTES;
     do {
-      const part = this.#unread.subarray(0, PART_BYTES);
+      const part = this.#unread.subarray(0, CHUNK_BYTES);
       // An empty view would pin the whole socket read.
-      this.#unread =
-        part.length < this.#unread.length ? this.#unread.subarray(part.length) : nothing;
-      if (this.#isOver) this.#drop(part);
+      this.#unread = part.length < this.#unread.length ? this.#unread.subarray(part.length) : EMPTY;
+      if (this.#isClosed) this.#drop(part);
       else this.#guard(() => this.#reader.receive(part));
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
-    if (isLarge) this.#settle();
-    if (this.#unread.length > 0) this.#postpone();
-    else this.#flow();
+    if (isLarge) this.#updateCharge();
+    if (this.#unread.length > 0) this.#defer();
+    else this.#updateFlow();
   }
 
-  #postpone(): void {
-    this.#flow();
-    this.#owner.input.take((untilMs) => this.#read(untilMs));
+  #defer(): void {
+    this.#updateFlow();
+    this.#owner.input.enqueue((untilMs) => this.#read(untilMs));
   }
 
   /**
@@ -149,17 +148,17 @@ export class Http1Connection implements HttpReaderHooks, Holder {
    * are checked here, because resuming when only one of them clears would let `#unread` grow
    * unbounded.
    */
-  #flow(): void {
-    if (this.#isTaken) return;
+  #updateFlow(): void {
+    if (this.#isHijacked) return;
     const { isPaused, unreadBytes } = this.#reader;
-    const isFull = !this.#isOver && (isPaused || unreadBytes > PIPELINED_BYTES_MAX);
+    const isFull = !this.#isClosed && (isPaused || unreadBytes > MAX_PIPELINED_BYTES);
     if (isFull || this.#unread.length > 0) this.socket.pause();
     else this.socket.resume();
   }
 
   /** Closes the connection after the current request, or immediately if it is idle. */
   drain(): void {
-    this.#isLast = true;
+    this.#isDraining = true;
     if (this.isIdle) this.#finish();
   }
 
@@ -168,7 +167,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   }
 
   /** Frees memory for `SharedBudget` by closing the connection. */
-  giveUp(): void {
+  evict(): void {
     this.#account.close();
     this.socket.destroy();
   }
@@ -177,31 +176,32 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   sweep(nowMs: number): void {
     const { headMs, stallMs } = this.#owner.timeouts;
     const queuedBytes = this.socket.writableLength;
-    this.#settle();
-    const takenBytes = this.#writtenBytes - queuedBytes;
+    this.#updateCharge();
+    const drainedBytes = this.#writtenBytes - queuedBytes;
     // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed.
-    const isBlind = this.#reader.unreadBytes > PIPELINED_BYTES_MAX;
-    if ((queuedBytes === 0 && !isBlind) || takenBytes !== this.#takenBytes) {
-      this.#takenBytes = takenBytes;
-      this.#takenSinceMs = nowMs;
-    } else if (nowMs - this.#takenSinceMs >= stallMs) this.socket.destroy();
+    const isPipelineFull = this.#reader.unreadBytes > MAX_PIPELINED_BYTES;
+    if ((queuedBytes === 0 && !isPipelineFull) || drainedBytes !== this.#drainedBytes) {
+      this.#drainedBytes = drainedBytes;
+      this.#lastProgressMs = nowMs;
+    } else if (nowMs - this.#lastProgressMs >= stallMs) this.socket.destroy();
     if (this.#exchange !== null) return;
     if (this.#reader.isInHead && !this.#isInHead) {
       this.#isInHead = true;
       this.#endMs = Math.min(this.#endMs, nowMs + headMs);
     }
     if (nowMs < this.#endMs) return;
-    if (this.#isOver || !this.#reader.isInHead) this.socket.destroy();
-    else this.#refuse(new HttpFault(408, "timed out reading the request headers"));
+    if (this.#isClosed || !this.#reader.isInHead) this.socket.destroy();
+    else this.#reject(new HttpParseError(408, "timed out reading the request headers"));
   }
 
   // ── Called by the reader ──
 
-  onHead(firstLine: string, headers: HttpHeaders): Unannounced {
+  onHead(firstLine: string, headers: HttpHeaders): BodyFraming {
     const exchange = new Http1Exchange(this, firstLine, headers);
     this.#exchange = exchange;
     this.#owner.serve(exchange);
-    const isAwaited = exchange.body !== ignoreBody && !exchange.hasBegun && !this.#reader.isWhole;
+    const isAwaited =
+      exchange.body !== ignoreBody && !exchange.hasBegun && !this.#reader.isComplete;
     if (headers["expect"] !== undefined && isAwaited) {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
@@ -217,96 +217,96 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   onEnd(): void {
     const exchange = this.#exchange;
     if (exchange === null) return;
-    exchange.isRequestOver = true;
+    exchange.isRequestComplete = true;
     if (!exchange.isEnded) exchange.body.onEnd();
-    this.goOn();
+    this.advance();
   }
 
   // ── Called by the exchange ──
 
-  get isRequestWhole(): boolean {
-    return this.#reader.isWhole;
+  get isRequestReceived(): boolean {
+    return this.#reader.isComplete;
   }
 
-  get isLast(): boolean {
-    return this.#isLast;
+  get closesConnection(): boolean {
+    return this.#isDraining;
   }
 
-  write(pieces: readonly Uint8Array[], done?: () => void): void {
+  write(chunks: readonly Uint8Array[], done?: () => void): void {
     const { socket } = this;
     if (socket.destroyed || socket.writableEnded) return;
     socket.cork();
-    pieces.forEach((piece, at) => {
-      this.#writtenBytes += piece.length;
-      socket.write(piece, at === pieces.length - 1 ? done : undefined);
+    chunks.forEach((chunk, at) => {
+      this.#writtenBytes += chunk.length;
+      socket.write(chunk, at === chunks.length - 1 ? done : undefined);
     });
     socket.uncork();
-    this.#settle();
+    this.#updateCharge();
   }
 
   /** Advances to the next request once the current request and its response are both complete. */
-  goOn(): void {
+  advance(): void {
     const exchange = this.#exchange;
     if (exchange === null || !exchange.isSent) return;
-    if (exchange.isLast) {
+    if (exchange.closesConnection) {
       this.#finish();
       return;
     }
-    if (!exchange.isRequestOver) return;
+    if (!exchange.isRequestComplete) return;
     this.#exchange = null;
     exchange.close();
     this.#endMs = this.#owner.clock.monotonicMs() + this.#owner.timeouts.idleMs;
     this.#isInHead = false;
     this.#droppedBytes = 0;
-    if (this.#isLast) this.#finish();
+    if (this.#isDraining) this.#finish();
     else if (this.#reader.unreadBytes === 0) this.#next();
-    else this.#owner.input.take(this.#next);
+    else this.#owner.input.enqueue(this.#next);
   }
 
   pauseBody(): void {
     this.#reader.pause();
-    this.#flow();
+    this.#updateFlow();
   }
 
   resumeBody(): void {
     this.#guard(() => this.#reader.resume());
-    this.#flow();
+    this.#updateFlow();
   }
 
   /** Charges unsent output, unparsed input and the current request's headers. */
-  #settle(): void {
-    if (this.#isTaken) return;
+  #updateCharge(): void {
+    if (this.#isHijacked) return;
     // Headers count as long-lived memory, because a watch holds them for as long as it runs.
-    this.#account.keep(this.#reader.headMemoryBytes);
+    this.#account.setLongLived(this.#reader.headMemoryBytes);
     const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
     this.#account.charge(heldBytes - this.#account.heldBytes);
   }
 
   /** Hands the paused socket and its unread bytes to another protocol, like Go's Hijack. */
-  takeSocket(): { socket: Socket; head: Buffer } {
+  hijack(): { socket: Socket; head: Buffer } {
     const { socket } = this;
     socket.off("data", this.#onData);
     socket.off("close", this.#onClose);
     socket.off("end", this.#onClose);
-    this.#isOver = this.#isTaken = true;
+    this.#isClosed = this.#isHijacked = true;
     this.#exchange = null;
     // The new owner of the socket still refers to the request, so its headers stay charged.
     this.#account.charge(-this.#account.heldBytes);
-    this.#account.keep(this.#reader.headMemoryBytes);
+    this.#account.setLongLived(this.#reader.headMemoryBytes);
     socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);
     socket.pause();
     const head = Buffer.concat([this.#reader.takeRest(), this.#unread]);
-    this.#unread = nothing;
+    this.#unread = EMPTY;
     return { socket, head };
   }
 
   readonly #next = (): void => {
-    if (this.#isOver) return;
+    if (this.#isClosed) return;
     this.#guard(() => this.#reader.next());
-    this.#settle();
-    this.#flow();
+    this.#updateCharge();
+    this.#updateFlow();
   };
 
   readonly #onData = (bytes: Buffer): void => stallMeter.run(() => this.receive(bytes));
@@ -317,13 +317,13 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     try {
       read();
     } catch (error) {
-      if (!(error instanceof HttpFault)) throw error;
-      this.#refuse(error);
+      if (!(error instanceof HttpParseError)) throw error;
+      this.#reject(error);
     }
   }
 
   /** Rejects a malformed request with Go's response text. */
-  #refuse({ status, message }: HttpFault): void {
+  #reject({ status, message }: HttpParseError): void {
     if (this.#exchange === null || !this.#exchange.hasBegun) {
       const reason = status === 400 ? `: ${message}` : "";
       const text = `${status} ${httpStatusText(status)}${reason}`;
@@ -337,22 +337,22 @@ export class Http1Connection implements HttpReaderHooks, Holder {
    * Closes gracefully. Further input is discarded, so that the client can still read the response.
    */
   #finish(): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isClosed) return;
+    this.#isClosed = true;
     this.#endMs = this.#owner.clock.monotonicMs() + LINGER_MS;
     this.#closeExchange();
     this.socket.end();
-    this.#flow();
+    this.#updateFlow();
   }
 
   /** Discards unwanted input, and destroys the connection if there is too much. */
   #drop({ length }: Uint8Array): void {
     this.#droppedBytes += length;
-    if (this.#droppedBytes > DROPPED_BYTES_MAX) this.socket.destroy();
+    if (this.#droppedBytes > MAX_DROPPED_BYTES) this.socket.destroy();
   }
 
   #close(): void {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.#closeExchange();
     if (!this.socket.destroyed) return;
     this.#account.close();
@@ -376,37 +376,38 @@ export class Http1Exchange implements HttpExchange {
   isEnded = false;
   /** The kernel has accepted the whole response. */
   isSent = false;
-  isRequestOver = false;
+  isRequestComplete = false;
   /** The connection ends with this response. */
-  isLast: boolean;
+  closesConnection: boolean;
   readonly #connection: Http1Connection;
-  readonly #isOld: boolean;
-  readonly #own = new Map<string, string>();
-  readonly #drain: DrainWatch;
+  readonly #isHttp10: boolean;
+  readonly #extraHeaders = new Map<string, string>();
+  readonly #drain: DrainWatcher;
   #isChunked = false;
   #isClosed = false;
 
-  /** @throws HttpFault */
+  /** @throws HttpParseError */
   constructor(connection: Http1Connection, firstLine: string, headers: HttpHeaders) {
     const match = /^([!#$%&'*+\-.^_`|~0-9A-Za-z]+) ([!-~\x80-\xff]+) HTTP\/(\d\.\d)$/.exec(
       firstLine,
     );
-    if (match === null) throw new HttpFault(400, "malformed HTTP request");
+    if (match === null) throw new HttpParseError(400, "malformed HTTP request");
     const [, method = "", target = "", version] = match;
-    if (version !== "1.1" && version !== "1.0") throw new HttpFault(505, "unsupported version");
+    if (version !== "1.1" && version !== "1.0")
+      throw new HttpParseError(505, "unsupported version");
     this.#connection = connection;
-    this.#isOld = version === "1.0";
+    this.#isHttp10 = version === "1.0";
     this.method = method;
     // An absolute-form target, as sent to a proxy, overrides the Host header.
     const [, host, path] = /^https?:\/\/([^/?#]+)(.*)$/i.exec(target) ?? [];
     this.url = path === undefined ? target : path.startsWith("/") ? path : `/${path}`;
     this.headers = host === undefined ? headers : { ...headers, host };
     const { host: named, connection: options = "" } = this.headers;
-    if (named === undefined && !this.#isOld)
-      throw new HttpFault(400, "missing required Host header");
-    if (named?.includes(",")) throw new HttpFault(400, "too many Host headers");
-    this.isLast = this.#isOld || /(^|,)\s*close\s*(,|$)/i.test(options);
-    this.#drain = new DrainWatch(connection.socket);
+    if (named === undefined && !this.#isHttp10)
+      throw new HttpParseError(400, "missing required Host header");
+    if (named?.includes(",")) throw new HttpParseError(400, "too many Host headers");
+    this.closesConnection = this.#isHttp10 || /(^|,)\s*close\s*(,|$)/i.test(options);
+    this.#drain = new DrainWatcher(connection.socket);
   }
 
   get isSecure(): boolean {
@@ -430,7 +431,7 @@ export class Http1Exchange implements HttpExchange {
   }
 
   setHeader(name: string, value: string): void {
-    this.#own.set(name, value);
+    this.#extraHeaders.set(name, value);
   }
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
@@ -442,17 +443,17 @@ export class Http1Exchange implements HttpExchange {
 
   begin(status: number, headers: HeaderList): void {
     if (this.hasBegun || this.#isClosed) return;
-    this.#isChunked = !this.#isOld && this.method !== "HEAD";
+    this.#isChunked = !this.#isHttp10 && this.method !== "HEAD";
     const encoding: HeaderList = this.#isChunked ? [["Transfer-Encoding", "chunked"]] : [];
     this.#connection.write([this.#head(status, headers, [], encoding)]);
   }
 
-  write(pieces: readonly Uint8Array[]): void {
+  write(chunks: readonly Uint8Array[]): void {
     if (this.isEnded || this.#isClosed || this.method === "HEAD") return;
-    const sizeBytes = pieces.reduce((sum, { length }) => sum + length, 0);
+    const sizeBytes = chunks.reduce((sum, { length }) => sum + length, 0);
     if (sizeBytes === 0) return;
     const size = Buffer.from(`${sizeBytes.toString(16)}\r\n`);
-    const all = this.#isChunked ? [size, ...pieces, LINE_END] : pieces;
+    const all = this.#isChunked ? [size, ...chunks, LINE_END] : chunks;
     this.#connection.write(all, this.#drain.check);
   }
 
@@ -461,7 +462,7 @@ export class Http1Exchange implements HttpExchange {
     else this.#end(this.#isChunked ? [LAST_CHUNK] : []);
   }
 
-  abandon(): void {
+  abort(): void {
     this.#connection.socket.destroy();
   }
 
@@ -475,9 +476,9 @@ export class Http1Exchange implements HttpExchange {
   }
 
   /** Hands the socket and its unread bytes to another protocol, like Go's Hijack. */
-  takeSocket(): { socket: Socket; head: Buffer } {
+  hijack(): { socket: Socket; head: Buffer } {
     this.#isClosed = true;
-    return this.#connection.takeSocket();
+    return this.#connection.hijack();
   }
 
   /** Called once by the connection, when nothing more can be sent. */
@@ -490,13 +491,13 @@ export class Http1Exchange implements HttpExchange {
     this.hasBegun = true;
     const connection = this.#connection;
     // Responding before the request is complete makes the connection unusable for another request.
-    if (!connection.isRequestWhole && this.body !== ignoreBody) this.isLast = true;
-    if (connection.isLast) this.isLast = true;
-    const isNamed = this.isLast && !this.#isOld;
-    const close: HeaderList = isNamed ? [["Connection", "close"]] : [];
-    const lines = [...withDate(this.#own, headers), ...length, ...close, ...encoding];
+    if (!connection.isRequestReceived && this.body !== ignoreBody) this.closesConnection = true;
+    if (connection.closesConnection) this.closesConnection = true;
+    const sendsClose = this.closesConnection && !this.#isHttp10;
+    const close: HeaderList = sendsClose ? [["Connection", "close"]] : [];
+    const lines = [...withDate(this.#extraHeaders, headers), ...length, ...close, ...encoding];
     const text = lines.map(([name, value]) => `${name}: ${value}\r\n`).join("");
-    const version = this.#isOld ? "HTTP/1.0" : "HTTP/1.1";
+    const version = this.#isHttp10 ? "HTTP/1.0" : "HTTP/1.1";
     return Buffer.from(`${version} ${status} ${httpStatusText(status)}\r\n${text}\r\n`, "latin1");
   }
 
@@ -506,13 +507,13 @@ export class Http1Exchange implements HttpExchange {
     this.#connection.write(last.length > 0 ? last : [new Uint8Array(0)], () => {
       this.#drain.check();
       this.isSent = true;
-      this.#connection.goOn();
+      this.#connection.advance();
     });
   }
 }
 
 /** Reason phrases for the status line. */
-const TEXTS: Readonly<Record<number, string>> = {
+const STATUS_TEXTS: Readonly<Record<number, string>> = {
   200: "OK",
   204: "No Content",
   307: "Temporary Redirect",
@@ -537,5 +538,5 @@ const TEXTS: Readonly<Record<number, string>> = {
 };
 
 function httpStatusText(status: number): string {
-  return TEXTS[status] ?? `status code ${status}`;
+  return STATUS_TEXTS[status] ?? `status code ${status}`;
 }

@@ -47,10 +47,10 @@ export interface HttpExchange {
   /**
    * Sends the buffers as a single HTTP/1.1 chunk, because some clients parse chunks as messages.
    */
-  write(pieces: readonly Uint8Array[]): void;
+  write(chunks: readonly Uint8Array[]): void;
   end(): void;
   /** Aborts a partially sent response that cannot be completed. */
-  abandon(): void;
+  abort(): void;
 }
 
 /** Writes plain text with a line break, like Go's http.Error. */
@@ -79,7 +79,7 @@ export function withLength(status: number, headers: HeaderList, sizeBytes: numbe
 }
 
 /** Runs callbacks when a sink's write backlog falls to a threshold. */
-export class DrainWatch {
+export class DrainWatcher {
   readonly #sink: { readonly writableLength: number };
   #waiting: { belowBytes: number; task: () => void }[] = [];
 

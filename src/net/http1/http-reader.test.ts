@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { HttpFault, HttpReader } from "./http-reader.ts";
+import { HttpParseError, HttpReader } from "./http-reader.ts";
 
 /** Reads messages that arrive in these packets. Returns what the hooks were told. */
 function read(packets: readonly Uint8Array[]): string[] {
@@ -24,7 +24,7 @@ function read(packets: readonly Uint8Array[]): string[] {
   try {
     for (const packet of packets) reader.receive(packet);
   } catch (error) {
-    if (!(error instanceof HttpFault)) throw error;
+    if (!(error instanceof HttpParseError)) throw error;
     events.push(error.message);
   }
   return events;

@@ -12,17 +12,17 @@ import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
 /** Limits the head: large enough for many tokens and cookies. */
-const HEAD_BYTES_MAX = 64 * 1024;
+const MAX_HEAD_BYTES = 64 * 1024;
 /** Limits the number of headers, because each has a fixed memory overhead. */
-const HEADERS_MAX = 256;
+const MAX_HEADERS = 256;
 /** Limits a chunk-size line, including its extensions, and each trailer line. */
-const LINE_BYTES_MAX = 4096;
+const MAX_LINE_BYTES = 4096;
 
 /** Headers by lower-case name. Several with one name are joined by commas. */
 export type HttpHeaders = Readonly<Record<string, string | undefined>>;
 
 /** A malformed or unsupported HTTP/1.1 message. */
-export class HttpFault extends Error {
+export class HttpParseError extends Error {
   /** The HTTP status with which to reject it. */
   readonly status: number;
 
@@ -35,17 +35,17 @@ export class HttpFault extends Error {
 /**
  * What follows a head that declares no length: no body, a body until EOF, or another head (1xx).
  */
-export type Unannounced = "nothing" | "to-end" | "another-head";
+export type BodyFraming = "nothing" | "to-end" | "another-head";
 
 export interface HttpReaderHooks {
-  /** Called before the body. @throws HttpFault */
-  onHead(firstLine: string, headers: HttpHeaders): Unannounced;
+  /** Called before the body. @throws HttpParseError */
+  onHead(firstLine: string, headers: HttpHeaders): BodyFraming;
   /** The bytes do not change later. */
   onBody(bytes: Uint8Array): void;
   onEnd(): void;
 }
 
-type Part = "head" | "size" | "data" | "data-end" | "trailers" | "to-end" | "over";
+type ParserState = "head" | "size" | "data" | "data-end" | "trailers" | "to-end" | "over";
 
 const CR = 13;
 const LF = 10;
@@ -57,7 +57,7 @@ const CHUNK = /^([0-9a-fA-F]{1,12})[\t ]*(;[\t\x20-\x7e\x80-\xff]*)?$/;
 export class HttpReader {
   readonly #hooks: HttpReaderHooks;
   readonly #input = new UnreadBytes();
-  #part: Part = "head";
+  #state: ParserState = "head";
   /** Bytes of the current line already scanned for a line break. */
   #searchedBytes = 0;
   #firstLine = "";
@@ -97,30 +97,30 @@ export class HttpReader {
 
   /** Reports whether a head has begun to arrive. */
   get isInHead(): boolean {
-    return this.#part === "head" && this.#headBytes + this.#input.available > 0;
+    return this.#state === "head" && this.#headBytes + this.#input.available > 0;
   }
 
   /** Reports whether the whole message has arrived, except perhaps for trailers. */
-  get isWhole(): boolean {
-    return this.#part === "over" || (!this.#isChunked && this.#missingBytes === 0);
+  get isComplete(): boolean {
+    return this.#state === "over" || (!this.#isChunked && this.#missingBytes === 0);
   }
 
-  /** Reads the received bytes. @throws HttpFault */
+  /** Reads the received bytes. @throws HttpParseError */
   receive(bytes: Uint8Array): void {
     this.#input.append(bytes);
     this.#read();
   }
 
-  /** Handles the end of the connection. @throws HttpFault if the message is incomplete */
+  /** Handles the end of the connection. @throws HttpParseError if the message is incomplete */
   receiveEnd(): void {
-    if (this.#part === "over") return;
-    if (this.#part !== "to-end") throw new HttpFault(400, "unexpected EOF");
+    if (this.#state === "over") return;
+    if (this.#state !== "to-end") throw new HttpParseError(400, "unexpected EOF");
     this.#end();
   }
 
-  /** Reads the next message. @throws HttpFault */
+  /** Reads the next message. @throws HttpParseError */
   next(): void {
-    this.#part = "head";
+    this.#state = "head";
     this.#headers = Object.create(null);
     this.#firstLine = "";
     this.#headBytes = this.#nameBytes = this.#headerCount = 0;
@@ -132,7 +132,7 @@ export class HttpReader {
     this.#isPaused = true;
   }
 
-  /** @throws HttpFault */
+  /** @throws HttpParseError */
   resume(): void {
     this.#isPaused = false;
     this.#read();
@@ -143,7 +143,7 @@ export class HttpReader {
     const { bytes, at, end } = this.#input;
     this.#input.consume(end);
     this.#input.release();
-    this.#part = "over";
+    this.#state = "over";
     return Buffer.from(bytes.subarray(at, end));
   }
 
@@ -152,7 +152,7 @@ export class HttpReader {
     if (this.#isReading) return;
     this.#isReading = true;
     try {
-      while (this.#part !== "over" && !this.#isPaused && this.#step());
+      while (this.#state !== "over" && !this.#isPaused && this.#step());
     } finally {
       this.#isReading = false;
       this.#input.release();
@@ -161,11 +161,11 @@ export class HttpReader {
 
   /** Returns false if more input is needed. */
   #step(): boolean {
-    if (this.#part === "data" || this.#part === "to-end") return this.#readData();
-    if (this.#part === "data-end") return this.#readDataEnd();
-    const isHead = this.#part === "head";
+    if (this.#state === "data" || this.#state === "to-end") return this.#readData();
+    if (this.#state === "data-end") return this.#readDataEnd();
+    const isHead = this.#state === "head";
     const before = this.#input.at;
-    const line = this.#readLine(isHead ? HEAD_BYTES_MAX - this.#headBytes : LINE_BYTES_MAX);
+    const line = this.#readLine(isHead ? MAX_HEAD_BYTES - this.#headBytes : MAX_LINE_BYTES);
     if (line === null) return false;
     if (!isHead) this.#onChunkLine(line);
     else {
@@ -176,16 +176,16 @@ export class HttpReader {
   }
 
   /** Returns the next line without its terminator, or null if it is incomplete. */
-  #readLine(bytesMax: number): string | null {
+  #readLine(maxBytes: number): string | null {
     const { bytes, at, end } = this.#input;
     const found = bytes.subarray(at + this.#searchedBytes, end).indexOf(LF);
     const length = found < 0 ? end - at : this.#searchedBytes + found;
-    if (length >= bytesMax) throw this.#tooLong();
+    if (length >= maxBytes) throw this.#tooLong();
     this.#searchedBytes = found < 0 ? length : 0;
     if (found < 0) return null;
     this.#input.consume(at + length + 1);
     const hasCr = length > 0 && bytes[at + length - 1] === CR;
-    if (!hasCr && this.#part !== "head") throw malformedChunk();
+    if (!hasCr && this.#state !== "head") throw malformedChunk();
     return Buffer.from(bytes.buffer, bytes.byteOffset + at, hasCr ? length - 1 : length).toString(
       "latin1",
     );
@@ -203,10 +203,10 @@ export class HttpReader {
     }
     const colon = line.indexOf(":");
     const name = line.slice(0, Math.max(colon, 0));
-    const value = withoutBlanks(line.slice(colon + 1));
-    if (!NAME.test(name)) throw new HttpFault(400, "invalid header name");
-    if (!VALUE.test(value)) throw new HttpFault(400, "invalid header value");
-    if (++this.#headerCount > HEADERS_MAX) throw this.#tooLong();
+    const value = trimWhitespace(line.slice(colon + 1));
+    if (!NAME.test(name)) throw new HttpParseError(400, "invalid header name");
+    if (!VALUE.test(value)) throw new HttpParseError(400, "invalid header value");
+    if (++this.#headerCount > MAX_HEADERS) throw this.#tooLong();
     const key = name.toLowerCase();
     this.#nameBytes += key.length;
     const before = this.#headers[key];
@@ -219,32 +219,32 @@ export class HttpReader {
     const length = headers["content-length"];
     this.#isChunked = encoding !== undefined;
     if (this.#isChunked && encoding!.toLowerCase() !== "chunked") {
-      throw new HttpFault(501, "Unsupported transfer encoding");
+      throw new HttpParseError(501, "Unsupported transfer encoding");
     }
     // Reject ambiguous framing, which enables request smuggling through a proxy.
     if (length !== undefined && this.#isChunked)
-      throw new HttpFault(400, "both Content-Length and Transfer-Encoding are set");
+      throw new HttpParseError(400, "both Content-Length and Transfer-Encoding are set");
     if (length !== undefined && !/^\d{1,15}$/.test(length)) {
-      throw new HttpFault(400, "bad Content-Length");
+      throw new HttpParseError(400, "bad Content-Length");
     }
     this.#missingBytes = this.#isChunked ? 0 : Number(length ?? 0);
-    this.#part = this.#isChunked ? "size" : this.#missingBytes > 0 ? "data" : "over";
-    const unannounced = this.#hooks.onHead(this.#firstLine, headers);
-    if (unannounced === "another-head") this.next();
-    else if (unannounced === "to-end" && !this.#isChunked && length === undefined) {
-      this.#part = "to-end";
-    } else if (this.#part === "over") this.#hooks.onEnd();
+    this.#state = this.#isChunked ? "size" : this.#missingBytes > 0 ? "data" : "over";
+    const framing = this.#hooks.onHead(this.#firstLine, headers);
+    if (framing === "another-head") this.next();
+    else if (framing === "to-end" && !this.#isChunked && length === undefined) {
+      this.#state = "to-end";
+    } else if (this.#state === "over") this.#hooks.onEnd();
   }
 
   #readData(): boolean {
     const { bytes, at, end } = this.#input;
-    const isToEnd = this.#part === "to-end";
+    const isToEnd = this.#state === "to-end";
     const next = isToEnd ? end : Math.min(end, at + this.#missingBytes);
     if (next === at) return false;
     this.#input.consume(next);
     if (!isToEnd) this.#missingBytes -= next - at;
     const isEnd = !isToEnd && this.#missingBytes === 0;
-    if (isEnd && this.#isChunked) this.#part = "data-end";
+    if (isEnd && this.#isChunked) this.#state = "data-end";
     this.#hooks.onBody(at === 0 && next === bytes.length ? bytes : bytes.subarray(at, next));
     if (isEnd && !this.#isChunked) this.#end();
     return true;
@@ -257,29 +257,29 @@ export class HttpReader {
     if (available < 2) return false;
     if (bytes[at + 1] !== LF) throw malformedChunk();
     this.#input.consume(at + 2);
-    this.#part = "size";
+    this.#state = "size";
     return true;
   }
 
   #onChunkLine(line: string): void {
-    if (this.#part === "trailers") {
+    if (this.#state === "trailers") {
       if (line === "") this.#end();
     } else {
       const [, digits] = CHUNK.exec(line) ?? [];
       if (digits === undefined) throw malformedChunk();
       this.#missingBytes = Number.parseInt(digits, 16);
-      this.#part = this.#missingBytes === 0 ? "trailers" : "data";
+      this.#state = this.#missingBytes === 0 ? "trailers" : "data";
     }
   }
 
   #end(): void {
-    this.#part = "over";
+    this.#state = "over";
     this.#hooks.onEnd();
   }
 
-  #tooLong(): HttpFault {
-    if (this.#part !== "head") return malformedChunk();
-    return new HttpFault(431, "Request Header Fields Too Large");
+  #tooLong(): HttpParseError {
+    if (this.#state !== "head") return malformedChunk();
+    return new HttpParseError(431, "Request Header Fields Too Large");
   }
 }
 
@@ -287,18 +287,18 @@ export class HttpReader {
  * Strips spaces and tabs from both ends. `trim` would strip other characters too, so a proxy could
  * interpret the header differently. A regular expression would take quadratic time.
  */
-function withoutBlanks(text: string): string {
+function trimWhitespace(text: string): string {
   let start = 0;
   let end = text.length;
-  while (start < end && isBlank(text[start]!)) start++;
-  while (start < end && isBlank(text[end - 1]!)) end--;
+  while (start < end && isWhitespace(text[start]!)) start++;
+  while (start < end && isWhitespace(text[end - 1]!)) end--;
   return text.slice(start, end);
 }
 
-function isBlank(character: string): boolean {
+function isWhitespace(character: string): boolean {
   return character === " " || character === "\t";
 }
 
-function malformedChunk(): HttpFault {
-  return new HttpFault(400, "malformed chunked encoding");
+function malformedChunk(): HttpParseError {
+  return new HttpParseError(400, "malformed chunked encoding");
 }

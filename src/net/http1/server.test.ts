@@ -70,8 +70,8 @@ async function connect(
         };
         return true;
       },
-      takesWebSocket: ({ url }) => url.startsWith("/v3/"),
-      handleWebSocket: (exchange) => exchange.takeSocket().socket.end("HTTP/1.1 101 Yes\r\n\r\n"),
+      acceptsWebSocket: ({ url }) => url.startsWith("/v3/"),
+      handleWebSocket: (exchange) => exchange.hijack().socket.end("HTTP/1.1 101 Yes\r\n\r\n"),
     },
   });
   const server = new Http1Server(clock, held, (exchange) => requests.handle(exchange));
@@ -306,7 +306,7 @@ test("a client that does not read is disconnected at once when others need the m
     stuck.send(`${part.length.toString(16)}\r\n${part}\r\n`);
     await new Promise((resolve) => setImmediate(resolve));
   }
-  assert.equal(held.takenBackCount, 1);
+  assert.equal(held.evictionCount, 1);
   await until(() => held.usedBytes === 0);
   const other = await connect(t);
   other.send("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");

@@ -24,19 +24,19 @@ export class Http1Server implements Http1Owner {
   readonly clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">;
   readonly input: JobQueue;
   readonly timeouts: Http1Timeouts;
-  readonly held: SharedBudget;
+  readonly budget: SharedBudget;
   readonly serve: (exchange: Http1Exchange) => void;
   readonly connections: Set<Http1Connection> = new Set();
 
   constructor(
     clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">,
-    held: SharedBudget,
+    budget: SharedBudget,
     serve: (exchange: Http1Exchange) => void,
     timeouts: Partial<Http1Timeouts> = {},
   ) {
     this.clock = clock;
     this.input = new JobQueue(clock);
-    this.held = held;
+    this.budget = budget;
     this.serve = serve;
     this.timeouts = { ...TIMEOUTS, ...timeouts };
   }

@@ -3,10 +3,10 @@
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
 import type { RequestHead } from "../http2/request-head.ts";
-import { emptyData, type Http2Stream, nothingMore, type StreamSink } from "../http2/stream.ts";
+import { discardSink, emptyData, type Http2Stream, type StreamSink } from "../http2/stream.ts";
 import {
   type BodySink,
-  DrainWatch,
+  DrainWatcher,
   type HeaderList,
   type HttpExchange,
   ignoreBody,
@@ -34,7 +34,7 @@ export function openExchange(
     fields.every(({ value }) => VALUE.test(value));
   if (!isLegal) {
     stream.reset(ErrorCode.ProtocolError);
-    return nothingMore;
+    return discardSink;
   }
   const exchange = new StreamExchange(stream, head);
   serve(exchange);
@@ -48,13 +48,13 @@ class StreamExchange implements HttpExchange, StreamSink {
   body: BodySink = ignoreBody;
   hasBegun = false;
   readonly #stream: Http2Stream;
-  readonly #drain: DrainWatch;
-  readonly #own = new Map<string, string>();
-  #isOver = false;
+  readonly #drain: DrainWatcher;
+  readonly #extraHeaders = new Map<string, string>();
+  #isClosed = false;
 
   constructor(stream: Http2Stream, head: RequestHead) {
     this.#stream = stream;
-    this.#drain = new DrainWatch({
+    this.#drain = new DrainWatcher({
       get writableLength() {
         return stream.queuedBytes;
       },
@@ -93,7 +93,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   setHeader(name: string, value: string): void {
-    this.#own.set(name, value);
+    this.#extraHeaders.set(name, value);
   }
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
@@ -107,20 +107,20 @@ class StreamExchange implements HttpExchange, StreamSink {
     this.#begin(status, headers, []);
   }
 
-  write(pieces: readonly Uint8Array[]): void {
+  write(chunks: readonly Uint8Array[]): void {
     const stream = this.#stream;
-    for (const piece of pieces) {
-      if (this.#isOver || this.method === "HEAD" || piece.length === 0) continue;
-      stream.sender.sendData(stream, piece);
+    for (const chunk of chunks) {
+      if (this.#isClosed || this.method === "HEAD" || chunk.length === 0) continue;
+      stream.sender.sendData(stream, chunk);
     }
   }
 
   end(): void {
     if (!this.hasBegun) this.#begin(200, [], withLength(200, [], 0));
-    if (!this.#isOver) this.#stream.sender.end(this.#stream, emptyData);
+    if (!this.#isClosed) this.#stream.sender.end(this.#stream, emptyData);
   }
 
-  abandon(): void {
+  abort(): void {
     this.#stream.reset(ErrorCode.InternalError);
   }
 
@@ -136,18 +136,18 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   onDeadline(): void {
-    this.abandon();
+    this.abort();
   }
 
   onClosed(): void {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.body.onClosed();
   }
 
   /** Multiplexes the exchange's drain callbacks onto the stream, which supports only one. */
   #watchStream(): void {
     const { belowBytes } = this.#drain;
-    if (this.#isOver || belowBytes < 0) return;
+    if (this.#isClosed || belowBytes < 0) return;
     this.#stream.whenDrained(belowBytes, () => {
       this.#drain.check();
       this.#watchStream();
@@ -155,10 +155,10 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   #begin(status: number, headers: HeaderList, length: HeaderList): void {
-    if (this.#isOver || this.hasBegun) return;
+    if (this.#isClosed || this.hasBegun) return;
     this.hasBegun = true;
     const fields: [string, string][] = [[":status", String(status)]];
-    for (const [name, value] of [...withDate(this.#own, headers), ...length]) {
+    for (const [name, value] of [...withDate(this.#extraHeaders, headers), ...length]) {
       fields.push([name.toLowerCase(), value]);
     }
     this.#stream.sender.sendHead(this.#stream, fields);

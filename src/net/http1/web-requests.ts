@@ -18,11 +18,11 @@ export interface Gateway {
   /** Returns false if the path does not belong to the gateway. */
   handle(exchange: HttpExchange): boolean;
   /** Reports whether the request's path accepts a WebSocket. */
-  takesWebSocket?(exchange: HttpExchange): boolean;
+  acceptsWebSocket?(exchange: HttpExchange): boolean;
   /** Serves a WebSocket on such a path. */
   handleWebSocket?(exchange: Http1Exchange): void;
   /** Fails all open calls. Called during shutdown, before the connections are destroyed. */
-  cut?(): void;
+  abortAll?(): void;
 }
 
 interface WebOptions {
@@ -50,7 +50,7 @@ export class WebRequests {
     const { access, gateway } = this.#options;
     if (exchange instanceof Http1Exchange && this.#isWebSocket(exchange)) {
       // Close the connection if the WebSocket upgrade is rejected.
-      exchange.isLast = true;
+      exchange.closesConnection = true;
       if (admit(access, exchange)) gateway?.handleWebSocket?.(exchange);
       return;
     }
@@ -59,26 +59,28 @@ export class WebRequests {
       sendPlainError(exchange, 400, "400 Bad Request");
       return;
     }
-    const answer = (): void => {
+    const respond = (): void => {
       const request = plainRequest(exchange, access);
-      stallMeter.about(request.path, request);
-      this.#answer(request, exchange);
+      stallMeter.label(request.path, request);
+      this.#respond(request, exchange);
     };
     // No endpoint reads a body, so it is dropped.
     exchange.body = {
       onData() {},
       onEnd: () => {
-        this.#waiting.add(exchange.network, answer);
+        this.#waiting.add(exchange.network, respond);
         this.#arm();
       },
-      onClosed: () => this.#waiting.delete(exchange.network, answer),
+      onClosed: () => this.#waiting.delete(exchange.network, respond),
     };
   }
 
   #arm(): void {
     if (this.#isArmed || this.#waiting.size === 0) return;
     this.#isArmed = true;
-    this.#options.clock.jobs.clients.take((untilMs) => stallMeter.run(() => this.#serve(untilMs)));
+    this.#options.clock.jobs.clients.enqueue((untilMs) =>
+      stallMeter.run(() => this.#serve(untilMs)),
+    );
   }
 
   #serve(untilMs: number): void {
@@ -94,13 +96,13 @@ export class WebRequests {
    */
   #isWebSocket(exchange: HttpExchange): boolean {
     const isOffered = exchange.headers["upgrade"]?.toLowerCase() === "websocket";
-    return isOffered && this.#options.gateway?.takesWebSocket?.(exchange) === true;
+    return isOffered && this.#options.gateway?.acceptsWebSocket?.(exchange) === true;
   }
 
-  #answer(request: HttpRequest, exchange: HttpExchange): void {
+  #respond(request: HttpRequest, exchange: HttpExchange): void {
     const fail = (error: unknown): void => {
       this.#options.log.warn("failed to answer HTTP request", { path: request.path, error });
-      if (exchange.hasBegun) exchange.abandon();
+      if (exchange.hasBegun) exchange.abort();
       else sendPlainError(exchange, 500, "internal server error");
     };
     try {
@@ -174,10 +176,10 @@ export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
  * The gateway does not authenticate by client certificate, so such a call would be anonymous. Like
  * etcd, it returns this error instead. The console is exempt, because it logs in with a password.
  */
-const NAME_IGNORED =
+const COMMON_NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-function isNamedAtGateway({ url, origin, headers }: HttpExchange): boolean {
+function isGatewayCallWithCommonName({ url, origin, headers }: HttpExchange): boolean {
   if (headers["quorate-console"] !== undefined) return false;
   return /^\/v3(beta)?\//.test(url) && origin.commonName !== "";
 }
@@ -192,14 +194,14 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
     sendPlainError(exchange, 421, unknownHost(host));
     return false;
   }
-  if (isSecure && rules.namesAreUsers?.() === true && isNamedAtGateway(exchange)) {
-    sendPlainError(exchange, 400, NAME_IGNORED);
+  if (isSecure && rules.namesAreUsers?.() === true && isGatewayCallWithCommonName(exchange)) {
+    sendPlainError(exchange, 400, COMMON_NAME_IGNORED);
     return false;
   }
   if (rules.cors === null) return true;
   const origin = pageOriginOf(exchange);
-  if (!mayAsk(rules.cors, exchange, origin) || isRebound(rules, exchange, origin)) {
-    sendPlainError(exchange, 403, foreignPage(origin));
+  if (!isPageAllowed(rules.cors, exchange, origin) || isRebound(rules, exchange, origin)) {
+    sendPlainError(exchange, 403, crossOriginError(origin));
     return false;
   }
   // As in etcd, non-browser clients receive these headers too.
@@ -227,7 +229,7 @@ function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
 }
 
 /** Reports whether the requesting page is allowed. Always true for non-browser clients. */
-function mayAsk(
+function isPageAllowed(
   cors: readonly string[],
   { headers, isSecure }: HttpExchange,
   origin: string | undefined,
@@ -244,7 +246,7 @@ function mayAsk(
   // Browser extensions and desktop applications use schemes that websites cannot have.
   if (origin !== "null" && !/^https?:/.test(origin)) return true;
   const pageHost = pageHostOf(origin);
-  return site === "same-site" || isThisMachine(pageHost) || pageHost === hostName(host);
+  return site === "same-site" || isLoopbackName(pageHost) || pageHost === hostName(host);
 }
 
 // DNS rebinding: an attacker serves a page from a name that they control, then points the name at
@@ -260,7 +262,7 @@ function isRebindableHost(rules: AccessRules, { headers, isSecure }: HttpExchang
   // The browser would have rejected the member's certificate for the attacker's name.
   if (isSecure) return false;
   const name = hostName(headers["host"] ?? "");
-  if (isIP(name) !== 0 || isThisMachine(name) || PRIVATE_NAME.test(name)) return false;
+  if (isIP(name) !== 0 || isLoopbackName(name) || PRIVATE_NAME.test(name)) return false;
   return rules.ownNames?.includes(name) !== true && !rules.hostWhitelist.includes(name);
 }
 
@@ -297,7 +299,7 @@ function pageHostOf(origin: string): string {
   return hostName(origin.slice(origin.indexOf("://") + 3));
 }
 
-function isThisMachine(name: string): boolean {
+function isLoopbackName(name: string): boolean {
   return name === "localhost" || name === "::1" || /^127\.[\d.]+$|\.localhost$/.test(name);
 }
 
@@ -306,14 +308,16 @@ function isThisMachine(name: string): boolean {
  * ports.
  */
 function isListed(cors: readonly string[], origin: string): boolean {
-  return cors.some((one) => one === "*" || one === origin || originOf(one) === origin);
+  return cors.some(
+    (allowed) => allowed === "*" || allowed === origin || originOf(allowed) === origin,
+  );
 }
 
 function originOf(url: string): string | undefined {
   return URL.canParse(url) ? new URL(url).origin : undefined;
 }
 
-function foreignPage(origin: string | undefined): string {
+function crossOriginError(origin: string | undefined): string {
   const from = origin !== undefined && URL.canParse(origin) ? new URL(origin) : undefined;
   if (from === undefined) return "cross-origin request rejected; see --cors";
   const port = from.port || (from.protocol === "https:" ? 443 : 80);

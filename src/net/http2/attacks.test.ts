@@ -13,24 +13,24 @@ import {
 } from "../../../test/support/net/raw-client.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import {
-  CONNECTION_STREAMS_MAX,
-  CONTROL_FRAMES_PER_SECOND_MAX,
   LINGER_MS,
+  MAX_CONNECTION_STREAMS,
+  MAX_CONTROL_FRAMES_PER_SECOND,
+  MAX_RESET_BURST,
+  MAX_RESETS_PER_SECOND,
+  MAX_WINDOW_GROWTHS_PER_SECOND,
   PREFACE_TIMEOUT_MS,
-  QUEUED_BYTES_SOFT_MAX,
+  QUEUED_BYTES_SOFT_LIMIT,
   REQUEST_STALL_MS,
-  RESET_BURST_MAX,
-  RESETS_PER_SECOND_MAX,
   SETTINGS_ACK_TIMEOUT_MS,
   STREAM_BYTES,
   TICK_MS,
-  WINDOW_GROWTHS_PER_SECOND_MAX,
   WRITE_STALL_MS,
 } from "../limits.ts";
 import { ErrorCode, Flag, FrameType, PREFACE, Setting } from "./frames.ts";
 
-const CONNECTIONS_MAX = 20;
-const target = new TestServer({ limits: { connectionsMax: CONNECTIONS_MAX } });
+const MAX_CONNECTIONS = 20;
+const target = new TestServer({ limits: { maxConnections: MAX_CONNECTIONS } });
 let address = "";
 
 before(async () => {
@@ -45,8 +45,8 @@ afterEach(async () => {
   assert.deepEqual((await honest.answer(1)).body, message(Buffer.from("still there")));
   honest.destroy();
   await target.until(() => target.server.connectionCount === 0);
-  assert.equal(target.server.held.usedBytes, 0);
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
 });
 
 /** Sends `parts` over and over until the server ends the connection. */
@@ -65,7 +65,7 @@ async function flood(
 
 test("rapid reset (CVE-2023-44487) ends the connection", async () => {
   const client = new RawClient(address).hello();
-  const code = await flood(client, 2 * RESET_BURST_MAX, (round) => {
+  const code = await flood(client, 2 * MAX_RESET_BURST, (round) => {
     const id = 2 * round + 1;
     return Buffer.concat([client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8)]);
   });
@@ -74,7 +74,7 @@ test("rapid reset (CVE-2023-44487) ends the connection", async () => {
 
 test("a client may cancel thousands of open calls at the same time", async () => {
   const client = new RawClient(address).hello();
-  const ids = Array.from({ length: 5 * RESETS_PER_SECOND_MAX }, (_, at) => 2 * at + 1);
+  const ids = Array.from({ length: 5 * MAX_RESETS_PER_SECOND }, (_, at) => 2 * at + 1);
   for (const id of ids) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
   for (const id of ids) client.send(client.reset(id, ErrorCode.Cancel));
   const last = ids.at(-1)! + 2;
@@ -87,7 +87,7 @@ test("a client may cancel many calls if others succeed", async () => {
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1 << 20]]);
   client.send(client.windowUpdate(0, 1 << 20));
   let id = 1;
-  for (let round = 0; round < 3 * RESETS_PER_SECOND_MAX; round++) {
+  for (let round = 0; round < 3 * MAX_RESETS_PER_SECOND; round++) {
     client.call(id, "/test.T/Echo", Buffer.from("x"));
     id += 2;
     client.send(client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8));
@@ -141,7 +141,7 @@ test("a flood of control frames ends the connection", async () => {
   for (const [name, one] of Object.entries(floods)) {
     const client = new RawClient(address).hello();
     const many = Buffer.concat(Array.from({ length: 100 }, () => one));
-    const times = (2 * CONTROL_FRAMES_PER_SECOND_MAX) / 100;
+    const times = (2 * MAX_CONTROL_FRAMES_PER_SECOND) / 100;
     assert.equal(await flood(client, times, () => many), ErrorCode.EnhanceYourCalm, name);
   }
 });
@@ -150,7 +150,7 @@ test("endless empty DATA frames (CVE-2019-9518) end the connection", async () =>
   const client = new RawClient(address).hello();
   client.send(client.headers(1, grpcHeaders("/test.T/Hold")));
   const many = Buffer.concat(Array.from({ length: 100 }, () => client.data(1, Buffer.alloc(0))));
-  const times = (2 * CONTROL_FRAMES_PER_SECOND_MAX) / 100;
+  const times = (2 * MAX_CONTROL_FRAMES_PER_SECOND) / 100;
   assert.equal(await flood(client, times, () => many), ErrorCode.EnhanceYourCalm);
 });
 
@@ -159,12 +159,12 @@ test("a client may send a ping for every answer", async () => {
   client.send(client.windowUpdate(0, 1 << 24));
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
   const update = client.windowUpdate(0, 10);
-  for (let round = 0; round < CONTROL_FRAMES_PER_SECOND_MAX; round++) {
+  for (let round = 0; round < MAX_CONTROL_FRAMES_PER_SECOND; round++) {
     client.call(2 * round + 1, "/test.T/Echo", Buffer.from("x"));
     client.send(ping, update);
     if (round % 200 === 0) await client.until(() => true);
   }
-  const last = 2 * CONTROL_FRAMES_PER_SECOND_MAX - 1;
+  const last = 2 * MAX_CONTROL_FRAMES_PER_SECOND - 1;
   await client.frame(FrameType.Data, last);
   assert.equal(client.of(FrameType.GoAway, 0).length, 0);
   client.destroy();
@@ -185,7 +185,7 @@ function initialWindow(bytes: number): Buffer {
 
 test("SETTINGS that enlarge all windows again and again end the connection", async () => {
   const client = new RawClient(address).hello();
-  const code = await flood(client, 10 * WINDOW_GROWTHS_PER_SECOND_MAX, (round) =>
+  const code = await flood(client, 10 * MAX_WINDOW_GROWTHS_PER_SECOND, (round) =>
     frame(FrameType.Settings, 0, 0, initialWindow(round % 2)),
   );
   assert.equal(code, ErrorCode.EnhanceYourCalm);
@@ -215,11 +215,11 @@ test("a window that overflows is a protocol error", async () => {
 
 test("with closed windows, new streams are refused at the soft limit", async () => {
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
-  const holds = Math.ceil(QUEUED_BYTES_SOFT_MAX / (255 * 1024)) + 1;
+  const holds = Math.ceil(QUEUED_BYTES_SOFT_LIMIT / (255 * 1024)) + 1;
   for (let count = 0; count < holds; count++) {
     client.call(2 * count + 1, "/test.T/Big", Buffer.from([255]));
   }
-  await target.until(() => target.server.held.usedBytes > QUEUED_BYTES_SOFT_MAX);
+  await target.until(() => target.server.budget.usedBytes > QUEUED_BYTES_SOFT_LIMIT);
   const refused = 2 * holds + 1;
   client.call(refused, "/test.T/Echo", Buffer.from("x"));
   assert.equal(await client.resetCode(refused), ErrorCode.RefusedStream);
@@ -238,7 +238,7 @@ function sendPart(client: RawClient, id: number, bytes: Buffer, isEnd: boolean):
 }
 
 test("unread responses and half requests of strangers cannot turn off large responses and requests", async () => {
-  const narrow = new TestServer({ limits: { heldBytesMax: NARROW_BYTES } });
+  const narrow = new TestServer({ limits: { maxHeldBytes: NARROW_BYTES } });
   const to = await narrow.listen();
   const begun = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
   const strangers = Array.from({ length: 8 }, () => {
@@ -249,14 +249,14 @@ test("unread responses and half requests of strangers cannot turn off large resp
     for (let id = 21; id < 60; id += 2) stranger.call(id, "/test.T/Big", Buffer.from([255]));
     return stranger;
   });
-  await narrow.until(() => narrow.server.held.takenBackCount > 0);
+  await narrow.until(() => narrow.server.budget.evictionCount > 0);
   const honest = new RawClient(to).hello([[Setting.InitialWindowSize, 1 << 20]]);
   honest.send(honest.windowUpdate(0, 1 << 24));
   for (let id = 1; id < 20; id += 2) {
     sendPart(honest, id, message(Buffer.alloc(60_000, "honest")), true);
     assert.equal((await honest.answer(id)).body.length, 60_005);
   }
-  await narrow.until(() => narrow.server.held.usedBytes <= NARROW_BYTES);
+  await narrow.until(() => narrow.server.budget.usedBytes <= NARROW_BYTES);
   const resets = strangers.flatMap((one) =>
     one.frames.filter(({ type }) => type === FrameType.RstStream),
   );
@@ -264,12 +264,12 @@ test("unread responses and half requests of strangers cannot turn off large resp
   assert.ok(resets.every(({ payload }) => payload.readUInt32BE(0) === ErrorCode.EnhanceYourCalm));
   for (const one of [honest, ...strangers]) one.destroy();
   await narrow.until(() => narrow.server.connectionCount === 0);
-  assert.equal(narrow.server.held.usedBytes, 0);
+  assert.equal(narrow.server.budget.usedBytes, 0);
   await narrow.close();
 });
 
 test("idle streams of strangers are ended before they fill the memory, and old ones of others stay", async () => {
-  const narrow = new TestServer({ limits: { heldBytesMax: 1000 * STREAM_BYTES } });
+  const narrow = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_BYTES } });
   const to = await narrow.listen();
   const open = (client: RawClient, count: number): void => {
     for (let at = 0; at < count; at++) {
@@ -283,18 +283,18 @@ test("idle streams of strangers are ended before they fill the memory, and old o
   for (const one of strangers) open(one, 900);
   await narrow.until(() => narrow.streams.length === 2800);
   narrow.clock.pass(TICK_MS);
-  await narrow.until(() => narrow.server.held.usedBytes <= 1000 * STREAM_BYTES);
+  await narrow.until(() => narrow.server.budget.usedBytes <= 1000 * STREAM_BYTES);
   const openCount = narrow.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
   assert.ok(narrow.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));
   for (const one of [honest, ...strangers]) one.destroy();
   await narrow.until(() => narrow.server.connectionCount === 0);
-  assert.equal(narrow.server.held.usedBytes, 0);
+  assert.equal(narrow.server.budget.usedBytes, 0);
   await narrow.close();
 });
 
 test("streams above the announced limit are refused", async () => {
-  const few = new TestServer({ limits: { concurrentStreamsMax: 3 } });
+  const few = new TestServer({ limits: { maxConcurrentStreams: 3 } });
   const client = new RawClient(await few.listen()).hello();
   const settings = await client.frame(FrameType.Settings, 0);
   assert.equal(settings!.payload.readUInt32BE(2), 3);
@@ -305,7 +305,7 @@ test("streams above the announced limit are refused", async () => {
   assert.ok(await client.frame(FrameType.Data, 9));
   client.destroy();
   await few.close();
-  assert.equal(CONNECTION_STREAMS_MAX, 65_536, "what is announced without a limit");
+  assert.equal(MAX_CONNECTION_STREAMS, 65_536, "what is announced without a limit");
 });
 
 test("a client that stops reading its socket is disconnected, and its queue stays bounded", async () => {
@@ -315,8 +315,8 @@ test("a client that stops reading its socket is disconnected, and its queue stay
   client.socket.pause();
   for (let id = 1; id < 600; id += 2) client.call(id, "/test.T/Big", Buffer.from([255]));
   // More than socket buffers hold: the server queues and counts the rest.
-  await target.until(() => target.server.held.usedBytes > 10 << 20);
-  const bytes = target.server.held.usedBytes;
+  await target.until(() => target.server.budget.usedBytes > 10 << 20);
+  const bytes = target.server.budget.usedBytes;
   assert.ok(bytes < 300 * 256 * 1024);
   for (let at = 0; at <= WRITE_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
   await target.until(() => target.server.connectionCount === 0);
@@ -329,7 +329,7 @@ test("a client that reads slowly gets everything", async () => {
   await client.frame(FrameType.Settings, 0);
   client.socket.pause();
   for (let id = 1; id < 200; id += 2) client.call(id, "/test.T/Big", Buffer.from([255]));
-  await target.until(() => target.server.held.usedBytes > 1 << 20);
+  await target.until(() => target.server.budget.usedBytes > 1 << 20);
   client.socket.resume();
   const ended = (): number =>
     client.frames.filter((one) => (one.flags & Flag.EndStream) !== 0 && one.type === 1).length;
@@ -361,12 +361,15 @@ test("messages that stop in the middle are aborted after a while", async () => {
     const begun = message(Buffer.alloc(1_000_000)).subarray(0, 1000);
     client.send(client.headers(id, grpcHeaders("/test.T/Echo")), client.data(id, begun));
   }
-  await target.until(() => target.server.held.usedBytes > 0);
-  assert.ok(target.server.held.usedBytes <= 10 * 4096, "what has arrived, not what was announced");
+  await target.until(() => target.server.budget.usedBytes > 0);
+  assert.ok(
+    target.server.budget.usedBytes <= 10 * 4096,
+    "what has arrived, not what was announced",
+  );
   for (let at = 0; at <= REQUEST_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
   const { fields } = await client.answer(19);
   assert.equal(fields.get("grpc-status"), "1");
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });
 
@@ -403,7 +406,7 @@ test("a client that stays after GOAWAY is disconnected", async () => {
 });
 
 test("connections above the limit are closed on arrival, but not those of another network", async () => {
-  const clients = Array.from({ length: CONNECTIONS_MAX }, () => new RawClient(address).hello());
+  const clients = Array.from({ length: MAX_CONNECTIONS }, () => new RawClient(address).hello());
   await Promise.all(clients.map((client) => client.frame(FrameType.Settings, 0)));
   const refused = new RawClient(address).hello();
   await refused.closed();
@@ -413,7 +416,7 @@ test("connections above the limit are closed on arrival, but not those of anothe
   const other = connect({ port, host: "127.0.0.1", localAddress: "127.0.0.2" });
   await clients.at(-1)!.closed();
   assert.equal(clients.filter(({ isClosed }) => isClosed).length, 1);
-  assert.equal(target.server.connectionCount, CONNECTIONS_MAX);
+  assert.equal(target.server.connectionCount, MAX_CONNECTIONS);
   other.destroy();
   for (const client of clients) client.destroy();
   await target.until(() => target.server.connectionCount === 0);

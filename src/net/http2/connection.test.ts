@@ -85,15 +85,15 @@ class Bench {
     this.context = {
       clock: this.clock,
       log: silentLogger,
-      limits: { ...defaultLimits, concurrentStreamsMax: 10 },
+      limits: { ...defaultLimits, maxConcurrentStreams: 10 },
       outbox: new Outbox(this.clock),
       input: new JobQueue(this.clock),
       pool: new BufferPool(),
-      held: new SharedBudget(this.clock, 1 << 20),
+      budget: new SharedBudget(this.clock, 1 << 20),
       responses: new ResponseScheduler(this.clock, 1 << 20),
       goAwayCounts: new Float64Array(14),
       open: (stream, head) =>
-        grpc.isGrpc(head) ? grpc.open(stream, head) : grpc.refuse(stream, head),
+        grpc.isGrpc(head) ? grpc.open(stream, head) : grpc.rejectContentType(stream, head),
     };
     const socket = this.socket as unknown as Socket;
     this.connection = new Http2Connection(this.context, socket, "peer", () => {});
@@ -105,13 +105,13 @@ class Bench {
 
   /** Lets time pass within a turn, in which input would have to wait. */
   neverLetInputWait(): this {
-    this.context.input.isOpen = () => true;
+    this.context.input.canRunInline = () => true;
     return this;
   }
 
   close(): void {
     this.connection.destroy();
-    assert.equal(this.context.held.usedBytes, 0);
+    assert.equal(this.context.budget.usedBytes, 0);
     assert.equal(this.connection.streamCount, 0);
   }
 }
@@ -268,11 +268,11 @@ test("above the socket's backlog limit, answers are queued and reading stops", (
   // The frames that had been read already.
   bench.connection.receive(call(3));
   assert.equal(bench.output.includes("answer 3"), false);
-  assert.ok(bench.context.held.usedBytes > 0);
+  assert.ok(bench.context.budget.usedBytes > 0);
   bench.socket.writableLength = 0;
   bench.socket.emit("drain");
   assert.ok(bench.output.includes("answer 3"));
-  assert.equal(bench.context.held.usedBytes, 0);
+  assert.equal(bench.context.budget.usedBytes, 0);
   assert.equal(bench.socket.isPaused, false);
   bench.close();
 });

@@ -11,15 +11,15 @@
 
 import type { Socket } from "node:net";
 import { writeUint32 } from "../../base/big-endian.ts";
-import type { Account, Holder } from "../../io/shared-budget.ts";
+import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
 import {
   CONNECTION_WINDOW_BYTES,
   DRAIN_PING_TIMEOUT_MS,
-  HEADER_LIST_BYTES_MAX,
   LINGER_MS,
   type Limits,
+  MAX_HEADER_LIST_BYTES,
   PREFACE_TIMEOUT_MS,
   SETTINGS_ACK_TIMEOUT_MS,
   WRITE_STALL_MS,
@@ -30,8 +30,8 @@ import {
   ConnectionError,
   ErrorCode,
   FrameType,
+  MAX_STREAM_ID,
   Setting,
-  STREAM_ID_MAX,
   WINDOW_BYTES_DEFAULT,
 } from "./frames.ts";
 import { OpenStreams, type StreamsOwner } from "./open-streams.ts";
@@ -46,12 +46,12 @@ type Phase = "open" | "draining" | "drained" | "lingering" | "closed";
  * Growth that is charged right after the input that caused it. HPACK expands one byte into a whole
  * header, so a connection could allocate tens of megabytes before the next tick.
  */
-const UNCHARGED_BYTES_MAX = 1024 * 1024;
+const MAX_UNCHARGED_BYTES = 1024 * 1024;
 
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
 
-export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner, Holder {
+export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner, Evictable {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
@@ -59,7 +59,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   readonly #socket: Socket;
   readonly #output: OutputBuffer;
   readonly #sender: Http2Sender;
-  readonly #account: Account;
+  readonly #account: MemoryAccount;
   readonly #streams: OpenStreams;
   readonly #receiver: Http2Receiver;
   readonly #reader: FrameReader;
@@ -77,8 +77,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   /** The socket's write backlog at the last sweep, which is charged to the account. */
   #pendingBytes = 0;
   /** Total output accepted by the kernel, and when that total last changed. */
-  #takenBytes = 0;
-  #takenSinceMs: number;
+  #drainedBytes = 0;
+  #lastProgressMs: number;
 
   constructor(
     context: Http2Context,
@@ -91,13 +91,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#socket = socket;
     this.#onClosed = onClosed;
     this.#openedMs = nowMs;
-    this.#takenSinceMs = nowMs;
+    this.#lastProgressMs = nowMs;
     this.remoteAddress = remoteAddress;
     this.origin = new ClientInfo(remoteAddress, clientNameOf(socket));
     this.isSecure = "encrypted" in socket;
     this.#output = new OutputBuffer(socket, context.pool);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);
-    this.#account = context.held.open(networkOf(socket.remoteAddress), this);
+    this.#account = context.budget.open(networkOf(socket.remoteAddress), this);
     this.#streams = new OpenStreams(this, context.clock, this.#account, this.#sender);
     this.#receiver = new Http2Receiver(context, this, this.#sender, this.#streams);
     this.#reader = new FrameReader(this.#receiver);
@@ -116,7 +116,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   /** Handles input after the preface. */
   readonly receive = (chunk: Uint8Array): void => {
-    if (this.#isOver()) return;
+    if (this.#isClosing()) return;
     if (this.#unread !== null) {
       this.#unread = Buffer.concat([this.#unread, chunk]);
       return;
@@ -124,8 +124,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#hasRead = true;
     const nowMs = this.#context.clock.monotonicMs();
     const { input } = this.#context;
-    if (input.isOpen(nowMs)) this.#handle(chunk, nowMs, nowMs + input.sliceMs);
-    else this.#postpone(chunk);
+    if (input.canRunInline(nowMs)) this.#handle(chunk, nowMs, nowMs + input.sliceMs);
+    else this.#defer(chunk);
   };
 
   #handle(chunk: Uint8Array, nowMs: number, untilMs: number): void {
@@ -135,14 +135,14 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     let failure: ConnectionError | undefined;
     try {
       const end = this.#reader.push(chunk, this.#shouldPause);
-      if (end < chunk.length) this.#postpone(chunk.subarray(end));
+      if (end < chunk.length) this.#defer(chunk.subarray(end));
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
       failure = error;
     }
     this.#sender.uncork();
-    if (this.#streams.memoryBytes > this.#account.keptBytes + UNCHARGED_BYTES_MAX) {
-      this.#keepStreams();
+    if (this.#streams.memoryBytes > this.#account.longLivedBytes + MAX_UNCHARGED_BYTES) {
+      this.#chargeStreams();
     }
     if (failure !== undefined) this.#fail(failure);
     // TLS emits each record separately, so more input from the same socket read may follow.
@@ -157,13 +157,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   /**
    * Defers the remaining input to a later iteration, and pauses the socket to preserve ordering.
    */
-  #postpone(rest: Uint8Array): void {
+  #defer(rest: Uint8Array): void {
     this.#unread = rest;
     this.#socket.pause();
-    this.#context.input.take((untilMs) => {
+    this.#context.input.enqueue((untilMs) => {
       const unread = this.#unread!;
       this.#unread = null;
-      if (this.#isOver()) return;
+      if (this.#isClosing()) return;
       this.#handle(unread, this.#context.clock.monotonicMs(), untilMs);
       this.#resume();
     });
@@ -182,7 +182,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     if (this.#phase !== "open") return;
     this.#phase = "draining";
     this.#phaseEndMs = this.#context.clock.monotonicMs() + DRAIN_PING_TIMEOUT_MS;
-    this.#sendGoAway(STREAM_ID_MAX, ErrorCode.NoError, "");
+    this.#sendGoAway(MAX_STREAM_ID, ErrorCode.NoError, "");
     this.#sender.sendFrame(FrameType.Ping, 0, 0, DRAIN_PING);
   }
 
@@ -192,27 +192,27 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   /** Frees memory for `SharedBudget` by resetting streams or closing the connection. */
-  giveUp(untilMs: number): void {
+  evict(untilMs: number): void {
     // Output in the socket and unfinished frames are only freed by closing the connection.
     if (this.#streams.size === 0 || this.#pendingBytes * 2 > this.#account.heldBytes)
       this.destroy();
     else {
-      this.#streams.giveUp(untilMs);
-      this.#keepStreams();
+      this.#streams.evict(untilMs);
+      this.#chargeStreams();
     }
   }
 
   /** Called every `TICK_MS`; `isSweep` is true about once a second. */
   tick(nowMs: number, isSweep: boolean): void {
     if (nowMs >= this.#phaseEndMs) this.#endPhase();
-    if (this.#isOver()) return;
+    if (this.#isClosing()) return;
     this.#streams.expire(nowMs);
-    this.#keepStreams();
+    this.#chargeStreams();
     const action = this.#keepalive.onTick(nowMs, this.#hasRead);
     this.#hasRead = false;
     if (action === "ping") this.#sender.sendFrame(FrameType.Ping, 0, 0, KEEPALIVE_PING);
     if (action === "close") this.destroy();
-    if (isSweep && !this.#isOver()) this.#sweep(nowMs);
+    if (isSweep && !this.#isClosing()) this.#sweep(nowMs);
   }
 
   // ── Called by the receiver and the sender ──
@@ -222,7 +222,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   onIdle(): void {
-    this.#keepStreams();
+    this.#chargeStreams();
     if (this.#phase === "drained") this.#linger();
   }
 
@@ -240,16 +240,16 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   // ── Lifecycle ──
 
   /** Reports whether the connection neither reads nor writes any more. */
-  #isOver(): boolean {
+  #isClosing(): boolean {
     return this.#phase === "lingering" || this.#phase === "closed";
   }
 
   #sendSettings(): void {
     const bytes = new Uint8Array(12);
     bytes[1] = Setting.MaxConcurrentStreams;
-    writeUint32(bytes, 2, this.#receiver.streamsMax);
+    writeUint32(bytes, 2, this.#receiver.maxStreams);
     bytes[7] = Setting.MaxHeaderListSize;
-    writeUint32(bytes, 8, HEADER_LIST_BYTES_MAX);
+    writeUint32(bytes, 8, MAX_HEADER_LIST_BYTES);
     this.#sender.sendFrame(FrameType.Settings, 0, 0, bytes);
     const more = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
     this.#sender.sendNumber(FrameType.WindowUpdate, 0, more);
@@ -267,9 +267,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
    * Charges the open streams and unfinished frames. This is done in bulk because most of them live
    * for less than a tick.
    */
-  #keepStreams(): void {
+  #chargeStreams(): void {
     const bufferedBytes = this.#reader.bufferedBytes + this.#receiver.bufferedBytes;
-    this.#account.keep(this.#streams.memoryBytes + bufferedBytes);
+    this.#account.setLongLived(this.#streams.memoryBytes + bufferedBytes);
   }
 
   #sweep(nowMs: number): void {
@@ -285,11 +285,11 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     const pendingBytes = this.#socket.writableLength;
     this.#account.charge(pendingBytes - this.#pendingBytes);
     this.#pendingBytes = pendingBytes;
-    const takenBytes = this.#output.writtenBytes - pendingBytes;
-    if (pendingBytes === 0 || takenBytes !== this.#takenBytes) {
-      this.#takenBytes = takenBytes;
-      this.#takenSinceMs = nowMs;
-    } else if (nowMs - this.#takenSinceMs >= WRITE_STALL_MS) {
+    const drainedBytes = this.#output.writtenBytes - pendingBytes;
+    if (pendingBytes === 0 || drainedBytes !== this.#drainedBytes) {
+      this.#drainedBytes = drainedBytes;
+      this.#lastProgressMs = nowMs;
+    } else if (nowMs - this.#lastProgressMs >= WRITE_STALL_MS) {
       this.destroy();
     }
   }
@@ -310,7 +310,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   #fail(error: ConnectionError): void {
-    if (this.#isOver()) return;
+    if (this.#isClosing()) return;
     this.#context.log.debug("closing HTTP/2 connection", {
       "remote-addr": this.remoteAddress,
       code: error.code,
@@ -362,7 +362,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 // Probing: the server pings after `keepaliveIntervalMs` without input. If the client stays silent
 // for another `keepaliveTimeoutMs`, the connection is considered dead.
 
-const STRIKES_MAX = 2;
+const MAX_STRIKES = 2;
 const IDLE_MIN_TIME_MS = 7_200_000;
 
 type KeepaliveAction = "none" | "ping" | "close";
@@ -394,7 +394,7 @@ export class Keepalive {
     }
     const minTimeMs = hasStreams ? this.#limits.keepaliveMinTimeMs : IDLE_MIN_TIME_MS;
     if (sinceMs < minTimeMs) this.#strikes++;
-    return this.#strikes <= STRIKES_MAX;
+    return this.#strikes <= MAX_STRIKES;
   }
 
   /** Called every tick. `hasRead` is true if input has arrived since the previous tick. */

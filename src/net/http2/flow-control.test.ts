@@ -39,7 +39,7 @@ test("a response stops at the window and continues after updates of stream and c
   client.call(1, "/test.T/Big", Buffer.from([200]));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 65_535);
-  assert.ok(target.server.held.usedBytes > 0);
+  assert.ok(target.server.budget.usedBytes > 0);
   client.send(client.windowUpdate(1, 100_000));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 65_535, "the connection's window is shut still");
@@ -50,7 +50,7 @@ test("a response stops at the window and continues after updates of stream and c
   const { fields, body } = await client.answer(1);
   assert.equal(body.length, 200 * 1024 + 5);
   assert.equal(fields.get("grpc-status"), "0");
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });
 
@@ -187,12 +187,12 @@ test("a cancelled stream leaves no queued data behind", async () => {
   client.call(1, "/test.T/Big", Buffer.from([200]));
   client.call(3, "/test.T/Big", Buffer.from([200]));
   await settle(client);
-  assert.ok(target.server.held.usedBytes > 400 * 1024);
+  assert.ok(target.server.budget.usedBytes > 400 * 1024);
   client.send(client.reset(1, ErrorCode.Cancel));
   await settle(client);
-  assert.ok(target.server.held.usedBytes < 201 * 1024 + 2 * STREAM_BYTES);
+  assert.ok(target.server.budget.usedBytes < 201 * 1024 + 2 * STREAM_BYTES);
   client.destroy();
-  await target.until(() => target.server.held.usedBytes === 0);
+  await target.until(() => target.server.budget.usedBytes === 0);
 });
 
 test("a blocked answer is dropped at its deadline", async () => {
@@ -202,7 +202,7 @@ test("a blocked answer is dropped at its deadline", async () => {
   await settle(client);
   target.clock.pass(1200);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });
 
@@ -229,7 +229,7 @@ test("a large request gets the window that it needs", async () => {
   const response = await client.answer(1);
   assert.ok(response.body.equals(body));
   assert.equal(updates, 1, "all that is missing at once");
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });
 
@@ -269,13 +269,13 @@ test("a response in pieces stops at the window, frees sent pieces, and can be ca
   client.call(3, "/test.T/Pieces", body);
   await settle(client);
   assert.equal(receivedBytes(client, 1) + receivedBytes(client, 3), 65_535);
-  const before = target.server.held.usedBytes;
+  const before = target.server.budget.usedBytes;
   assert.ok(before > 900_000);
   client.send(frame(FrameType.RstStream, 0, 3, uint32(ErrorCode.Cancel)));
   client.send(client.windowUpdate(0, 1 << 20), client.windowUpdate(1, 1 << 20));
   const { fields, body: received } = await client.answer(1);
   assert.equal(received.length, 500_000 + 5);
   assert.equal(fields.get("grpc-status"), "0");
-  assert.equal(target.server.held.usedBytes, 0);
+  assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });

@@ -5,7 +5,7 @@
 import { ConnectionError, ErrorCode, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
 
 /** Input handled between `shouldPause` checks: at least one frame, and up to 20 requests. */
-const BYTES_PER_LOOK = 1024;
+const PAUSE_CHECK_BYTES = 1024;
 
 interface FrameHandler {
   /** The payload is `bytes[start, end)`, valid only during the call. */
@@ -44,16 +44,16 @@ export class FrameReader {
   push(chunk: Uint8Array, shouldPause: () => boolean = never): number {
     const end = chunk.length;
     let at = this.#headerBytes > 0 ? this.#resume(chunk) : 0;
-    let lookAt = at + BYTES_PER_LOOK;
+    let checkAt = at + PAUSE_CHECK_BYTES;
     while (end - at >= FRAME_HEADER_BYTES) {
       const length = frameLength(chunk, at);
       const payloadAt = at + FRAME_HEADER_BYTES;
       if (payloadAt + length > end) break;
       at = payloadAt + length;
       this.#emit(chunk, payloadAt - FRAME_HEADER_BYTES, chunk, payloadAt, at);
-      if (at < lookAt) continue;
+      if (at < checkAt) continue;
       if (shouldPause()) return at;
-      lookAt = at + BYTES_PER_LOOK;
+      checkAt = at + PAUSE_CHECK_BYTES;
     }
     if (at < end) this.#suspend(chunk, at);
     return end;
@@ -127,14 +127,14 @@ export class HeaderBlock {
   streamId = 0;
   /** Flags of the first HEADERS frame. */
   flags = 0;
-  readonly #bytesMax: number;
-  readonly #continuationsMax: number;
-  #pieces: Uint8Array[] = [];
+  readonly #maxBytes: number;
+  readonly #maxContinuations: number;
+  #fragments: Uint8Array[] = [];
   #bytes = 0;
 
-  constructor(bytesMax: number, continuationsMax: number) {
-    this.#bytesMax = bytesMax;
-    this.#continuationsMax = continuationsMax;
+  constructor(maxBytes: number, maxContinuations: number) {
+    this.#maxBytes = maxBytes;
+    this.#maxContinuations = maxContinuations;
   }
 
   get sizeBytes(): number {
@@ -151,25 +151,25 @@ export class HeaderBlock {
   /** @throws ConnectionError when the block grows beyond its limits */
   append(bytes: Uint8Array, start: number, end: number): void {
     this.#add(bytes, start, end);
-    if (this.#pieces.length > this.#continuationsMax + 1) {
+    if (this.#fragments.length > this.#maxContinuations + 1) {
       throw new ConnectionError(ErrorCode.EnhanceYourCalm, "too many CONTINUATION frames");
     }
   }
 
   finish(): Uint8Array {
-    const block = Buffer.concat(this.#pieces);
+    const block = Buffer.concat(this.#fragments);
     this.isOpen = false;
-    this.#pieces = [];
+    this.#fragments = [];
     this.#bytes = 0;
     return block;
   }
 
   #add(bytes: Uint8Array, start: number, end: number): void {
     this.#bytes += end - start;
-    if (this.#bytes > this.#bytesMax) {
+    if (this.#bytes > this.#maxBytes) {
       throw new ConnectionError(ErrorCode.EnhanceYourCalm, "header block too large");
     }
     // Copy, because a view (which is what Buffer#slice returns) would pin the whole socket read.
-    this.#pieces.push(new Uint8Array(bytes.subarray(start, end)));
+    this.#fragments.push(new Uint8Array(bytes.subarray(start, end)));
   }
 }

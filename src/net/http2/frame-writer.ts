@@ -8,18 +8,18 @@ import {
   FRAME_HEADER_BYTES,
   FRAME_PAYLOAD_BYTES,
   FrameType,
+  MAX_WINDOW_BYTES,
   WINDOW_BYTES_DEFAULT,
-  WINDOW_BYTES_MAX,
   writeControlFrame,
   writeFrameHeader,
 } from "./frames.ts";
-import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack-encoder.ts";
-import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts";
+import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
+import { ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
 
 /** Space for the HEADERS frame, the DATA frame header and the trailers. */
-const DIRECT_OVERHEAD_BYTES = 3 * FRAME_HEADER_BYTES + 2 * GRPC_BLOCK_BYTES_MAX;
+const DIRECT_OVERHEAD_BYTES = 3 * FRAME_HEADER_BYTES + 2 * MAX_GRPC_BLOCK_BYTES;
 
 export class FrameWriter implements Flushable {
   readonly output: OutputBuffer;
@@ -46,12 +46,12 @@ export class FrameWriter implements Flushable {
   /** Returns false if the window would exceed 2^31-1. */
   addWindow(bytes: number): boolean {
     this.windowBytes += bytes;
-    return this.windowBytes <= WINDOW_BYTES_MAX;
+    return this.windowBytes <= MAX_WINDOW_BYTES;
   }
 
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
     stream.windowChange += bytes;
-    return stream.sendWindowBytes <= WINDOW_BYTES_MAX;
+    return stream.sendWindowBytes <= MAX_WINDOW_BYTES;
   }
 
   /** Reports whether one DATA frame can take the whole payload now. */
@@ -98,16 +98,16 @@ export class FrameWriter implements Flushable {
   /**
    * Writes as much as the windows allow, sizing frames to fill the buffers. Returns the bytes sent.
    */
-  writeLargeData(stream: Http2Stream, part: Uint8Array): number {
+  writeLargeData(stream: Http2Stream, chunk: Uint8Array): number {
     const { output } = this;
     let sent = 0;
     for (;;) {
       const windowBytes = Math.min(this.windowBytes, stream.sendWindowBytes, FRAME_PAYLOAD_BYTES);
-      let length = Math.min(part.length - sent, windowBytes);
+      let length = Math.min(chunk.length - sent, windowBytes);
       if (length <= 0) break;
-      const room = output.bytes.length - output.length - FRAME_HEADER_BYTES;
-      if (room >= FRAME_PAYLOAD_BYTES / 2) length = Math.min(length, room);
-      this.writeData(stream, part, sent, length);
+      const freeBytes = output.bytes.length - output.length - FRAME_HEADER_BYTES;
+      if (freeBytes >= FRAME_PAYLOAD_BYTES / 2) length = Math.min(length, freeBytes);
+      this.writeData(stream, chunk, sent, length);
       sent += length;
     }
     this.responseCount++;
@@ -118,13 +118,13 @@ export class FrameWriter implements Flushable {
   writeGrpcHead(stream: Http2Stream): void {
     this.output.ensure(DIRECT_OVERHEAD_BYTES);
     this.#putGrpcHead(stream);
-    this.touch();
+    this.scheduleFlush();
   }
 
   writeHead(stream: Http2Stream, fields: HeaderFields): void {
     stream.headSent = true;
     writeHeaders(this.output, this.encoder, stream.id, fields, 0);
-    this.touch();
+    this.scheduleFlush();
   }
 
   writeEnding(stream: Http2Stream, ending: Ending): void {
@@ -139,7 +139,7 @@ export class FrameWriter implements Flushable {
   /** Writes a control frame with a short payload. */
   writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
     writeControlFrame(this.output, type, flags, streamId, payload);
-    this.touch();
+    this.scheduleFlush();
   }
 
   /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
@@ -148,17 +148,17 @@ export class FrameWriter implements Flushable {
     output.ensure(FRAME_HEADER_BYTES + 4);
     const at = writeFrameHeader(output.bytes, output.length, 4, type, 0, streamId);
     output.length = writeUint32(output.bytes, at, value);
-    this.touch();
+    this.scheduleFlush();
   }
 
   /** Schedules a flush, unless one follows anyway. */
-  touch(): void {
+  scheduleFlush(): void {
     if (!this.isCorked && !this.isListed) this.#outbox.add(this);
   }
 
   /** Schedules a flush after a complete response; see `Outbox`. */
-  answered(): void {
-    if (!this.isCorked) this.#outbox.answered(this);
+  onResponseComplete(): void {
+    if (!this.isCorked) this.#outbox.onResponseComplete(this);
   }
 
   flush(): void {
@@ -200,19 +200,19 @@ export class FrameWriter implements Flushable {
  * Acknowledge immediately if this much was sent since the last ping: a quarter of the default
  * window.
  */
-const LITTLE_BYTES = 16 * 1024;
+const SMALL_TRANSFER_BYTES = 16 * 1024;
 /**
  * A BDP estimator has one ping outstanding. Beyond this many, pings are acknowledged immediately.
  */
-const RESTING_MAX = 4;
+const MAX_HELD_ACKS = 4;
 
-class PingAcks implements Resting {
+class PingAcks implements HeldAcks {
   /** Bytes of acknowledgements in the output. */
   unsentBytes = 0;
   readonly #output: OutputBuffer;
   readonly #outbox: Outbox;
   readonly #owner: Flushable;
-  #resting: Uint8Array[] = [];
+  #held: Uint8Array[] = [];
   #lastPingMs = Number.NEGATIVE_INFINITY;
   /** The value of `sentCount` at the last ping. */
   #sentCount = 0;
@@ -226,7 +226,7 @@ class PingAcks implements Resting {
   }
 
   /** True when the output contains nothing but acknowledgements. */
-  get isAlone(): boolean {
+  get hasOnlyAcks(): boolean {
     return this.#output.length === this.unsentBytes;
   }
 
@@ -241,17 +241,17 @@ class PingAcks implements Resting {
    */
   onPing(payload: Uint8Array, sentCount: number, isHeldBack: boolean, nowMs: number): void {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
-    const isMeasurement = sentCount !== this.#sentCount;
-    const isLittle = sentBytes - this.#sentBytes < LITTLE_BYTES;
+    const isBdpProbe = sentCount !== this.#sentCount;
+    const isSmall = sentBytes - this.#sentBytes < SMALL_TRANSFER_BYTES;
     // At a lower rate no response would come in time, and the timers would add two wakeups.
-    const isSoon = nowMs - this.#lastPingMs < REST_MS;
+    const isSoon = nowMs - this.#lastPingMs < ACK_HOLD_MS;
     this.#lastPingMs = nowMs;
     this.#sentCount = sentCount;
     this.#sentBytes = sentBytes;
-    const mayRest = isMeasurement && isSoon && isLittle && !isHeldBack;
-    if (mayRest && this.#resting.length < RESTING_MAX) {
-      this.#resting.push(payload.slice());
-      if (this.#resting.length === 1) this.#outbox.rest(this);
+    const mayHold = isBdpProbe && isSoon && isSmall && !isHeldBack;
+    if (mayHold && this.#held.length < MAX_HELD_ACKS) {
+      this.#held.push(payload.slice());
+      if (this.#held.length === 1) this.#outbox.hold(this);
     } else {
       this.release();
       this.#put(payload);
@@ -262,13 +262,13 @@ class PingAcks implements Resting {
    * Writes the held acknowledgments in order, for example so that the client enlarges its windows.
    */
   release(): void {
-    if (this.#resting.length === 0) return;
-    for (const payload of this.#resting) this.#put(payload);
-    this.#resting = [];
+    if (this.#held.length === 0) return;
+    for (const payload of this.#held) this.#put(payload);
+    this.#held = [];
   }
 
-  onRested(): void {
-    if (this.#resting.length === 0) return;
+  onHoldExpired(): void {
+    if (this.#held.length === 0) return;
     this.release();
     this.waitForResponse();
   }
@@ -290,7 +290,7 @@ function writeEnding(
 ): void {
   switch (ending.kind) {
     case "grpc-ok": {
-      output.ensure(FRAME_HEADER_BYTES + GRPC_BLOCK_BYTES_MAX);
+      output.ensure(FRAME_HEADER_BYTES + MAX_GRPC_BLOCK_BYTES);
       const { bytes, length: at } = output;
       const end = encoder.writeGrpcOk(bytes, at + FRAME_HEADER_BYTES);
       writeFrameHeader(bytes, at, end - at - FRAME_HEADER_BYTES, FrameType.Headers, LAST, streamId);
@@ -317,7 +317,7 @@ function writeHeaders(
   fields: HeaderFields,
   flags: number,
 ): void {
-  output.ensure(FRAME_HEADER_BYTES + fieldsBytesMax(fields));
+  output.ensure(FRAME_HEADER_BYTES + maxFieldsBytes(fields));
   const { bytes, length: at } = output;
   const end = encoder.writeFields(bytes, at + FRAME_HEADER_BYTES, fields);
   const length = end - at - FRAME_HEADER_BYTES;

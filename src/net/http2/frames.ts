@@ -75,10 +75,10 @@ export const FRAME_HEADER_BYTES = 9;
 export const MESSAGE_PREFIX_BYTES = 5;
 /** The default and minimum SETTINGS_MAX_FRAME_SIZE, which we use in both directions. */
 export const FRAME_PAYLOAD_BYTES = 16_384;
-export const FRAME_PAYLOAD_BYTES_MAX = 0xff_ffff;
+export const MAX_FRAME_PAYLOAD_BYTES = 0xff_ffff;
 export const WINDOW_BYTES_DEFAULT = 65_535;
-export const WINDOW_BYTES_MAX = 0x7fff_ffff;
-export const STREAM_ID_MAX = 0x7fff_ffff;
+export const MAX_WINDOW_BYTES = 0x7fff_ffff;
+export const MAX_STREAM_ID = 0x7fff_ffff;
 
 /** The first bytes that a client sends (RFC 9113, 3.4). */
 export const PREFACE: Uint8Array = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");

@@ -7,7 +7,7 @@
 import { ConnectionError, ErrorCode } from "./frames.ts";
 import { HeaderField } from "./headers.ts";
 import { huffmanDecode } from "./hpack-huffman.ts";
-import { HpackTable, TABLE_BYTES_MAX } from "./hpack-table.ts";
+import { HpackTable, MAX_TABLE_BYTES } from "./hpack-table.ts";
 
 /** Receives the fields of a block in order. */
 export interface FieldSink {
@@ -15,23 +15,23 @@ export interface FieldSink {
 }
 
 /** Integers are string lengths or indices; a longer encoding is an attack. */
-const INTEGER_BYTES_MAX = 4;
+const MAX_INTEGER_BYTES = 4;
 /** Up to this length, building a string in JavaScript is faster than calling into Node. */
 const SHORT_STRING_BYTES = 24;
 
-const SCRATCH_BYTES_MIN = 4096;
+const MIN_SCRATCH_BYTES = 4096;
 let scratch = Buffer.alloc(0);
 
 export class HpackDecoder {
   readonly #table = new HpackTable();
   /** Above this decoded size (RFC 9113, 6.5.2) fields are no longer passed on. */
-  readonly #listBytesMax: number;
+  readonly #maxListBytes: number;
   #bytes: Uint8Array = scratch;
   #at = 0;
   #end = 0;
 
-  constructor(listBytesMax: number) {
-    this.#listBytesMax = listBytesMax;
+  constructor(maxListBytes: number) {
+    this.#maxListBytes = maxListBytes;
   }
 
   /**
@@ -57,9 +57,9 @@ export class HpackDecoder {
         field = this.#literal(0x3f);
         table.add(field);
       } else if (first >= 0x20) {
-        if (!isFirst) throw broken("table size update inside a header block");
+        if (!isFirst) throw compressionError("table size update inside a header block");
         const limitBytes = this.#integer(0x1f);
-        if (limitBytes > TABLE_BYTES_MAX) throw broken("table size above the limit");
+        if (limitBytes > MAX_TABLE_BYTES) throw compressionError("table size above the limit");
         table.setLimit(limitBytes);
         continue;
       } else {
@@ -67,11 +67,11 @@ export class HpackDecoder {
       }
       isFirst = false;
       listBytes += field.sizeBytes;
-      if (listBytes <= this.#listBytesMax) sink.onField(field);
+      if (listBytes <= this.#maxListBytes) sink.onField(field);
     }
     // An idle connection must not pin its last socket read.
     this.#bytes = scratch;
-    return listBytes <= this.#listBytesMax;
+    return listBytes <= this.#maxListBytes;
   }
 
   #literal(indexMask: number): HeaderField {
@@ -82,7 +82,7 @@ export class HpackDecoder {
 
   #entry(index: number): HeaderField {
     const field = this.#table.get(index);
-    if (field === undefined) throw broken("index out of range");
+    if (field === undefined) throw compressionError("index out of range");
     return field;
   }
 
@@ -90,16 +90,16 @@ export class HpackDecoder {
   #integer(mask: number): number {
     let value = this.#byte() & mask;
     if (value < mask) return value;
-    for (let count = 0; count < INTEGER_BYTES_MAX; count++) {
+    for (let count = 0; count < MAX_INTEGER_BYTES; count++) {
       const byte = this.#byte();
       value += (byte & 0x7f) << (7 * count);
       if (byte < 0x80) return value;
     }
-    throw broken("integer too large");
+    throw compressionError("integer too large");
   }
 
   #byte(): number {
-    if (this.#at >= this.#end) throw broken("header block ends inside a field");
+    if (this.#at >= this.#end) throw compressionError("header block ends inside a field");
     return this.#bytes[this.#at++]!;
   }
 
@@ -108,15 +108,15 @@ export class HpackDecoder {
     const length = this.#integer(0x7f);
     const start = this.#at;
     const end = start + length;
-    if (end > this.#end) throw broken("header block ends inside a string");
+    if (end > this.#end) throw compressionError("header block ends inside a string");
     this.#at = end;
     if (!isHuffman) return latin1(this.#bytes, start, end);
     // The shortest code has five bits.
     if (scratch.length < length * 2) {
-      scratch = Buffer.allocUnsafeSlow(Math.max(SCRATCH_BYTES_MIN, length * 2));
+      scratch = Buffer.allocUnsafeSlow(Math.max(MIN_SCRATCH_BYTES, length * 2));
     }
     const decoded = huffmanDecode(this.#bytes, start, end, scratch);
-    if (decoded < 0) throw broken("invalid Huffman code");
+    if (decoded < 0) throw compressionError("invalid Huffman code");
     return latin1(scratch, 0, decoded);
   }
 }
@@ -130,6 +130,6 @@ function latin1(bytes: Uint8Array, start: number, end: number): string {
   return text;
 }
 
-function broken(message: string): ConnectionError {
+function compressionError(message: string): ConnectionError {
   return new ConnectionError(ErrorCode.CompressionError, message);
 }

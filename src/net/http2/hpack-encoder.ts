@@ -6,7 +6,7 @@
 // The table depends on the order in which blocks reach the wire, so encode a block only when
 // writing it into the output buffer.
 
-import { STATIC_ENTRIES, TABLE_BYTES_MAX, writeInteger, writeString } from "./hpack-table.ts";
+import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "./hpack-table.ts";
 
 const STATUS_NAME_INDEX = 8;
 const STATUS_200 = 0x80 | STATUS_NAME_INDEX;
@@ -23,19 +23,19 @@ const statusOkLiteral = literal(0x00, GRPC_STATUS, "0");
 const statusOkAdding = literal(0x40, GRPC_STATUS, "0");
 
 /** Upper bound on the gRPC headers or trailers, including table size updates. */
-export const GRPC_BLOCK_BYTES_MAX = 48;
+export const MAX_GRPC_BLOCK_BYTES = 48;
 
 export class HpackEncoder {
   /** HPACK indices in the dynamic table; 0 means absent. */
   #contentTypeIndex = 0;
   #statusOkIndex = 0;
-  #limitBytes = TABLE_BYTES_MAX;
+  #limitBytes = MAX_TABLE_BYTES;
   #mustEmptyTable = false;
   #mustRestoreTable = false;
 
   /** Applies the peer's SETTINGS_HEADER_TABLE_SIZE. */
   setPeerLimit(bytes: number): void {
-    const limitBytes = bytes < TABLE_BYTES_NEEDED ? 0 : Math.min(bytes, TABLE_BYTES_MAX);
+    const limitBytes = bytes < TABLE_BYTES_NEEDED ? 0 : Math.min(bytes, MAX_TABLE_BYTES);
     if (limitBytes === this.#limitBytes) return;
     // Always clear the table, which is simpler than evicting entries individually.
     this.#limitBytes = limitBytes;
@@ -135,8 +135,8 @@ export class HpackEncoder {
 }
 
 /** Returns an upper bound for the bytes of `writeFields`. */
-export function fieldsBytesMax(fields: readonly (readonly [string, string])[]): number {
-  let bytes = GRPC_BLOCK_BYTES_MAX;
+export function maxFieldsBytes(fields: readonly (readonly [string, string])[]): number {
+  let bytes = MAX_GRPC_BLOCK_BYTES;
   // One byte for the kind and up to four for each of the two lengths.
   for (const [name, value] of fields) bytes += name.length + value.length + 9;
   return bytes;

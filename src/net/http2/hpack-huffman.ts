@@ -17,10 +17,10 @@ export const CODE_LENGTHS: readonly number[] = Array.from(
   (digit) => Number.parseInt(digit, 36),
 );
 const EOS = 256;
-const CODE_LENGTH_MAX = 30;
+const MAX_CODE_LENGTH = 30;
 const NODE_SIZE = 256;
 /** How many inner nodes the code above needs (checked when the tree is built). */
-const NODE_COUNT_MAX = 16;
+const MAX_NODE_COUNT = 16;
 
 /** Built lazily, because many etcdctl commands never receive a Huffman-coded string. */
 let tree: Int16Array | undefined;
@@ -70,10 +70,10 @@ export function huffmanDecode(
 
 /** Returns each symbol's code in the low `CODE_LENGTHS[symbol]` bits. */
 export function canonicalCodes(): Uint32Array {
-  const counts = new Uint32Array(CODE_LENGTH_MAX + 1);
+  const counts = new Uint32Array(MAX_CODE_LENGTH + 1);
   for (const length of CODE_LENGTHS) counts[length]!++;
-  const next = new Uint32Array(CODE_LENGTH_MAX + 1);
-  for (let length = 1; length <= CODE_LENGTH_MAX; length++) {
+  const next = new Uint32Array(MAX_CODE_LENGTH + 1);
+  for (let length = 1; length <= MAX_CODE_LENGTH; length++) {
     next[length] = (next[length - 1]! + counts[length - 1]!) * 2;
   }
   return Uint32Array.from(CODE_LENGTHS, (length) => next[length]!++);
@@ -81,7 +81,7 @@ export function canonicalCodes(): Uint32Array {
 
 function buildTree(): Int16Array {
   const symbolCodes = canonicalCodes();
-  const nodes = new Int16Array(NODE_COUNT_MAX * NODE_SIZE);
+  const nodes = new Int16Array(MAX_NODE_COUNT * NODE_SIZE);
   let used = NODE_SIZE;
   for (let symbol = 0; symbol < CODE_LENGTHS.length; symbol++) {
     const code = symbolCodes[symbol]!;

@@ -6,7 +6,7 @@ import { HeaderField } from "./headers.ts";
 /**
  * SETTINGS_HEADER_TABLE_SIZE in both directions: the protocol's default, which is enough for gRPC.
  */
-export const TABLE_BYTES_MAX = 4096;
+export const MAX_TABLE_BYTES = 4096;
 /** A power of two that the table can never exceed, because every entry counts at least 32 bytes. */
 const RING_SIZE = 128;
 export const STATIC_ENTRIES = 61;
@@ -83,7 +83,7 @@ export class HpackTable {
   #newest = 0;
   #count = 0;
   #sizeBytes = 0;
-  #limitBytes = TABLE_BYTES_MAX;
+  #limitBytes = MAX_TABLE_BYTES;
 
   /** Returns the field at HPACK index `index` (from 1), or undefined. */
   get(index: number): HeaderField | undefined {

@@ -5,9 +5,9 @@ import { huffmanEncode } from "../../../test/support/net/huffman-encode.ts";
 import { ConnectionError } from "./frames.ts";
 import type { HeaderField } from "./headers.ts";
 import { HpackDecoder } from "./hpack-decoder.ts";
-import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack-encoder.ts";
+import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
 
-const LIST_BYTES_MAX = 10_000;
+const MAX_LIST_BYTES = 10_000;
 
 function decodeBytes(decoder: HpackDecoder, bytes: Uint8Array): string[] {
   const lines: string[] = [];
@@ -32,12 +32,12 @@ test("the requests of RFC 7541, C.3 and C.4, are decoded", () => {
     ":authority: www.example.com",
     "custom-key: custom-value",
   ];
-  const plain = new HpackDecoder(LIST_BYTES_MAX);
+  const plain = new HpackDecoder(MAX_LIST_BYTES);
   assert.deepEqual(decode(plain, "8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d"), first);
   assert.deepEqual(decode(plain, "8286 84be 5808 6e6f 2d63 6163 6865"), second);
   const custom = "8287 85bf 400a 6375 7374 6f6d 2d6b 6579 0c63 7573 746f 6d2d 7661 6c75 65";
   assert.deepEqual(decode(plain, custom), third);
-  const huffman = new HpackDecoder(LIST_BYTES_MAX);
+  const huffman = new HpackDecoder(MAX_LIST_BYTES);
   assert.deepEqual(decode(huffman, "8286 8441 8cf1 e3c2 e5f2 3a6b a0ab 90f4 ff"), first);
   assert.deepEqual(decode(huffman, "8286 84be 5886 a8eb 1064 9cbf"), second);
   const customHuffman = "8287 85bf 4088 25a8 49e9 5ba9 7d7f 8925 a849 e95b b8e8 b4bf";
@@ -45,7 +45,7 @@ test("the requests of RFC 7541, C.3 and C.4, are decoded", () => {
 });
 
 test("entries are evicted as in RFC 7541, C.5", () => {
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   // The example's table has 256 bytes.
   decode(decoder, "3fe1 01");
   const date = "date: Mon, 21 Oct 2013 20:13:21 GMT";
@@ -69,7 +69,7 @@ test("entries are evicted as in RFC 7541, C.5", () => {
 });
 
 test("never-indexed and unindexed literals do not enter the table", () => {
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   assert.deepEqual(decode(decoder, "1008 7061 7373 776f 7264 0673 6563 7265 74"), [
     "password: secret",
   ]);
@@ -78,7 +78,7 @@ test("never-indexed and unindexed literals do not enter the table", () => {
 });
 
 test("an entry larger than the table empties it", () => {
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   decode(decoder, "4001 6101 62");
   assert.deepEqual(decode(decoder, "be"), ["a: b"]);
   const large = Buffer.concat([
@@ -104,7 +104,7 @@ test("malformed blocks are connection errors", () => {
     "8220", // table size update after a field
     "7f", // name index without its end
   ]) {
-    assert.throws(() => decode(new HpackDecoder(LIST_BYTES_MAX), hex), ConnectionError, hex);
+    assert.throws(() => decode(new HpackDecoder(MAX_LIST_BYTES), hex), ConnectionError, hex);
   }
 });
 
@@ -124,7 +124,7 @@ test("a header list above the limit is cut off, and the table stays correct", ()
 test("for any bytes, the decoder succeeds or throws a ConnectionError", () => {
   fc.assert(
     fc.property(fc.array(fc.uint8Array({ maxLength: 60 }), { maxLength: 5 }), (blocks) => {
-      const decoder = new HpackDecoder(LIST_BYTES_MAX);
+      const decoder = new HpackDecoder(MAX_LIST_BYTES);
       try {
         for (const block of blocks) decodeBytes(decoder, block);
       } catch (error) {
@@ -195,7 +195,7 @@ class ReferenceEncoder {
 }
 
 function answerBlocks(encoder: HpackEncoder): Buffer[] {
-  const target = Buffer.alloc(GRPC_BLOCK_BYTES_MAX);
+  const target = Buffer.alloc(MAX_GRPC_BLOCK_BYTES);
   const expectedBytes = encoder.grpcHeadBytes;
   const head = Buffer.from(target.subarray(0, encoder.writeGrpcHead(target, 0)));
   assert.equal(head.length, expectedBytes);
@@ -206,7 +206,7 @@ const HEAD = [":status: 200", "content-type: application/grpc"];
 
 test("from the second answer on, the headers take three bytes", () => {
   const encoder = new HpackEncoder();
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   for (let round = 0; round < 3; round++) {
     const [head, ok] = answerBlocks(encoder);
     assert.deepEqual(decodeBytes(decoder, head!), HEAD);
@@ -217,14 +217,14 @@ test("from the second answer on, the headers take three bytes", () => {
 
 test("other statuses and headers can be mixed with those in the table", () => {
   const encoder = new HpackEncoder();
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   const fields = [
     [":status", "404"],
     ["content-type", "application/grpc"],
     ["grpc-status", "12"],
     ["grpc-message", "x".repeat(300)],
   ] as const;
-  const target = Buffer.alloc(fieldsBytesMax(fields));
+  const target = Buffer.alloc(maxFieldsBytes(fields));
   for (let round = 0; round < 3; round++) {
     const block = Buffer.from(target.subarray(0, encoder.writeFields(target, 0, fields)));
     const expected = fields.map(([name, value]) => `${name}: ${value}`);
@@ -237,7 +237,7 @@ test("other statuses and headers can be mixed with those in the table", () => {
 
 test("the encoder follows changes of the peer's table size", () => {
   const encoder = new HpackEncoder();
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   for (const limitBytes of [4096, 0, 50, 104, 104, 1 << 20, 4096, 200, 0]) {
     encoder.setPeerLimit(limitBytes);
     for (let round = 0; round < 2; round++) {
@@ -251,7 +251,7 @@ test("the encoder follows changes of the peer's table size", () => {
 
 test("two changes of the table size between blocks are announced as one", () => {
   const encoder = new HpackEncoder();
-  const decoder = new HpackDecoder(LIST_BYTES_MAX);
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
   for (const block of answerBlocks(encoder)) decodeBytes(decoder, block);
   encoder.setPeerLimit(0);
   encoder.setPeerLimit(4096);

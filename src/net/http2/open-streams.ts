@@ -3,7 +3,7 @@
 
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
-import type { Account } from "../../io/shared-budget.ts";
+import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
@@ -21,7 +21,7 @@ export interface StreamsOwner {
 
 export class OpenStreams implements StreamOwner {
   readonly table: StreamTable<Http2Stream> = new StreamTable();
-  readonly account: Account;
+  readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory = new RequestMemory();
   /** Streams that the client has half-closed and whose response is incomplete. */
   awaitedCount = 0;
@@ -35,7 +35,7 @@ export class OpenStreams implements StreamOwner {
   #extraHeaderBytes = 0;
   #nowMs = -1;
 
-  constructor(owner: StreamsOwner, clock: Clock, account: Account, sender: Http2Sender) {
+  constructor(owner: StreamsOwner, clock: Clock, account: MemoryAccount, sender: Http2Sender) {
     this.#owner = owner;
     this.#clock = clock;
     this.#sender = sender;
@@ -101,7 +101,7 @@ export class OpenStreams implements StreamOwner {
   }
 
   /** Counts received bytes. Returns false if the client sent more than the window allows. */
-  takeWindow(stream: Http2Stream, bytes: number): boolean {
+  consumeWindow(stream: Http2Stream, bytes: number): boolean {
     if (bytes > stream.receiveWindowBytes) return false;
     stream.receiveWindowBytes -= bytes;
     return true;
@@ -168,12 +168,12 @@ export class OpenStreams implements StreamOwner {
   }
 
   /** Resets the largest streams until half of the memory is freed or `untilMs` is reached. */
-  giveUp(untilMs: number): void {
+  evict(untilMs: number): void {
     const streams = this.table.all();
-    const leastBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
+    const thresholdBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
     for (const stream of streams) {
       // Streams below this threshold hold less than half of the memory in total.
-      if (stream.heldBytes + stream.extraHeaderBytes < leastBytes) continue;
+      if (stream.heldBytes + stream.extraHeaderBytes < thresholdBytes) continue;
       this.resetStream(stream, ErrorCode.EnhanceYourCalm);
       if (this.#clock.monotonicMs() >= untilMs) return;
     }
@@ -193,7 +193,7 @@ export class OpenStreams implements StreamOwner {
         if (!stream.isClosed) visit(stream);
         if (this.#clock.monotonicMs() >= untilMs) break;
       }
-      if (next < streams.length) this.#clock.jobs.clients.take(slice);
+      if (next < streams.length) this.#clock.jobs.clients.enqueue(slice);
     };
     slice();
   }

@@ -17,11 +17,11 @@ import { SLICE_MS } from "../../io/job-queue.ts";
  */
 const DELAY_MS = 5;
 /** How long the acknowledgment of a BDP probe may be held; see `PingAcks`. */
-export const REST_MS = 20;
+export const ACK_HOLD_MS = 20;
 
 /** Held acknowledgments, which are released in a batch after at most `ACK_HOLD_MS`. */
-export interface Resting {
-  onRested(): void;
+export interface HeldAcks {
+  onHoldExpired(): void;
 }
 
 export interface Flushable {
@@ -36,10 +36,10 @@ export class Outbox {
   readonly clock: Clock;
   #dirty: Flushable[] = [];
   /** The connection that most recently completed a response. */
-  #answering: Flushable | null = null;
+  #lastResponder: Flushable | null = null;
   #isArmed = false;
   readonly #delayed: Flushable[] = [];
-  readonly #resting: Resting[] = [];
+  readonly #held: HeldAcks[] = [];
 
   constructor(clock: Clock) {
     this.clock = clock;
@@ -65,29 +65,29 @@ export class Outbox {
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
-    this.#gather(this.#delayed, connection, DELAY_MS, endDelay);
+    this.#batch(this.#delayed, connection, DELAY_MS, endDelay);
   }
 
-  rest(one: Resting): void {
-    this.#gather(this.#resting, one, REST_MS, endRest);
+  hold(item: HeldAcks): void {
+    this.#batch(this.#held, item, ACK_HOLD_MS, endHold);
   }
 
   /**
    * Batches items under one timer, which calls `end` on each `delayMs` after the first was added.
    */
-  #gather<T>(waiting: T[], one: T, delayMs: number, end: (one: T) => void): void {
-    waiting.push(one);
+  #batch<T>(waiting: T[], item: T, delayMs: number, end: (item: T) => void): void {
+    waiting.push(item);
     if (waiting.length > 1) return;
     this.clock.after(delayMs, () => {
-      for (const each of waiting.splice(0)) end(each);
+      for (const item of waiting.splice(0)) end(item);
     });
   }
 
   /** Records that a response is complete in the connection's output. */
-  answered(connection: Flushable): void {
-    const before = this.#answering;
+  onResponseComplete(connection: Flushable): void {
+    const before = this.#lastResponder;
     if (before !== connection) {
-      this.#answering = connection;
+      this.#lastResponder = connection;
       // It stays in the list, because a second flush is a no-op.
       if (before?.isListed) before.flush();
     }
@@ -101,8 +101,8 @@ export class Outbox {
     const dirty = this.#dirty;
     if (dirty.length === 0) return;
     this.#dirty = [];
-    const last = this.#answering;
-    this.#answering = null;
+    const last = this.#lastResponder;
+    this.#lastResponder = null;
     const untilMs = this.clock.monotonicMs() + SLICE_MS;
     for (let at = 0; at < dirty.length; at++) {
       const connection = dirty[at]!;
@@ -123,6 +123,6 @@ function endDelay(connection: Flushable): void {
   connection.flush();
 }
 
-function endRest(one: Resting): void {
-  one.onRested();
+function endHold(item: HeldAcks): void {
+  item.onHoldExpired();
 }

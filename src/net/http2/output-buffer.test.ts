@@ -4,7 +4,7 @@ import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
 import { BufferPool, OUTPUT_BUFFER_BYTES } from "../buffer-pool.ts";
 import { Outbox } from "./outbox.ts";
-import { OutputBuffer, SOCKET_BACKLOG_BYTES_MAX } from "./output-buffer.ts";
+import { MAX_SOCKET_BACKLOG_BYTES, OutputBuffer } from "./output-buffer.ts";
 
 class FakeSocket {
   writableLength = 0;
@@ -67,14 +67,14 @@ test("pooled buffers are returned when they are empty, and never while being wri
   output.flush();
   socket.writableLength = 0;
   put(output, "later");
-  assert.ok(output.bytes === first || pool.take(1) === first, "both were free again");
+  assert.ok(output.bytes === first || pool.acquire(1) === first, "both were free again");
 });
 
 test("a socket above the limit is backlogged until it drains", () => {
   const socket = new FakeSocket();
   socket.isSlow = true;
   const output = new OutputBuffer(socket, new BufferPool());
-  for (let bytes = 0; bytes <= SOCKET_BACKLOG_BYTES_MAX; bytes += OUTPUT_BUFFER_BYTES) {
+  for (let bytes = 0; bytes <= MAX_SOCKET_BACKLOG_BYTES; bytes += OUTPUT_BUFFER_BYTES) {
     assert.equal(output.isBacklogged, false);
     put(output, "x".repeat(OUTPUT_BUFFER_BYTES));
     output.flush();
@@ -117,8 +117,8 @@ test("watch events leave before the response to the change that caused them", ()
     flush: () => order.push(name),
   });
   const [first, second, watching] = ["first", "second", "watching"].map(connection);
-  outbox.answered(first!);
-  outbox.answered(second!);
+  outbox.onResponseComplete(first!);
+  outbox.onResponseComplete(second!);
   outbox.add(watching!);
   outbox.flush();
   assert.deepEqual(order.slice(-2), ["watching", "second"]);

@@ -10,7 +10,7 @@ import type { BufferPool } from "../buffer-pool.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
-  write(bytes: Uint8Array, taken?: (() => void) | undefined): boolean;
+  write(bytes: Uint8Array, onWritten?: (() => void) | undefined): boolean;
   /** Bytes passed to `write` that the kernel has not accepted yet. */
   readonly writableLength: number;
 }
@@ -20,19 +20,19 @@ interface ByteSink {
  * stops, so TCP slows the client down and unwritten responses can still be canceled. It is large
  * enough to saturate a fast link for one event-loop iteration.
  */
-export const SOCKET_BACKLOG_BYTES_MAX: number = 1024 * 1024;
+export const MAX_SOCKET_BACKLOG_BYTES: number = 1024 * 1024;
 
-const nothing = Buffer.alloc(0);
+const EMPTY = Buffer.alloc(0);
 
 export class OutputBuffer {
-  bytes: Uint8Array = nothing;
+  bytes: Uint8Array = EMPTY;
   length = 0;
   /** True when the socket's backlog is above the limit, until its "drain" event (see `onDrain`). */
   isBacklogged = false;
   /** Total bytes passed to the socket, for detecting a stalled client and for tests. */
   writtenBytes = 0;
   /** Called when the kernel has accepted a write. */
-  onTaken: (() => void) | undefined;
+  onWritten: (() => void) | undefined;
   readonly #sink: ByteSink;
   readonly #pool: BufferPool;
   #inFlight: Uint8Array[] = [];
@@ -53,10 +53,10 @@ export class OutputBuffer {
     if (this.length + size <= this.bytes.length) return;
     this.flush();
     if (this.bytes.length < size) {
-      this.#pool.give(this.bytes);
+      this.#pool.release(this.bytes);
       // TLS writes never complete synchronously, but usually do by the next iteration.
       if (this.#inFlight.length > 0 && this.#sink.writableLength === 0) this.#reclaim();
-      this.bytes = this.#pool.take(size);
+      this.bytes = this.#pool.acquire(size);
     }
   }
 
@@ -64,20 +64,20 @@ export class OutputBuffer {
     const length = this.length;
     if (length === 0) return;
     const bytes = this.bytes;
-    this.bytes = nothing;
+    this.bytes = EMPTY;
     this.length = 0;
     if (this.#isClosed) {
-      this.#pool.give(bytes);
+      this.#pool.release(bytes);
       return;
     }
     this.writtenBytes += length;
-    this.#sink.write(bytes.subarray(0, length), this.onTaken);
+    this.#sink.write(bytes.subarray(0, length), this.onWritten);
     const backlogBytes = this.#sink.writableLength;
     if (backlogBytes === 0) {
-      this.#pool.give(bytes);
+      this.#pool.release(bytes);
     } else {
       this.#inFlight.push(bytes);
-      this.isBacklogged = backlogBytes > SOCKET_BACKLOG_BYTES_MAX;
+      this.isBacklogged = backlogBytes > MAX_SOCKET_BACKLOG_BYTES;
     }
   }
 
@@ -92,7 +92,7 @@ export class OutputBuffer {
   }
 
   #reclaim(): void {
-    for (const bytes of this.#inFlight) this.#pool.give(bytes);
+    for (const bytes of this.#inFlight) this.#pool.release(bytes);
     this.#inFlight = [];
   }
 }

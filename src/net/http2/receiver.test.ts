@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  CONTROL_FRAMES_PER_SECOND_MAX,
-  RESET_BURST_MAX,
-  RESETS_PER_SECOND_MAX,
+  MAX_CONTROL_FRAMES_PER_SECOND,
+  MAX_RESET_BURST,
+  MAX_RESETS_PER_SECOND,
 } from "../limits.ts";
 import { FloodGuard } from "./receiver.ts";
 
 test("control frames are limited until a response is sent or a second has passed", () => {
   const guard = new FloodGuard();
   const fill = (responses: number): void => {
-    for (let count = 0; count < CONTROL_FRAMES_PER_SECOND_MAX; count++) {
+    for (let count = 0; count < MAX_CONTROL_FRAMES_PER_SECOND; count++) {
       assert.ok(guard.onControlFrame(responses));
     }
   };
@@ -25,11 +25,11 @@ test("control frames are limited until a response is sent or a second has passed
 test("after a burst, resets are limited to one per response plus a fixed rate", () => {
   const guard = new FloodGuard();
   guard.onSecond(500);
-  for (let count = 0; count < RESET_BURST_MAX; count++) assert.ok(guard.onReset(500));
+  for (let count = 0; count < MAX_RESET_BURST; count++) assert.ok(guard.onReset(500));
   assert.equal(guard.onReset(500), false);
   assert.ok(guard.onReset(502));
   assert.equal(guard.onReset(502), false);
   guard.onSecond(502);
-  for (let count = 1; count < RESETS_PER_SECOND_MAX; count++) assert.ok(guard.onReset(502));
+  for (let count = 1; count < MAX_RESETS_PER_SECOND; count++) assert.ok(guard.onReset(502));
   assert.equal(guard.onReset(502), false);
 });

@@ -16,18 +16,18 @@ import type { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import type { BufferPool } from "../buffer-pool.ts";
 import {
-  CONNECTION_STREAMS_MAX,
   CONNECTION_WINDOW_BYTES,
-  CONTINUATION_FRAMES_MAX,
-  CONTROL_FRAMES_PER_SECOND_MAX,
-  HEADER_BLOCK_BYTES_MAX,
-  HEADER_LIST_BYTES_MAX,
   type Limits,
-  RESET_BURST_MAX,
-  RESETS_PER_SECOND_MAX,
+  MAX_CONNECTION_STREAMS,
+  MAX_CONTINUATION_FRAMES,
+  MAX_CONTROL_FRAMES_PER_SECOND,
+  MAX_HEADER_BLOCK_BYTES,
+  MAX_HEADER_LIST_BYTES,
+  MAX_RESET_BURST,
+  MAX_RESETS_PER_SECOND,
+  MAX_WINDOW_GROWTHS_PER_SECOND,
+  MIN_USEFUL_WINDOW_UPDATE_BYTES,
   STREAM_HEADER_BYTES,
-  WINDOW_GROWTHS_PER_SECOND_MAX,
-  WINDOW_UPDATE_BYTES_FAIR,
 } from "../limits.ts";
 import { HeaderBlock } from "./frame-reader.ts";
 import {
@@ -35,11 +35,11 @@ import {
   ErrorCode,
   Flag,
   FRAME_PAYLOAD_BYTES,
-  FRAME_PAYLOAD_BYTES_MAX,
   FrameType,
+  MAX_FRAME_PAYLOAD_BYTES,
+  MAX_WINDOW_BYTES,
   SETTING_BYTES,
   Setting,
-  WINDOW_BYTES_MAX,
 } from "./frames.ts";
 import { HpackDecoder } from "./hpack-decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
@@ -60,14 +60,14 @@ export class Http2Receiver {
   hasPeerSettings = false;
   isSettingsAcked = false;
   lastStreamId = 0;
-  readonly streamsMax: number;
+  readonly maxStreams: number;
   readonly #context: Http2Context;
   readonly #owner: ReceiverOwner;
   readonly #sender: Http2Sender;
   readonly #streams: OpenStreams;
-  readonly #decoder = new HpackDecoder(HEADER_LIST_BYTES_MAX);
+  readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
   readonly #head = new RequestHead();
-  readonly #block = new HeaderBlock(HEADER_BLOCK_BYTES_MAX, CONTINUATION_FRAMES_MAX);
+  readonly #block = new HeaderBlock(MAX_HEADER_BLOCK_BYTES, MAX_CONTINUATION_FRAMES);
   readonly #flood = new FloodGuard();
   #windowBytes = CONNECTION_WINDOW_BYTES;
 
@@ -81,7 +81,7 @@ export class Http2Receiver {
     this.#owner = owner;
     this.#sender = sender;
     this.#streams = streams;
-    this.streamsMax = Math.min(context.limits.concurrentStreamsMax, CONNECTION_STREAMS_MAX);
+    this.maxStreams = Math.min(context.limits.maxConcurrentStreams, MAX_CONNECTION_STREAMS);
   }
 
   /** Bytes of a header block that is waiting for CONTINUATION frames. */
@@ -148,7 +148,7 @@ export class Http2Receiver {
   #onData(flags: number, streamId: number, bytes: Uint8Array, start: number, end: number): void {
     const length = end - start;
     const stream = this.#streams.find(streamId);
-    this.#takeWindow(length);
+    this.#consumeWindow(length);
     if (stream === undefined) {
       this.#onDataWithoutStream(streamId);
       return;
@@ -157,7 +157,7 @@ export class Http2Receiver {
       this.#failStream(streamId, ErrorCode.StreamClosed);
       return;
     }
-    if (!this.#streams.takeWindow(stream, length)) {
+    if (!this.#streams.consumeWindow(stream, length)) {
       this.#failStream(streamId, ErrorCode.FlowControlError);
       return;
     }
@@ -192,7 +192,7 @@ export class Http2Receiver {
    * data is limited by RequestMemory instead. A frame is smaller than half the window, so the
    * client cannot overrun it.
    */
-  #takeWindow(length: number): void {
+  #consumeWindow(length: number): void {
     this.#windowBytes -= length;
     if (this.#windowBytes * 2 > CONNECTION_WINDOW_BYTES) return;
     this.#sender.sendNumber(FrameType.WindowUpdate, 0, CONNECTION_WINDOW_BYTES - this.#windowBytes);
@@ -264,7 +264,7 @@ export class Http2Receiver {
     this.lastStreamId = streamId;
     if (
       !this.acceptsStreams ||
-      this.#streams.size >= this.streamsMax ||
+      this.#streams.size >= this.maxStreams ||
       this.#sender.isOverloaded
     ) {
       this.#failStream(streamId, ErrorCode.RefusedStream);
@@ -311,7 +311,7 @@ export class Http2Receiver {
   #onWindowUpdate(streamId: number, bytes: Uint8Array, start: number, end: number): void {
     if (end - start !== 4) throw sizeError("WINDOW_UPDATE");
     const increment = readUint32(bytes, start) & 0x7fff_ffff;
-    if (increment < WINDOW_UPDATE_BYTES_FAIR) this.#countControlFrame();
+    if (increment < MIN_USEFUL_WINDOW_UPDATE_BYTES) this.#countControlFrame();
     if (streamId === 0) {
       if (increment === 0) throw protocolError("WINDOW_UPDATE of nothing");
       if (this.#sender.addWindow(increment)) return;
@@ -354,7 +354,7 @@ export class Http2Receiver {
     // arrives.
     sender.sendFrame(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
     if (sender.peerWindowBytes <= windowBytes) return;
-    if (!this.#flood.onWindowsGrown()) throw calm("too many changes of the windows");
+    if (!this.#flood.onWindowsGrown()) throw floodError("too many changes of the windows");
     sender.onPeerWindowGrown();
   }
 
@@ -403,11 +403,12 @@ export class Http2Receiver {
   }
 
   #countReset(): void {
-    if (!this.#flood.onReset(this.#sender.responseCount)) throw calm("too many resets");
+    if (!this.#flood.onReset(this.#sender.responseCount)) throw floodError("too many resets");
   }
 
   #countControlFrame(): void {
-    if (!this.#flood.onControlFrame(this.#sender.responseCount)) throw calm("too many frames");
+    if (!this.#flood.onControlFrame(this.#sender.responseCount))
+      throw floodError("too many frames");
   }
 }
 
@@ -419,7 +420,7 @@ function sizeError(frame: string): ConnectionError {
   return new ConnectionError(ErrorCode.FrameSizeError, `${frame} of a wrong size`);
 }
 
-function calm(message: string): ConnectionError {
+function floodError(message: string): ConnectionError {
   return new ConnectionError(ErrorCode.EnhanceYourCalm, message);
 }
 
@@ -438,7 +439,7 @@ export interface Http2Context {
   readonly input: JobQueue;
   readonly pool: BufferPool;
   /** The budget for memory held on behalf of clients. */
-  readonly held: SharedBudget;
+  readonly budget: SharedBudget;
   readonly responses: ResponseScheduler;
   /** GOAWAYs with an error, by code. */
   readonly goAwayCounts: Float64Array;
@@ -453,18 +454,18 @@ export interface Http2Context {
 
 export class FloodGuard {
   #controlFrames = 0;
-  #answersAtLastFrame = 0;
-  #resetTokens = RESET_BURST_MAX;
-  #answersAtLastRefill = 0;
+  #responsesAtLastFrame = 0;
+  #resetTokens = MAX_RESET_BURST;
+  #responsesAtLastRefill = 0;
   #windowGrowths = 0;
 
   /** Counts a control frame. Returns false above the limit. */
   onControlFrame(responseCount: number): boolean {
-    if (responseCount !== this.#answersAtLastFrame) {
-      this.#answersAtLastFrame = responseCount;
+    if (responseCount !== this.#responsesAtLastFrame) {
+      this.#responsesAtLastFrame = responseCount;
       this.#controlFrames = 0;
     }
-    return ++this.#controlFrames <= CONTROL_FRAMES_PER_SECOND_MAX;
+    return ++this.#controlFrames <= MAX_CONTROL_FRAMES_PER_SECOND;
   }
 
   /**
@@ -477,19 +478,19 @@ export class FloodGuard {
 
   /** Counts a SETTINGS frame that enlarges all stream windows. Returns false above the limit. */
   onWindowsGrown(): boolean {
-    return ++this.#windowGrowths <= WINDOW_GROWTHS_PER_SECOND_MAX;
+    return ++this.#windowGrowths <= MAX_WINDOW_GROWTHS_PER_SECOND;
   }
 
   onSecond(responseCount: number): void {
     this.#windowGrowths = 0;
     this.#controlFrames = 0;
-    this.#refillResets(responseCount, RESETS_PER_SECOND_MAX);
+    this.#refillResets(responseCount, MAX_RESETS_PER_SECOND);
   }
 
   #refillResets(responseCount: number, extraTokens: number): void {
-    const earned = responseCount - this.#answersAtLastRefill + extraTokens;
-    this.#answersAtLastRefill = responseCount;
-    this.#resetTokens = Math.min(RESET_BURST_MAX, this.#resetTokens + earned);
+    const earned = responseCount - this.#responsesAtLastRefill + extraTokens;
+    this.#responsesAtLastRefill = responseCount;
+    this.#resetTokens = Math.min(MAX_RESET_BURST, this.#resetTokens + earned);
   }
 }
 
@@ -508,14 +509,14 @@ function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, en
     const value = readUint32(bytes, at + 2);
     if (id === Setting.HeaderTableSize) sender.encoder.setPeerLimit(value);
     else if (id === Setting.InitialWindowSize) {
-      if (value > WINDOW_BYTES_MAX) {
+      if (value > MAX_WINDOW_BYTES) {
         throw new ConnectionError(ErrorCode.FlowControlError, "window too large");
       }
       sender.peerWindowBytes = value;
     } else if (id === Setting.EnablePush) check(value <= 1, "ENABLE_PUSH");
     else if (id === Setting.MaxFrameSize) {
       // Keep sending 16 KiB frames regardless, so that streams interleave fairly.
-      check(value >= FRAME_PAYLOAD_BYTES && value <= FRAME_PAYLOAD_BYTES_MAX, "MAX_FRAME_SIZE");
+      check(value >= FRAME_PAYLOAD_BYTES && value <= MAX_FRAME_PAYLOAD_BYTES, "MAX_FRAME_SIZE");
     }
   }
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { LARGE_REQUEST_BYTES_MAX, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "../limits.ts";
+import { MAX_LARGE_REQUEST_BYTES, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "../limits.ts";
 import { type PartialMessage, RequestMemory } from "./request-memory.ts";
 
 class Message implements PartialMessage {
@@ -29,7 +29,7 @@ test("large messages above the limit wait for their turn, in order; small ones d
   const messages = Array.from({ length: 100 }, () => new Message(MIB));
   for (const one of messages) memory.begin(one, 0);
   const admitted = messages.filter((one) => one.isAdmitted).length;
-  assert.equal(admitted, LARGE_REQUEST_BYTES_MAX / MIB);
+  assert.equal(admitted, MAX_LARGE_REQUEST_BYTES / MIB);
   const small = new Message(STREAM_WINDOW_BYTES);
   memory.begin(small, 0);
   assert.ok(small.isAdmitted);
@@ -43,7 +43,7 @@ test("large messages above the limit wait for their turn, in order; small ones d
 
 test("a message that is aborted while it waits leaves the queue", () => {
   const memory = new RequestMemory();
-  const first = new Message(LARGE_REQUEST_BYTES_MAX - MIB);
+  const first = new Message(MAX_LARGE_REQUEST_BYTES - MIB);
   const second = new Message(2 * MIB);
   const third = new Message(2 * MIB);
   for (const one of [first, second, third]) memory.begin(one, 0);
@@ -59,7 +59,7 @@ test("a message that is aborted while it waits leaves the queue", () => {
 test("a message above the limit has its turn alone", () => {
   const memory = new RequestMemory();
   const small = new Message(MIB);
-  const huge = new Message(2 * LARGE_REQUEST_BYTES_MAX);
+  const huge = new Message(2 * MAX_LARGE_REQUEST_BYTES);
   for (const one of [small, huge]) memory.begin(one, 0);
   assert.equal(huge.isAdmitted, false);
   memory.end(small);
@@ -70,7 +70,7 @@ test("a message that stops growing is aborted; one that waits or grows is not", 
   const memory = new RequestMemory();
   const stuck = new Message(1000);
   const growing = new Message(1000);
-  const large = new Message(LARGE_REQUEST_BYTES_MAX - MIB);
+  const large = new Message(MAX_LARGE_REQUEST_BYTES - MIB);
   const waiting = new Message(2 * MIB);
   for (const one of [stuck, growing, large, waiting]) memory.begin(one, 0);
   for (let nowMs = 1000; nowMs <= REQUEST_STALL_MS; nowMs += 1000) {

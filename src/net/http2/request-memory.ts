@@ -4,7 +4,7 @@
 //
 // A message that stops making progress is aborted, so that it does not block the queue.
 
-import { LARGE_REQUEST_BYTES_MAX, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "../limits.ts";
+import { MAX_LARGE_REQUEST_BYTES, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "../limits.ts";
 
 export interface PartialMessage {
   /** Size of the whole message. */
@@ -63,7 +63,7 @@ export class RequestMemory {
   #admit(): void {
     for (const message of this.#waiting) {
       const bytes = this.#admittedBytes + message.wantedBytes;
-      if (this.#admittedBytes > 0 && bytes > LARGE_REQUEST_BYTES_MAX) return;
+      if (this.#admittedBytes > 0 && bytes > MAX_LARGE_REQUEST_BYTES) return;
       this.#admittedBytes = bytes;
       this.#waiting.delete(message);
       message.onAdmitted();

@@ -5,7 +5,7 @@ import { RawClient } from "../../../test/support/net/raw-client.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import {
-  LARGE_RESPONSE_PART_BYTES,
+  LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
   TICK_MS,
   TICKS_PER_SWEEP,
@@ -49,9 +49,9 @@ function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   call.sendFrom?.(sizeBytes, new Counting(sizeBytes, 100 * bytes[start + 2]! + 1));
 }
 
-function serverWith(largeResponseBytesMax: number): TestServer {
+function serverWith(maxLargeResponseBytes: number): TestServer {
   const methods = new Map([["/test.T/Flow", { kind: "unary" as const, handle: flow }]]);
-  return new TestServer({ methods, limits: { largeResponseBytesMax } });
+  return new TestServer({ methods, limits: { maxLargeResponseBytes } });
 }
 
 const WINDOW_SHARES = [1, 7, 100, 5000, 65_535];
@@ -111,7 +111,7 @@ test("large responses of all connections arrive complete for any windows", async
 
 test("clients that do not read hold one small part each, and delay nobody", async () => {
   // The first two clients reach the limit.
-  const limitBytes = LARGE_RESPONSE_PART_BYTES * 2;
+  const limitBytes = LARGE_RESPONSE_CHUNK_BYTES * 2;
   const server = serverWith(limitBytes);
   const address = await server.listen();
   const windows: [number, number][] = [[Setting.InitialWindowSize, 1 << 24]];
@@ -130,10 +130,10 @@ test("clients that do not read hold one small part each, and delay nobody", asyn
   reader.call(1, "/test.T/Flow", Buffer.from([255, 255, 10]));
   const { body } = await reader.answer(1);
   assert.equal(body.length, 255 * 1024 + 255 * 256 + 5);
-  const perClientBytes = LARGE_RESPONSE_PART_BYTES / 2;
+  const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 2;
   const { peakBytes } = server.server.largeResponses;
   assert.ok(
-    peakBytes <= limitBytes + 21 * perClientBytes + 2 * LARGE_RESPONSE_PART_BYTES,
+    peakBytes <= limitBytes + 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES,
     `${peakBytes}`,
   );
   for (const client of [...stuck, reader]) client.destroy();

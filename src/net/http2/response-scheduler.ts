@@ -16,9 +16,9 @@ import { SLICE_MS } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
-  LARGE_RESPONSE_PART_BYTES,
+  LARGE_RESPONSE_BATCH_BYTES,
+  LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
-  LARGE_RESPONSE_TURN_BYTES,
 } from "../limits.ts";
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
@@ -71,7 +71,7 @@ export class ResponseScheduler {
   }
 
   /** Queues a stream that is ready for its next chunk. */
-  want(feeder: ResponseFeeder, stream: Http2Stream): void {
+  schedule(feeder: ResponseFeeder, stream: Http2Stream): void {
     this.#queue.push({ feeder, stream });
     this.#arm();
   }
@@ -92,25 +92,25 @@ export class ResponseScheduler {
   #arm(): void {
     if (this.#isArmed || this.#queue.length === 0) return;
     this.#isArmed = true;
-    this.#clock.endOfTurn(this.#turn);
+    this.#clock.endOfTurn(this.#runBatch);
   }
 
-  readonly #turn = (): void => {
+  readonly #runBatch = (): void => {
     this.#isArmed = false;
-    stallMeter.about("streamed responses");
-    let left = LARGE_RESPONSE_TURN_BYTES;
+    stallMeter.label("streamed responses");
+    let left = LARGE_RESPONSE_BATCH_BYTES;
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
     // encode.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     while (left > 0 && this.#queue.length > 0) {
-      const isShort = this.usedBytes > this.limitBytes;
-      const partBytes = isShort ? LARGE_RESPONSE_PART_BYTES / 4 : LARGE_RESPONSE_PART_BYTES;
+      const isOverLimit = this.usedBytes > this.limitBytes;
+      const chunkBytes = isOverLimit ? LARGE_RESPONSE_CHUNK_BYTES / 4 : LARGE_RESPONSE_CHUNK_BYTES;
       const { feeder, stream } = this.#queue.shift();
-      const bytes = feeder.feed(stream, partBytes);
+      const bytes = feeder.feed(stream, chunkBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
       if (this.#fedMs.has(stream)) this.#fedMs.set(stream, nowMs);
-      left -= Math.max(bytes, LARGE_RESPONSE_PART_BYTES / 4);
+      left -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }
     this.#arm();

@@ -3,7 +3,7 @@
 // queue. If sending exceeds a time slice, it continues in the clients' job queue.
 
 import { SLICE_MS } from "../../io/job-queue.ts";
-import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
+import { QUEUED_BYTES_SOFT_LIMIT, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
 import type { FrameWriter } from "./frame-writer.ts";
 import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
 import type { Outbox } from "./outbox.ts";
@@ -15,7 +15,7 @@ export class SendQueue {
   readonly #onEmpty: (stream: Http2Stream) => void;
   readonly #ready = new StreamQueue();
   /** Streams blocked on their own flow-control window. */
-  readonly #shut = new StreamQueue();
+  readonly #blocked = new StreamQueue();
   /** Memory held by the queued data of all streams, including overhead. */
   #heldBytes = 0;
   /** True during `pump`, and while its continuation is queued. */
@@ -34,7 +34,7 @@ export class SendQueue {
 
   /** True above the soft limit; new streams are refused until the queue drains. */
   get isOverloaded(): boolean {
-    return this.#heldBytes > QUEUED_BYTES_SOFT_MAX;
+    return this.#heldBytes > QUEUED_BYTES_SOFT_LIMIT;
   }
 
   /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
@@ -56,24 +56,24 @@ export class SendQueue {
   enqueue(stream: Http2Stream): void {
     const backlog = backlogOf(stream);
     if (backlog.isWaiting) {
-      if (!backlog.isShut) return;
-      backlog.leave();
+      if (!backlog.isBlocked) return;
+      backlog.unlink();
     }
-    backlog.isShut = false;
+    backlog.isBlocked = false;
     this.#ready.add(backlog);
   }
 
   /** Parks a stream until its window opens. */
-  shut(stream: Http2Stream): void {
+  block(stream: Http2Stream): void {
     const backlog = backlogOf(stream);
-    backlog.leave();
-    backlog.isShut = true;
-    this.#shut.add(backlog);
+    backlog.unlink();
+    backlog.isBlocked = true;
+    this.#blocked.add(backlog);
   }
 
   /** Unblocks all streams after the initial window size has grown. */
-  openAll(): void {
-    this.#ready.append(this.#shut);
+  unblockAll(): void {
+    this.#ready.append(this.#blocked);
     this.pump();
   }
 
@@ -89,14 +89,14 @@ export class SendQueue {
       untilMs ||= clock.monotonicMs() + SLICE_MS;
       this.#sendSome(backlog.stream, backlog);
       if (clock.monotonicMs() >= untilMs) {
-        clock.jobs.clients.take(this.#goOn);
+        clock.jobs.clients.enqueue(this.#resume);
         return;
       }
     }
     this.#isPumping = false;
   }
 
-  readonly #goOn = (): void => {
+  readonly #resume = (): void => {
     this.#isPumping = false;
     this.pump();
   };
@@ -108,7 +108,7 @@ export class SendQueue {
     for (let data = backlog.first; data !== null; data = data.next) {
       this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
     }
-    backlog.leave();
+    backlog.unlink();
     backlog.first = null;
     backlog.last = null;
     backlog.sizeBytes = 0;
@@ -137,7 +137,7 @@ export class SendQueue {
       stream.sendWindowBytes,
     );
     if (length <= 0 && data.bytes.length > 0) {
-      this.shut(stream);
+      this.block(stream);
       return;
     }
     this.#frames.writeData(stream, data.bytes, data.offset, length);
@@ -149,7 +149,7 @@ export class SendQueue {
       backlog.first = data.next;
       if (data.next === null) backlog.last = null;
     }
-    this.#frames.touch();
+    this.#frames.scheduleFlush();
     if (backlog.first !== null) this.enqueue(stream);
     else this.#onEmpty(stream);
     this.#checkDrained(backlog);
@@ -163,7 +163,7 @@ export class SendQueue {
   /** Runs the task in the job queue, because one client frame can drain thousands of streams. */
   #checkDrained(backlog: Backlog): void {
     if (!isDrained(backlog)) return;
-    this.#outbox.clock.jobs.clients.take(() => {
+    this.#outbox.clock.jobs.clients.enqueue(() => {
       const task = backlog.drainedTask;
       if (!isDrained(backlog)) return;
       backlog.drainedTask = null;
@@ -193,15 +193,15 @@ interface QueuedData {
   next: QueuedData | null;
 }
 
-class Place {
-  previous: Place = this;
-  next: Place = this;
+class ListNode {
+  previous: ListNode = this;
+  next: ListNode = this;
 
   get isWaiting(): boolean {
     return this.next !== this;
   }
 
-  leave(): void {
+  unlink(): void {
     this.previous.next = this.next;
     this.next.previous = this.previous;
     this.previous = this.next = this;
@@ -209,13 +209,13 @@ class Place {
 }
 
 /** One stream's queued data. Allocated lazily, because most streams never queue any. */
-export class Backlog extends Place {
+export class Backlog extends ListNode {
   readonly stream: Http2Stream;
   first: QueuedData | null = null;
   last: QueuedData | null = null;
   sizeBytes = 0;
   /** The stream was parked on its own window. May be stale after a SETTINGS change. */
-  isShut = false;
+  isBlocked = false;
   drainedBelowBytes = 0;
   drainedTask: (() => void) | null = null;
 
@@ -225,18 +225,18 @@ export class Backlog extends Place {
   }
 }
 
-class StreamQueue extends Place {
-  add(one: Backlog): void {
-    one.previous = this.previous;
-    one.next = this;
-    this.previous.next = one;
-    this.previous = one;
+class StreamQueue extends ListNode {
+  add(backlog: Backlog): void {
+    backlog.previous = this.previous;
+    backlog.next = this;
+    this.previous.next = backlog;
+    this.previous = backlog;
   }
 
   takeFirst(): Backlog | null {
     if (!this.isWaiting) return null;
     const first = this.next as Backlog;
-    first.leave();
+    first.unlink();
     return first;
   }
 

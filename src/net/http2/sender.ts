@@ -4,18 +4,18 @@
 //             its headers and trailers: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
 //   queued    It does not fit, or the stream has a backlog. It gets its own buffer, and `SendQueue`
 //             sends it frame by frame as the windows allow.
-//   streamed  It is too large to encode in one step. `PartSender` sends it chunk by chunk.
+//   streamed  It is too large to encode in one step. `ChunkSender` sends it chunk by chunk.
 //
 // Header blocks are encoded when written, as HPACK requires.
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
+import { ChunkSender } from "./chunk-sender.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { WINDOW_BYTES_DEFAULT } from "./frames.ts";
 import type { HpackEncoder } from "./hpack-encoder.ts";
 import type { Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
-import { PartSender } from "./part-sender.ts";
 import type { ResponseScheduler } from "./response-scheduler.ts";
 import { SendQueue } from "./send-queue.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
@@ -33,7 +33,7 @@ export class Http2Sender {
   readonly #owner: SenderOwner;
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
-  readonly #feed: PartSender;
+  readonly #feed: ChunkSender;
   #reservedFor: Http2Stream | null = null;
   #reservedBytes = 0;
   #isDirect = false;
@@ -46,11 +46,11 @@ export class Http2Sender {
     outbox: Outbox,
     responses: ResponseScheduler,
   ) {
-    const goOn = (stream: Http2Stream): void => this.#goOn(stream);
+    const advance = (stream: Http2Stream): void => this.#advance(stream);
     this.#owner = owner;
     this.#frames = new FrameWriter(output, outbox);
-    this.#queue = new SendQueue(this.#frames, outbox, goOn);
-    this.#feed = new PartSender(this.#frames, this.#queue, responses, goOn);
+    this.#queue = new SendQueue(this.#frames, outbox, advance);
+    this.#feed = new ChunkSender(this.#frames, this.#queue, responses, advance);
     this.buffer = output.bytes;
   }
 
@@ -91,7 +91,7 @@ export class Http2Sender {
   }
 
   /** Scratch space for a response that will be discarded. */
-  reserveNothing(payloadBytes: number): number {
+  reserveScratch(payloadBytes: number): number {
     this.#reservedFor = null;
     this.buffer = Buffer.allocUnsafe(payloadBytes);
     return 0;
@@ -112,10 +112,10 @@ export class Http2Sender {
       return;
     }
     frames.commitData(stream, this.#reservedBytes);
-    if (ending === null) frames.touch();
+    if (ending === null) frames.scheduleFlush();
     else {
       this.#putEnding(stream, ending);
-      frames.answered();
+      frames.onResponseComplete();
     }
   }
 
@@ -130,8 +130,8 @@ export class Http2Sender {
   }
 
   /** Queues the chunks, like `sendData`. Each is released once it is sent. */
-  sendChunks(stream: Http2Stream, pieces: readonly Uint8Array[], ending: Ending | null): void {
-    for (const piece of pieces) this.#queue.add(stream, piece);
+  sendChunks(stream: Http2Stream, chunks: readonly Uint8Array[], ending: Ending | null): void {
+    for (const chunk of chunks) this.#queue.add(stream, chunk);
     stream.ending = ending;
     this.#queue.pump();
   }
@@ -163,7 +163,7 @@ export class Http2Sender {
       this.#ending.push(stream);
     } else {
       this.#putEnding(stream, ending);
-      this.#frames.touch();
+      this.#frames.scheduleFlush();
     }
   }
 
@@ -206,7 +206,7 @@ export class Http2Sender {
 
   /** Resumes all blocked streams after `peerWindowBytes` has grown. */
   onPeerWindowGrown(): void {
-    this.#queue.openAll();
+    this.#queue.unblockAll();
   }
 
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
@@ -242,9 +242,9 @@ export class Http2Sender {
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;
-    if (isResponseDue && !this.#isHeldBack() && acks.isAlone) acks.waitForResponse();
+    if (isResponseDue && !this.#isHeldBack() && acks.hasOnlyAcks) acks.waitForResponse();
     else if (!isPartial) this.flush();
-    else if (output.length > 0) this.#frames.answered();
+    else if (output.length > 0) this.#frames.onResponseComplete();
   }
 
   flush(): void {
@@ -267,8 +267,8 @@ export class Http2Sender {
   }
 
   /** Advances a stream with an empty backlog to its next chunk or its ending. */
-  #goOn(stream: Http2Stream): void {
-    if (stream.unsentResponse !== null) this.#feed.want(stream);
+  #advance(stream: Http2Stream): void {
+    if (stream.unsentResponse !== null) this.#feed.schedule(stream);
     else if (stream.ending !== null) this.#putEnding(stream, stream.ending);
   }
 

@@ -6,10 +6,10 @@
 //                         └──── END_STREAM sent, then RST_STREAM(NO_ERROR) ───▲
 //                         └──── RST_STREAM, deadline, connection lost ────────▲
 
-import type { Account } from "../../io/shared-budget.ts";
+import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
+import type { UnsentResponse } from "./chunk-sender.ts";
 import { type ErrorCode, WINDOW_BYTES_DEFAULT } from "./frames.ts";
-import type { UnsentResponse } from "./part-sender.ts";
 import type { RequestMemory } from "./request-memory.ts";
 import type { Backlog } from "./send-queue.ts";
 import type { Http2Sender } from "./sender.ts";
@@ -30,7 +30,7 @@ export interface StreamOwner {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
-  readonly account: Account;
+  readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory;
   /** Gives the peer `bytes` more of the stream's window. */
   extendWindow(stream: Http2Stream, bytes: number): void;
@@ -51,14 +51,14 @@ export const grpcOk: Ending = { kind: "grpc-ok" };
 export const emptyData: Ending = { kind: "empty-data" };
 
 /** A sink that ignores all events, for a stream that already has its response. */
-export const nothingMore: StreamSink = { onData() {}, onEnd() {}, onDeadline() {}, onClosed() {} };
+export const discardSink: StreamSink = { onData() {}, onEnd() {}, onDeadline() {}, onClosed() {} };
 
 export class Http2Stream implements TableEntry {
   readonly id: number;
   nextInSlot: TableEntry | null = null;
   readonly owner: StreamOwner;
   readonly sender: Http2Sender;
-  sink: StreamSink = nothingMore;
+  sink: StreamSink = discardSink;
 
   // Each field below is written by one class only; others may read it.
 
@@ -88,7 +88,7 @@ export class Http2Stream implements TableEntry {
   ending: Ending | null = null;
   /** Written by the SendQueue. */
   backlog: Backlog | null = null;
-  /** Written by the PartSender. */
+  /** Written by the ChunkSender. */
   unsentResponse: UnsentResponse | null = null;
 
   constructor(id: number, owner: StreamOwner, sender: Http2Sender) {
@@ -151,7 +151,7 @@ export class Http2Stream implements TableEntry {
 // table, and each old table points to its successor. Once one is promoted to the old generation, it
 // keeps the whole chain and its streams alive, so several seconds of requests survived scavenges.
 
-const SLOTS_MIN = 16;
+const MIN_SLOTS = 16;
 const LOW_BITS = 16;
 const SECRET = Math.floor(Math.random() * 2 ** 31) | 1;
 
@@ -162,8 +162,8 @@ interface TableEntry {
 }
 
 export class StreamTable<Stream extends TableEntry> {
-  #slots: (Stream | null)[] = new Array<Stream | null>(SLOTS_MIN).fill(null);
-  #mask = SLOTS_MIN - 1;
+  #slots: (Stream | null)[] = new Array<Stream | null>(MIN_SLOTS).fill(null);
+  #mask = MIN_SLOTS - 1;
   #size = 0;
 
   get size(): number {

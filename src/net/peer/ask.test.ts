@@ -43,7 +43,7 @@ function ask(
   url: string,
   request: PeerRequest,
 ): Promise<PeerResponse | Error> {
-  return new Promise((resolve) => from.ask(url, request, resolve));
+  return new Promise((resolve) => from.request(url, request, resolve));
 }
 
 test("a response has its status, headers and body", async () => {

@@ -62,7 +62,7 @@ function headerText(text: string): string {
 }
 
 /** Returns the body of a 412 response, or null if the members are compatible. */
-export function refusal(
+export function checkCompatibility(
   self: PeerHandlers,
   header: (name: string) => string | undefined,
   log: Logger,

@@ -11,7 +11,7 @@ import { joinHostPort } from "../resolver.ts";
 import { configureSocket, tcpOptions } from "../tcp.ts";
 import type { PeerTls } from "./peer-tls.ts";
 
-const PORT_MAX = 65_535;
+const MAX_PORT = 65_535;
 /** As in Go, a URL with an empty port uses the scheme's default. */
 const DEFAULT_PORTS = { http: 80, https: 443 } as const;
 
@@ -27,7 +27,7 @@ interface PeerAddress {
   /** The Host header value. Go's server rejects one that contains a path. */
   readonly authority: string;
   /** Why the address is invalid, or null. */
-  readonly fault: string | null;
+  readonly invalidReason: string | null;
 }
 
 /** Parses a peer URL. Never throws; an invalid URL is reported in `invalidReason`. */
@@ -38,18 +38,18 @@ export function peerAddress(url: string): PeerAddress {
     if (scheme === "unix" || scheme === "unixs") {
       const text = host + path;
       const place = { path: text, host: hostname || "localhost", port: 0 };
-      const fault = text === "" ? `no socket file in ${url}` : null;
-      return { isSecure, ...place, text, authority: "localhost", fault };
+      const invalidReason = text === "" ? `no socket file in ${url}` : null;
+      return { isSecure, ...place, text, authority: "localhost", invalidReason };
     }
     const port = digits === "" ? DEFAULT_PORTS[scheme] : Number(digits);
     const name = decodeURIComponent(hostname);
     const text = joinHostPort(name, port);
-    const fault = port > PORT_MAX ? `dial tcp: address ${digits}: invalid port` : null;
-    return { isSecure, path: null, host: name, port, text, authority: text, fault };
+    const invalidReason = port > MAX_PORT ? `dial tcp: address ${digits}: invalid port` : null;
+    return { isSecure, path: null, host: name, port, text, authority: text, invalidReason };
   } catch (error) {
-    const fault = url === "" ? "the member has no peer URL" : (error as Error).message;
+    const invalidReason = url === "" ? "the member has no peer URL" : (error as Error).message;
     const nowhere = { isSecure: false, path: null, host: "", port: 0 };
-    return { ...nowhere, text: url, authority: "localhost", fault };
+    return { ...nowhere, text: url, authority: "localhost", invalidReason };
   }
 }
 
@@ -66,7 +66,7 @@ export interface DialOptions {
  */
 export function dial(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
   try {
-    if (address.fault !== null) throw new Error(address.fault);
+    if (address.invalidReason !== null) throw new Error(address.invalidReason);
     return connectTo(address, options, onReady);
   } catch (error) {
     return new Socket().destroy(error as Error);

@@ -9,47 +9,47 @@ import { type HttpExchange, sendPlainError } from "../http1/exchange.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
 /** etcd's limit for requests with a body (leases, hashes). */
-export const QUESTION_BYTES_MAX: number = 64 * 1024;
+export const MAX_PEER_REQUEST_BYTES: number = 64 * 1024;
 /** Limits the time for one body to arrive; the same value as in etcd. */
 const BODY_TIMEOUT_MS = 300_000;
 
 export class RequestBodies {
   readonly #clock: Clock;
-  readonly #held: SharedBudget;
+  readonly #budget: SharedBudget;
 
-  constructor(clock: Clock, held: SharedBudget) {
+  constructor(clock: Clock, budget: SharedBudget) {
     this.#clock = clock;
-    this.#held = held;
+    this.#budget = budget;
   }
 
   /** Calls `done` once, with an error if the body is too large, too slow or truncated. */
-  read(exchange: Http1Exchange, bytesMax: number, done: (body: Uint8Array | Error) => void): void {
+  read(exchange: Http1Exchange, maxBytes: number, done: (body: Uint8Array | Error) => void): void {
     // Use one buffer rather than a list of chunks, because a client could send one byte per chunk.
     const input = new UnreadBytes();
-    let isOver = false;
+    let isDone = false;
     const finish = (body: Uint8Array | Error): void => {
-      if (isOver) return;
-      isOver = true;
+      if (isDone) return;
+      isDone = true;
       timer.cancel();
       account.close();
       done(body);
     };
-    const refuse = (text: string): void => {
+    const reject = (text: string): void => {
       // The connection ends with the response, and the rest of the body is discarded.
-      exchange.isLast = true;
+      exchange.closesConnection = true;
       finish(new Error(text));
     };
-    const account = this.#held.open(exchange.network, {
-      giveUp: () => refuse("http: too many incomplete request bodies"),
+    const account = this.#budget.open(exchange.network, {
+      evict: () => reject("http: too many incomplete request bodies"),
     });
-    const timer = this.#clock.after(BODY_TIMEOUT_MS, () => refuse("i/o timeout"));
+    const timer = this.#clock.after(BODY_TIMEOUT_MS, () => reject("i/o timeout"));
     exchange.body = {
       onData: (chunk) => {
-        if (isOver) return;
-        if (account.heldBytes + chunk.length <= bytesMax) {
+        if (isDone) return;
+        if (account.heldBytes + chunk.length <= maxBytes) {
           account.charge(chunk.length);
           input.append(chunk);
-        } else refuse("http: request body too large");
+        } else reject("http: request body too large");
       },
       onEnd: () => finish(input.bytes.slice(0, input.end)),
       onClosed: () => finish(new Error("unexpected EOF")),
@@ -84,7 +84,7 @@ export const TO_MISMATCH = "to field mismatch";
  * another member therefore gets 412, as a misaddressed stream does. etcd responds with 403 in that
  * case, which stops the sender.
  */
-export function messageRefusal(self: PeerHandlers, message: Message): PeerResponse | null {
+export function messageRejection(self: PeerHandlers, message: Message): PeerResponse | null {
   if (self.isRemoved(message.from)) {
     const body = JSON.stringify({ message: `cannot process message ${REMOVED_TEXT}` });
     const headers = { "content-type": "application/json" };

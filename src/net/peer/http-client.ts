@@ -16,10 +16,10 @@ import type { PeerTls } from "./peer-tls.ts";
  */
 const IDLE_MS = 4000;
 /** Enough idle connections for the lease renewals that a follower forwards to an etcd leader. */
-const IDLE_CONNECTIONS_MAX = 512;
-const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: IDLE_CONNECTIONS_MAX };
+const MAX_IDLE_CONNECTIONS = 512;
+const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: MAX_IDLE_CONNECTIONS };
 /** Large enough for a member list and similar responses. */
-const RESPONSE_BYTES_MAX = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 
 interface HttpCall {
   readonly method: string;
@@ -31,10 +31,10 @@ interface HttpCall {
   /** Timeout for the whole call. */
   readonly timeoutMs: number;
   /** Uses a dedicated connection instead of the pool. */
-  readonly isAlone?: boolean;
+  readonly isDedicated?: boolean;
 }
 
-type Answered = (response: PeerResponse | Error) => void;
+type ResponseCallback = (response: PeerResponse | Error) => void;
 
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
@@ -48,8 +48,8 @@ export class HttpClient implements DialOptions {
   }
 
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
-  call(call: HttpCall, done: Answered): () => void {
-    const task = new CallTask(call, (one, headers) => this.open(one, headers), done);
+  call(call: HttpCall, done: ResponseCallback): () => void {
+    const task = new CallTask(call, (current, headers) => this.open(current, headers), done);
     task.start();
     return () => task.cancel();
   }
@@ -60,7 +60,7 @@ export class HttpClient implements DialOptions {
    */
   open(call: HttpCall, headers: Readonly<Record<string, string>>): ClientRequest {
     const address = peerAddress(call.url);
-    if (address.fault !== null) throw new Error(address.fault);
+    if (address.invalidReason !== null) throw new Error(address.invalidReason);
     const where =
       address.path === null
         ? { ...tcpOptions(address.host, address.port, this.localAddress), headers: {} }
@@ -71,12 +71,12 @@ export class HttpClient implements DialOptions {
       path: call.path,
       headers: { ...where.headers, ...headers },
     };
-    const isAlone = call.isAlone === true;
+    const isDedicated = call.isDedicated === true;
     if (!address.isSecure) {
-      return nodeHttp().request({ ...options, agent: isAlone ? false : this.#plainAgent() });
+      return nodeHttp().request({ ...options, agent: isDedicated ? false : this.#plainAgent() });
     }
     const tls = this.tls?.clientOptions(address.host);
-    const agent = isAlone ? false : this.#secureAgent(tls?.secureContext);
+    const agent = isDedicated ? false : this.#secureAgent(tls?.secureContext);
     return nodeHttps().request({ ...options, ...tls, agent });
   }
 
@@ -107,13 +107,13 @@ type Open = (call: HttpCall, headers: Readonly<Record<string, string>>) => Clien
 class CallTask {
   readonly #call: HttpCall;
   readonly #open: Open;
-  readonly #done: Answered;
+  readonly #done: ResponseCallback;
   #request: ClientRequest | null = null;
   #timer: NodeJS.Timeout | null = null;
-  #isOver = false;
+  #isDone = false;
   #isRetry = false;
 
-  constructor(call: HttpCall, open: Open, done: Answered) {
+  constructor(call: HttpCall, open: Open, done: ResponseCallback) {
     this.#call = call;
     this.#open = open;
     this.#done = done;
@@ -143,7 +143,7 @@ class CallTask {
     request.on("response", (response) => this.#onResponse(response));
     request.on("error", (error: Error & { code?: string }) => {
       const wasIdle = request.reusedSocket && error.code === "ECONNRESET";
-      if (wasIdle && this.#mayRepeat()) {
+      if (wasIdle && this.#canRetry()) {
         this.#isRetry = true;
         this.start();
       } else {
@@ -158,8 +158,8 @@ class CallTask {
    * Reports whether to retry after a pooled connection was reset. Only a GET is retried, once,
    * because the peer may have processed a POST, and a proposal would then be applied twice.
    */
-  #mayRepeat(): boolean {
-    return this.#call.method === "GET" && !this.#isRetry && !this.#isOver;
+  #canRetry(): boolean {
+    return this.#call.method === "GET" && !this.#isRetry && !this.#isDone;
   }
 
   #onResponse(response: IncomingMessage): void {
@@ -167,26 +167,26 @@ class CallTask {
   }
 
   #finish(response: PeerResponse | Error): void {
-    if (this.#isOver) return;
-    const isWhole = !(response instanceof Error);
-    this.#end(isWhole);
+    if (this.#isDone) return;
+    const isComplete = !(response instanceof Error);
+    this.#end(isComplete);
     this.#done(response);
   }
 
-  #end(isWhole = false): void {
-    this.#isOver = true;
+  #end(isComplete = false): void {
+    this.#isDone = true;
     if (this.#timer !== null) clearTimeout(this.#timer);
-    if (!isWhole) this.#request?.destroy();
+    if (!isComplete) this.#request?.destroy();
   }
 }
 
 /** Collects the whole response. */
-export function collect(response: IncomingMessage, done: Answered): void {
+export function collect(response: IncomingMessage, done: ResponseCallback): void {
   const chunks: Buffer[] = [];
   let bytes = 0;
   response.on("data", (chunk: Buffer) => {
     bytes += chunk.length;
-    if (bytes > RESPONSE_BYTES_MAX) response.destroy(new Error("response too large"));
+    if (bytes > MAX_RESPONSE_BYTES) response.destroy(new Error("response too large"));
     else chunks.push(chunk);
   });
   response.on("end", () => {

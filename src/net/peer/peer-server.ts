@@ -16,10 +16,10 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { sendPlainError } from "../http1/exchange.ts";
 import { Http1Server } from "../http1/server.ts";
-import { hexId, parseHexId, refusal } from "./compatibility.ts";
+import { checkCompatibility, hexId, parseHexId } from "./compatibility.ts";
 import {
-  messageRefusal,
-  QUESTION_BYTES_MAX,
+  MAX_PEER_REQUEST_BYTES,
+  messageRejection,
   RequestBodies,
   sendMethodNotAllowed,
   sendResponse,
@@ -27,7 +27,7 @@ import {
 } from "./http-bodies.ts";
 import type { PeerContext } from "./peer-context.ts";
 import { SnapshotDownload } from "./snapshots.ts";
-import { FRAME_BYTES_MAX, type StreamKind } from "./stream-codecs.ts";
+import { MAX_FRAME_BYTES, type StreamKind } from "./stream-codecs.ts";
 
 /** The peer server's view of the transport's peers. */
 export interface PeerDirectory {
@@ -35,14 +35,14 @@ export interface PeerDirectory {
   hasPeer(id: bigint): boolean;
   attach(id: bigint, kind: StreamKind, socket: Socket): void;
   /** Exempts the connection from this remote address from eviction. */
-  keep(address: string): void;
+  exemptFromEviction(address: string): void;
   addRemote(id: bigint, urls: readonly string[]): void;
 }
 
 /**
  * The peer port's memory budget, mostly for partial bodies. It fits the largest possible message.
  */
-const HELD_BYTES_MAX: number = FRAME_BYTES_MAX;
+const MAX_HELD_BYTES: number = MAX_FRAME_BYTES;
 /** Longer than the idle timeouts of our client and etcd's, so that the client closes first. */
 const IDLE_TIMEOUT_MS = 15_000;
 
@@ -58,13 +58,13 @@ export class PeerServer {
   constructor(context: PeerContext, directory: PeerDirectory) {
     this.#context = context;
     this.#directory = directory;
-    const held = new SharedBudget(context.clock, HELD_BYTES_MAX);
-    this.#bodies = new RequestBodies(context.clock, held);
+    const budget = new SharedBudget(context.clock, MAX_HELD_BYTES);
+    this.#bodies = new RequestBodies(context.clock, budget);
     this.#clusterId = hexId(context.self.clusterId);
     const serve = (exchange: Http1Exchange): void => this.#onRequest(exchange);
     // A snapshot has timeouts of its own.
     const timeouts = { idleMs: IDLE_TIMEOUT_MS, stallMs: Number.POSITIVE_INFINITY };
-    this.#server = new Http1Server(context.clock, held, serve, timeouts);
+    this.#server = new Http1Server(context.clock, budget, serve, timeouts);
   }
 
   accept(socket: Socket): void {
@@ -93,7 +93,7 @@ export class PeerServer {
     else if (path === "/raft/snapshot") this.#onSnapshot(exchange);
     else if (path === "/raft/probing") this.#onProbe(exchange);
     else if (path.startsWith("/raft/")) sendPlainError(exchange, 404, "404 page not found");
-    else this.#onQuestion(exchange, target);
+    else this.#onPeerRequest(exchange, target);
   }
 
   // ── Streams ──
@@ -120,8 +120,8 @@ export class PeerServer {
       sendPlainError(exchange, 404, "invalid from");
       return;
     }
-    if (!this.#isWelcome(exchange, id)) return;
-    const { socket } = exchange.takeSocket();
+    if (!this.#acceptsStreamFrom(exchange, id)) return;
+    const { socket } = exchange.hijack();
     socket.write(
       "HTTP/1.1 200 OK\r\n" +
         `X-Etcd-Cluster-Id: ${this.#clusterId}\r\nX-Server-Version: ${self.version}\r\n` +
@@ -132,7 +132,7 @@ export class PeerServer {
     this.#directory.attach(id, kind, socket);
   }
 
-  #isWelcome(exchange: Http1Exchange, id: bigint): boolean {
+  #acceptsStreamFrom(exchange: Http1Exchange, id: bigint): boolean {
     const { log, self } = this.#context;
     const fields = this.#streamFields(id);
     if (self.isRemoved(id)) {
@@ -176,14 +176,14 @@ export class PeerServer {
     if (!this.#isCompatible(exchange)) return;
     this.#rememberSender(exchange);
     const { log, localId, metrics, self } = this.#context;
-    this.#bodies.read(exchange, FRAME_BYTES_MAX, (body) => {
-      const refuse = (text: string, error: Error, response: string): void => {
+    this.#bodies.read(exchange, MAX_FRAME_BYTES, (body) => {
+      const reject = (text: string, error: Error, response: string): void => {
         log.warn(text, { "local-member-id": localId, error });
         metrics.receivedFailures.with(exchange.origin.remoteAddress).add();
         sendPlainError(exchange, 400, response);
       };
       if (body instanceof Error) {
-        refuse("failed to read Raft message", body, "error reading raft message");
+        reject("failed to read Raft message", body, "error reading raft message");
         return;
       }
       let message: ReturnType<typeof decodeMessage>;
@@ -191,29 +191,29 @@ export class PeerServer {
         message = decodeMessage(body);
       } catch (error) {
         if (!(error instanceof ProtoError)) throw error;
-        refuse("failed to unmarshal Raft message", error, "error unmarshalling raft message");
+        reject("failed to unmarshal Raft message", error, "error unmarshalling raft message");
         return;
       }
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
       // Pass it on even if it is rejected below, because the server checks and logs it too.
       self.message(message);
-      const refused = messageRefusal(self, message);
-      sendResponse(exchange, refused ?? { status: 204, headers: {}, body: new Uint8Array(0) });
+      const rejection = messageRejection(self, message);
+      sendResponse(exchange, rejection ?? { status: 204, headers: {}, body: new Uint8Array(0) });
     });
   }
 
   #onSnapshot(exchange: Http1Exchange): void {
     if (exchange.method !== "POST") {
-      SnapshotDownload.countRefused(this.#context);
+      SnapshotDownload.countRejected(this.#context);
       sendMethodNotAllowed(exchange, "POST");
       return;
     }
     if (!this.#isCompatible(exchange)) {
-      SnapshotDownload.countRefused(this.#context);
+      SnapshotDownload.countRejected(this.#context);
       return;
     }
     this.#rememberSender(exchange);
-    this.#directory.keep(exchange.origin.remoteAddress);
+    this.#directory.exemptFromEviction(exchange.origin.remoteAddress);
     new SnapshotDownload(this.#context, exchange).start();
   }
 
@@ -223,9 +223,9 @@ export class PeerServer {
 
   // ── Other requests ──
 
-  #onQuestion(exchange: Http1Exchange, path: string): void {
+  #onPeerRequest(exchange: Http1Exchange, path: string): void {
     const { method } = exchange;
-    this.#bodies.read(exchange, QUESTION_BYTES_MAX, (body) => {
+    this.#bodies.read(exchange, MAX_PEER_REQUEST_BYTES, (body) => {
       if (body instanceof Error) {
         sendPlainError(exchange, 400, "error reading body");
         return;
@@ -242,10 +242,10 @@ export class PeerServer {
   #isCompatible(exchange: Http1Exchange): boolean {
     const { log, self } = this.#context;
     exchange.setHeader("X-Etcd-Cluster-Id", this.#clusterId);
-    const reason = refusal(self, (name) => exchange.headers[name], log);
+    const reason = checkCompatibility(self, (name) => exchange.headers[name], log);
     if (reason === null) return true;
     // Close the connection, so that the rest of the body is not transferred needlessly.
-    if (exchange.method === "POST") exchange.isLast = true;
+    if (exchange.method === "POST") exchange.closesConnection = true;
     sendPlainError(exchange, 412, reason);
     return false;
   }

@@ -5,7 +5,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { PeerMetrics } from "./peer-metrics.ts";
 
-interface StatusParts {
+interface PeerStatusDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly metrics: PeerMetrics;
@@ -14,12 +14,12 @@ interface StatusParts {
 }
 
 export class PeerStatus {
-  readonly #parts: StatusParts;
+  readonly #deps: PeerStatusDeps;
   readonly #id: string;
   #sinceMs: number | undefined;
 
-  constructor(parts: StatusParts, id: string) {
-    this.#parts = parts;
+  constructor(deps: PeerStatusDeps, id: string) {
+    this.#deps = deps;
     this.#id = id;
   }
 
@@ -33,7 +33,7 @@ export class PeerStatus {
 
   activate(): void {
     if (this.#sinceMs !== undefined) return;
-    const { clock, log, metrics, localId } = this.#parts;
+    const { clock, log, metrics, localId } = this.#deps;
     this.#sinceMs = clock.monotonicMs();
     log.info("peer became active", { "peer-id": this.#id });
     metrics.activePeers.with(localId, this.#id).add(1);
@@ -41,7 +41,7 @@ export class PeerStatus {
 
   /** `source` and `action` use etcd's terms, such as "stream Message" and "dial". */
   deactivate(source: string, action: string, reason: string): void {
-    const { log, metrics, localId } = this.#parts;
+    const { log, metrics, localId } = this.#deps;
     const error = `failed to ${action} ${this.#id} on ${source} (${reason})`;
     if (this.#sinceMs === undefined) {
       log.debug("peer deactivated again", { "peer-id": this.#id, error });
@@ -56,7 +56,7 @@ export class PeerStatus {
 
   /** Stops tracking a removed peer, without logging. */
   forget(): void {
-    const { metrics, localId } = this.#parts;
+    const { metrics, localId } = this.#deps;
     if (this.#sinceMs !== undefined) metrics.activePeers.with(localId, this.#id).add(-1);
     this.#sinceMs = undefined;
   }

@@ -76,7 +76,7 @@ function options(own: Identity, changes: Partial<PeerTlsOptions> = {}): PeerTlsO
     allowedCns: [],
     allowedHostnames: [],
     skipClientSanVerification: false,
-    isSelfMade: false,
+    isSelfSigned: false,
     minVersion: "TLS1.2",
     maxVersion: "",
     cipherSuites: [],
@@ -143,7 +143,7 @@ test("with self-made certificates, connections are encrypted but not verified", 
     const hosts = ["127.0.0.1:2380"];
     const parts = { directory: join(directory, name), hosts, validityYears: 1 };
     const files = await selfCertFiles({ ...parts, clock: new NodeClock(), log: silentLogger });
-    return options(files, { isSelfMade: true });
+    return options(files, { isSelfSigned: true });
   };
   const [a, b] = await pair(await made("one"), await made("two"));
   await assertTalk(a, b);
@@ -200,7 +200,7 @@ test("a server's certificate for another host is refused", async () => {
   const a = await start(A, options(one, { trustedCaFile }));
   const b = await start(B, options(two, { trustedCaFile }));
   const response = await new Promise((resolve) =>
-    a.transport.ask(b.url, { method: "GET", path: "/version" }, resolve),
+    a.transport.request(b.url, { method: "GET", path: "/version" }, resolve),
   );
   assert.equal(
     (response as Error).message,
@@ -215,7 +215,7 @@ test("a server's certificate may be for the discovery domain", async () => {
   const ask = async (serverName: string): Promise<unknown> => {
     const a = await start(A, options(one, { trustedCaFile, serverName }));
     return new Promise((resolve) =>
-      a.transport.ask(b.url, { method: "GET", path: "/version" }, resolve),
+      a.transport.request(b.url, { method: "GET", path: "/version" }, resolve),
     );
   };
   assert.ok(!((await ask("cluster.example")) instanceof Error));

@@ -9,14 +9,14 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { sniOption } from "../tcp.ts";
 import { TlsAcceptor } from "../tls/acceptor.ts";
-import { allowedFault, hostFault, isForClients } from "../tls/certificate-checks.ts";
+import { allowlistError, allowsClientAuth, hostnameError } from "../tls/certificate-checks.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
-import { demandsCertificate, type TlsOptions } from "../tls/options.ts";
+import { requiresClientCertificate, type TlsOptions } from "../tls/options.ts";
 import { readCredentials } from "../tls/read-credentials.ts";
-import { unverified } from "../tls/tls-error-text.ts";
+import { verificationError } from "../tls/tls-error-text.ts";
 import { WatchedContext } from "../tls/watched-files.ts";
 
-export interface PeerTlsParts {
+export interface PeerTlsDeps {
   readonly clock: Clock;
   readonly log: Logger;
   /** Shared by all ports of a process. */
@@ -24,8 +24,8 @@ export interface PeerTlsParts {
 }
 
 /** Warns at startup, because otherwise the reason would appear only in other members' logs. */
-function warnOfUsage({ certFile }: PeerTlsOptions, log: Logger): void {
-  if (isForClients(new X509Certificate(readCredentials(certFile)))) return;
+function warnIfNotClientAuth({ certFile }: PeerTlsOptions, log: Logger): void {
+  if (allowsClientAuth(new X509Certificate(readCredentials(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";
   const fields = { "cert-file": certFile, reason };
   log.warn("other members will reject this member's certificate", fields);
@@ -39,7 +39,7 @@ export class PeerTls {
   #onSecure: (socket: TLSSocket) => void = () => {};
 
   /** @throws Error when a file is missing, or does not contain a certificate or key */
-  constructor(options: PeerTlsOptions, { clock, log, handshakes }: PeerTlsParts) {
+  constructor(options: PeerTlsOptions, { clock, log, handshakes }: PeerTlsDeps) {
     this.#options = options;
     const { clientCertFile = "", clientKeyFile = "" } = options;
     const own = clientCertFile === "" ? {} : { certFile: clientCertFile, keyFile: clientKeyFile };
@@ -50,13 +50,14 @@ export class PeerTls {
         log,
         tls: options,
         endpoint: "peer",
-        checksCaller: !options.skipClientSanVerification,
+        verifiesSourceAddress: !options.skipClientSanVerification,
         handshakes: handshakes ?? new HandshakeQueue(clock),
         onSecure: (socket) => this.#onSecure(socket),
         onRejected: () => {},
       });
-    this.#context = new WatchedContext({ ...options, ...own }, !options.isSelfMade, clock, log);
-    if (canServe && demandsCertificate(options)) warnOfUsage({ ...options, ...own }, log);
+    this.#context = new WatchedContext({ ...options, ...own }, !options.isSelfSigned, clock, log);
+    if (canServe && requiresClientCertificate(options))
+      warnIfNotClientAuth({ ...options, ...own }, log);
   }
 
   /** Sets the callback for peer connections that have passed the handshake and all checks. */
@@ -71,26 +72,27 @@ export class PeerTls {
 
   /** Returns the TLS options of a connection to `host`. */
   clientOptions(host: string): ConnectionOptions & { readonly secureContext: SecureContext } {
-    const { isSelfMade } = this.#options;
+    const { isSelfSigned } = this.#options;
     return {
       ...sniOption(host),
       secureContext: this.#context.current(),
-      rejectUnauthorized: !isSelfMade,
+      rejectUnauthorized: !isSelfSigned,
       // Node calls this before sending any application data.
       checkServerIdentity: (_, { raw }) => {
-        if (isSelfMade) return undefined;
+        if (isSelfSigned) return undefined;
         const certificate = new X509Certificate(raw);
-        const fault = this.#nameFault(certificate, host);
-        const text = fault === null ? allowedFault(certificate, this.#options) : unverified(fault);
+        const reason = this.#hostnameError(certificate, host);
+        const text =
+          reason === null ? allowlistError(certificate, this.#options) : verificationError(reason);
         return text === null ? undefined : new Error(text);
       },
     };
   }
 
-  #nameFault(certificate: X509Certificate, host: string): string | null {
+  #hostnameError(certificate: X509Certificate, host: string): string | null {
     const { serverName = "" } = this.#options;
-    const fault = hostFault(certificate, host);
-    return fault !== null && serverName !== "" ? hostFault(certificate, serverName) : fault;
+    const reason = hostnameError(certificate, host);
+    return reason !== null && serverName !== "" ? hostnameError(certificate, serverName) : reason;
   }
 }
 
@@ -101,7 +103,7 @@ export interface PeerTlsOptions extends TlsOptions {
    * True with --peer-auto-tls, where every member has a self-signed certificate and peers cannot be
    * verified.
    */
-  readonly isSelfMade: boolean;
+  readonly isSelfSigned: boolean;
   /** The --discovery-srv domain, which a peer's certificate may match instead of its host. */
   readonly serverName?: string | undefined;
 }

@@ -86,7 +86,7 @@ export class Peer {
         peerId: this.#peerId,
         picker: this.#picker,
         status: this.status,
-        onOver: (isOk) => {
+        onDone: (isOk) => {
           this.#snapshots.delete(upload);
           done(isOk);
         },
@@ -118,15 +118,15 @@ export class Peer {
     this.#writers.msgapp.stop();
     this.#writers.message.stop();
     this.#pipeline.stop();
-    for (const upload of this.#snapshots) upload.cut();
+    for (const upload of this.#snapshots) upload.abort();
     for (const reader of this.#readers) reader.stop();
     for (const prober of this.#probers) prober.stop();
     this.status.forget();
     log.info("stopped remote peer", { "remote-peer-id": this.#id });
   }
 
-  #drop(message: Message, way: string): void {
-    reportDropped(this.#context, this.status, message, way);
+  #drop(message: Message, channel: string): void {
+    reportDropped(this.#context, this.status, message, channel);
   }
 }
 
@@ -160,7 +160,7 @@ function reportDropped(
   context: PeerContext,
   status: PeerStatus,
   message: Message,
-  way: string,
+  channel: string,
 ): void {
   const id = hexId(message.to);
   context.log.warn("dropped internal Raft message since sending buffer is full", {
@@ -168,7 +168,7 @@ function reportDropped(
     "local-member-id": context.localId,
     from: hexId(message.from),
     "remote-peer-id": id,
-    "remote-peer-name": way,
+    "remote-peer-name": channel,
     "remote-peer-active": status.isActive,
   });
   context.metrics.sentFailures.with(id).add();

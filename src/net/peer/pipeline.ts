@@ -11,10 +11,10 @@ import { encodeRaftMessage } from "./raft-message.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
 /** etcd's limit, enough to ride out a one-second network outage. */
-const QUEUED_MESSAGES_MAX = 64;
-const REQUESTS_MAX = 4;
+const MAX_QUEUED_MESSAGES = 64;
+const MAX_REQUESTS = 4;
 
-interface PipelineParts {
+interface PipelineDeps {
   readonly context: PeerContext;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
@@ -22,21 +22,21 @@ interface PipelineParts {
 }
 
 export class Pipeline {
-  readonly #parts: PipelineParts;
+  readonly #deps: PipelineDeps;
   readonly #id: string;
   readonly #queue: Uint8Array[] = [];
   readonly #cancels = new Set<() => void>();
   #isStopped = false;
 
-  constructor(parts: PipelineParts) {
-    this.#parts = parts;
-    this.#id = hexId(parts.peerId);
+  constructor(deps: PipelineDeps) {
+    this.#deps = deps;
+    this.#id = hexId(deps.peerId);
     this.#log("started HTTP pipelining with remote peer");
   }
 
   /** Returns false when the queue is full. */
   send(message: Message): boolean {
-    if (this.#queue.length >= QUEUED_MESSAGES_MAX) return false;
+    if (this.#queue.length >= MAX_QUEUED_MESSAGES) return false;
     this.#queue.push(encodeRaftMessage(message));
     this.#pump();
     return true;
@@ -51,13 +51,13 @@ export class Pipeline {
   }
 
   #pump(): void {
-    while (!this.#isStopped && this.#cancels.size < REQUESTS_MAX && this.#queue.length > 0) {
+    while (!this.#isStopped && this.#cancels.size < MAX_REQUESTS && this.#queue.length > 0) {
       this.#post(this.#queue.shift()!);
     }
   }
 
   #post(body: Uint8Array): void {
-    const { context, peerId, picker } = this.#parts;
+    const { context, peerId, picker } = this.#deps;
     const url = picker.pick();
     const headers = { ...context.ownHeaders(), "Content-Type": "application/protobuf" };
     const timeoutMs = context.timeouts.dialMs + context.timeouts.readMs;
@@ -75,7 +75,7 @@ export class Pipeline {
   }
 
   #onPosted(sizeBytes: number, url: string, error: string | null): void {
-    const { context, peerId, picker, status } = this.#parts;
+    const { context, peerId, picker, status } = this.#deps;
     const { metrics, self } = context;
     if (error === null) {
       status.activate();
@@ -89,7 +89,7 @@ export class Pipeline {
   }
 
   #log(message: string): void {
-    const { context } = this.#parts;
+    const { context } = this.#deps;
     context.log.info(message, { "local-member-id": context.localId, "remote-peer-id": this.#id });
   }
 }

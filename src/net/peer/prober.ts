@@ -14,7 +14,7 @@ const HEALTHY_REPORT_MS = 30_000;
 const UNHEALTHY_REPORT_MS = 5_000;
 /** Weight of the newest sample in the round-trip time's exponentially weighted moving average. */
 const NEWEST_WEIGHT = 0.125;
-const CLOCK_DRIFT_MAX_MS = 1000;
+const MAX_CLOCK_DRIFT_MS = 1000;
 
 const PATH = "/raft/probing";
 
@@ -68,7 +68,7 @@ export class Prober {
       path: PATH,
       headers: {},
       timeoutMs: timeouts.dialMs + timeouts.readMs,
-      isAlone: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
+      isDedicated: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
     } as const;
     this.#cancel = client.call(call, (response) => {
       this.#record(response, `${call.url}${PATH}`, clock.monotonicMs() - beganMs);
@@ -103,7 +103,7 @@ export class Prober {
     if (!this.#isHealthy) {
       log.warn("prober detected unhealthy status", { ...fields, rtt, ...error });
     }
-    if (this.#clockDriftMs > CLOCK_DRIFT_MAX_MS) {
+    if (this.#clockDriftMs > MAX_CLOCK_DRIFT_MS) {
       const drift = { "clock-drift": `${this.#clockDriftMs}ms`, rtt };
       log.warn("prober found high clock drift", { ...fields, ...drift, ...error });
     }

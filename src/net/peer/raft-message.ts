@@ -76,7 +76,7 @@ export function sizeRaftMessage(message: Message): number {
   if (message.reject) size += 2;
   if (context.length > 0) size += 1 + sizeDelimited(context.length);
   if (vote !== 0n) size += 1 + sizeBig(vote);
-  for (const one of message.responses) size += 1 + sizeDelimited(sizeRaftMessage(one));
+  for (const response of message.responses) size += 1 + sizeDelimited(sizeRaftMessage(response));
   return size;
 }
 
@@ -117,10 +117,10 @@ export function writeRaftMessage(message: Message, target: Uint8Array, at: numbe
     target[offset++] = 104;
     offset = writeBig(target, offset, vote);
   }
-  for (const one of message.responses) {
+  for (const response of message.responses) {
     target[offset++] = 114;
-    offset = writeUint32(target, offset, sizeRaftMessage(one));
-    offset = writeRaftMessage(one, target, offset);
+    offset = writeUint32(target, offset, sizeRaftMessage(response));
+    offset = writeRaftMessage(response, target, offset);
   }
   return offset;
 }

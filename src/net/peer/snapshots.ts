@@ -13,7 +13,7 @@ import type { Http1Exchange } from "../http1/connection.ts";
 import { sendPlainError } from "../http1/exchange.ts";
 import { hexId } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
-import { messageRefusal, sendResponse } from "./http-bodies.ts";
+import { messageRejection, sendResponse } from "./http-bodies.ts";
 import { collect, networkErrorText } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
 import type { PeerStatus } from "./peer-status.ts";
@@ -30,23 +30,23 @@ const PROGRESS_LOG_MS = 5000;
  * Abort if the peer reads nothing for this long, or takes this long to respond after the last byte
  * while it syncs its disk.
  */
-const STUCK_MS = 60_000;
+const STALL_TIMEOUT_MS = 60_000;
 
 /** The slowest expected rate at which the peer verifies the database. It extends the timeout. */
-const VERIFIED_BYTES_PER_MS_MIN = 10_000;
+const MIN_VERIFIED_BYTES_PER_MS = 10_000;
 
 const PATH = "/raft/snapshot";
 
-interface SnapshotUploadParts {
+interface SnapshotUploadDeps {
   readonly context: PeerContext;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
   readonly status: PeerStatus;
-  readonly onOver: (isOk: boolean) => void;
+  readonly onDone: (isOk: boolean) => void;
 }
 
 export class SnapshotUpload {
-  readonly #parts: SnapshotUploadParts;
+  readonly #deps: SnapshotUploadDeps;
   readonly #id: string;
   readonly #url: string;
   readonly #message: Message;
@@ -58,13 +58,13 @@ export class SnapshotUpload {
   #positionBytes = 0;
   #fetchedBytes = 0;
   /** Reused for every chunk. */
-  readonly #piece = Buffer.allocUnsafeSlow(SEND_BYTES);
+  readonly #chunk = Buffer.allocUnsafeSlow(SEND_BYTES);
   #loggedMs: number;
-  #isOver = false;
+  #isDone = false;
 
-  constructor(parts: SnapshotUploadParts, message: Message, database: SnapshotSource) {
-    const { context, peerId, picker } = parts;
-    this.#parts = parts;
+  constructor(deps: SnapshotUploadDeps, message: Message, database: SnapshotSource) {
+    const { context, peerId, picker } = deps;
+    this.#deps = deps;
     this.#id = hexId(peerId);
     this.#url = picker.pick();
     this.#message = message;
@@ -81,7 +81,7 @@ export class SnapshotUpload {
   }
 
   start(): void {
-    const { context } = this.#parts;
+    const { context } = this.#deps;
     context.log.info("sending database snapshot", this.#fields);
     context.metrics.snapshotsSending.with(this.#id).add(1);
     try {
@@ -91,12 +91,12 @@ export class SnapshotUpload {
     }
   }
 
-  cut(): void {
+  abort(): void {
     this.#finish("stopped");
   }
 
   #send(): void {
-    const { context } = this.#parts;
+    const { context } = this.#deps;
     const envelope = this.#envelope();
     const headers = {
       ...context.ownHeaders(),
@@ -104,10 +104,10 @@ export class SnapshotUpload {
       "Content-Length": String(envelope.length + this.#database.sizeBytes),
     };
     const call = { method: "POST", url: this.#url, path: PATH, headers, timeoutMs: 0 } as const;
-    const request = context.client.open({ ...call, isAlone: true }, headers);
+    const request = context.client.open({ ...call, isDedicated: true }, headers);
     this.#request = request;
     const address = peerAddress(this.#url).text;
-    request.setTimeout(STUCK_MS, () => this.#finish("i/o timeout"));
+    request.setTimeout(STALL_TIMEOUT_MS, () => this.#finish("i/o timeout"));
     request.on("error", (error) => this.#finish(networkErrorText(error, address)));
     request.on("response", (response) =>
       collect(response, (body) => {
@@ -115,7 +115,7 @@ export class SnapshotUpload {
         else this.#onResponse(body);
       }),
     );
-    request.write(envelope, () => this.#writePiece());
+    request.write(envelope, () => this.#writeChunk());
   }
 
   #envelope(): Uint8Array {
@@ -125,23 +125,23 @@ export class SnapshotUpload {
     return bytes;
   }
 
-  #writePiece(): void {
-    if (this.#isOver) return;
-    const leftBytes = this.#database.sizeBytes - this.#positionBytes;
-    if (leftBytes === 0) {
-      this.#request!.setTimeout(STUCK_MS + this.#positionBytes / VERIFIED_BYTES_PER_MS_MIN);
+  #writeChunk(): void {
+    if (this.#isDone) return;
+    const remainingBytes = this.#database.sizeBytes - this.#positionBytes;
+    if (remainingBytes === 0) {
+      this.#request!.setTimeout(STALL_TIMEOUT_MS + this.#positionBytes / MIN_VERIFIED_BYTES_PER_MS);
       this.#request!.end();
       return;
     }
     if (this.#positionBytes >= this.#fetchedBytes) {
       this.#fetchedBytes = this.#positionBytes + PREFETCH_BYTES;
-      this.#database.prefetch(this.#positionBytes, PREFETCH_BYTES, () => this.#writePiece());
+      this.#database.prefetch(this.#positionBytes, PREFETCH_BYTES, () => this.#writeChunk());
       return;
     }
-    const piece = this.#piece.subarray(0, leftBytes);
+    const buffer = this.#chunk.subarray(0, remainingBytes);
     let count: number;
     try {
-      count = this.#database.read(this.#positionBytes, piece);
+      count = this.#database.read(this.#positionBytes, buffer);
     } catch (error) {
       this.#finish((error as Error).message);
       return;
@@ -153,13 +153,13 @@ export class SnapshotUpload {
     this.#positionBytes += count;
     this.#logProgress();
     // Yield between chunks, so that other work can run.
-    const { clock } = this.#parts.context;
-    const next = (): void => clock.jobs.own.take(() => this.#writePiece());
-    this.#request!.write(piece.subarray(0, count), next);
+    const { clock } = this.#deps.context;
+    const next = (): void => clock.jobs.internal.enqueue(() => this.#writeChunk());
+    this.#request!.write(buffer.subarray(0, count), next);
   }
 
   #logProgress(): void {
-    const { clock, log } = this.#parts.context;
+    const { clock, log } = this.#deps.context;
     const nowMs = clock.monotonicMs();
     if (nowMs - this.#loggedMs < PROGRESS_LOG_MS) return;
     this.#loggedMs = nowMs;
@@ -171,20 +171,20 @@ export class SnapshotUpload {
   }
 
   #onResponse(response: Parameters<typeof postError>[3]): void {
-    const { context, peerId } = this.#parts;
+    const { context, peerId } = this.#deps;
     this.#finish(postError(context, peerId, `${this.#url}${PATH}`, response));
   }
 
   #finish(error: string | null): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
-    const { context, peerId, onOver } = this.#parts;
+    if (this.#isDone) return;
+    this.#isDone = true;
+    const { context, peerId, onDone } = this.#deps;
     const { clock, log, metrics, self } = context;
     this.#database.close();
     if (error !== null) this.#request?.destroy();
     metrics.snapshotsSending.with(this.#id).add(-1);
     if (error === null) {
-      this.#parts.status.activate();
+      this.#deps.status.activate();
       log.info("sent database snapshot", this.#fields);
       metrics.sentBytes.with(this.#id).add(this.#totalBytes);
       metrics.snapshotsSent.with(this.#id).add();
@@ -192,13 +192,13 @@ export class SnapshotUpload {
       metrics.snapshotSendSeconds.with(this.#id).observe(seconds);
     } else {
       log.warn("failed to send database snapshot", { ...this.#fields, error });
-      this.#parts.picker.unreachable(this.#url);
-      this.#parts.status.deactivate("sendMsgSnap", "post", error);
+      this.#deps.picker.unreachable(this.#url);
+      this.#deps.status.deactivate("sendMsgSnap", "post", error);
       metrics.sentFailures.with(this.#id).add();
       metrics.snapshotSendFailures.with(this.#id).add();
       self.unreachable(peerId);
     }
-    onOver(error === null);
+    onDone(error === null);
   }
 }
 
@@ -210,7 +210,7 @@ export class SnapshotUpload {
 // thread pool. Each chunk has its own buffer, because the next one fills while it is being written.
 
 /** etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list. */
-const ENVELOPE_BYTES_MAX = 64 * 1024 * 1024;
+const MAX_ENVELOPE_BYTES = 64 * 1024 * 1024;
 /** Size of the chunks written to the sink. */
 const WRITE_BYTES = 512 * 1024;
 const UNKNOWN_SENDER = "UNKNOWN_SNAPSHOT_SENDER";
@@ -220,7 +220,7 @@ const NO_BYTES = Buffer.alloc(0);
 export class SnapshotDownload {
   readonly #context: PeerContext;
   readonly #exchange: Http1Exchange;
-  readonly #decoder = new MessageDecoder(ENVELOPE_BYTES_MAX);
+  readonly #decoder = new MessageDecoder(MAX_ENVELOPE_BYTES);
   readonly #beganMs: number;
   #loggedMs: number;
   /** The sender's ID in hex. */
@@ -230,12 +230,12 @@ export class SnapshotDownload {
   #receivedBytes = 0;
   #databaseBytes = 0;
   #timer: Timer | null = null;
-  #piece: Buffer = NO_BYTES;
-  #pieceBytes = 0;
+  #chunk: Buffer = NO_BYTES;
+  #chunkBytes = 0;
   /** True while a sink operation is in flight. */
   #isBusy = false;
   #hasEnded = false;
-  #isOver = false;
+  #isDone = false;
 
   constructor(context: PeerContext, exchange: Http1Exchange) {
     this.#context = context;
@@ -244,7 +244,7 @@ export class SnapshotDownload {
     this.#loggedMs = this.#beganMs;
   }
 
-  static countRefused(context: PeerContext): void {
+  static countRejected(context: PeerContext): void {
     context.metrics.snapshotReceiveFailures.with(UNKNOWN_SENDER).add();
   }
 
@@ -260,26 +260,26 @@ export class SnapshotDownload {
         this.#abort(500, new Error("unexpected EOF"));
       },
     };
-    this.#watch();
+    this.#watchForStall();
   }
 
   /** Times out a stalled sender. Time spent waiting for the sink does not count. */
-  #watch(): void {
+  #watchForStall(): void {
     const { clock, timeouts } = this.#context;
     const before = this.#receivedBytes;
     this.#timer = clock.after(timeouts.readMs, () => {
-      if (this.#isOver || this.#hasEnded) return;
+      if (this.#isDone || this.#hasEnded) return;
       if (!this.#isBusy && this.#receivedBytes === before) {
         this.#abort(500, new Error("i/o timeout"));
-      } else this.#watch();
+      } else this.#watchForStall();
     });
   }
 
   #onData(chunk: Uint8Array): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     this.#receivedBytes += chunk.length;
     if (this.#sink !== null) {
-      this.#gather(chunk);
+      this.#append(chunk);
       return;
     }
     this.#decoder.append(chunk);
@@ -287,7 +287,7 @@ export class SnapshotDownload {
     try {
       message = this.#decoder.next();
     } catch (error) {
-      this.#refuseEnvelope(error as Error);
+      this.#rejectEnvelope(error as Error);
       return;
     }
     if (message !== undefined) this.#begin(message);
@@ -306,16 +306,16 @@ export class SnapshotDownload {
     };
     context.metrics.receivedBytes.with(this.#from).add(messageBytes);
     if (message.type !== MessageType.MsgSnap) {
-      this.#refuseType(message.type);
+      this.#rejectType(message.type);
       return;
     }
-    const refused = messageRefusal(context.self, message);
-    if (refused !== null) {
+    const rejection = messageRejection(context.self, message);
+    if (rejection !== null) {
       // Let the sender finish, so that it reads the response.
       context.self.message(message);
-      this.#isOver = true;
+      this.#isDone = true;
       const { body } = this.#exchange;
-      this.#exchange.body = { ...body, onEnd: () => sendResponse(this.#exchange, refused) };
+      this.#exchange.body = { ...body, onEnd: () => sendResponse(this.#exchange, rejection) };
       return;
     }
     context.metrics.snapshotsReceiving.with(this.#from).add(1);
@@ -325,31 +325,31 @@ export class SnapshotDownload {
       "incoming-snapshot-message-size": humanSize(messageBytes),
     });
     this.#sink = context.self.snapshot(message);
-    if (input.available > 0) this.#gather(input.bytes.subarray(input.at, input.end));
+    if (input.available > 0) this.#append(input.bytes.subarray(input.at, input.end));
   }
 
-  #gather(chunk: Uint8Array): void {
-    if (this.#pieceBytes + chunk.length > this.#piece.length) {
+  #append(chunk: Uint8Array): void {
+    if (this.#chunkBytes + chunk.length > this.#chunk.length) {
       this.#write();
-      this.#piece = Buffer.allocUnsafeSlow(Math.max(WRITE_BYTES, chunk.length));
+      this.#chunk = Buffer.allocUnsafeSlow(Math.max(WRITE_BYTES, chunk.length));
     }
-    this.#piece.set(chunk, this.#pieceBytes);
-    this.#pieceBytes += chunk.length;
+    this.#chunk.set(chunk, this.#chunkBytes);
+    this.#chunkBytes += chunk.length;
     this.#databaseBytes += chunk.length;
     this.#logProgress();
   }
 
   /** Writes the gathered bytes, if any. */
   #write(): void {
-    if (this.#pieceBytes === 0) return;
-    const piece = this.#piece.subarray(0, this.#pieceBytes);
-    this.#piece = NO_BYTES;
-    this.#pieceBytes = 0;
+    if (this.#chunkBytes === 0) return;
+    const buffer = this.#chunk.subarray(0, this.#chunkBytes);
+    this.#chunk = NO_BYTES;
+    this.#chunkBytes = 0;
     this.#isBusy = true;
     this.#exchange.pause();
-    this.#sink!.write(piece, (error) => {
+    this.#sink!.write(buffer, (error) => {
       this.#isBusy = false;
-      if (this.#isOver) return;
+      if (this.#isDone) return;
       if (error !== null) this.#abort(500, error);
       else if (this.#hasEnded) this.#onEnd();
       else this.#exchange.resume();
@@ -369,13 +369,13 @@ export class SnapshotDownload {
   }
 
   #onEnd(): void {
-    if (this.#isOver) return;
+    if (this.#isDone) return;
     if (this.#sink === null) {
-      this.#refuseEnvelope(new Error("unexpected EOF"));
+      this.#rejectEnvelope(new Error("unexpected EOF"));
       return;
     }
     this.#write();
-    if (this.#isBusy || this.#isOver) return;
+    if (this.#isBusy || this.#isDone) return;
     const sink = this.#sink;
     this.#isBusy = true;
     this.#context.metrics.receivedBytes.with(this.#from).add(this.#databaseBytes);
@@ -399,7 +399,7 @@ export class SnapshotDownload {
       "incoming-snapshot-size": humanSize(this.#databaseBytes),
       "download-took": `${tookMs}ms`,
     });
-    this.#isOver = true;
+    this.#isDone = true;
     metrics.snapshotsReceiving.with(this.#from).add(-1);
     metrics.snapshotsReceived.with(this.#from).add();
     metrics.snapshotReceiveSeconds.with(this.#from).observe(tookMs / 1000);
@@ -407,15 +407,15 @@ export class SnapshotDownload {
   }
 
   #abort(status: number, error: Error): void {
-    if (this.#isOver || (this.#hasEnded && this.#isBusy)) return;
-    if (this.#sink === null) this.#refuseEnvelope(error);
+    if (this.#isDone || (this.#hasEnded && this.#isBusy)) return;
+    if (this.#sink === null) this.#rejectEnvelope(error);
     else this.#fail(status, error);
   }
 
   #fail(status: number, error: Error): void {
     const { log, metrics } = this.#context;
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isDone) return;
+    this.#isDone = true;
     this.#sink?.abort(error);
     metrics.snapshotsReceiving.with(this.#from).add(-1);
     metrics.snapshotReceiveFailures.with(this.#from).add();
@@ -423,12 +423,12 @@ export class SnapshotDownload {
       ...this.#fields,
       error: error.message,
     });
-    this.#responseText(status, `failed to save KV snapshot (${error.message})`);
+    this.#respondWithError(status, `failed to save KV snapshot (${error.message})`);
   }
 
-  #refuseEnvelope(error: Error): void {
+  #rejectEnvelope(error: Error): void {
     const { log, localId, metrics } = this.#context;
-    this.#isOver = true;
+    this.#isDone = true;
     log.warn("failed to decode Raft message", {
       "local-member-id": localId,
       "remote-snapshot-sender-id": this.#from,
@@ -436,24 +436,24 @@ export class SnapshotDownload {
     });
     metrics.receivedFailures.with(this.#exchange.origin.remoteAddress).add();
     metrics.snapshotReceiveFailures.with(this.#from).add();
-    this.#responseText(400, `failed to decode raft message (${error.message})`);
+    this.#respondWithError(400, `failed to decode raft message (${error.message})`);
   }
 
-  #refuseType(type: number): void {
+  #rejectType(type: number): void {
     const { log, metrics } = this.#context;
-    this.#isOver = true;
+    this.#isDone = true;
     const { "incoming-snapshot-index": _, ...fields } = this.#fields;
     log.warn("unexpected Raft message type", {
       ...fields,
       "message-type": messageTypeName(type),
     });
     metrics.snapshotReceiveFailures.with(this.#from).add();
-    this.#responseText(400, "wrong raft message type");
+    this.#respondWithError(400, "wrong raft message type");
   }
 
   /** Sends an error response, and closes the connection if part of the body is still unread. */
-  #responseText(status: number, text: string): void {
-    if (!this.#hasEnded) this.#exchange.isLast = true;
+  #respondWithError(status: number, text: string): void {
+    if (!this.#hasEnded) this.#exchange.closesConnection = true;
     sendPlainError(this.#exchange, status, text);
   }
 }

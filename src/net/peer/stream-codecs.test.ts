@@ -35,7 +35,7 @@ class Collected implements FrameOutput {
     this.bytes = grown;
   }
 
-  sendApart(data: Uint8Array): void {
+  appendZeroCopy(data: Uint8Array): void {
     const room = this.bytes.length - this.length;
     this.ensure(data.length + room);
     this.bytes.set(data, this.length);

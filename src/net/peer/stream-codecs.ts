@@ -50,7 +50,7 @@ export interface FrameOutput {
    * Appends `data` without copying it, so it must not change afterward. The remaining reserved
    * space moves to a new buffer, so callers must reload `bytes` and `length`.
    */
-  sendApart(data: Uint8Array): void;
+  appendZeroCopy(data: Uint8Array): void;
 }
 
 export interface StreamEncoder {
@@ -68,7 +68,7 @@ export interface StreamDecoder {
 }
 
 /** etcd's readBytesLimit. A message must fit in memory. */
-export const FRAME_BYTES_MAX: number = 512 * 1024 * 1024;
+export const MAX_FRAME_BYTES: number = 512 * 1024 * 1024;
 
 // The stream "message": any message, preceded by its length.
 //
@@ -88,10 +88,10 @@ export class MessageEncoder implements StreamEncoder {
 
 export class MessageDecoder implements StreamDecoder {
   readonly input: FrameInput = new FrameInput();
-  readonly #bytesMax: number;
+  readonly #maxBytes: number;
 
-  constructor(bytesMax: number = FRAME_BYTES_MAX) {
-    this.#bytesMax = bytesMax;
+  constructor(maxBytes: number = MAX_FRAME_BYTES) {
+    this.#maxBytes = maxBytes;
   }
 
   append(chunk: Uint8Array): void {
@@ -101,7 +101,7 @@ export class MessageDecoder implements StreamDecoder {
   next(): Message | undefined {
     const { input } = this;
     if (input.available < LENGTH_BYTES) return undefined;
-    const size = input.length(input.at, this.#bytesMax);
+    const size = input.length(input.at, this.#maxBytes);
     if (input.available < LENGTH_BYTES + size) {
       input.wantedBytes = LENGTH_BYTES + size;
       return undefined;
@@ -155,11 +155,11 @@ export class MsgAppEncoder implements StreamEncoder {
 
   #encodeEntries(message: Message, output: FrameOutput): number {
     const { entries } = message;
-    let sizeMax = KIND_BYTES + 2 * LENGTH_BYTES;
+    let maxSize = KIND_BYTES + 2 * LENGTH_BYTES;
     for (const { data } of entries) {
-      sizeMax += LENGTH_BYTES + ENTRY_OVERHEAD_BYTES + (isLarge(data) ? 0 : data.length);
+      maxSize += LENGTH_BYTES + ENTRY_OVERHEAD_BYTES + (isLarge(data) ? 0 : data.length);
     }
-    output.ensure(sizeMax);
+    output.ensure(maxSize);
     let { bytes, length: start } = output;
     let at = start;
     let size = 0;
@@ -177,7 +177,7 @@ export class MsgAppEncoder implements StreamEncoder {
       output.length = writeEntryHead(entry, bytes, entryAt);
       writeLength(bytes, at, output.length - entryAt + data.length);
       size += output.length - start + data.length;
-      output.sendApart(data);
+      output.appendZeroCopy(data);
       ({ bytes, length: start } = output);
       at = start;
     }
@@ -246,14 +246,14 @@ export class MsgAppDecoder implements StreamDecoder {
     const start = input.at;
     if (this.#missing < 0) {
       if (input.available < KIND_BYTES + LENGTH_BYTES) return false;
-      this.#missing = input.length(start + KIND_BYTES, FRAME_BYTES_MAX);
+      this.#missing = input.length(start + KIND_BYTES, MAX_FRAME_BYTES);
       this.#seenBytes = KIND_BYTES + LENGTH_BYTES;
     }
     let at = start + this.#seenBytes;
     while (this.#missing > 0) {
       if (end - at < LENGTH_BYTES) break;
-      const next = at + LENGTH_BYTES + input.length(at, FRAME_BYTES_MAX);
-      if (next - start > FRAME_BYTES_MAX) throw new FrameError("rafthttp: error limit exceeded");
+      const next = at + LENGTH_BYTES + input.length(at, MAX_FRAME_BYTES);
+      if (next - start > MAX_FRAME_BYTES) throw new FrameError("rafthttp: error limit exceeded");
       if (next > end) {
         input.wantedBytes = next - start;
         break;
@@ -278,7 +278,7 @@ export class MsgAppDecoder implements StreamDecoder {
     let at = input.at + KIND_BYTES + LENGTH_BYTES;
     while (at < end) {
       const start = at + LENGTH_BYTES;
-      at = start + input.length(at, FRAME_BYTES_MAX);
+      at = start + input.length(at, MAX_FRAME_BYTES);
       message.entries.push(this.#readEntry(start, at));
     }
     message.commit = input.length(end, Number.MAX_SAFE_INTEGER);
@@ -297,7 +297,7 @@ export class MsgAppDecoder implements StreamDecoder {
     const input = this.#input;
     const headBytes = KIND_BYTES + LENGTH_BYTES;
     if (input.available < headBytes) return undefined;
-    const size = input.length(input.at + KIND_BYTES, FRAME_BYTES_MAX);
+    const size = input.length(input.at + KIND_BYTES, MAX_FRAME_BYTES);
     if (input.available < headBytes + size) {
       input.wantedBytes = headBytes + size;
       return undefined;

@@ -11,7 +11,12 @@ import type { Counter } from "../../base/metrics.ts";
 import type { Timer } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
-import { HttpFault, type HttpHeaders, HttpReader, type Unannounced } from "../http1/http-reader.ts";
+import {
+  type BodyFraming,
+  type HttpHeaders,
+  HttpParseError,
+  HttpReader,
+} from "../http1/http-reader.ts";
 import { CLUSTER_ID_MISMATCH, hasStreams, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
 import { dial, peerAddress } from "./dial.ts";
 import { networkErrorText } from "./http-client.ts";
@@ -28,9 +33,9 @@ import {
 import type { UrlPicker } from "./url-picker.ts";
 
 /** Limits the body of an error response, which is normally one line. */
-const REFUSAL_BYTES_MAX = 4096;
+const MAX_ERROR_BODY_BYTES = 4096;
 
-interface StreamReaderParts {
+interface StreamReaderDeps {
   readonly context: PeerContext;
   readonly kind: StreamKind;
   readonly peerId: bigint;
@@ -39,7 +44,7 @@ interface StreamReaderParts {
 }
 
 export class StreamReader {
-  readonly #parts: StreamReaderParts;
+  readonly #deps: StreamReaderDeps;
   readonly #fields: Readonly<Record<string, string>>;
   readonly #receivedBytes: Counter;
   #attempt: Attempt | null = null;
@@ -48,10 +53,10 @@ export class StreamReader {
   #nextDialMs = 0;
   #isStopped = false;
 
-  constructor(parts: StreamReaderParts) {
-    const { context, kind, peerId } = parts;
+  constructor(deps: StreamReaderDeps) {
+    const { context, kind, peerId } = deps;
     const id = hexId(peerId);
-    this.#parts = parts;
+    this.#deps = deps;
     this.#receivedBytes = context.metrics.receivedBytes.with(id);
     this.#fields = {
       "stream-reader-type": streamNames[kind],
@@ -61,43 +66,43 @@ export class StreamReader {
   }
 
   start(): void {
-    this.#parts.context.log.info("started stream reader with remote peer", this.#fields);
+    this.#deps.context.log.info("started stream reader with remote peer", this.#fields);
     this.#dial();
   }
 
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
-    this.#attempt?.cut();
-    this.#parts.context.log.info("stopped stream reader with remote peer", this.#fields);
+    this.#attempt?.abort();
+    this.#deps.context.log.info("stopped stream reader with remote peer", this.#fields);
   }
 
   #dial(): void {
-    this.#attempt = new Attempt(this.#parts, {
+    this.#attempt = new Attempt(this.#deps, {
       receivedBytes: this.#receivedBytes,
       onUp: () => this.#onUp(),
-      onOver: (failure) => this.#onOver(failure),
+      onClosed: (failure) => this.#onClosed(failure),
     });
     this.#attempt.start();
   }
 
   #onUp(): void {
-    const { context, status } = this.#parts;
+    const { context, status } = this.#deps;
     status.activate();
     const message = "established TCP streaming connection with remote peer";
     context.log.info(message, this.#fields);
   }
 
-  #onOver(failure: Failure): void {
+  #onClosed(failure: Failure): void {
     if (this.#isStopped) return;
-    const { context, kind, peerId, picker, status } = this.#parts;
+    const { context, kind, peerId, picker, status } = this.#deps;
     const { wasUp, error } = failure;
     if (wasUp) {
       const fields = { ...this.#fields, error };
       context.log.warn("lost TCP streaming connection with remote peer", fields);
     }
     // The peer ended this stream in order to replace it, so it is still reachable.
-    if (!failure.isOrderly) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
+    if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.ended(failure.url, failure.isRefused);
     if (failure.isRefused && picker.isRefusedEverywhere) context.self.refused(peerId);
     this.#redialLater();
@@ -105,7 +110,7 @@ export class StreamReader {
 
   /** Redials immediately the first time and then once per interval, like etcd's rate limiter. */
   #redialLater(): void {
-    const { clock, timeouts } = this.#parts.context;
+    const { clock, timeouts } = this.#deps.context;
     const nowMs = clock.monotonicMs();
     const dialMs = Math.max(nowMs, this.#nextDialMs);
     this.#nextDialMs = dialMs + timeouts.redialMs;
@@ -117,7 +122,7 @@ interface Failure {
   readonly url: string;
   readonly wasUp: boolean;
   readonly error: string;
-  readonly isOrderly: boolean;
+  readonly isGraceful: boolean;
   /** True when the address refuses connections. */
   readonly isRefused: boolean;
 }
@@ -125,38 +130,38 @@ interface Failure {
 interface AttemptHooks {
   readonly receivedBytes: Counter;
   onUp(): void;
-  onOver(failure: Failure): void;
+  onClosed(failure: Failure): void;
 }
 
 /** A response other than 200. */
-interface Refusal {
+interface ErrorResponse {
   readonly status: number;
   readonly headers: HttpHeaders;
 }
 
 /** One connection attempt, from dial to close. */
 class Attempt {
-  readonly #parts: StreamReaderParts;
+  readonly #deps: StreamReaderDeps;
   readonly #hooks: AttemptHooks;
   readonly #decoder: StreamDecoder;
   readonly #url: string;
   #socket: Socket | null = null;
-  #refusal: Refusal | null = null;
-  #refusalText = "";
+  #errorResponse: ErrorResponse | null = null;
+  #errorBody = "";
   #isUp = false;
   #isRefused = false;
-  #isOver = false;
+  #isClosed = false;
 
-  constructor(parts: StreamReaderParts, hooks: AttemptHooks) {
-    const { context, kind, peerId, picker } = parts;
-    this.#parts = parts;
+  constructor(deps: StreamReaderDeps, hooks: AttemptHooks) {
+    const { context, kind, peerId, picker } = deps;
+    this.#deps = deps;
     this.#hooks = hooks;
     this.#decoder = newDecoder(kind, context.self.memberId, peerId);
     this.#url = picker.pick();
   }
 
   start(): void {
-    const { context } = this.#parts;
+    const { context } = this.#deps;
     const address = peerAddress(this.#url);
     const socket = dial(address, context.client, () => {
       socket.setTimeout(context.timeouts.readMs);
@@ -171,7 +176,7 @@ class Attempt {
     socket.setTimeout(context.timeouts.dialMs);
     socket.on("timeout", () => this.#fail("i/o timeout"));
     socket.on("error", (error) => {
-      this.#isRefused = isRefusal(error);
+      this.#isRefused = isConnectionRefused(error);
       this.#fail(networkErrorText(error, address.text));
     });
     socket.on("close", () => this.#fail("EOF"));
@@ -185,31 +190,31 @@ class Attempt {
       }
     };
     const receive = (bytes: Buffer): void => {
-      stallMeter.about("peer messages", { remoteAddress: address.text });
-      if (!this.#isOver) reader.receive(bytes);
+      stallMeter.label("peer messages", { remoteAddress: address.text });
+      if (!this.#isClosed) reader.receive(bytes);
     };
     socket.on("data", (bytes: Buffer) => stallMeter.run(() => guarded(() => receive(bytes))));
     socket.on("end", () => guarded(() => reader.receiveEnd()));
   }
 
   /** Closes the connection without reporting a failure. */
-  cut(): void {
-    this.#isOver = true;
+  abort(): void {
+    this.#isClosed = true;
     this.#socket?.destroy();
   }
 
   #request(authority: string): string {
-    const { context, kind, peerId } = this.#parts;
+    const { context, kind, peerId } = this.#deps;
     const headers = { ...context.ownHeaders(), "X-Raft-To": hexId(peerId) };
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
     const path = `/raft/stream/${kind}/${context.localId}`;
     return `GET ${path} HTTP/1.1\r\nHost: ${authority}\r\n${lines.join("")}\r\n`;
   }
 
-  /** @throws HttpFault */
-  #onHead(firstLine: string, headers: HttpHeaders): Unannounced {
+  /** @throws HttpParseError */
+  #onHead(firstLine: string, headers: HttpHeaders): BodyFraming {
     const match = /^HTTP\/1\.[01] (\d{3})(?: |$)/.exec(firstLine);
-    if (match === null) throw new HttpFault(400, "malformed HTTP response");
+    if (match === null) throw new HttpParseError(400, "malformed HTTP response");
     const status = Number(match[1]);
     // An informational response precedes the real one.
     if (status < 200) return "another-head";
@@ -219,15 +224,15 @@ class Attempt {
       this.#isUp = true;
       this.#hooks.onUp();
     } else {
-      this.#refusal = { status, headers };
+      this.#errorResponse = { status, headers };
     }
     return "to-end";
   }
 
   #onBody(bytes: Uint8Array): void {
-    if (this.#refusal !== null) {
-      if (this.#refusalText.length < REFUSAL_BYTES_MAX) {
-        this.#refusalText += Buffer.from(bytes).toString("latin1");
+    if (this.#errorResponse !== null) {
+      if (this.#errorBody.length < MAX_ERROR_BODY_BYTES) {
+        this.#errorBody += Buffer.from(bytes).toString("latin1");
       }
       return;
     }
@@ -235,18 +240,18 @@ class Attempt {
     this.#decoder.append(bytes);
     for (;;) {
       const message = this.#decoder.next();
-      if (message === undefined || this.#isOver) return;
-      if (!isLinkHeartbeat(message)) this.#parts.context.self.message(message);
+      if (message === undefined || this.#isClosed) return;
+      if (!isLinkHeartbeat(message)) this.#deps.context.self.message(message);
     }
   }
 
   #onEnd(): void {
-    if (this.#refusal === null) this.#finish("EOF", true);
-    else this.#onRefused(this.#refusal, this.#refusalText.replace(/\n$/, ""));
+    if (this.#errorResponse === null) this.#finish("EOF", true);
+    else this.#onErrorResponse(this.#errorResponse, this.#errorBody.replace(/\n$/, ""));
   }
 
-  #onRefused(head: Refusal, text: string): void {
-    const { context, peerId } = this.#parts;
+  #onErrorResponse(head: ErrorResponse, text: string): void {
+    const { context, peerId } = this.#deps;
     const ids = { "local-member-id": context.localId, "remote-peer-id": hexId(peerId) };
     switch (head.status) {
       case 410:
@@ -264,8 +269,8 @@ class Attempt {
     }
   }
 
-  #onMismatch(head: Refusal, text: string, ids: Record<string, string>): void {
-    const { log, self } = this.#parts.context;
+  #onMismatch(head: ErrorResponse, text: string, ids: Record<string, string>): void {
+    const { log, self } = this.#deps.context;
     if (text === INCOMPATIBLE_VERSION) {
       log.warn("request sent was ignored by remote peer due to server version incompatibility", {
         ...ids,
@@ -289,23 +294,27 @@ class Attempt {
     this.#finish(error, false);
   }
 
-  #finish(error: string, isOrderly: boolean): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+  #finish(error: string, isGraceful: boolean): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
     this.#socket?.destroy();
-    if (!this.#isUp) this.#parts.picker.unreachable(this.#url);
+    if (!this.#isUp) this.#deps.picker.unreachable(this.#url);
     const isRefused = this.#isRefused;
-    this.#hooks.onOver({ url: this.#url, wasUp: this.#isUp, error, isOrderly, isRefused });
+    this.#hooks.onClosed({ url: this.#url, wasUp: this.#isUp, error, isGraceful, isRefused });
   }
 }
 
 /** Reports whether every address of the host refused the connection. */
-function isRefusal(error: Error & { code?: string; errors?: readonly unknown[] }): boolean {
+function isConnectionRefused(
+  error: Error & { code?: string; errors?: readonly unknown[] },
+): boolean {
   return (error.errors ?? [error]).every(
-    (one) => (one as { code?: string }).code === "ECONNREFUSED",
+    (cause) => (cause as { code?: string }).code === "ECONNREFUSED",
   );
 }
 
 function isProtocolError(error: unknown): error is Error {
-  return error instanceof HttpFault || error instanceof FrameError || error instanceof ProtoError;
+  return (
+    error instanceof HttpParseError || error instanceof FrameError || error instanceof ProtoError
+  );
 }

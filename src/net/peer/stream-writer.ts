@@ -20,13 +20,13 @@ import {
 } from "./stream-codecs.ts";
 
 /** etcd's streamBufSize. */
-const QUEUED_MESSAGES_MAX = 4096;
+const MAX_QUEUED_MESSAGES = 4096;
 /** Keeps a stalled follower from exhausting the leader's memory. Raft resends dropped messages. */
-const QUEUED_BYTES_MAX = 64 * 1024 * 1024;
+const MAX_QUEUED_BYTES = 64 * 1024 * 1024;
 /** Link heartbeats per read timeout, so that two can be late without a timeout. */
 export const HEARTBEATS_PER_TIMEOUT = 3;
 
-interface StreamWriterParts {
+interface StreamWriterDeps {
   readonly context: PeerContext;
   readonly kind: StreamKind;
   readonly peerId: bigint;
@@ -34,15 +34,15 @@ interface StreamWriterParts {
 }
 
 export class StreamWriter {
-  readonly #parts: StreamWriterParts;
+  readonly #deps: StreamWriterDeps;
   readonly #id: string;
   readonly #fields: Readonly<Record<string, string>>;
   readonly #sentBytes: Counter;
   #link: Link | null = null;
 
-  constructor(parts: StreamWriterParts) {
-    const { context, kind, peerId } = parts;
-    this.#parts = parts;
+  constructor(deps: StreamWriterDeps) {
+    const { context, kind, peerId } = deps;
+    this.#deps = deps;
     this.#id = hexId(peerId);
     this.#sentBytes = context.metrics.sentBytes.with(this.#id);
     const ids = { "local-member-id": context.localId, "remote-peer-id": this.#id };
@@ -56,7 +56,7 @@ export class StreamWriter {
 
   /** Starts writing to `socket`, on which the HTTP response head has already been sent. */
   attach(socket: Socket): void {
-    const { context, kind, status } = this.#parts;
+    const { context, kind, status } = this.#deps;
     const { log } = context;
     const old = this.#detach();
     this.#link = new Link(socket, context, newEncoder(kind), (error) => this.#onBroken(error));
@@ -86,7 +86,7 @@ export class StreamWriter {
   tick(): void {
     const link = this.#link;
     if (link === null) return;
-    const { timeouts } = this.#parts.context;
+    const { timeouts } = this.#deps.context;
     const tickMs = timeouts.readMs / HEARTBEATS_PER_TIMEOUT;
     if (link.countStuckTicks() * tickMs >= timeouts.writeMs) {
       this.#onBroken("i/o timeout");
@@ -97,7 +97,7 @@ export class StreamWriter {
   }
 
   stop(): void {
-    const { log } = this.#parts.context;
+    const { log } = this.#deps.context;
     if (this.#detach()) {
       log.warn("closed TCP streaming connection with remote peer", this.#fields);
     }
@@ -105,7 +105,7 @@ export class StreamWriter {
   }
 
   #onBroken(error: string): void {
-    const { context, kind, peerId, status } = this.#parts;
+    const { context, kind, peerId, status } = this.#deps;
     if (this.#link === null) return;
     this.#detach();
     status.deactivate(streamNames[kind], "write", error);
@@ -118,7 +118,7 @@ export class StreamWriter {
     const link = this.#link;
     if (link === null) return false;
     this.#link = null;
-    if (link.close()) this.#parts.context.self.unreachable(this.#parts.peerId);
+    if (link.close()) this.#deps.context.self.unreachable(this.#deps.peerId);
     return true;
   }
 }
@@ -154,7 +154,7 @@ class Link {
 
   get isFull(): boolean {
     const { frames, unwrittenBytes } = this.#output;
-    return frames >= QUEUED_MESSAGES_MAX || unwrittenBytes > QUEUED_BYTES_MAX;
+    return frames >= MAX_QUEUED_MESSAGES || unwrittenBytes > MAX_QUEUED_BYTES;
   }
 
   encode(message: Message): number {
@@ -209,14 +209,14 @@ const HEX = Buffer.from("0123456789abcdef", "latin1");
 
 const TAIL = Buffer.from("\r\n", "latin1");
 
-const nothing = Buffer.alloc(0);
+const EMPTY = Buffer.alloc(0);
 const ignore = (): void => {};
 
 /** The end of a chunked body. */
 const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n", "latin1");
 
 export class ChunkedOutput implements FrameOutput {
-  bytes: Uint8Array = nothing;
+  bytes: Uint8Array = EMPTY;
   length = 0;
   /** Set whenever a write completes. The caller resets it. */
   hasProgressed = false;
@@ -251,14 +251,14 @@ export class ChunkedOutput implements FrameOutput {
       if (this.length + sizeBytes + TAIL_BYTES <= this.bytes.length) return;
       this.flush();
     }
-    this.bytes = this.#pool.take(HEAD_BYTES + sizeBytes + TAIL_BYTES);
+    this.bytes = this.#pool.acquire(HEAD_BYTES + sizeBytes + TAIL_BYTES);
     this.length = HEAD_BYTES;
   }
 
-  sendApart(data: Uint8Array): void {
-    const room = this.bytes.length - this.length - TAIL_BYTES;
+  appendZeroCopy(data: Uint8Array): void {
+    const remainingBytes = this.bytes.length - this.length - TAIL_BYTES;
     this.#write(data);
-    this.ensure(room);
+    this.ensure(remainingBytes);
   }
 
   /** Marks the bytes up to `length` as a complete frame. */
@@ -267,13 +267,13 @@ export class ChunkedOutput implements FrameOutput {
   }
 
   flush(): void {
-    if (this.length > 0) this.#write(nothing);
+    if (this.length > 0) this.#write(EMPTY);
   }
 
   /** Writes a chunk that ends with `data`. */
   #write(data: Uint8Array): void {
     const { bytes, length } = this;
-    this.bytes = nothing;
+    this.bytes = EMPTY;
     this.length = 0;
     this.#queuedFrames += this.#openFrames;
     this.#writes.push(this.#openFrames);
@@ -295,6 +295,6 @@ export class ChunkedOutput implements FrameOutput {
       this.#sink.write(TAIL, this.#onWritten);
     }
     // Reuse the buffer if the write completed synchronously, as it usually does.
-    if (this.#sink.writableLength === 0) this.#pool.give(bytes);
+    if (this.#sink.writableLength === 0) this.#pool.release(bytes);
   }
 }

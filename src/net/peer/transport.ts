@@ -35,20 +35,20 @@ import type { StreamKind } from "./stream-codecs.ts";
 import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 
 /** Default timeout for a request to a peer. */
-const ASK_TIMEOUT_MS = 5000;
+const REQUEST_TIMEOUT_MS = 5000;
 /**
  * Limits remotes, which are senders known only from their own request headers, because anyone who
  * can reach the port can invent them. A growing cluster has one. Above the limit, the oldest is
  * dropped.
  */
-const REMOTES_MAX = 64;
+const MAX_REMOTES = 64;
 
 /**
  * Limits incoming connections other than streams and snapshots, to leave file descriptors for the
  * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the address with the
  * most connections loses its oldest, which evicts idle connections rather than a dialing member.
  */
-const CALLERS_MAX = 64;
+const MAX_INCOMING_CONNECTIONS = 64;
 
 export interface PeerTransportOptions {
   readonly clock: Clock;
@@ -72,8 +72,8 @@ export class PeerTransport implements Network, PeerDirectory {
   readonly #remotes = new Map<bigint, Remote>();
   readonly #sockets = new Set<Socket>();
   /** Remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`. */
-  readonly #callers = new FairQueue<string>();
-  readonly #callerSockets = new Map<string, Socket>();
+  readonly #incoming = new FairQueue<string>();
+  readonly #incomingSockets = new Map<string, Socket>();
   #context: PeerContext | null = null;
   #server: PeerServer | null = null;
   #timer: Timer | null = null;
@@ -126,7 +126,7 @@ export class PeerTransport implements Network, PeerDirectory {
     if (this.#isClosed || this.#peers.has(id)) return;
     this.#remotes.get(id)?.stop();
     this.#remotes.delete(id);
-    this.#warnOfFaults(id, urls);
+    this.#warnOfInvalidUrls(id, urls);
     this.#peers.set(id, new Peer(context, id, urls));
     this.metrics.knownPeers.with(context.localId, hexId(id)).set(1);
     context.log.info("added remote peer", {
@@ -139,8 +139,8 @@ export class PeerTransport implements Network, PeerDirectory {
   addRemote(id: bigint, urls: readonly string[]): void {
     const context = this.#context!;
     if (this.#isClosed || id === context.self.memberId) return;
-    if (this.#peers.has(id) || this.#remotes.has(id) || urls.some(isFaulty)) return;
-    if (this.#remotes.size >= REMOTES_MAX) this.#dropOldestRemote();
+    if (this.#peers.has(id) || this.#remotes.has(id) || urls.some(isInvalidUrl)) return;
+    if (this.#remotes.size >= MAX_REMOTES) this.#dropOldestRemote();
     this.#remotes.set(id, new Remote(context, id, urls));
     context.log.info("added new remote peer", {
       "local-member-id": context.localId,
@@ -160,7 +160,7 @@ export class PeerTransport implements Network, PeerDirectory {
   updatePeer(id: bigint, urls: readonly string[]): void {
     const peer = this.#peers.get(id);
     if (peer === undefined) return;
-    this.#warnOfFaults(id, urls);
+    this.#warnOfInvalidUrls(id, urls);
     peer.update(urls);
     this.#context!.log.info("updated remote peer", {
       "local-member-id": this.#context!.localId,
@@ -203,8 +203,8 @@ export class PeerTransport implements Network, PeerDirectory {
     }
   }
 
-  ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
-    const { method, path, headers = {}, body, timeoutMs = ASK_TIMEOUT_MS } = request;
+  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+    const { method, path, headers = {}, body, timeoutMs = REQUEST_TIMEOUT_MS } = request;
     this.#client.call({ method, url, path, headers, body, timeoutMs }, done);
   }
 
@@ -234,32 +234,32 @@ export class PeerTransport implements Network, PeerDirectory {
   }
 
   attach(id: bigint, kind: StreamKind, socket: Socket): void {
-    this.keep(remoteAddressOf(socket));
+    this.exemptFromEviction(remoteAddressOf(socket));
     this.#peers.get(id)!.attach(kind, socket);
   }
 
-  keep(address: string): void {
-    const socket = this.#callerSockets.get(address);
+  exemptFromEviction(address: string): void {
+    const socket = this.#incomingSockets.get(address);
     if (socket === undefined) return;
-    this.#callerSockets.delete(address);
-    this.#callers.delete(networkOf(socket.remoteAddress), address);
+    this.#incomingSockets.delete(address);
+    this.#incoming.delete(networkOf(socket.remoteAddress), address);
   }
 
   /** Tracks a connection by its remote address, because with TLS it has two socket objects. */
-  #countCaller(socket: Socket): void {
+  #trackIncoming(socket: Socket): void {
     const address = remoteAddressOf(socket);
     const network = networkOf(socket.remoteAddress);
-    this.#callers.add(network, address);
-    this.#callerSockets.set(address, socket);
+    this.#incoming.add(network, address);
+    this.#incomingSockets.set(address, socket);
     socket.on("close", () => {
-      if (this.#callerSockets.get(address) !== socket) return;
-      this.#callerSockets.delete(address);
-      this.#callers.delete(network, address);
+      if (this.#incomingSockets.get(address) !== socket) return;
+      this.#incomingSockets.delete(address);
+      this.#incoming.delete(network, address);
     });
-    if (this.#callers.size <= CALLERS_MAX) return;
-    const oldest = this.#callers.evict()!;
-    this.#callerSockets.get(oldest)!.destroy();
-    this.#callerSockets.delete(oldest);
+    if (this.#incoming.size <= MAX_INCOMING_CONNECTIONS) return;
+    const oldest = this.#incoming.evict()!;
+    this.#incomingSockets.get(oldest)!.destroy();
+    this.#incomingSockets.delete(oldest);
   }
 
   #onSocket(socket: Socket, isSecure: boolean): void {
@@ -270,16 +270,16 @@ export class PeerTransport implements Network, PeerDirectory {
     socket.on("error", () => socket.destroy());
     this.#sockets.add(socket);
     socket.on("close", () => this.#sockets.delete(socket));
-    this.#countCaller(socket);
+    this.#trackIncoming(socket);
     if (!isSecure) this.#server!.accept(socket);
     else if (this.#tls === undefined) socket.destroy();
     else this.#tls.accept(socket);
   }
 
   /** Logs a warning for each invalid peer URL in the membership. */
-  #warnOfFaults(id: bigint, urls: readonly string[]): void {
+  #warnOfInvalidUrls(id: bigint, urls: readonly string[]): void {
     for (const url of urls.length === 0 ? [""] : urls) {
-      const { fault: error } = peerAddress(url);
+      const { invalidReason: error } = peerAddress(url);
       if (error === null) continue;
       const fields = { "remote-peer-id": hexId(id), "remote-peer-url": url, error };
       this.#context!.log.warn("peer cannot be reached at its URL", fields);
@@ -302,6 +302,6 @@ export class PeerTransport implements Network, PeerDirectory {
   }
 }
 
-function isFaulty(url: string): boolean {
-  return peerAddress(url).fault !== null;
+function isInvalidUrl(url: string): boolean {
+  return peerAddress(url).invalidReason !== null;
 }

@@ -64,23 +64,23 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
 
 test("a URL leads to the address that Go's dialer would use", () => {
   const parts = (url: string): unknown[] => {
-    const { host, port, text, isSecure, fault } = peerAddress(url);
-    return [host, port, text, isSecure, fault];
+    const { host, port, text, isSecure, invalidReason } = peerAddress(url);
+    return [host, port, text, isSecure, invalidReason];
   };
   assert.deepEqual(parts("http://[::1]:2380"), ["::1", 2380, "[::1]:2380", false, null]);
   assert.deepEqual(parts(" HTTPS://u:p@a:1?b "), ["a", 1, "a:1", true, null]);
   assert.deepEqual(parts("http://a:"), ["a", 80, "a:80", false, null]);
   assert.deepEqual(parts("https://a:"), ["a", 443, "a:443", true, null]);
-  const fault = "dial tcp: address 238000: invalid port";
+  const invalidReason = "dial tcp: address 238000: invalid port";
   assert.deepEqual(parts("http://10.0.0.4:238000"), [
     "10.0.0.4",
     238000,
     "10.0.0.4:238000",
     false,
-    fault,
+    invalidReason,
   ]);
   assert.equal(peerAddress("unix://run/a.sock").path, "run/a.sock");
-  assert.notEqual(peerAddress("http://a:1/b").fault, null);
+  assert.notEqual(peerAddress("http://a:1/b").invalidReason, null);
 });
 
 test("a member whose own URLs are unusual still reaches the others", async () => {

@@ -5,8 +5,8 @@
 
 import { unlinkSync } from "node:fs";
 import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
-import { SOCKET_BACKLOG_BYTES_MAX } from "../http2/output-buffer.ts";
-import { WAITING_CONNECTIONS_MAX } from "../limits.ts";
+import { MAX_SOCKET_BACKLOG_BYTES } from "../http2/output-buffer.ts";
+import { MAX_WAITING_CONNECTIONS } from "../limits.ts";
 import { joinHostPort, lookupHost } from "../resolver.ts";
 import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
 
@@ -15,7 +15,7 @@ import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
  * net.core.somaxconn. Node's default of 511 overflows when all of a member's clients reconnect,
  * which delays the rest by a one-second SYN retransmit.
  */
-const BACKLOG_MAX = 65_535;
+const MAX_BACKLOG = 65_535;
 
 interface BindOptions {
   /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
@@ -71,10 +71,10 @@ export class Listener {
         noDelay: true,
         keepAlive: true,
         keepAliveInitialDelay: TCP_KEEPALIVE_DELAY_MS,
-        highWaterMark: SOCKET_BACKLOG_BYTES_MAX,
+        highWaterMark: MAX_SOCKET_BACKLOG_BYTES,
       },
       (socket) => {
-        if (this.#hooks === null) this.#keepWaiting(socket);
+        if (this.#hooks === null) this.#hold(socket);
         else this.#hooks.onSocket(socket);
       },
     );
@@ -127,7 +127,7 @@ export class Listener {
         reject(error);
       };
       this.#server.once("error", onError).once("listening", onListening);
-      this.#server.listen({ ...where, backlog: BACKLOG_MAX });
+      this.#server.listen({ ...where, backlog: MAX_BACKLOG });
     });
   }
 
@@ -154,8 +154,8 @@ export class Listener {
   }
 
   /** Holds a connection until `serve`. Its input stays in the socket's bounded buffer. */
-  #keepWaiting(socket: Socket): void {
-    if (this.#waiting.size >= WAITING_CONNECTIONS_MAX) {
+  #hold(socket: Socket): void {
+    if (this.#waiting.size >= MAX_WAITING_CONNECTIONS) {
       socket.destroy();
       return;
     }

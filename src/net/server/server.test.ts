@@ -20,7 +20,7 @@ import { freePort } from "../../../test/support/ports.ts";
 import { readUint32 } from "../../base/big-endian.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
 import { ErrorCode, Flag, FrameType, PREFACE } from "../http2/frames.ts";
-import { DRAIN_PING_TIMEOUT_MS, HEADER_LIST_BYTES_MAX, TICK_MS } from "../limits.ts";
+import { DRAIN_PING_TIMEOUT_MS, MAX_HEADER_LIST_BYTES, TICK_MS } from "../limits.ts";
 import { makeSelfCert, type PemPair } from "../tls/self-cert.ts";
 import { bindAll } from "./listener.ts";
 import type { ClientServerOptions } from "./server.ts";
@@ -169,10 +169,10 @@ test("the gateway gets requests first, can stream, and gets upgrades", async (t)
         };
         return true;
       },
-      takesWebSocket: ({ url }) => url === "/v3/watch",
+      acceptsWebSocket: ({ url }) => url === "/v3/watch",
       handleWebSocket(exchange) {
         exchange
-          .takeSocket()
+          .hijack()
           .socket.end(
             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\nhello",
           );
@@ -235,7 +235,7 @@ test("a page cannot hide its Origin behind the limit of a header list", async (t
     return (await client.answer(id)).fields.get(":status");
   };
   assert.equal(await ask(1, "/health", "*"), "403");
-  const half = HEADER_LIST_BYTES_MAX / 2 - 130;
+  const half = MAX_HEADER_LIST_BYTES / 2 - 130;
   assert.equal(await ask(3, `/health?${"x".repeat(half)}`, "*".repeat(half)), "431");
 });
 

@@ -35,10 +35,10 @@ import type { Http2Stream, StreamSink } from "../http2/stream.ts";
 import {
   defaultLimits,
   type Limits,
+  MAX_WAITING_CONNECTIONS,
   PREFACE_TIMEOUT_MS,
   TICK_MS,
   TICKS_PER_SWEEP,
-  WAITING_CONNECTIONS_MAX,
 } from "../limits.ts";
 import { networkOf, remoteAddressOf } from "../remote-address.ts";
 import { TlsAcceptor, type TlsAcceptorOptions } from "../tls/acceptor.ts";
@@ -54,18 +54,18 @@ export interface ClientServerOptions {
   readonly gateway?: Gateway | undefined;
   readonly limits?: Partial<Limits> | undefined;
   /** A memory budget to share with other servers. Default: a new budget. */
-  readonly held?: SharedBudget | undefined;
+  readonly budget?: SharedBudget | undefined;
   /** Needed for https:// and unixs:// URLs. */
   readonly tls?: TlsOptions | undefined;
   /** If true, a client's certificate must be valid for the client's source address. */
-  readonly checksCaller?: boolean | undefined;
+  readonly verifiesSourceAddress?: boolean | undefined;
   /** Shared by all ports of a process. */
   readonly handshakes?: HandshakeQueue | undefined;
   readonly access?: AccessRules | undefined;
   /** The counters of `methods`. The gateway may count its calls there as well. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that is rejected during the TLS handshake. */
-  readonly onRefused?: ((refused: RejectedConnection) => void) | undefined;
+  readonly onRejected?: ((refused: RejectedConnection) => void) | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
@@ -114,7 +114,7 @@ export class ClientServer {
     this.#limits = limits;
     this.#admitsOnly = options.admitsOnly;
     const grpcMetrics = options.grpcMetrics ?? new GrpcMetrics(options.methods);
-    this.#grpc = new GrpcService(options.methods, limits.messageBytesMax, grpcMetrics);
+    this.#grpc = new GrpcService(options.methods, limits.maxMessageBytes, grpcMetrics);
     this.#outbox = new Outbox(clock);
     this.#web = new WebRequests({
       clock,
@@ -123,8 +123,8 @@ export class ClientServer {
       gateway: options.gateway,
       access: options.access ?? openToAll,
     });
-    const held = options.held ?? new SharedBudget(clock, limits.heldBytesMax);
-    this.#http1 = new Http1Server(clock, held, (exchange) => this.#web.handle(exchange));
+    const budget = options.budget ?? new SharedBudget(clock, limits.maxHeldBytes);
+    this.#http1 = new Http1Server(clock, budget, (exchange) => this.#web.handle(exchange));
     this.#context = {
       clock,
       log,
@@ -132,13 +132,13 @@ export class ClientServer {
       outbox: this.#outbox,
       input: new JobQueue(clock),
       pool: new BufferPool(),
-      held,
-      responses: new ResponseScheduler(clock, limits.largeResponseBytesMax),
+      budget,
+      responses: new ResponseScheduler(clock, limits.maxLargeResponseBytes),
       goAwayCounts: this.goAwayCounts,
       open: (stream, head) => this.#open(stream, head),
     };
-    const { own, clients } = clock.jobs;
-    this.#queues = [this.#context.input, this.#http1.input, own, clients];
+    const { internal, clients } = clock.jobs;
+    this.#queues = [this.#context.input, this.#http1.input, internal, clients];
     this.#tls =
       tls === undefined
         ? null
@@ -148,13 +148,13 @@ export class ClientServer {
             tls,
             endpoint: "client",
             prefersHttp1: () => this.#admitsOnly !== undefined,
-            checksCaller: options.checksCaller === true,
+            verifiesSourceAddress: options.verifiesSourceAddress === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
             onClientCertificate: options.onClientCertificate,
             onRejected: (refused) => {
               this.failedHandshakes.add();
-              options.onRefused?.(refused);
+              options.onRejected?.(refused);
             },
           });
   }
@@ -169,8 +169,8 @@ export class ClientServer {
   }
 
   /** The budget for memory held on behalf of clients. */
-  get held(): SharedBudget {
-    return this.#context.held;
+  get budget(): SharedBudget {
+    return this.#context.budget;
   }
 
   /** The count and memory usage of streamed responses in progress. */
@@ -200,7 +200,7 @@ export class ClientServer {
   /** Lifts the `admitsOnly` restriction and serves the waiting connections. */
   admitAll(): void {
     this.#admitsOnly = undefined;
-    for (const serve of this.#waiting.values()) this.#context.input.take(serve);
+    for (const serve of this.#waiting.values()) this.#context.input.enqueue(serve);
     this.#waiting.clear();
   }
 
@@ -219,15 +219,15 @@ export class ClientServer {
     this.flush();
     const { clock } = this.#options;
     const endMs = clock.monotonicMs() + graceMs;
-    let isGatewayCut = false;
+    let isGatewayAborted = false;
     return new Promise((resolve) => {
       const poll = (): void => {
         const nowMs = clock.monotonicMs();
-        if (!isGatewayCut && nowMs >= endMs - CLOSE_POLL_MS) {
+        if (!isGatewayAborted && nowMs >= endMs - CLOSE_POLL_MS) {
           // Before closing the sockets, because the last responses need a connection.
-          this.#options.gateway?.cut?.();
-          isGatewayCut = true;
-        } else if (this.#sockets.size > 0 && nowMs >= endMs) this.#cut();
+          this.#options.gateway?.abortAll?.();
+          isGatewayAborted = true;
+        } else if (this.#sockets.size > 0 && nowMs >= endMs) this.#destroyAll();
         if (this.#sockets.size > 0) {
           clock.after(CLOSE_POLL_MS, poll);
           return;
@@ -245,14 +245,14 @@ export class ClientServer {
     socket.on("error", () => socket.destroy());
     const network = networkOf(socket.remoteAddress);
     this.#sockets.add(network, socket);
-    if (this.#sockets.size > this.#limits.connectionsMax) {
+    if (this.#sockets.size > this.#limits.maxConnections) {
       this.refusedConnections.add();
       const newest = this.#sockets.evictNewest(network)!;
       newest.destroy();
       if (newest === socket) return;
     }
     this.acceptedConnections.add();
-    for (const queue of this.#queues) queue.hurry();
+    for (const queue of this.#queues) queue.shortenSlices();
     socket.on("close", () => this.#sockets.delete(network, socket));
     this.#timer ??= every(this.#options.clock, TICK_MS, () => this.#tick());
     if (!endpoint.acceptsPlain && this.#tls !== null) {
@@ -293,7 +293,7 @@ export class ClientServer {
     if (this.#isClosing || socket.destroyed) {
       socket.destroy();
     } else if (this.#admitsOnly?.test(bytes.toString("latin1")) === false) {
-      this.#keepWaiting(socket, () => this.#serve(socket.resume(), protocol, bytes));
+      this.#hold(socket, () => this.#serve(socket.resume(), protocol, bytes));
     } else if (protocol === "http2") {
       const address = remoteAddressOf(socket);
       const connection = new Http2Connection(this.#context, socket, address, this.#onHttp2Closed);
@@ -311,18 +311,19 @@ export class ClientServer {
     this.#connections.delete(connection);
   };
 
-  #keepWaiting(socket: Socket, serve: () => void): void {
+  #hold(socket: Socket, serve: () => void): void {
     this.#waiting.set(socket.pause(), serve);
     socket.on("close", () => this.#waiting.delete(socket));
-    if (this.#waiting.size > WAITING_CONNECTIONS_MAX) socket.destroy();
+    if (this.#waiting.size > MAX_WAITING_CONNECTIONS) socket.destroy();
   }
 
   #open(stream: Http2Stream, head: RequestHead): StreamSink {
     const traffic = this.#options.traffic ?? "grpc+http";
     if (this.#grpc.isGrpc(head)) {
-      return traffic === "http" ? this.#grpc.refuseHere(stream) : this.#grpc.open(stream, head);
+      return traffic === "http" ? this.#grpc.rejectHttpOnly(stream) : this.#grpc.open(stream, head);
     }
-    if (traffic === "grpc" || this.#grpc.isMistaken(head)) return this.#grpc.refuse(stream, head);
+    if (traffic === "grpc" || this.#grpc.looksLikeGrpc(head))
+      return this.#grpc.rejectContentType(stream, head);
     return openExchange(stream, head, (exchange) => this.#web.handle(exchange));
   }
 
@@ -355,7 +356,7 @@ export class ClientServer {
     this.#listeners.length = 0;
   }
 
-  #cut(): void {
+  #destroyAll(): void {
     for (const connection of this.#connections) connection.destroy();
     this.#http1.destroy();
     for (const socket of this.#sockets.items()) socket.destroy();
@@ -379,7 +380,7 @@ const METHODS: ReadonlySet<string> = new Set([
   "CONNECT",
   "TRACE",
 ]);
-const METHOD_CHARS_MAX = 7;
+const MAX_METHOD_CHARS = 7;
 
 /**
  * Calls `found` once with the bytes read so far, excluding an HTTP/2 preface. The socket is left
@@ -402,10 +403,10 @@ function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer
 function protocolOf(bytes: Uint8Array): Protocol | null {
   if (bytes[0] === TLS_HANDSHAKE_RECORD) return "tls";
   if (isPrefix(bytes, PREFACE)) return bytes.length < PREFACE.length ? null : "http2";
-  const start = Buffer.from(bytes.subarray(0, METHOD_CHARS_MAX + 1)).toString("latin1");
+  const start = Buffer.from(bytes.subarray(0, MAX_METHOD_CHARS + 1)).toString("latin1");
   const space = start.indexOf(" ");
   if (space >= 0) return METHODS.has(start.slice(0, space)) ? "http1" : "unknown";
-  return start.length > METHOD_CHARS_MAX || /[^A-Z]/.test(start) ? "unknown" : null;
+  return start.length > MAX_METHOD_CHARS || /[^A-Z]/.test(start) ? "unknown" : null;
 }
 
 function isPrefix(bytes: Uint8Array, whole: Uint8Array): boolean {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { test } from "node:test";
 import { createSecureContext } from "node:tls";
-import { hostFault } from "./certificate-checks.ts";
+import { hostnameError } from "./certificate-checks.ts";
 import { openSslCiphers } from "./context.ts";
 import { makeSelfCert } from "./self-cert.ts";
 import { tlsErrorText } from "./tls-error-text.ts";
@@ -59,7 +59,7 @@ test("a self-made certificate is valid", () => {
 test("a certificate for another host gets Go's error text", () => {
   const validity = { notBeforeMs: 0, notAfterMs: Date.UTC(2066, 1, 1) };
   const fault = (hosts: readonly string[], host: string): string | null =>
-    hostFault(
+    hostnameError(
       new X509Certificate(makeSelfCert({ hosts, commonName: "cn.example", ...validity }).cert),
       host,
     );

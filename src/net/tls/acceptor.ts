@@ -17,20 +17,20 @@ import type { RejectedConnection } from "../../wire/rpc.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { remoteAddressOf } from "../remote-address.ts";
 import {
-  allowedFault,
+  allowlistError,
+  allowsClientAuth,
   commonNameOf,
-  expiryFault,
-  hostFault,
-  isForClients,
+  expiryError,
+  hostnameError,
   namesOf,
   RevocationList,
-  revokedFault,
+  revocationError,
 } from "./certificate-checks.ts";
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
-import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts";
+import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
-import { chainErrorText, tlsErrorText, unverified } from "./tls-error-text.ts";
+import { chainErrorText, tlsErrorText, verificationError } from "./tls-error-text.ts";
 import { WatchedContext, WatchedFiles } from "./watched-files.ts";
 
 export interface TlsAcceptorOptions {
@@ -40,7 +40,7 @@ export interface TlsAcceptorOptions {
   /** The name in the log: "rejected connection on client endpoint". */
   readonly endpoint: "client" | "peer";
   /** If true, a client's certificate must be valid for the client's source address. */
-  readonly checksCaller: boolean;
+  readonly verifiesSourceAddress: boolean;
   /** Reports whether ALPN should prefer HTTP/1.1 for clients that offer both, such as browsers. */
   readonly prefersHttp1?: () => boolean;
   /** Shared by all ports of a process. */
@@ -51,7 +51,7 @@ export interface TlsAcceptorOptions {
     | ((socket: TLSSocket, certificate: X509Certificate) => void)
     | undefined;
   /** Called after a rejected connection has been logged. */
-  onRejected(refused: RejectedConnection): void;
+  onRejected(rejected: RejectedConnection): void;
 }
 
 /** Socket internals that Node's own TLS server uses but its types do not declare. */
@@ -66,7 +66,7 @@ interface Attempt {
   /** Saved because a closed socket no longer reports it. */
   readonly address: string;
   /** True once the handshake has completed or the client was rejected. */
-  isOver: boolean;
+  isDone: boolean;
 }
 
 const NO_CERTIFICATE = "tls: client didn't provide a certificate";
@@ -78,7 +78,7 @@ const CLOSED: Error & { readonly code: string } = Object.assign(new Error(), {
 
 export class TlsAcceptor {
   readonly #options: TlsAcceptorOptions;
-  readonly #demands: boolean;
+  readonly #requiresCertificate: boolean;
   readonly #context: WatchedContext;
   readonly #revoked: WatchedFiles<RevocationList | undefined>;
   /** Sockets that have not completed the handshake. */
@@ -89,20 +89,20 @@ export class TlsAcceptor {
     const { tls, log, clock } = options;
     checkOptions(tls);
     this.#options = options;
-    this.#demands = demandsCertificate(tls);
-    this.#context = new WatchedContext(tls, this.#demands, clock, log);
+    this.#requiresCertificate = requiresClientCertificate(tls);
+    this.#context = new WatchedContext(tls, this.#requiresCertificate, clock, log);
     this.#revoked = watchedRevocations(tls.crlFile ?? "", log);
   }
 
   /** Starts the handshake. `received` contains the bytes that were already read from the socket. */
   accept(socket: Socket, received: Buffer | null = null): void {
-    const attempt = { address: remoteAddressOf(socket), isOver: false };
-    const refuse = (reason: string): void => {
-      attempt.isOver = true;
-      this.#refuse(reason, attempt.address, { "server-name": "" });
+    const attempt = { address: remoteAddressOf(socket), isDone: false };
+    const reject = (reason: string): void => {
+      attempt.isDone = true;
+      this.#logRejection(reason, attempt.address, { "server-name": "" });
       socket.destroy();
     };
-    const hello = new FirstMessage(socket);
+    const hello = new ClientHelloReader(socket);
     const end = (): void => {
       this.#pending.delete(socket);
       handshakes.done(handshake);
@@ -113,14 +113,14 @@ export class TlsAcceptor {
       this.#secure(socket, attempt, end);
     };
     const { handshakes } = this.#options;
-    const handshake = handshakes.add(socket, { begin, refuse });
+    const handshake = handshakes.add(socket, { begin, reject });
     this.#pending.add(socket);
     socket.on("close", end);
     hello.read(received, (error) => {
       if (error === null) handshakes.ready(handshake);
       else {
         handshakes.done(handshake);
-        refuse(error);
+        reject(error);
       }
     });
   }
@@ -134,12 +134,12 @@ export class TlsAcceptor {
    * Returns why this client certificate is rejected, or null. Its chain has already been verified,
    * possibly in an earlier connection whose session is being resumed.
    */
-  certificateFault(certificate: X509Certificate): string | null {
-    const expired = expiryFault(certificate.validTo, this.#options.clock.wallMs());
-    if (expired !== null) return unverified(expired);
+  certificateError(certificate: X509Certificate): string | null {
+    const expired = expiryError(certificate.validTo, this.#options.clock.wallMs());
+    if (expired !== null) return verificationError(expired);
     return (
-      allowedFault(certificate, this.#options.tls) ??
-      revokedFault(certificate, this.#revoked.current())
+      allowlistError(certificate, this.#options.tls) ??
+      revocationError(certificate, this.#revoked.current())
     );
   }
 
@@ -157,18 +157,18 @@ export class TlsAcceptor {
           : this.#options.prefersHttp1?.()
             ? ["http/1.1", "h2"]
             : ["h2", "http/1.1"],
-      requestCert: this.#demands,
-      rejectUnauthorized: this.#demands,
+      requestCert: this.#requiresCertificate,
+      rejectUnauthorized: this.#requiresCertificate,
     }) as ServerSocket;
     const end = (error: Error & { readonly code?: string }): void => {
-      if (attempt.isOver) return;
-      attempt.isOver = true;
+      if (attempt.isDone) return;
+      attempt.isDone = true;
       this.#reject(socket, attempt, tlsErrorText(error) ?? plainText(error));
     };
     socket.on("error", end);
     socket.on("close", () => end(CLOSED));
     socket.once("secure", () => {
-      attempt.isOver = true;
+      attempt.isDone = true;
       onHandshaken();
       socket._releaseControl();
       socket.on("error", () => socket.destroy());
@@ -192,39 +192,40 @@ export class TlsAcceptor {
   async #onHandshaken(socket: ServerSocket, attempt: Attempt): Promise<void> {
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) {
-      if (this.#demands) this.#reject(socket, attempt, NO_CERTIFICATE);
+      if (this.#requiresCertificate) this.#reject(socket, attempt, NO_CERTIFICATE);
       else this.#options.onSecure(socket);
       return;
     }
-    const fault = this.#chainFault(socket, certificate) ?? this.certificateFault(certificate);
-    socket.authorized = fault === null;
-    if (fault === null) this.#options.onClientCertificate?.(socket, certificate);
-    if (fault !== null) this.#reject(socket, attempt, fault, certificate);
-    else if (this.#options.checksCaller) await this.#checkCaller(socket, attempt, certificate);
+    const reason = this.#chainError(socket, certificate) ?? this.certificateError(certificate);
+    socket.authorized = reason === null;
+    if (reason === null) this.#options.onClientCertificate?.(socket, certificate);
+    if (reason !== null) this.#reject(socket, attempt, reason, certificate);
+    else if (this.#options.verifiesSourceAddress)
+      await this.#checkSourceAddress(socket, attempt, certificate);
     else this.#options.onSecure(socket);
   }
 
   /** Returns OpenSSL's verification error for the client certificate, or null. */
-  #chainFault({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
+  #chainError({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
-    const fault = chainErrorText(code) ?? unverified(code);
+    const reason = chainErrorText(code) ?? verificationError(code);
     // Go ignores the key usage, so a certificate that worked with etcd can fail here.
-    const needsHint = code === "INVALID_PURPOSE" && isForClients(certificate);
+    const needsHint = code === "INVALID_PURPOSE" && allowsClientAuth(certificate);
     return needsHint
-      ? `${fault} (a client certificate needs the key usage digitalSignature)`
-      : fault;
+      ? `${reason} (a client certificate needs the key usage digitalSignature)`
+      : reason;
   }
 
-  async #checkCaller(
+  async #checkSourceAddress(
     socket: TLSSocket,
     attempt: Attempt,
     certificate: X509Certificate,
   ): Promise<void> {
     const address = socket.remoteAddress?.replace(/^::ffff:/, "");
     // A client on a Unix socket has no address to check.
-    const fault = address === undefined ? null : await callerFault(certificate, address);
-    if (fault !== null) this.#reject(socket, attempt, fault, certificate);
+    const reason = address === undefined ? null : await sourceAddressError(certificate, address);
+    if (reason !== null) this.#reject(socket, attempt, reason, certificate);
     else if (!socket.destroyed) this.#options.onSecure(socket);
   }
 
@@ -241,12 +242,12 @@ export class TlsAcceptor {
         ? {}
         : { "ip-addresses": names.ipAddresses, "dns-names": names.dnsNames }),
     };
-    this.#refuse(error, address, fields, certificate);
+    this.#logRejection(error, address, fields, certificate);
     // Send close_notify first, so that the client sees EOF rather than a reset.
     socket.destroySoon();
   }
 
-  #refuse(
+  #logRejection(
     reason: string,
     remoteAddress: string,
     fields: Fields,
@@ -264,7 +265,7 @@ export class TlsAcceptor {
 }
 
 /** Buffers the ClientHello until OpenSSL takes over the socket. */
-class FirstMessage {
+class ClientHelloReader {
   readonly #socket: Socket;
   readonly #hello = new ClientHello();
   #isComplete = false;
@@ -327,22 +328,25 @@ function plainText(error: Error & { code?: string }): string {
 // resolves to it.
 
 /** Returns null if the certificate is valid for `address`, or else the reason. May query DNS. */
-async function callerFault(certificate: X509Certificate, address: string): Promise<string | null> {
+async function sourceAddressError(
+  certificate: X509Certificate,
+  address: string,
+): Promise<string | null> {
   const { ipAddresses, dnsNames } = namesOf(certificate);
   if (ipAddresses.length > 0) {
-    const fault = hostFault(certificate, address);
-    if (fault === null || dnsNames.length === 0) return fault;
+    const reason = hostnameError(certificate, address);
+    if (reason === null || dnsNames.length === 0) return reason;
   }
-  if (dnsNames.length === 0 || (await isNamed(address, dnsNames))) return null;
+  if (dnsNames.length === 0 || (await resolvesTo(address, dnsNames))) return null;
   const known = dnsNames.map((name) => JSON.stringify(name)).join(" ");
   return `tls: ${JSON.stringify(address)} does not match any of DNSNames [${known}]`;
 }
 
-async function isNamed(address: string, dnsNames: readonly string[]): Promise<boolean> {
+async function resolvesTo(address: string, dnsNames: readonly string[]): Promise<boolean> {
   const names = dnsNames.filter((name) => !name.startsWith("*."));
-  const endings = dnsNames.filter((name) => name.startsWith("*.")).map((name) => name.slice(1));
+  const suffixes = dnsNames.filter((name) => name.startsWith("*.")).map((name) => name.slice(1));
   for (const name of await reverse(address).catch(() => [])) {
-    if (names.includes(name) || endings.some((ending) => name.endsWith(ending))) return true;
+    if (names.includes(name) || suffixes.some((suffix) => name.endsWith(suffix))) return true;
   }
   for (const name of names) {
     const addresses = await lookup(name, { all: true }).catch(() => []);

@@ -18,14 +18,14 @@ interface SelfCertFiles {
  * `hosts` are host:port pairs such as "127.0.0.1:2380".
  * @throws Error when the directory cannot be written
  */
-export async function selfCertFiles(parts: {
+export async function selfCertFiles(options: {
   readonly directory: string;
   readonly hosts: readonly string[];
   readonly validityYears: number;
   readonly clock: Clock;
   readonly log: Logger;
 }): Promise<SelfCertFiles> {
-  const { directory, hosts, validityYears, clock, log } = parts;
+  const { directory, hosts, validityYears, clock, log } = options;
   if (validityYears === 0) {
     const error = new Error("selfSignedCertValidity is invalid,it should be greater than 0");
     log.warn("cannot generate cert", { error });

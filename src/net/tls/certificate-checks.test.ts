@@ -7,12 +7,12 @@ import { test } from "node:test";
 import { findRoot } from "../../../test/support/repository.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import {
-  allowedFault,
+  allowlistError,
+  allowsClientAuth,
   commonNameOf,
-  hostFault,
-  isForClients,
+  hostnameError,
   type RevocationList,
-  revokedFault,
+  revocationError,
 } from "./certificate-checks.ts";
 import { makeSelfCert } from "./self-cert.ts";
 
@@ -33,8 +33,8 @@ test("a certificate with two common names is that of the last one, as in Go", ()
   const certificate = new X509Certificate(TWO_NAMES);
   assert.equal(commonNameOf(certificate), "root");
   const tls = { certFile: "", keyFile: "" };
-  assert.equal(allowedFault(certificate, { ...tls, allowedCns: ["root"] }), null);
-  assert.notEqual(allowedFault(certificate, { ...tls, allowedCns: ["ann"] }), null);
+  assert.equal(allowlistError(certificate, { ...tls, allowedCns: ["root"] }), null);
+  assert.notEqual(allowlistError(certificate, { ...tls, allowedCns: ["ann"] }), null);
 });
 
 test("node:tls is whole after the common name of a certificate was read first", () => {
@@ -50,7 +50,7 @@ test("a certificate is valid for the hosts that Go accepts", () => {
   const isFor = (name: string, host: string): boolean => {
     const notAfterMs = Date.now() + 1e9;
     const { cert } = makeSelfCert({ hosts: [name], notBeforeMs: Date.now(), notAfterMs });
-    return hostFault(new X509Certificate(cert), host) === null;
+    return hostnameError(new X509Certificate(cert), host) === null;
   };
   assert.ok(isFor("*.example.com", "a.example.com"));
   assert.ok(isFor("A.example.com", "a.example.com"));
@@ -74,7 +74,7 @@ function read(name: string): X509Certificate {
 
 test("a certificate for servers only is recognised", () => {
   assert.deepEqual(
-    ["any", "encrypts", "serves"].map((name) => isForClients(read(name))),
+    ["any", "encrypts", "serves"].map((name) => allowsClientAuth(read(name))),
     [false, true, false],
   );
 });
@@ -82,5 +82,5 @@ test("a certificate for servers only is recognised", () => {
 test("a serial number is looked up without its leading zeros", () => {
   const list = { has: (serial: string) => serial === "abc" } as unknown as RevocationList;
   const certificate = { serialNumber: "0ABC" } as X509Certificate;
-  assert.equal(revokedFault(certificate, list), "transport: certificate serial abc revoked");
+  assert.equal(revocationError(certificate, list), "transport: certificate serial abc revoked");
 });

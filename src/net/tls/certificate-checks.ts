@@ -13,9 +13,9 @@ import { commonNameIn } from "../remote-address.ts";
 import type { TlsOptions } from "./options.ts";
 
 /** Maximum chain length, the same as OpenSSL's. */
-const CHAIN_MAX = 100;
+const MAX_CHAIN_LENGTH = 100;
 /** Maximum number of names in an error text, as in Go. */
-const NAMES_SHOWN_MAX = 100;
+const MAX_NAMES_IN_ERROR = 100;
 
 /** Matches each certificate in a PEM file. */
 export const CERTIFICATES: RegExp = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
@@ -48,12 +48,12 @@ export function commonNameOf(certificate: X509Certificate): string {
  * Returns null if the certificate is valid for `host`, or else Go's error text. The common name is
  * ignored.
  */
-export function hostFault(certificate: X509Certificate, host: string): string | null {
+export function hostnameError(certificate: X509Certificate, host: string): string | null {
   const isAddress = isIP(host) !== 0;
-  const isFor = isAddress
+  const match = isAddress
     ? certificate.checkIP(host.replace(/%.*/, ""))
     : checkName(certificate, host);
-  if (isFor !== undefined) return null;
+  if (match !== undefined) return null;
   const { ipAddresses, dnsNames } = namesOf(certificate);
   if (certificate.subjectAltName === undefined && commonNameOf(certificate) === host) {
     return "x509: certificate relies on legacy Common Name field, use SANs instead";
@@ -65,7 +65,7 @@ export function hostFault(certificate: X509Certificate, host: string): string | 
   if (known.length === 0) {
     return `x509: certificate is not valid for any names, but wanted to match ${host}`;
   }
-  if (known.length >= NAMES_SHOWN_MAX) {
+  if (known.length >= MAX_NAMES_IN_ERROR) {
     const kind = isAddress ? "IP SANs" : "names";
     return `x509: certificate is valid for ${known.length} ${kind}, but none matched ${host}`;
   }
@@ -76,7 +76,7 @@ export function hostFault(certificate: X509Certificate, host: string): string | 
  * Returns Go's error text if the notAfter date `end` has passed, or else null. OpenSSL checks this
  * too, but not when it resumes a session.
  */
-export function expiryFault(end: string, nowMs: number): string | null {
+export function expiryError(end: string, nowMs: number): string | null {
   const endMs = Date.parse(end);
   if (!(nowMs > endMs)) return null;
   const text = `current time ${goTime(nowMs)} is after ${goTime(endMs)}`;
@@ -99,7 +99,7 @@ function goTime(wallMs: number): string {
 }
 
 /** Returns null if the certificate has one of the allowed names, else the reason. */
-export function allowedFault(
+export function allowlistError(
   certificate: X509Certificate,
   { allowedCns = [], allowedHostnames = [] }: TlsOptions,
 ): string | null {
@@ -107,7 +107,7 @@ export function allowedFault(
   const isAllowed =
     allowedCns.length > 0
       ? allowedCns.includes(commonNameOf(certificate))
-      : allowedHostnames.some((host) => hostFault(certificate, host) === null);
+      : allowedHostnames.some((host) => hostnameError(certificate, host) === null);
   return isAllowed ? null : "client certificate authentication failed";
 }
 
@@ -115,13 +115,13 @@ export function allowedFault(
  * Returns an error if any certificate in the presented chain is revoked. The trusted CA itself is
  * not checked.
  */
-export function revokedFault(
+export function revocationError(
   certificate: X509Certificate,
   list: RevocationList | undefined,
 ): string | null {
   if (list === undefined) return null;
   let next: X509Certificate | undefined = certificate;
-  for (let count = 0; next !== undefined && count < CHAIN_MAX; count++) {
+  for (let count = 0; next !== undefined && count < MAX_CHAIN_LENGTH; count++) {
     const serial = serialText(next.serialNumber);
     if (list.has(serial)) return `transport: certificate serial ${serial} revoked`;
     next = next.issuerCertificate;
@@ -133,7 +133,7 @@ export function revokedFault(
 const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
 
 /** Reports whether the extended key usages of a certificate, if it has any, include clientAuth. */
-export function isForClients(certificate: X509Certificate): boolean {
+export function allowsClientAuth(certificate: X509Certificate): boolean {
   // Node's name for the extended usages; undefined if the certificate has no such extension.
   const extended = certificate.keyUsage as readonly string[] | undefined;
   return extended === undefined || extended.includes(CLIENT_AUTH);
@@ -151,7 +151,7 @@ export function isForClients(certificate: X509Certificate): boolean {
 // 1,000 entries and rejects a CRL with 10,000.
 
 /** Maximum number of cached lookups. */
-const KNOWN_MAX = 10_000;
+const MAX_CACHED_LOOKUPS = 10_000;
 
 const BEGIN = "-----BEGIN X509 CRL-----";
 const END = "-----END X509 CRL-----";
@@ -159,7 +159,7 @@ const END = "-----END X509 CRL-----";
 export class RevocationList {
   /** The entries of each list in the file. */
   readonly #entries: readonly Uint8Array[];
-  #known = new Map<string, boolean>();
+  #cache = new Map<string, boolean>();
 
   /** The file may contain several CRLs. @throws Error if it is malformed */
   constructor(file: Uint8Array) {
@@ -175,12 +175,12 @@ export class RevocationList {
 
   /** `serial` is in hex, without leading zeros. */
   has(serial: string): boolean {
-    let isRevoked = this.#known.get(serial);
+    let isRevoked = this.#cache.get(serial);
     if (isRevoked === undefined) {
       const wanted = Buffer.from(serial.length % 2 === 0 ? serial : `0${serial}`, "hex");
       isRevoked = this.#entries.some((entries) => hasSerial(entries, wanted));
-      if (this.#known.size >= KNOWN_MAX) this.#known = new Map();
-      this.#known.set(serial, isRevoked);
+      if (this.#cache.size >= MAX_CACHED_LOOKUPS) this.#cache = new Map();
+      this.#cache.set(serial, isRevoked);
     }
     return isRevoked;
   }
@@ -210,11 +210,11 @@ function entriesOf(list: Uint8Array): Uint8Array {
   if (part.tag === Tag.Integer) part.next();
   // Skip the algorithm and the issuer.
   part.next();
-  let isThere = part.next();
-  while (isThere && (part.tag === Tag.UtcTime || part.tag === Tag.GeneralizedTime)) {
-    isThere = part.next();
+  let hasElement = part.next();
+  while (hasElement && (part.tag === Tag.UtcTime || part.tag === Tag.GeneralizedTime)) {
+    hasElement = part.next();
   }
-  return isThere && part.tag === Tag.Sequence ? part.sequence() : new Uint8Array(0);
+  return hasElement && part.tag === Tag.Sequence ? part.sequence() : new Uint8Array(0);
 }
 
 function hasSerial(entries: Uint8Array, wanted: Uint8Array): boolean {

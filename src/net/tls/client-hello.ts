@@ -17,7 +17,7 @@ const MESSAGE_HEADER_BYTES = 4;
  * Limits the ClientHello, including its record headers. A large one, with a post-quantum key share
  * and many extensions, is 2 KiB.
  */
-const HELLO_BYTES_MAX: number = 32 * 1024;
+const MAX_HELLO_BYTES: number = 32 * 1024;
 
 export class ClientHello {
   readonly #input = new UnreadBytes();
@@ -62,7 +62,7 @@ export class ClientHello {
     }
     if (this.#headerBytes === MESSAGE_HEADER_BYTES) {
       const wantedBytes = MESSAGE_HEADER_BYTES + (this.#header & 0xff_ffff);
-      if (this.#header >>> 24 !== CLIENT_HELLO || wantedBytes > HELLO_BYTES_MAX) return "wrong";
+      if (this.#header >>> 24 !== CLIENT_HELLO || wantedBytes > MAX_HELLO_BYTES) return "wrong";
       if (arrivedBytes >= wantedBytes) return "whole";
     }
     if (this.#isTooLong()) return "wrong";
@@ -73,6 +73,6 @@ export class ClientHello {
   }
 
   #isTooLong(): boolean {
-    return this.#input.end > HELLO_BYTES_MAX;
+    return this.#input.end > MAX_HELLO_BYTES;
   }
 }

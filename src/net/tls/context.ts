@@ -4,7 +4,7 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import type { SecureContext, SecureContextOptions } from "node:tls";
 import { nodeTls } from "../lazy-node.ts";
 import { RevocationList } from "./certificate-checks.ts";
-import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts";
+import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
 
 /** The last line of a PEM block. */
@@ -25,7 +25,7 @@ const SESSION_ID_CONTEXT = "quorate";
 export function checkTlsFiles(tls: TlsOptions): void {
   checkOptions(tls);
   const { certFile, keyFile, clientCertFile = "", clientKeyFile = "", crlFile = "" } = tls;
-  checkPair(contextOptions(tls, demandsCertificate(tls)), certFile, keyFile);
+  checkPair(contextOptions(tls, requiresClientCertificate(tls)), certFile, keyFile);
   if (clientCertFile !== "") {
     const pair = { certFile: clientCertFile, keyFile: clientKeyFile };
     checkPair(contextOptions(pair, false), clientCertFile, clientKeyFile);
@@ -34,7 +34,7 @@ export function checkTlsFiles(tls: TlsOptions): void {
 }
 
 function checkPair(options: ContextOptions, certFile: string, keyFile: string): void {
-  naming(certFile, keyFile, () => makeContext(options));
+  withFileNames(certFile, keyFile, () => makeContext(options));
 }
 
 /** Adds the options that Node's types do not declare yet. */
@@ -47,7 +47,7 @@ type ContextOptions = SecureContextOptions & {
 export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
   const maxVersion = versionOf(tls.maxVersion ?? "");
-  const ca = verifies ? authorities(trustedCaFile) : undefined;
+  const ca = verifies ? trustedCas(trustedCaFile) : undefined;
   return {
     ...(certFile === "" && keyFile === "" ? {} : readPair(certFile, keyFile)),
     ...(ca === undefined ? {} : { ca }),
@@ -68,7 +68,7 @@ interface Pair {
 
 function readPair(certFile: string, keyFile: string): Pair {
   const pair = { cert: readPem(certFile), key: readPem(keyFile) };
-  naming(certFile, keyFile, () => {
+  withFileNames(certFile, keyFile, () => {
     checkPem(pair.cert, "certificate");
     checkPem(pair.key, "key");
     // OpenSSL stores one pair per key type, so it accepts an RSA certificate with an EC key.
@@ -84,7 +84,7 @@ function checkPem(content: Buffer, kind: string): void {
 }
 
 /** Calls `use`, and adds the file names to any error. */
-function naming(certFile: string, keyFile: string, use: () => void): void {
+function withFileNames(certFile: string, keyFile: string, use: () => void): void {
   try {
     use();
   } catch (error) {
@@ -101,8 +101,8 @@ function readPem(path: string): Buffer {
   return content;
 }
 
-function authorities(trustedCaFile: string): Buffer | undefined {
-  if (trustedCaFile === "") return systemAuthorities();
+function trustedCas(trustedCaFile: string): Buffer | undefined {
+  if (trustedCaFile === "") return systemCas();
   const bundle = readPem(trustedCaFile);
   if (!hasCertificate(bundle)) throw new Error(`no certificate in ${trustedCaFile}`);
   return bundle;
@@ -153,7 +153,7 @@ const BUNDLES: readonly string[] = [
 ];
 
 /** Returns the system's PEM bundle, or undefined to fall back to Node's built-in list. */
-export function systemAuthorities(): Buffer | undefined {
+export function systemCas(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? BUNDLES : [chosen]) {
     try {

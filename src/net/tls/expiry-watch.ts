@@ -19,7 +19,7 @@ import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 /** Bounds the size of a health report when many clients share an expiry date. */
-const REPORTED_CLIENTS_MAX = 3;
+const MAX_REPORTED_CLIENTS = 3;
 
 export interface CertificateExpiry {
   readonly kind: "member" | "ca" | "client";
@@ -118,9 +118,9 @@ export class ExpiryWatch {
   clients(): CertificateExpiry[] {
     const first: CertificateExpiry[] = [];
     for (const { expiry } of this.#clients.values()) {
-      const last = first[REPORTED_CLIENTS_MAX - 1];
+      const last = first[MAX_REPORTED_CLIENTS - 1];
       if (last !== undefined && last.expiresUnixMs <= expiry.expiresUnixMs) continue;
-      first[Math.min(first.length, REPORTED_CLIENTS_MAX - 1)] = expiry;
+      first[Math.min(first.length, MAX_REPORTED_CLIENTS - 1)] = expiry;
       first.sort((a, b) => a.expiresUnixMs - b.expiresUnixMs);
     }
     return first;
@@ -130,7 +130,10 @@ export class ExpiryWatch {
   inUse(): CertificateExpiry[] {
     const keyOf = ({ kind, source, expiresUnixMs }: CertificateExpiry): string =>
       `${kind} ${source} ${expiresUnixMs}`;
-    return [...new Map(this.files().map((one) => [keyOf(one), one])).values(), ...this.clients()];
+    return [
+      ...new Map(this.files().map((expiry) => [keyOf(expiry), expiry])).values(),
+      ...this.clients(),
+    ];
   }
 
   close(): void {

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { type Handshake, HandshakeQueue } from "./handshake-queue.ts";
 
-const LIMITS = { waiting: 4, underWay: 2 };
+const LIMITS = { waiting: 4, active: 2 };
 
 /** Notes what happens to the handshakes of a queue, by their names. */
 class QueueBench {
@@ -26,7 +26,7 @@ class QueueBench {
         this.events.push(name);
         this.clock.pass(this.costMs);
       },
-      refuse: (reason) => this.events.push(`${name}: ${reason}`),
+      reject: (reason) => this.events.push(`${name}: ${reason}`),
     });
   }
 

@@ -16,9 +16,9 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import {
-  HANDSHAKES_SHARE_OF,
-  HANDSHAKES_UNDER_WAY_MAX,
-  HANDSHAKES_WAITING_MAX,
+  HANDSHAKE_CPU_DIVISOR,
+  MAX_ACTIVE_HANDSHAKES,
+  MAX_WAITING_HANDSHAKES,
   TLS_HANDSHAKE_TIMEOUT_MS,
 } from "../limits.ts";
 import { networkOf } from "../remote-address.ts";
@@ -27,7 +27,7 @@ import { networkOf } from "../remote-address.ts";
  * The thread counts as busy above this utilization. Heartbeats and timers stay below it, and a
  * single active client exceeds it.
  */
-const BUSY_SHARE = 0.01;
+const BUSY_UTILIZATION = 0.01;
 /** Interval between timeout checks. */
 const SWEEP_MS = 1000;
 
@@ -35,7 +35,7 @@ interface HandshakeSteps {
   /** Begins the expensive part of the handshake. */
   begin(): void;
   /** Rejects the client after a timeout or an eviction. */
-  refuse(reason: string): void;
+  reject(reason: string): void;
 }
 
 export interface Handshake {
@@ -48,13 +48,13 @@ export class HandshakeQueue {
   /** Handshakes evicted because the queue was full. */
   readonly evicted: Counter = new Counter();
   readonly #clock: Clock;
-  readonly #limits: { readonly waiting: number; readonly underWay: number };
+  readonly #limits: { readonly waiting: number; readonly active: number };
   /** Returns the thread's cumulative busy time in seconds, excluding handshakes. */
   readonly #workedSeconds: () => number;
   readonly #waiting = new FairQueue<Handshake>();
   /** Waiting handshakes whose ClientHello has arrived. */
   readonly #ready = new FairQueue<Handshake>();
-  readonly #underWay = new FairQueue<Handshake>();
+  readonly #active = new FairQueue<Handshake>();
   /** All handshakes in arrival order, which is also deadline order. */
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
@@ -64,9 +64,9 @@ export class HandshakeQueue {
 
   constructor(
     clock: Clock,
-    limits: { readonly waiting: number; readonly underWay: number } = {
-      waiting: HANDSHAKES_WAITING_MAX,
-      underWay: HANDSHAKES_UNDER_WAY_MAX,
+    limits: { readonly waiting: number; readonly active: number } = {
+      waiting: MAX_WAITING_HANDSHAKES,
+      active: MAX_ACTIVE_HANDSHAKES,
     },
     workedSeconds: () => number = () => stallMeter.seconds.sum,
   ) {
@@ -103,7 +103,7 @@ export class HandshakeQueue {
     const { owner } = handshake;
     this.#waiting.delete(owner, handshake);
     this.#ready.delete(owner, handshake);
-    this.#underWay.delete(owner, handshake);
+    this.#active.delete(owner, handshake);
   }
 
   #schedule(): void {
@@ -119,9 +119,9 @@ export class HandshakeQueue {
       return;
     }
     this.#waiting.delete(handshake.owner, handshake);
-    if (this.#underWay.size >= this.#limits.underWay) this.#evictFrom(this.#underWay);
-    this.#underWay.add(handshake.owner, handshake);
-    const pauseShare = this.#isBusy() ? HANDSHAKES_SHARE_OF - 1 : 0;
+    if (this.#active.size >= this.#limits.active) this.#evictFrom(this.#active);
+    this.#active.add(handshake.owner, handshake);
+    const pauseShare = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
     handshake.steps.begin();
     // OpenSSL works after this callback has returned and before the microtask runs.
@@ -141,19 +141,19 @@ export class HandshakeQueue {
   /** Reports whether the thread has had other work since the last handshake. */
   #isBusy(): boolean {
     const workedMs = (this.#workedSeconds() - this.#last.workedSeconds) * 1000;
-    return workedMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_SHARE;
+    return workedMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_UTILIZATION;
   }
 
   #evictFrom(queue: FairQueue<Handshake>): void {
     const handshake = queue.evict();
     if (handshake === undefined) return;
     this.evicted.add();
-    this.#refuse(handshake, "too many handshakes");
+    this.#reject(handshake, "too many handshakes");
   }
 
-  #refuse(handshake: Handshake, reason: string): void {
+  #reject(handshake: Handshake, reason: string): void {
     this.done(handshake);
-    handshake.steps.refuse(reason);
+    handshake.steps.reject(reason);
   }
 
   #startSweep(): void {
@@ -163,7 +163,7 @@ export class HandshakeQueue {
       const nowMs = this.#clock.monotonicMs();
       for (const handshake of this.#all) {
         if (handshake.endMs > nowMs) break;
-        this.#refuse(handshake, "i/o timeout");
+        this.#reject(handshake, "i/o timeout");
       }
       if (this.#all.size > 0) this.#startSweep();
     });

@@ -23,7 +23,7 @@ export interface TlsOptions {
 }
 
 /** Reports whether clients must present a certificate. As in etcd, either flag requires it. */
-export function demandsCertificate(tls: TlsOptions): boolean {
+export function requiresClientCertificate(tls: TlsOptions): boolean {
   return (tls.trustedCaFile ?? "") !== "" || tls.clientCertAuth === true;
 }
 
@@ -44,7 +44,7 @@ export function checkOptions(options: TlsOptions): void {
   const { allowedCns: cns = [], allowedHostnames: hostnames = [] } = options;
   if (cns.length > 0 && hostnames.length > 0) {
     const show = (list: readonly string[]) =>
-      `[${list.map((one) => JSON.stringify(one)).join(" ")}]`;
+      `[${list.map((name) => JSON.stringify(name)).join(" ")}]`;
     throw new Error(
       "AllowedCNs and AllowedHostnames are mutually exclusive " +
         `(cns=${show(cns)}, hostnames=${show(hostnames)})`,

@@ -9,8 +9,8 @@ const pipeContents = new Map<string, Buffer>();
  * @throws Error if the file is unreadable
  */
 export function readCredentials(path: string): Buffer {
-  const kept = pipeContents.get(path);
-  if (kept !== undefined) return kept;
+  const cached = pipeContents.get(path);
+  if (cached !== undefined) return cached;
   const content = readFileSync(path);
   if (!statSync(path).isFile()) pipeContents.set(path, content);
   return content;

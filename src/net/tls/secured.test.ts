@@ -46,7 +46,7 @@ class TestPort {
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
 
-  constructor(options: Partial<TlsOptions> = {}, checksCaller = false) {
+  constructor(options: Partial<TlsOptions> = {}, verifiesSourceAddress = false) {
     const tls = { certFile: server.certFile, keyFile: server.keyFile, ...options };
     const refuse = (_: string, { error = "" }: Readonly<Record<string, unknown>> = {}): void => {
       this.refusals.push(String(error));
@@ -59,7 +59,7 @@ class TestPort {
       },
       tls,
       endpoint: "client",
-      checksCaller,
+      verifiesSourceAddress,
       handshakes: this.handshakes,
       onSecure: (socket) => this.serve(socket),
       onRejected() {},
@@ -256,7 +256,7 @@ test("a client certificate cannot act as a CA", async () => {
     hosts: [],
     commonName: "root",
     issuer: { commonName: "client", key: client.key },
-    isAuthority: false,
+    isCa: false,
     notBeforeMs: Date.now() - 1e6,
     notAfterMs: Date.now() + 1e9,
   });

@@ -22,7 +22,7 @@ interface SelfCertOptions extends SubjectName {
   /** Extended key usages. Default: both. */
   readonly usages?: readonly Usage[] | undefined;
   /** Whether the certificate is a CA. Default: true. */
-  readonly isAuthority?: boolean | undefined;
+  readonly isCa?: boolean | undefined;
   /** The signing CA. Default: self-signed. */
   readonly issuer?: Issuer | undefined;
 }
@@ -91,7 +91,7 @@ function distinguishedName({ organization, commonName }: SubjectName): x509.Name
 }
 
 function extensions(options: SelfCertOptions): x509.Extensions {
-  const { hosts, usages = ["serverAuth", "clientAuth"], isAuthority = true } = options;
+  const { hosts, usages = ["serverAuth", "clientAuth"], isCa = true } = options;
   const { digitalSignature, keyEncipherment, keyCertSign } = x509.KeyUsageFlags;
   const result = new x509.Extensions();
   const add = (extnID: string, value: object): void => {
@@ -99,7 +99,7 @@ function extensions(options: SelfCertOptions): x509.Extensions {
   };
   add(x509.id_ce_keyUsage, new x509.KeyUsage(digitalSignature | keyEncipherment | keyCertSign));
   add(x509.id_ce_extKeyUsage, new x509.ExtendedKeyUsage(usages.map((usage) => USAGES[usage])));
-  add(x509.id_ce_basicConstraints, new x509.BasicConstraints({ cA: isAuthority }));
+  add(x509.id_ce_basicConstraints, new x509.BasicConstraints({ cA: isCa }));
   // RFC 5280 forbids an empty list of names.
   if (hosts.length > 0) {
     add(x509.id_ce_subjectAltName, new x509.SubjectAlternativeName(hosts.map(generalName)));

@@ -72,10 +72,10 @@ export function tlsErrorText(error: Error & { code?: string }): string | undefin
 /** Returns Go's text for an OpenSSL verification error name, or undefined if it is unknown. */
 export function chainErrorText(code: string): string | undefined {
   const text = chainTexts[code];
-  return text === undefined ? undefined : unverified(`x509: ${text}`);
+  return text === undefined ? undefined : verificationError(`x509: ${text}`);
 }
 
 /** Adds Go's prefix for certificate verification errors. */
-export function unverified(fault: string): string {
-  return `tls: failed to verify certificate: ${fault}`;
+export function verificationError(reason: string): string {
+  return `tls: failed to verify certificate: ${reason}`;
 }

@@ -13,7 +13,7 @@ import type { TlsOptions } from "./options.ts";
 export class WatchedFiles<Value> {
   readonly #files: readonly string[];
   readonly #read: () => Value;
-  readonly #onFault: (error: NodeJS.ErrnoException) => void;
+  readonly #onError: (error: NodeJS.ErrnoException) => void;
   #value: Value;
   /** The files' metadata at the last load attempt, so that each error is reported only once. */
   #stamp: string;
@@ -22,11 +22,11 @@ export class WatchedFiles<Value> {
   constructor(
     files: readonly string[],
     read: () => Value,
-    onFault: (error: NodeJS.ErrnoException) => void,
+    onError: (error: NodeJS.ErrnoException) => void,
   ) {
     this.#files = files.filter((file) => file !== "");
     this.#read = read;
-    this.#onFault = onFault;
+    this.#onError = onError;
     this.#stamp = this.#stampOf();
     this.#value = read();
   }
@@ -40,7 +40,7 @@ export class WatchedFiles<Value> {
       this.#value = this.#read();
     } catch (error) {
       // For example, only one file of a new key pair has been replaced so far.
-      this.#onFault(error as NodeJS.ErrnoException);
+      this.#onError(error as NodeJS.ErrnoException);
     }
     return this.#value;
   }
@@ -102,7 +102,7 @@ export class WatchedContext {
       },
     );
     this.#newest = this.#files.current();
-    while (!addAuthority(this.#newest));
+    while (!addCa(this.#newest));
     this.#complete = this.#newest.context;
   }
 
@@ -121,8 +121,8 @@ export class WatchedContext {
     if (partial !== this.#newest) return;
     if (partial.missing.length === 0) this.#complete = partial.context;
     else {
-      addAuthority(partial);
-      this.#clock.jobs.own.take(() => this.#addMissing(partial));
+      addCa(partial);
+      this.#clock.jobs.internal.enqueue(() => this.#addMissing(partial));
     }
   }
 }
@@ -140,7 +140,7 @@ function begin(tls: TlsOptions, verifies: boolean): PartialContext {
 }
 
 /** Adds one CA. Returns true once all have been added. */
-function addAuthority({ context, missing }: PartialContext): boolean {
+function addCa({ context, missing }: PartialContext): boolean {
   const next = missing.pop();
   if (next !== undefined) nativeOf(context).addCACert!(next);
   return missing.length === 0;

@@ -198,7 +198,11 @@ export class Admission implements Waiter {
       for (const { room, key } of held.splice(-RELEASED_PER_STEP)) room.release(key, isApplied);
       return held.length === 0;
     };
-    this.#clock.jobs.own.run({ step }, { what: "quotas of a transaction", peer: null }, () => {});
+    this.#clock.jobs.internal.run(
+      { step },
+      { operation: "quotas of a transaction", peer: null },
+      () => {},
+    );
   }
 }
 
@@ -349,8 +353,8 @@ export class QuotaRoom {
   #scan(): void {
     this.#isScanning = true;
     const scan = new PrefixScan(this.#mvcc, this.#prefix);
-    const purpose = { what: "size of a prefix with a quota", peer: null };
-    this.#clock.jobs.own.run(scan, purpose, () => {
+    const purpose = { operation: "size of a prefix with a quota", peer: null };
+    this.#clock.jobs.internal.run(scan, purpose, () => {
       this.#isScanning = false;
       this.#sumBytes = scan.bytes;
     });

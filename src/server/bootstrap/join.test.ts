@@ -47,7 +47,11 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: Wo
     return { status: 200, headers, body: Buffer.from(text) };
   };
   return {
-    ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+    request(
+      url: string,
+      request: PeerRequest,
+      done: (response: PeerResponse | Error) => void,
+    ): void {
       if (world.down?.includes(url) === true) done(new Error("connection refused"));
       else done(answerTo(request.path));
     },

@@ -14,7 +14,7 @@ import { askVersions, clusterVersionOf, type MemberVersions } from "../cluster/v
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 
 interface JoinParts {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly name: string;
   /** The members as configured. Their ids are not used. */

@@ -171,8 +171,8 @@ class IncarnationGuard implements Network {
   // Discard the responses of unverified peers, so that they are not reported as healthy and their
   // data is not used for consistency checks or repairs. The exception is the comparison that a
   // restored member makes before it first takes part.
-  ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
-    this.#network.ask(url, request, (response) => {
+  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+    this.#network.request(url, request, (response) => {
       const { members, memberId, isJustRestored } = this.#deps;
       const isDiscarded =
         !(response instanceof Error) &&

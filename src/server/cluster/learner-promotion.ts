@@ -52,7 +52,7 @@ interface LearnerPromotionParts {
   readonly members: Members;
   readonly membership: Membership;
   readonly raft: Pick<Raft, "status" | "isLeader" | "lead">;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly applied: AppliedWait;
   readonly check: ReconfigCheck | undefined;
   readonly options: { readonly electionMs: number };
@@ -149,7 +149,7 @@ export class LearnerPromotion {
     }
     const path = `/members/promote/${asked.id}`;
     const headers = asked.token === undefined ? {} : { authorization: asked.token };
-    network.ask(url, { method: "POST", path, headers, timeoutMs }, (response) => {
+    network.request(url, { method: "POST", path, headers, timeoutMs }, (response) => {
       const result = response instanceof Error ? response : resultOf(response);
       if (result instanceof Error) {
         log.debug("failed to forward the promotion of a learner", {

@@ -28,7 +28,7 @@ interface PublisherParts {
   readonly state: State;
   readonly proposals: Proposals;
   /** Left out if the member runs alone. */
-  readonly network?: Pick<Network, "ask">;
+  readonly network?: Pick<Network, "request">;
   readonly isLeader: () => boolean;
   /** Called when the attributes are published and the member may serve requests. */
   readonly onPublished: () => void;

@@ -42,7 +42,7 @@ class Fixture {
       proposals: {
         propose: (field, bytes, _start, _end, waiter) => waiter.settle(applied.apply(field, bytes)),
       },
-      network: { ask: (url, _request, done) => done(this.#answer(url)) },
+      network: { request: (url, _request, done) => done(this.#answer(url)) },
       isLeader: () => this.isLeader,
     });
   }

@@ -32,7 +32,7 @@ interface VersionMonitorParts {
   readonly memberId: bigint;
   readonly state: State;
   readonly proposals: Proposer;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly isLeader: () => boolean;
 }
 
@@ -242,7 +242,7 @@ interface Versions {
 }
 
 interface VersionQuestion {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly members: readonly MemberRecord[];
   readonly memberId: bigint;

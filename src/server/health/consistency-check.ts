@@ -48,7 +48,7 @@ interface ConsistencyCheckDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: State;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly quarantine: Pick<Quarantine, "enter" | "phase">;

@@ -59,7 +59,7 @@ class Fixture {
       state: applied.state,
       metrics: new ServerMetrics(),
       network: {
-        ask: (url, request, done) => {
+        request: (url, request, done) => {
           if (request.path === "/downgrade/enabled") {
             const status = this.lagging.has(url) ? 500 : 200;
             done({ status, headers: {}, body: Buffer.from("false") });

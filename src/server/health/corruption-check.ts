@@ -45,7 +45,7 @@ interface CorruptionCheckDeps {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly state: State;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly proposals: Proposer;
@@ -542,7 +542,7 @@ interface HashResponse {
 }
 
 interface HashQuery {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly members: readonly MemberRecord[];
   readonly memberId: bigint;
@@ -654,7 +654,7 @@ export function hashKv(
     }
   };
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
-  clock.jobs.clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
+  clock.jobs.clients.run({ step, whenReady }, { operation: "HashKV", peer: null }, () => {
     job.close();
     if (isCancelled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);

@@ -75,7 +75,7 @@ interface BackupStatus {
 interface HealthDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly network: Pick<Network, "ask" | "activeSinceMs">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly options: MemberOptions;
   readonly memberId: bigint;
   readonly state: State;
@@ -136,7 +136,7 @@ export class Health {
     consistency.probePeers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
-        clock.jobs.own.run(job, { what: "health reports", peer: null }, () => {});
+        clock.jobs.internal.run(job, { operation: "health reports", peer: null }, () => {});
       });
     });
   }

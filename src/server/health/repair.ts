@@ -42,7 +42,7 @@ interface RepairDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly raft: Pick<Raft, "lead" | "hasDurable">;
   readonly members: Members;
   readonly memberId: bigint;

@@ -9,8 +9,8 @@ import { LeaseForwarding, type LeaseForwardingParts } from "./forwarding.ts";
 test("a client with thousands of renewals does not delay those of others", () => {
   const asked: ((response: PeerResponse) => void)[] = [];
   // The leader is etcd, which does not support batches.
-  const network: Pick<Network, "ask"> = {
-    ask: (_url, { path }, done) => {
+  const network: Pick<Network, "request"> = {
+    request: (_url, { path }, done) => {
       if (path === "/leases") asked.push(done);
       else done(plainText(404, "404 page not found"));
     },

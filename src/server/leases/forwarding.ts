@@ -54,7 +54,7 @@ const ATTEMPT_ELECTIONS = 2;
 
 export interface LeaseForwardingParts {
   readonly clock: Clock;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly raft: Raft;
   readonly members: Members;
   readonly memberId: bigint;

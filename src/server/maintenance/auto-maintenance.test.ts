@@ -273,7 +273,7 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks for 
   const ask = (different: Record<string, PeerResponse | Error>): PeerRetentionNeeds => {
     let needs: PeerRetentionNeeds | undefined;
     const network = {
-      ask: (url: string, _request: object, done: (response: PeerResponse | Error) => void) =>
+      request: (url: string, _request: object, done: (response: PeerResponse | Error) => void) =>
         done({ ...all, ...different }[url]!),
     };
     const query = { network, members, memberId: 1n, timeoutMs: 100, clock, unreachableSinceMs };

@@ -410,7 +410,7 @@ export interface PeerRetentionNeeds extends RetentionNeeds {
 }
 
 interface RetentionQuery {
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly members: readonly MemberRecord[];
   readonly memberId: bigint;
   readonly timeoutMs: number;

@@ -40,7 +40,7 @@ interface SchedulerDeps {
   readonly options: MemberOptions;
   readonly clock: Clock;
   readonly log: Logger;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly raft: Pick<Raft, "isLeader">;
   readonly state: State;
   readonly backend: Backend;

@@ -97,7 +97,7 @@ export class Applier {
     const half = this.#half;
     assert(half !== undefined, "the apply queue continues an entry, but none is partly applied");
     const { entry, outcome, beganMs } = half;
-    stallMeter.about(`apply ${fieldName(outcome.field)}`);
+    stallMeter.label(`apply ${fieldName(outcome.field)}`);
     try {
       if (!applySlice(this.#parts.state, outcome)) return false;
     } catch (error) {

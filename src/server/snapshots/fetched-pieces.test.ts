@@ -46,7 +46,7 @@ test("the rest of a database comes only from the state with which it began", () 
   const positionBytes = 20_000;
   const fetchFrom = (state: BackendSnapshot): { isComplete: boolean; bytes: Uint8Array } => {
     const offer = new Offer({ clock, disk, dataDir }, { database: state, secret }, () => {});
-    network.ask = (_url, request, done) => {
+    network.request = (_url, request, done) => {
       offer.answer(parseFetch(request)!, done);
     };
     disk.remove("/data/part");

@@ -103,7 +103,7 @@ export class IndexSaver {
     const { clock, state } = this.#parts;
     const { index } = state.mvcc;
     const step = (): boolean => index.hashMore();
-    clock.jobs.own.run({ step }, { what: "table of keys", peer: null }, () => {});
+    clock.jobs.internal.run({ step }, { operation: "table of keys", peer: null }, () => {});
   }
 
   #schedule(): void {
@@ -246,7 +246,7 @@ export class IndexSaver {
     else {
       do pushAll(parts, saving.step());
       while (this.#isLast && parts.length === 0);
-      this.#parts.clock.jobs.own.take(next);
+      this.#parts.clock.jobs.internal.enqueue(next);
     }
   }
 

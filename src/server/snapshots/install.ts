@@ -41,7 +41,7 @@ import { correctMembers } from "./logged-members.ts";
 const STEP_RECORDS = 250;
 /** How long loaded keys wait for their database to be installed, after its transfer has ended. */
 const KEPT_MS = 60_000;
-const PURPOSE = { what: "snapshot of the leader", peer: null };
+const PURPOSE = { operation: "snapshot of the leader", peer: null };
 
 interface SnapshotInstallParts {
   readonly clock: Clock;
@@ -120,7 +120,7 @@ export class SnapshotInstall {
         return true;
       }
     };
-    clock.jobs.own.run({ step }, PURPOSE, () => {}, true);
+    clock.jobs.internal.run({ step }, PURPOSE, () => {}, true);
   }
 
   /** Called when a database has arrived or never will. Raft may have no use for it. */
@@ -234,7 +234,7 @@ export class SnapshotInstall {
         return true;
       }
     };
-    clock.jobs.own.run({ step }, PURPOSE, () => {
+    clock.jobs.internal.run({ step }, PURPOSE, () => {
       reading?.close();
       if (failure === undefined) {
         done({ store: store!, keys: reading!.keys, isSaved: reading!.savedIndex !== 0 });

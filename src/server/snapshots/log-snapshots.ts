@@ -233,7 +233,7 @@ export class LogSnapshots {
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
       // A newer database may have come while an older one, which the log needs, is put in place.
       const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
-      clock.jobs.own.run({ step }, { what: "purge of snapshots", peer: null }, () => {
+      clock.jobs.internal.run({ step }, { operation: "purge of snapshots", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();
       });
     });

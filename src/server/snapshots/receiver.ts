@@ -295,7 +295,7 @@ class FileSink implements SnapshotSink {
       step: () => this.#isStopped() || verification.step(),
       whenReady: (task: () => void) => verification.whenReady(task),
     };
-    clock.jobs.own.run(job, { what: "snapshot verification", peer: null }, () => {
+    clock.jobs.internal.run(job, { operation: "snapshot verification", peer: null }, () => {
       const { result = new Error("the member is stopping") } = verification;
       const error = result instanceof Error ? result : this.#indexError(store);
       store.retire();

@@ -42,7 +42,7 @@ interface DiagnosticsDeps {
   readonly memberId: bigint;
   readonly clock: Clock;
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "find">;
   readonly auth: Pick<Authentication, "refuseNonAdminCall">;
   readonly usage: UsageMonitor;
@@ -139,7 +139,7 @@ export class Diagnostics {
     const { clock, usage, options } = this.#deps;
     const { activity } = usage;
     const watchers = new Map<string, ClientWatches>();
-    const purpose = { what: "count of watchers per client", peer: null };
+    const purpose = { operation: "count of watchers per client", peer: null };
     clock.jobs.clients.run(activity.countWatchers(watchers), purpose, () => {
       const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
         const { user, certificateName, address, agent, writes, bytes } = row;

@@ -115,13 +115,17 @@ export class UsageMonitor {
     const survey = new KeySurvey(this.#deps.state.mvcc);
     const { clock } = this.#deps;
     const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
-    clock.jobs.own.run(job, { what: "survey of all keys", peer: null }, () => {
+    clock.jobs.internal.run(job, { operation: "survey of all keys", peer: null }, () => {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
       const responses = Job.of(
         this.#surveyWaiters.splice(0).map((task) => () => void task(survey)),
       );
-      clock.jobs.own.run(responses, { what: "key survey responses", peer: null }, () => {});
+      clock.jobs.internal.run(
+        responses,
+        { operation: "key survey responses", peer: null },
+        () => {},
+      );
     });
   }
 

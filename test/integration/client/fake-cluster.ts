@@ -421,12 +421,12 @@ export class FakeConnection implements Connection {
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array> {
     const call = { path, message, options };
     this.calls.push(call);
-    const { openCalls, isMovable = false } = options;
+    const { openCalls, isRetryable = false } = options;
     let open: OpenCall;
     const abandoned = new Promise<never>((_, abandon) => {
       open = {
-        isMovable,
-        abandon(error) {
+        isRetryable,
+        abort(error) {
           openCalls?.delete(open);
           abandon(error);
         },

@@ -22,7 +22,7 @@ const HOUR_MS = 3_600_000;
 async function longestBurst(): Promise<number> {
   const queue = new HandshakeQueue(new SteppedClock());
   let started = 0;
-  const steps = { begin: () => started++, refuse() {} };
+  const steps = { begin: () => started++, reject() {} };
   for (let count = 0; count < FLOOD; count++) {
     queue.ready(queue.add({ remoteAddress: "10.0.0.1" } as Socket, steps));
   }
@@ -72,7 +72,7 @@ test("the check detects a mutant that starts all handshakes concurrently", async
 test("the check detects a mutant that never times out", async (t) => {
   const add = HandshakeQueue.prototype.add;
   t.mock.method(HandshakeQueue.prototype, "add", function (this: HandshakeQueue, socket, steps) {
-    return add.call(this, socket, { ...steps, refuse() {} });
+    return add.call(this, socket, { ...steps, reject() {} });
   } satisfies typeof add);
   assert.equal(await silentAfterAnHour(t), FLOOD);
 });

@@ -99,8 +99,15 @@ async function serve(limitBytes: number) {
   const held = new SharedBudget(clock, limitBytes);
   const metrics = new GrpcMetrics(methods);
   const limits = defaultLimits;
-  const gateway = new JsonGateway({ clock, log: silentLogger, methods, limits, metrics, held });
-  const server = new TestServer({ methods, gateway, held });
+  const gateway = new JsonGateway({
+    clock,
+    log: silentLogger,
+    methods,
+    limits,
+    metrics,
+    budget: held,
+  });
+  const server = new TestServer({ methods, gateway, budget: held });
   const port = Number((await server.listen()).split(":")[1]);
   const sockets: Socket[] = [];
 
@@ -162,7 +169,7 @@ test("a full budget evicts requests whose only cost is their headers", async () 
   for (const [name, connections, build] of CASES) {
     const { held, send, close } = await serve(limitBytes);
     await send(Math.min(connections, 20), build());
-    await until(() => held.takenBackCount > 0 && held.usedBytes <= limitBytes, {
+    await until(() => held.evictionCount > 0 && held.usedBytes <= limitBytes, {
       what: name,
       waitMs: 20_000,
     });

@@ -114,14 +114,14 @@ test("each port admits exactly the clients that it should", async () => {
 });
 
 test("the check detects a mutant that uses the revocation list for one port only", async (t) => {
-  const { certificateFault } = TlsAcceptor.prototype;
+  const { certificateError } = TlsAcceptor.prototype;
   let first: TlsAcceptor | undefined;
   t.mock.method(
     TlsAcceptor.prototype,
-    "certificateFault",
-    function (this: TlsAcceptor, ...args: Parameters<typeof certificateFault>) {
+    "certificateError",
+    function (this: TlsAcceptor, ...args: Parameters<typeof certificateError>) {
       first ??= this;
-      return this === first ? certificateFault.apply(this, args) : null;
+      return this === first ? certificateError.apply(this, args) : null;
     },
   );
   const ports = await freePorts();

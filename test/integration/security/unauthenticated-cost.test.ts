@@ -214,8 +214,8 @@ function webSocketPort(): OpenDoor {
     methods,
     log: silentLogger,
     metrics: new GrpcMetrics(methods),
-    limits: { messageBytesMax: 100_000 },
-    held: new SharedBudget(clock, 1 << 30),
+    limits: { maxMessageBytes: 100_000 },
+    budget: new SharedBudget(clock, 1 << 30),
   });
   const port = new OpenDoor("http://127.0.0.1:0");
   new TestServer({ gateway, methods }).server.serve([port.listener]);

@@ -307,8 +307,8 @@ export const mutants: readonly Mutant[] = [
       replace(SimNetwork.prototype, "addPeer", (addPeer) => {
         return function (this: SimNetwork, id, urls) {
           for (const url of urls.length === 0 ? [""] : urls) {
-            const { fault } = peerAddress(url);
-            if (fault !== null) throw new Error(fault);
+            const { invalidReason } = peerAddress(url);
+            if (invalidReason !== null) throw new Error(invalidReason);
           }
           addPeer.call(this, id, urls);
         };

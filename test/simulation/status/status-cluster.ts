@@ -65,8 +65,8 @@ export class StatusCluster extends SmallCluster {
   /** Makes new peer requests from one member to another fail, while Raft streams stay open. */
   failProbes(from: number, to: number, error: string): void {
     const network = this.world.network.port(BigInt(from))!;
-    const ask = network.ask.bind(network);
-    network.ask = (url, request, done) => {
+    const ask = network.request.bind(network);
+    network.request = (url, request, done) => {
       if (url.includes(`m${to}:`)) network.later(() => done(new Error(error)));
       else ask(url, request, done);
     };

@@ -38,7 +38,7 @@ export class Authority {
     const { cert, key } = makeSelfCert({
       hosts: [],
       commonName: name,
-      isAuthority: true,
+      isCa: true,
       issuer: above === undefined ? undefined : { commonName: above.#name, key: above.#key },
       ...validity(days),
     });
@@ -61,7 +61,7 @@ export class Authority {
       commonName,
       usages: options.usages,
       issuer: { commonName: this.#name, key: this.#key },
-      isAuthority: false,
+      isCa: false,
       ...validity(options.days ?? 100),
     });
     const path = join(this.#directory, `${this.#name}-${commonName}`);

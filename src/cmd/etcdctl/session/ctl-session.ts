@@ -13,7 +13,7 @@ import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { failureLogger } from "../../../client/rpc/failure-logger.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
 import { discoverEndpoints } from "../../../net/srv-endpoints.ts";
-import { systemAuthorities } from "../../../net/tls/context.ts";
+import { systemCas } from "../../../net/tls/context.ts";
 import { readCredentials } from "../../../net/tls/read-credentials.ts";
 import { Code } from "../../../wire/status.ts";
 import type { Console, OutputChunk } from "../../common/console.ts";
@@ -211,8 +211,8 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
     dialTimeoutMs: globals.dialTimeoutNs.value / NS_PER_MS,
     keepaliveTimeMs: globals.keepaliveTimeNs.value / NS_PER_MS,
     keepaliveTimeoutMs: globals.keepaliveTimeoutNs.value / NS_PER_MS,
-    sendBytesMax: maxRequestBytes.value > 0n ? Number(maxRequestBytes.value) : undefined,
-    receiveBytesMax: maxReceiveBytes.value > 0n ? Number(maxReceiveBytes.value) : undefined,
+    maxSendBytes: maxRequestBytes.value > 0n ? Number(maxRequestBytes.value) : undefined,
+    maxReceiveBytes: maxReceiveBytes.value > 0n ? Number(maxReceiveBytes.value) : undefined,
     trace: globals.debug.value ? traceTo(console) : undefined,
   };
 }
@@ -281,7 +281,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   const tls: ClientTls = {
     cert: file(cert),
     key: file(key),
-    ca: file(cacert) ?? (skipVerify ? undefined : systemAuthorities),
+    ca: file(cacert) ?? (skipVerify ? undefined : systemCas),
     servername: serverName,
     rejectUnauthorized: !skipVerify,
   };

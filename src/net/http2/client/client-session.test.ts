@@ -28,7 +28,7 @@ async function join(handle: Handler, options: SessionOptions = {}): Promise<Clie
   const common = { scheme: "http", authority: "a:1" } as const;
   let session: ClientSession | undefined;
   await new Promise<void>((resolve, reject) => {
-    const onBroken = (reason: string): void => {
+    const onProtocolError = (reason: string): void => {
       session?.destroy();
       reject(new Error(reason));
     };
@@ -36,7 +36,7 @@ async function join(handle: Handler, options: SessionOptions = {}): Promise<Clie
       onReady: resolve,
       onGoaway() {},
       onExhausted() {},
-      onBroken,
+      onProtocolError,
     });
   });
   closers.push(() => {
@@ -191,7 +191,7 @@ test("a server that only supports HTTP/1.1 is reported with Go's text", async ()
       onReady() {},
       onGoaway() {},
       onExhausted() {},
-      onBroken: resolve,
+      onProtocolError: resolve,
     });
   });
   assert.match(reason, /http2: frame too large, note that the frame header looked like an HTTP/);

@@ -18,11 +18,11 @@ import {
   FRAME_HEADER_BYTES,
   FRAME_PAYLOAD_BYTES,
   FrameType,
+  MAX_STREAM_ID,
   MESSAGE_PREFIX_BYTES,
   PREFACE,
   SETTING_BYTES,
   Setting,
-  STREAM_ID_MAX,
   WINDOW_BYTES_DEFAULT,
   writeControlFrame,
   writeFrameHeader,
@@ -36,8 +36,8 @@ import { type CommonFields, RequestEncoder, type RequestHead } from "./request-e
 const STREAM_WINDOW_BYTES = 4 << 20;
 const CONNECTION_WINDOW_BYTES = 16 << 20;
 /** Limits a response's decoded headers, which may include a long error message. */
-const HEADER_LIST_BYTES_MAX = 1 << 20;
-const CONTINUATION_FRAMES_MAX = 64;
+const MAX_HEADER_LIST_BYTES = 1 << 20;
+const MAX_CONTINUATION_FRAMES = 64;
 
 /**
  * The connection is exhausted if requests are queued or refused and no response arrives for this
@@ -46,9 +46,9 @@ const CONTINUATION_FRAMES_MAX = 64;
 const ADMISSION_TIMEOUT_MS = 500;
 /**
  * The connection is exhausted when this many streams are open or were canceled unanswered. Servers
- * close a connection that cancels too many (`RESET_BURST_MAX`), which would fail all other calls.
+ * close a connection that cancels too many (`MAX_RESET_BURST`), which would fail all other calls.
  */
-const CANCELABLE_STREAMS_MAX = 50_000;
+const MAX_CANCELABLE_STREAMS = 50_000;
 /**
  * An empty SETTINGS frame is sent after each interval of request bytes. Kernel buffers hide how
  * fast a slow link drains, and the acknowledgments reveal it. PING frames would work too, but gRPC
@@ -64,7 +64,7 @@ interface SessionListener {
   /** New streams need a new connection, although the server is healthy. Open streams continue. */
   onExhausted(): void;
   /** The server violated the protocol. */
-  onBroken(reason: string): void;
+  onProtocolError(reason: string): void;
 }
 
 /** All connections of a process share the buffers. */
@@ -84,14 +84,14 @@ export class ClientSession {
     this.#output.flush();
   };
   readonly #frames = new FrameReader(this);
-  readonly #decoder = new HpackDecoder(HEADER_LIST_BYTES_MAX);
-  readonly #block = new HeaderBlock(HEADER_LIST_BYTES_MAX, CONTINUATION_FRAMES_MAX);
+  readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
+  readonly #block = new HeaderBlock(MAX_HEADER_LIST_BYTES, MAX_CONTINUATION_FRAMES);
   readonly #head: ResponseHead = cleared({});
   readonly #streams = new Map<number, RequestStream>();
   /** Requests waiting for a slot under the server's concurrent stream limit. */
   readonly #waiting = new Set<RequestStream>();
-  #streamsMax = Number.POSITIVE_INFINITY;
-  #headerListBytesMax = Number.POSITIVE_INFINITY;
+  #maxStreams = Number.POSITIVE_INFINITY;
+  #maxHeaderListBytes = Number.POSITIVE_INFINITY;
   #admissionTimer: NodeJS.Timeout | undefined;
   /** Streams canceled before their response began; each completed call compensates for one. */
   #canceledCount = 0;
@@ -102,10 +102,10 @@ export class ClientSession {
   #peerWindowBytes = WINDOW_BYTES_DEFAULT;
   #nextId = 1;
   /** Bytes received since the last connection-level WINDOW_UPDATE. */
-  #owedBytes = 0;
+  #unackedBytes = 0;
   #pongs: (() => void)[] = [];
   #isReady = false;
-  #isLeaving = false;
+  #isDraining = false;
   #isClosed = false;
 
   constructor(socket: Socket, common: CommonFields, listener: SessionListener) {
@@ -136,7 +136,7 @@ export class ClientSession {
 
   /** False once the connection is draining or closed. */
   get isOpen(): boolean {
-    return !this.#isLeaving && !this.#isClosed;
+    return !this.#isDraining && !this.#isClosed;
   }
 
   /**
@@ -149,8 +149,8 @@ export class ClientSession {
   }
 
   /** The server's SETTINGS_MAX_HEADER_LIST_SIZE. It may close a connection that exceeds it. */
-  get headerListBytesMax(): number {
-    return this.#headerListBytesMax;
+  get maxHeaderListBytes(): number {
+    return this.#maxHeaderListBytes;
   }
 
   headerListBytes(head: RequestHead): number {
@@ -161,7 +161,7 @@ export class ClientSession {
     const stream = new RequestStream(head, sink);
     // Only requests keep the process alive, not the connection by itself.
     if (!this.hasStreams) this.#socket.ref();
-    if (this.#streams.size < this.#streamsMax) this.#begin(stream);
+    if (this.#streams.size < this.#maxStreams) this.#begin(stream);
     else {
       this.#waiting.add(stream);
       this.#watchAdmission(false);
@@ -208,7 +208,7 @@ export class ClientSession {
     if (stream.id === 0) {
       this.#waiting.delete(stream);
       this.#drop(stream);
-      this.#rest();
+      this.#releaseIfIdle();
     } else if (this.#streams.has(stream.id)) {
       if (!stream.hasResponse) this.#canceledCount++;
       this.#writeNumber(FrameType.RstStream, stream.id, ErrorCode.Cancel);
@@ -229,10 +229,10 @@ export class ClientSession {
   }
 
   /** Refuses the queued requests, and closes the connection when its last stream has ended. */
-  leave(): void {
-    this.#isLeaving = true;
+  drain(): void {
+    this.#isDraining = true;
     this.#refuseWaiting();
-    this.#rest();
+    this.#releaseIfIdle();
   }
 
   /** Closes the connection and fails all its streams. */
@@ -292,10 +292,10 @@ export class ClientSession {
         else this.#writeControl(type, Flag.Ack, 0, bytes.slice(start, end));
         break;
       case FrameType.GoAway:
-        this.#onGoaway(readUint32(bytes, start) & STREAM_ID_MAX);
+        this.#onGoaway(readUint32(bytes, start) & MAX_STREAM_ID);
         break;
       case FrameType.WindowUpdate: {
-        const more = readUint32(bytes, start) & STREAM_ID_MAX;
+        const more = readUint32(bytes, start) & MAX_STREAM_ID;
         const stream = this.#streams.get(streamId);
         if (streamId === 0) this.#windowBytes += more;
         else if (stream !== undefined) stream.windowBytes += more;
@@ -320,7 +320,9 @@ export class ClientSession {
       this.#frames.push(chunk);
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
-      this.#listener.onBroken(this.#isReady ? error.message : prefaceFault(chunk, error));
+      this.#listener.onProtocolError(
+        this.#isReady ? error.message : prefaceErrorText(chunk, error),
+      );
     }
   }
 
@@ -337,14 +339,14 @@ export class ClientSession {
     }
     // Stream IDs run out after a billion requests.
     const isExhausted =
-      this.#nextId > STREAM_ID_MAX ||
-      this.#streams.size + this.#canceledCount >= CANCELABLE_STREAMS_MAX;
+      this.#nextId > MAX_STREAM_ID ||
+      this.#streams.size + this.#canceledCount >= MAX_CANCELABLE_STREAMS;
     if (isExhausted) this.#listener.onExhausted();
   }
 
   #beginWaiting(): void {
     for (const stream of this.#waiting) {
-      if (this.#streams.size >= this.#streamsMax) return;
+      if (this.#streams.size >= this.#maxStreams) return;
       this.#waiting.delete(stream);
       this.#begin(stream);
     }
@@ -371,25 +373,25 @@ export class ClientSession {
 
   /** `sizeBytes` is the frame's payload length, including padding. */
   #onData(flags: number, streamId: number, data: Uint8Array, sizeBytes: number): void {
-    this.#owedBytes += sizeBytes;
-    if (this.#owedBytes >= CONNECTION_WINDOW_BYTES / 2) {
-      this.#writeNumber(FrameType.WindowUpdate, 0, this.#owedBytes);
-      this.#owedBytes = 0;
+    this.#unackedBytes += sizeBytes;
+    if (this.#unackedBytes >= CONNECTION_WINDOW_BYTES / 2) {
+      this.#writeNumber(FrameType.WindowUpdate, 0, this.#unackedBytes);
+      this.#unackedBytes = 0;
     }
     const stream = this.#streams.get(streamId);
     // A canceled stream may still receive data that was in flight.
     if (stream === undefined) return;
-    stream.owedBytes += sizeBytes;
+    stream.unackedBytes += sizeBytes;
     if (data.length > 0) stream.sink.onData(data);
     if (flags & Flag.EndStream) this.#finish(stream);
     else this.#openWindow(stream);
   }
 
   #openWindow(stream: RequestStream): void {
-    if (stream.isPaused || stream.owedBytes < STREAM_WINDOW_BYTES / 2) return;
+    if (stream.isPaused || stream.unackedBytes < STREAM_WINDOW_BYTES / 2) return;
     if (!this.#streams.has(stream.id)) return;
-    this.#writeNumber(FrameType.WindowUpdate, stream.id, stream.owedBytes);
-    stream.owedBytes = 0;
+    this.#writeNumber(FrameType.WindowUpdate, stream.id, stream.unackedBytes);
+    stream.unackedBytes = 0;
   }
 
   #onContinuation(flags: number, bytes: Uint8Array, start: number, end: number): void {
@@ -432,14 +434,14 @@ export class ClientSession {
     this.#streams.delete(streamId);
     this.#drop(stream);
     if (this.#waiting.size > 0) this.#beginWaiting();
-    this.#rest();
+    this.#releaseIfIdle();
     stream.sink.onClosed(code);
   }
 
   /** When no streams remain, closes a draining connection or lets the process exit. */
-  #rest(): void {
+  #releaseIfIdle(): void {
     if (this.hasStreams) return;
-    if (this.#isLeaving) this.destroy();
+    if (this.#isDraining) this.destroy();
     else this.#socket.unref();
   }
 
@@ -452,8 +454,8 @@ export class ClientSession {
       const id = (bytes[at]! << 8) | bytes[at + 1]!;
       const value = readUint32(bytes, at + 2);
       if (id === Setting.HeaderTableSize) this.#encoder.setPeerLimit(value);
-      else if (id === Setting.MaxConcurrentStreams) this.#streamsMax = value;
-      else if (id === Setting.MaxHeaderListSize) this.#headerListBytesMax = value;
+      else if (id === Setting.MaxConcurrentStreams) this.#maxStreams = value;
+      else if (id === Setting.MaxHeaderListSize) this.#maxHeaderListBytes = value;
       else if (id === Setting.InitialWindowSize) {
         const change = value - this.#peerWindowBytes;
         this.#peerWindowBytes = value;
@@ -495,7 +497,7 @@ export class ClientSession {
     if (length <= FRAME_PAYLOAD_BYTES) {
       writeFrameHeader(bytes, at, length, FrameType.Headers, Flag.EndHeaders, stream.id);
       output.length = end;
-      this.#touch();
+      this.#scheduleFlush();
       return;
     }
     // RFC 9113, 6.10. Copy the block, because the frames overwrite it.
@@ -516,7 +518,7 @@ export class ClientSession {
 
   #writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
     writeControlFrame(this.#output, type, flags, streamId, payload);
-    this.#touch();
+    this.#scheduleFlush();
   }
 
   /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
@@ -531,20 +533,20 @@ export class ClientSession {
     let sentAny = this.#blocked.size > 0;
     while (sentAny) {
       sentAny = false;
-      for (const stream of this.#blocked) sentAny = this.#sendPart(stream) || sentAny;
+      for (const stream of this.#blocked) sentAny = this.#sendFrame(stream) || sentAny;
     }
   }
 
   /** Sends one frame of the stream's queue. Returns false if nothing can be sent now. */
-  #sendPart(stream: RequestStream): boolean {
+  #sendFrame(stream: RequestStream): boolean {
     const part = stream.queue[0];
     if (part === undefined) {
       this.#blocked.delete(stream);
       if (stream.isEnding) this.end(stream);
       return false;
     }
-    const roomBytes = Math.min(this.#windowBytes, stream.windowBytes, FRAME_PAYLOAD_BYTES);
-    const length = Math.min(part.length - stream.sentBytes, roomBytes);
+    const windowBytes = Math.min(this.#windowBytes, stream.windowBytes, FRAME_PAYLOAD_BYTES);
+    const length = Math.min(part.length - stream.sentBytes, windowBytes);
     if (length <= 0 || this.#output.isBacklogged) return false;
     const start = stream.sentBytes;
     stream.sentBytes += length;
@@ -578,11 +580,11 @@ export class ClientSession {
       this.#unprobedBytes = 0;
       this.#writeControl(FrameType.Settings, 0, 0, new Uint8Array(0));
     }
-    this.#touch();
+    this.#scheduleFlush();
   }
 
   /** Schedules a flush after the current callbacks, which may send more. */
-  #touch(): void {
+  #scheduleFlush(): void {
     if (this.#hasFlush) return;
     this.#hasFlush = true;
     process.nextTick(this.#flush);
@@ -598,7 +600,7 @@ function cleared(head: Partial<ResponseHead>): ResponseHead {
 }
 
 /** Returns Go's error text for a server that does not speak HTTP/2. */
-function prefaceFault(chunk: Uint8Array, error: ConnectionError): string {
+function prefaceErrorText(chunk: Uint8Array, error: ConnectionError): string {
   const isHttp1 = Buffer.from(chunk.subarray(0, 5)).toString("latin1") === "HTTP/";
   if (!isHttp1) return error.message;
   return (
@@ -641,7 +643,7 @@ export class RequestStream {
   /** True when response headers have arrived. */
   hasResponse = false;
   /** Bytes received since the stream's last WINDOW_UPDATE. */
-  owedBytes = 0;
+  unackedBytes = 0;
   /** While true, no WINDOW_UPDATE is sent. */
   isPaused = false;
   /** Data blocked by flow control. The first `sentBytes` of the first element have been sent. */

@@ -6,7 +6,7 @@
 // writing it into the output buffer.
 
 import { ENTRY_OVERHEAD_BYTES } from "../headers.ts";
-import { STATIC_ENTRIES, TABLE_BYTES_MAX, writeInteger, writeString } from "../hpack-table.ts";
+import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "../hpack-table.ts";
 
 export type Metadata = Readonly<Record<string, string>>;
 
@@ -35,7 +35,7 @@ const NAMES: Readonly<Record<string, number>> = {
   "user-agent": 58,
 };
 /** A larger field would evict too much of the table, so it is sent as an unindexed literal. */
-const ENTRY_BYTES_MAX = TABLE_BYTES_MAX / 4;
+const MAX_ENTRY_BYTES = MAX_TABLE_BYTES / 4;
 const USER_AGENT = "quorate";
 const TIMEOUT_NAME = "grpc-timeout";
 /** The size of the fields that every request has, without the values that vary. */
@@ -62,7 +62,7 @@ export class RequestEncoder {
   readonly #numbers = new Map<string, number>();
   #sizeBytes = 0;
   #insertedCount = 0;
-  #limitBytes = TABLE_BYTES_MAX;
+  #limitBytes = MAX_TABLE_BYTES;
   #hasNewLimit = false;
   /** The last block of each method, without its timeout. */
   readonly #blocks = new Map<string, Block>();
@@ -73,7 +73,7 @@ export class RequestEncoder {
 
   /** Applies the server's SETTINGS_HEADER_TABLE_SIZE. */
   setPeerLimit(bytes: number): void {
-    const limitBytes = Math.min(bytes, TABLE_BYTES_MAX);
+    const limitBytes = Math.min(bytes, MAX_TABLE_BYTES);
     if (limitBytes === this.#limitBytes) return;
     // Always clear the table, which is simpler than evicting entries individually.
     this.#limitBytes = limitBytes;
@@ -143,7 +143,7 @@ export class RequestEncoder {
       const index = STATIC_ENTRIES + 1 + this.#insertedCount - number;
       return writeInteger(target, at, 0x7f, 0x80, index);
     }
-    const isAdded = entryBytes(key) <= Math.min(ENTRY_BYTES_MAX, this.#limitBytes);
+    const isAdded = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
     if (isAdded) this.#add(key);
     const [mask, pattern] = isAdded ? [0x3f, 0x40] : [0x0f, 0x00];
     const index = NAMES[name] ?? 0;

@@ -12,10 +12,10 @@ import type { Http2Stream } from "./stream.ts";
 /** The remainder of a streamed response, which `source` produces on demand. */
 export interface UnsentResponse {
   readonly source: ResponseSource;
-  leftBytes: number;
+  remainingBytes: number;
 }
 
-export class PartSender implements ResponseFeeder {
+export class ChunkSender implements ResponseFeeder {
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
   readonly #responses: ResponseScheduler;
@@ -45,21 +45,21 @@ export class PartSender implements ResponseFeeder {
   }
 
   begin(stream: Http2Stream, source: ResponseSource, sizeBytes: number): void {
-    stream.unsentResponse = { source, leftBytes: sizeBytes };
+    stream.unsentResponse = { source, remainingBytes: sizeBytes };
     this.#responses.begin(stream);
-    if (this.#responseCount++ === 0) this.#frames.output.onTaken = this.#onTaken;
+    if (this.#responseCount++ === 0) this.#frames.output.onWritten = this.#onWritten;
   }
 
   /** Schedules the stream's next chunk, or parks the stream if the socket is backlogged. */
-  want(stream: Http2Stream): void {
-    if (!this.#blockIfBacklogged(stream)) this.#responses.want(this, stream);
+  schedule(stream: Http2Stream): void {
+    if (!this.#blockIfBacklogged(stream)) this.#responses.schedule(this, stream);
   }
 
   feed(stream: Http2Stream, maxBytes: number): number {
     const response = stream.unsentResponse;
     if (response === null || this.#blockIfBacklogged(stream)) return -1;
     if (stream.sendWindowBytes <= 0) {
-      this.#queue.shut(stream);
+      this.#queue.block(stream);
       return -1;
     }
     const frames = this.#frames;
@@ -69,25 +69,29 @@ export class PartSender implements ResponseFeeder {
     }
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
     const wanted = Math.min(maxBytes, Math.max(windowBytes, FRAME_PAYLOAD_BYTES));
-    const part = response.source.next(wanted);
+    const chunk = response.source.next(wanted);
     // The source failed, and the stream was reset.
     if (stream.unsentResponse === null) return -1;
-    if (part.length === 0 && response.source.whenReady !== undefined) {
-      response.source.whenReady(() => this.#responses.want(this, stream));
+    if (chunk.length === 0 && response.source.whenReady !== undefined) {
+      response.source.whenReady(() => this.#responses.schedule(this, stream));
       return 0;
     }
-    response.leftBytes -= part.length;
-    const { leftBytes } = response;
-    assert(leftBytes >= 0, "source of a large response produced too much: bytes left", leftBytes);
-    const sent = frames.writeLargeData(stream, part);
-    if (leftBytes === 0) this.end(stream);
-    if (sent < part.length) this.#queue.add(stream, part.slice(sent));
-    else if (leftBytes > 0) this.#queue.enqueue(stream);
+    response.remainingBytes -= chunk.length;
+    const { remainingBytes } = response;
+    assert(
+      remainingBytes >= 0,
+      "source of a large response produced too much: bytes left",
+      remainingBytes,
+    );
+    const sent = frames.writeLargeData(stream, chunk);
+    if (remainingBytes === 0) this.end(stream);
+    if (sent < chunk.length) this.#queue.add(stream, chunk.slice(sent));
+    else if (remainingBytes > 0) this.#queue.enqueue(stream);
     else this.#onComplete(stream);
     frames.flush();
     this.#reportBacklog();
     this.#queue.pump();
-    return part.length;
+    return chunk.length;
   }
 
   /** Closes the stream's streamed response, if any, whether or not it is complete. */
@@ -112,7 +116,7 @@ export class PartSender implements ResponseFeeder {
     return this.#frames.output.pendingBytes > this.#responses.backlogBytes;
   }
 
-  /** Returns true if the stream must wait for the socket. `#onTaken` then queues it again. */
+  /** Returns true if the stream must wait for the socket. `#onWritten` then queues it again. */
   #blockIfBacklogged(stream: Http2Stream): boolean {
     if (!this.#isBacklogged) return false;
     this.#blocked.push(stream);
@@ -124,12 +128,12 @@ export class PartSender implements ResponseFeeder {
     if (this.#isClosed) return;
     const { output } = this.#frames;
     const bytes = this.#responseCount > 0 || this.#reportedBytes > 0 ? output.pendingBytes : 0;
-    if (this.#responseCount === 0 && bytes === 0) output.onTaken = undefined;
+    if (this.#responseCount === 0 && bytes === 0) output.onWritten = undefined;
     this.#responses.charge(bytes - this.#reportedBytes);
     this.#reportedBytes = bytes;
   }
 
-  readonly #onTaken = (): void => {
+  readonly #onWritten = (): void => {
     if (this.#isClosed) return;
     this.#reportBacklog();
     if (this.#blocked.length === 0 || this.#isBacklogged) return;
