@@ -1,17 +1,16 @@
-// Shows what each part of a program does while the network fails: watches, mirrors, locks, an
-// election, a registration, reads and writes, all at once, on three members. Prints a table with
-// the longest time without a result or an error during the fault, in seconds, and the errors; then
-// when the client reported the first lost connection, and when everything went on after the fault.
+// Measures how the client library behaves during network faults. Watches, mirrors, locks, an
+// election, a registration, reads and writes run concurrently against three members. For each
+// fault, a table shows each workload's errors and its longest silence (the time without a result or
+// an error), the time until the client reported the disconnect, and the time to recover.
 //
-// The story fails if a part has ended or does not go on after the fault, or if a time is above two
-// election timeouts. While no member can be reached, that time is the one until the client reports
-// it. An election may itself take two timeouts, so a part may be silent a little longer than the
-// cluster. "stall" is the longest pause of this process: it is large on a machine that is too busy.
+// The test fails if a workload stops, does not recover, or is silent for more than two election
+// timeouts. A slow election extends that limit. If no member is reachable, the limit applies to the
+// disconnect report instead. "stall" is this process's longest pause, which reveals a busy host.
 //
 //   npm run test:e2e -- outages [SECONDS] [NAME] [ETCD]
 //
-// SECONDS is the length of each fault (default: 60). It plays only faults whose names contain NAME.
-// ETCD is the program of the members, such as stock etcd.
+// SECONDS is the duration of each fault (default: 60). NAME selects faults by substring. ETCD is
+// the server binary, such as stock etcd.
 
 import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -19,16 +18,16 @@ import { DIRECT_PUT, OUTAGES, OutageWorld, type Progress } from "../integration/
 
 const SECONDS = Number(process.argv[3] ?? 60);
 const WANTED = process.argv[4] ?? "";
-/** Etcd's defaults. */
+/** etcd's defaults. */
 const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
 const RECOVERY_MS = 30_000;
 const SILENCE_MS = 2_000;
-/** A member gives up the writes that were lost with a leader 0.6 s after the election. */
+/** A member fails the writes that were lost with the old leader 0.6 s after the election. */
 const AFTER_ELECTION_MS = 750;
 
 let hasFailed = false;
 for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).entries()) {
-  // Watches stay away from a member that has failed, so a second fault there would miss them.
+  // Use a new cluster per fault, because watches avoid a member that has failed before.
   const world = await OutageWorld.start(FLAGS, process.argv[5]);
   const names = [...new Set(world.parts.map((part) => part.name))];
   const partsOf = (name: string) => world.parts.filter((part) => part.name === name);
@@ -68,7 +67,7 @@ function worstMs(parts: readonly Progress[]): number {
   return Math.max(...parts.map(({ silentMs }) => silentMs));
 }
 
-/** Describes the worst of several equal parts. */
+/** Formats the worst silence and the errors of a workload's instances. */
 function cell(parts: readonly Progress[]): string {
   const errors = new Map<string, number>();
   for (const part of parts) {
@@ -78,7 +77,7 @@ function cell(parts: readonly Progress[]): string {
   return [seconds(worstMs(parts)), ...[...errors].map(([code, n]) => `${n} ${code}`)].join(", ");
 }
 
-/** Waits until everything goes on after the network is back; returns the parts that do not. */
+/** Waits for recovery after the network heals, and returns the workloads that do not recover. */
 async function deadParts(world: OutageWorld): Promise<Progress[]> {
   const beganMs = performance.now();
   const counts = world.parts.map(({ count }) => count);

@@ -6,7 +6,7 @@ import type { Difference } from "./compare.ts";
 /** The harness gave up waiting for a server or a setup command. */
 export class TimeoutError extends Error {}
 
-/** Deadlines of the client and the server, then those of the harness for commands and for HTTP. */
+/** Matches client and server deadlines, and the harness's own command and HTTP timeouts. */
 const TIMEOUT_LINE =
   /context deadline exceeded|etcdserver: request timed out|^exit: killed by SIGKILL$|^status: none \(timeout\)$/;
 

@@ -1,6 +1,6 @@
 // Dashboards and alerts refer to etcd's metrics by name, type, labels and bucket bounds. Our
-// /metrics must have every metric of stock etcd except those of the Go runtime, and no other one
-// with etcd's prefixes. basic.txt and extensive.txt list the stock metrics (record.ts writes them).
+// /metrics must have all of etcd's metrics except the Go runtime's, and must add none under etcd's
+// prefixes. basic.txt and extensive.txt list the stock metrics, and are written by record.ts.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
