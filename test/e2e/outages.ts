@@ -32,7 +32,7 @@ for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).en
   const names = [...new Set(world.parts.map((part) => part.name))];
   const partsOf = (name: string) => world.parts.filter((part) => part.name === name);
   if (at === 0) {
-    console.log(`| fault | ${names.join(" | ")} | told after | all after | stall | verdict |`);
+    console.log(`| fault | ${names.join(" | ")} | reported | recovered | stall | result |`);
     console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|---:|---|`);
   }
   for (const part of world.parts) part.forget();
@@ -49,7 +49,7 @@ for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).en
   const cells = names.map((name) => cell(partsOf(name)));
   const limitMs = Math.max(SILENCE_MS, worstMs(partsOf(DIRECT_PUT)) + AFTER_ELECTION_MS);
   const misses = outage.leavesNoMember
-    ? ["told"].filter(() => toldMs > SILENCE_MS)
+    ? ["disconnect report"].filter(() => toldMs > SILENCE_MS)
     : names.filter((name) => worstMs(partsOf(name)) > limitMs);
   world.heal();
   const healedMs = performance.now();

@@ -19,7 +19,7 @@ const POLL_MS = 50;
 const ALARM_CHECKS = 600;
 const BINARIES = [OUR_ETCD, OUR_ETCD, OUR_ETCD];
 
-const root = mkdtempSync(join(tmpdir(), "quorate-duties-"));
+const root = mkdtempSync(join(tmpdir(), "quorate-recovery-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 async function withCluster(

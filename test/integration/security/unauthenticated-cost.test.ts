@@ -67,7 +67,7 @@ async function costsOf(client: Stranger, { begin = [], packets }: Attack): Promi
 const times = <Packet>(count: number, packet: (at: number) => Packet): Packet[] =>
   Array.from({ length: count }, (_, at) => packet(at));
 
-const root = mkdtempSync(join(tmpdir(), "quorate-strangers-"));
+const root = mkdtempSync(join(tmpdir(), "quorate-unauthenticated-"));
 after(() => rmSync(root, { recursive: true }));
 
 /** Echoes the body on /v3/echo, and never responds on /v3/silent. */
