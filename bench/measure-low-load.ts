@@ -55,7 +55,7 @@ async function measure(bench: Bench, kind: ServerKind): Promise<Measurements> {
   const client = new Client({ endpoints: [server.endpoint] });
   const value = new Uint8Array(VALUE_BYTES).fill(120);
   const put = async (n: number): Promise<void> => {
-    await client.kv.put({ key: Buffer.from(`calm/${n % 100}`), value });
+    await client.kv.put({ key: Buffer.from(`idle/${n % 100}`), value });
   };
   await runLoad(server, putLoad(bench.tools, server.endpoint, 100, 10, WARM_UP_REQUESTS));
   const measurements = await measureCpu(() => server.cpuSeconds(), put);

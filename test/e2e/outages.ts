@@ -17,7 +17,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { DIRECT_PUT, OUTAGES, OutageWorld, type Progress } from "../integration/client/outages.ts";
 
 const SECONDS = Number(process.argv[3] ?? 60);
-const WANTED = process.argv[4] ?? "";
+const SELECTED = process.argv[4] ?? "";
 /** etcd's defaults. */
 const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
 const RECOVERY_MS = 30_000;
@@ -26,22 +26,22 @@ const SILENCE_MS = 2_000;
 const AFTER_ELECTION_MS = 750;
 
 let hasFailed = false;
-for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).entries()) {
+for (const [i, outage] of OUTAGES.filter(({ name }) => name.includes(SELECTED)).entries()) {
   // Use a new cluster per fault, because watches avoid a member that has failed before.
   const world = await OutageWorld.start(FLAGS, process.argv[5]);
   const names = [...new Set(world.parts.map((part) => part.name))];
   const partsOf = (name: string) => world.parts.filter((part) => part.name === name);
-  if (at === 0) {
+  if (i === 0) {
     console.log(`| fault | ${names.join(" | ")} | reported | recovered | stall | result |`);
     console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|---:|---|`);
   }
   for (const part of world.parts) part.forget();
   const stalls = monitorEventLoopDelay();
   stalls.enable();
-  let toldMs = Number.POSITIVE_INFINITY;
-  const beganMs = performance.now();
+  let reportedMs = Number.POSITIVE_INFINITY;
+  const startMs = performance.now();
   const forget = world.program.once("disconnected", () => {
-    toldMs = performance.now() - beganMs;
+    reportedMs = performance.now() - startMs;
   });
   await outage.strike(world);
   await sleep(SECONDS * 1000);
@@ -49,15 +49,15 @@ for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).en
   const cells = names.map((name) => cell(partsOf(name)));
   const limitMs = Math.max(SILENCE_MS, worstMs(partsOf(DIRECT_PUT)) + AFTER_ELECTION_MS);
   const misses = outage.leavesNoMember
-    ? ["disconnect report"].filter(() => toldMs > SILENCE_MS)
+    ? ["disconnect report"].filter(() => reportedMs > SILENCE_MS)
     : names.filter((name) => worstMs(partsOf(name)) > limitMs);
   world.heal();
   const healedMs = performance.now();
   for (const { name } of await deadParts(world)) misses.push(`${name} (dead)`);
   stalls.disable();
-  const times = [toldMs, performance.now() - healedMs, stalls.max / 1e6].map(seconds);
-  const verdict = misses.length === 0 ? "ok" : `MISSED: ${misses.join(", ")}`;
-  console.log(`| ${[outage.name, ...cells, ...times, verdict].join(" | ")} |`);
+  const times = [reportedMs, performance.now() - healedMs, stalls.max / 1e6].map(seconds);
+  const result = misses.length === 0 ? "ok" : `MISSED: ${misses.join(", ")}`;
+  console.log(`| ${[outage.name, ...cells, ...times, result].join(" | ")} |`);
   hasFailed ||= misses.length > 0;
   await world.close();
 }
@@ -79,10 +79,10 @@ function cell(parts: readonly Progress[]): string {
 
 /** Waits for recovery after the network heals, and returns the workloads that do not recover. */
 async function deadParts(world: OutageWorld): Promise<Progress[]> {
-  const beganMs = performance.now();
+  const startMs = performance.now();
   const counts = world.parts.map(({ count }) => count);
-  const late = () => world.parts.filter(({ count }, at) => count < counts[at]! + 2);
-  while (late().length > 0 && performance.now() - beganMs < RECOVERY_MS) await sleep(50);
+  const late = () => world.parts.filter(({ count }, i) => count < counts[i]! + 2);
+  while (late().length > 0 && performance.now() - startMs < RECOVERY_MS) await sleep(50);
   return late();
 }
 

@@ -4,12 +4,12 @@
 //   cut              connections are reset, and new ones are refused
 //   black hole       no data is delivered, and no connection closes
 //   half-open        connections are closed on the member's side only
-//   requests vanish  data flows only from the member to the clients
-//   responses vanish data flows only from the clients to the member
+//   drop requests    data flows only from the member to the clients
+//   drop responses   data flows only from the clients to the member
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 
-export type LinkFault = "cut" | "black hole" | "half-open" | "requests vanish" | "responses vanish";
+export type LinkFault = "cut" | "black hole" | "half-open" | "drop requests" | "drop responses";
 
 export class LinkProxy {
   readonly #server: Server;
@@ -43,8 +43,8 @@ export class LinkProxy {
         this.#waiting.add(client);
         member.destroy();
       } else {
-        if (fault !== "responses vanish") client.unpipe(member).pause();
-        if (fault !== "requests vanish") member.unpipe(client).pause();
+        if (fault !== "drop responses") client.unpipe(member).pause();
+        if (fault !== "drop requests") member.unpipe(client).pause();
       }
     }
   }

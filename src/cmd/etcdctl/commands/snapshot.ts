@@ -259,13 +259,13 @@ export const snapshotSave: CommandBody<CtlSession> = {
 /** The deprecated alias for `etcdutl snapshot restore`. */
 export async function snapshotRestore(): Promise<CommandBody<CtlSession>> {
   const { restoreCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { etcdutlAlias: olderSpelling } = await import("./etcdutl-aliases.ts");
-  return olderSpelling(["snapshot", "restore"], body);
+  const { etcdutlAlias } = await import("./etcdutl-aliases.ts");
+  return etcdutlAlias(["snapshot", "restore"], body);
 }
 
 /** The deprecated alias for `etcdutl snapshot status`. */
 export async function snapshotStatus(): Promise<CommandBody<CtlSession>> {
   const { statusCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { etcdutlAlias: olderSpelling } = await import("./etcdutl-aliases.ts");
-  return olderSpelling(["snapshot", "status"], body);
+  const { etcdutlAlias } = await import("./etcdutl-aliases.ts");
+  return etcdutlAlias(["snapshot", "status"], body);
 }
