@@ -1,11 +1,11 @@
-// The ports that serve everything except peer traffic: gRPC, JSON, health and metrics, as the flags
-// assign them.
+// The listeners for everything except peer traffic: gRPC, the JSON gateway, health and metrics.
+// They come up in three stages:
 //
-//   new ClientPorts   the port of --listen-metrics-urls answers from now on, so that a kubelet sees
-//                     a living process whatever the other members do
-//   open(member)      the member takes part in raft: health and metrics come from it
-//                     if it finds no majority in some seconds, its status tells why
-//   serve()           the member has joined the cluster: clients are served
+//   new ClientPorts   --listen-metrics-urls is served immediately, so that liveness probes pass
+//                     regardless of the other members
+//   open(member)      the member has joined Raft and now supplies health and metrics. If it finds no
+//                     quorum within a few seconds, status requests are served to explain why.
+//   serve()           the member has joined the cluster, and all clients are served
 
 import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
@@ -70,15 +70,15 @@ import type { Tracing } from "./telemetry/tracing.ts";
 /** File descriptors reserved for files, not connections. Same as etcd's reservedInternalFDNum. */
 const RESERVED_DESCRIPTORS = 150;
 
-/** Pages of other sites must not read the metrics, so this port sends no CORS headers. */
+/** The metrics port sends no CORS headers, so that other websites cannot read the metrics. */
 const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 
-/** A start in a cluster that has its majority takes less than this. */
+/** Delay before serving status requests. With a quorum available, startup is faster than this. */
 const STATUS_AFTER_MS = 3000;
 /**
- * The first bytes from the console and from `etcdctl status`. Anybody can send them, so they grant
- * nothing: they only keep other clients waiting, which then choose another member. The guard limits
- * what an early connection gets.
+ * Matches the first bytes sent by the console and by `etcdctl status`. This is not access control,
+ * since any client can send them. It only keeps ordinary clients waiting, so that they fail over to
+ * another member. The guard limits what an early connection may do.
  */
 const ASKS_FOR_STATUS = RegExp(`^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`, "i");
 const NOT_JOINED: HttpResponse = { status: 503, headers: [], body: `${notJoined.message}\n` };
@@ -110,11 +110,11 @@ export class ClientPorts {
   readonly #servers: ClientServer[] = [];
   readonly #metrics: Metric[] = [...processMetrics(), ...stallRows(stallMeter)];
   readonly #audit: Audit | undefined;
-  /** What clients make this process hold, on all ports. */
+  /** The memory budget for client buffers, shared by all ports. */
   readonly held: SharedBudget;
   readonly #disks: DiskWatch;
   #probes: HttpHandler;
-  /** Starts the client servers. Set from `open` until it is called. */
+  /** Starts the client servers. Set by `open`, and cleared once it has been called. */
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
   #status: MemberStatus | undefined;
@@ -152,7 +152,7 @@ export class ClientPorts {
     server.serve(ports.metrics);
   }
 
-  /** Connects the ports to the member. `profiles` handles their pages. */
+  /** Attaches the member to the ports. `profiles` serves /debug/pprof/. */
   open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
     const { loaded, peerMetrics, clock } = this.#parts;
     const { config } = loaded;
@@ -167,7 +167,7 @@ export class ClientPorts {
       ...grpcMetricRows(grpcMetrics),
       ...limitRows(member.callerLimiter),
     ]);
-    // Clients may need a certificate where the port for metrics lets everybody in.
+    // Hide names if the client port requires a certificate but the metrics port does not.
     const isOpen = config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
     const readsNames = (): boolean => !isOpen && !member.auth.isEnabled;
     this.#probes = metricsHttpHandler(clock, api.health, this.#metrics, readsNames);
@@ -200,7 +200,7 @@ export class ClientPorts {
     this.#status = member.status;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_AFTER_MS, () => {
-      // A new member of an existing cluster knows no members before the leader has told it.
+      // A member that joins an existing cluster has no member list until the leader replicates it.
       if (member.members.find(member.id) !== undefined) this.#serve?.(ASKS_FOR_STATUS);
     });
   }
@@ -322,9 +322,6 @@ function gatesOf(config: EtcdConfig) {
   }));
 }
 
-// Binds the ports of a member. This happens before anything else; clients that connect before the
-// member serves them wait.
-
 export interface Ports {
   readonly peer: Listener[];
   readonly client: Listener[];
@@ -332,7 +329,10 @@ export interface Ports {
   readonly metrics: Listener[];
 }
 
-/** @throws Error (rejects) */
+/**
+ * Binds all of a member's ports. This is the first step of startup, and clients that connect early
+ * wait until they are served. If a bind fails, closes the other ports and rejects.
+ */
 export async function bindPorts(
   config: EtcdConfig,
   bind: typeof bindAll = bindAll,

@@ -1,8 +1,8 @@
-// GET /console: one page for operators, with everything in one file. Its code is in src/console; it
-// calls the JSON gateway, so it can do nothing that its reader could not do without it.
+// Serves GET /console, the web console (src/console), as a single self-contained HTML file. The
+// page calls the JSON gateway, so it has no privileges beyond its user's.
 //
-// The file is read at the start, because the next release may replace it while this one runs. The
-// first request fills it in and compresses it on another thread.
+// The file is read at startup, because an upgrade may replace it while this process runs. It is
+// templated and compressed on the first request, with compression off the main thread.
 
 import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -11,13 +11,13 @@ import { gzip } from "node:zlib";
 import { embeddedFile } from "../io/embedded-files.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../wire/rpc.ts";
 
-/** tools/bundle.ts puts the page next to the programs. */
+/** tools/bundle.ts writes the page next to the bundles. */
 const PAGE: URL = new URL(
   import.meta.url.endsWith(".cjs") ? "./console.html" : "../../dist/programs/console.html",
   import.meta.url,
 );
 
-/** Tells the page what it may offer without authentication. */
+/** The attribute that tells the page whether to offer writes without authentication. */
 const CHANGES_MARK = 'data-changes=""';
 
 interface Page {
@@ -31,7 +31,7 @@ interface Page {
 export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | undefined {
   if (mode === "off") return undefined;
   const file = Promise.resolve(embeddedFile("console.html") ?? readFile(PAGE));
-  // Without the file, only requests for the page fail.
+  // If the file is missing, only requests for the page fail.
   file.catch(() => {});
   const pages = new Map<boolean, Promise<Page>>();
   return (request) => {
@@ -54,7 +54,7 @@ function redirect(location: string): HttpResponse {
   return { status: 307, headers: [["Location", location]], body: "" };
 }
 
-/** A proxy on this machine calls for others, and says so. */
+/** Reports whether the client is on this host. Requests forwarded by a local proxy do not count. */
 function isFromThisMachine({ remoteAddress, header }: HttpRequest): boolean {
   if (header("forwarded") !== undefined || header("x-forwarded-for") !== undefined) return false;
   return /^(?:127\.|\[::1\]:|@)/.test(remoteAddress);
@@ -72,7 +72,7 @@ async function makePage(file: Uint8Array, mayChange: boolean): Promise<Page> {
   };
 }
 
-/** Only the page's own script and style run, it calls only this member, and nobody frames it. */
+/** The CSP allows only the page's own script and style, same-origin requests, and no framing. */
 function pageHeaders(text: string): [string, string][] {
   const hashOf = (tag: string): string => {
     const from = text.indexOf(">", text.indexOf(`<${tag}`)) + 1;
@@ -97,7 +97,7 @@ function pageHeaders(text: string): [string, string][] {
     ["X-Frame-Options", "DENY"],
     ["Referrer-Policy", "no-referrer"],
     ["Cross-Origin-Resource-Policy", "same-origin"],
-    // The browser asks each time whether its copy is current.
+    // The browser must revalidate its cached copy on every load.
     ["Cache-Control", "no-cache"],
     ["Vary", "Accept-Encoding"],
   ];

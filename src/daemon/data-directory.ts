@@ -1,5 +1,5 @@
-// Inspects the data directory before any file in it is opened: is it empty, does it belong to a
-// member, or to something else?
+// Inspects the data directory before any file in it is opened, to find out whether it is empty,
+// holds a member's data, or holds something else.
 
 import { statSync } from "node:fs";
 import { join } from "node:path";
@@ -8,10 +8,7 @@ import type { Disk } from "../io/io.ts";
 import type { EtcdConfig } from "./config/flags.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
-/**
- * Logs what the directory contains. Ends the start if it is unreadable or belongs to the old v2
- * proxy.
- */
+/** Logs the directory's type. Fails startup if it is unreadable or belongs to a v2 proxy. */
 export function identifyDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
   const names = listDirectory(config.dataDir, disk, log);
   for (const name of names) {
@@ -60,7 +57,7 @@ function listDirectory(directory: string, disk: Disk, log: ProcessLogger): strin
   }
 }
 
-/** Reports whether the member has been started before: it then has a write-ahead log. */
+/** Reports whether the member has been started before, which is the case if it has a WAL. */
 export function isMemberInitialized(config: EtcdConfig, disk: Disk): boolean {
   const wal = config.walDir === "" ? join(config.dataDir, "member", "wal") : config.walDir;
   try {

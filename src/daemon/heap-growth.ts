@@ -1,19 +1,17 @@
-// Controls how much V8's heap may grow before the next full garbage collection. By default V8
-// collects after a few megabytes of garbage: with a large database that is every two seconds, 20 to
-// 40 ms each, which was the longest delay of a put. We let the heap double first, as Go does
-// (GOGC=100).
+// Tunes V8's garbage collector for a server workload. There are four adjustments:
 //
-// V8 also counts socket and file buffers as garbage. A small member has such a small heap that
-// doubling it is next to nothing: it would collect a hundred times while it receives a database of
-// a gigabyte. So the heap may always grow by some megabytes, unless that is more than half of the
-// memory that is left: by 64 while collections follow each other quickly, by 16 when they are rare.
-//
-// V8's space for young objects grows to 32 MB and more, and the buffers that die with them stay
-// until it is full. That saves time only for a busy member, so for others it does not grow.
-//
-// What the collector has freed goes back to the system when the member has little to do. A busy one
-// would soon need it again. V8 leaves up to 64 MB of dead buffers alone, so a member whose work is
-// over asks it for a collection.
+// 1. The heap may double between full collections, like Go's GOGC=100. By default V8 collects after
+//    a few megabytes of garbage. With a large database, that meant a 20 to 40 ms pause every two
+//    seconds, which dominated the tail latency of puts.
+// 2. Growth has a floor, because V8 counts socket and file buffers toward it. A member with a small
+//    heap would otherwise collect a hundred times while receiving a 1 GB snapshot. The floor adapts
+//    between 16 MiB (rare collections) and 64 MiB (frequent collections). Growth is capped at half
+//    of the free memory.
+// 3. The young generation grows only while the member is busy. It can exceed 32 MB, and it retains
+//    dead buffers until it fills up, which only pays off under load.
+// 4. Freed memory is returned to the kernel under low load, since a busy member would soon need it
+//    again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also requests a
+//    collection.
 
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
@@ -24,31 +22,31 @@ import { processMemory } from "./telemetry/process-facts.ts";
 
 const BUSY_GROWTH_BYTES = 64 * 1024 * 1024;
 const CALM_GROWTH_BYTES = 16 * 1024 * 1024;
-/** Collections within this many periods follow each other quickly. */
+/** Collections at most this many periods apart count as frequent, and double the growth floor. */
 const QUICK_PERIODS = 2;
-/** After this many periods without a collection, the heap may grow half as much. */
+/** The growth floor is halved after this many periods without a collection. */
 const RARE_PERIODS = 6;
-/** With less, V8 would do little else than collect. */
+/** Below this, V8 would spend most of its time collecting. */
 const GROWTH_PERCENT_MIN = 20;
 /** How often to update the percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
-/** A member has little to do while it takes less than this share of a processor. */
+/** Below this fraction of one CPU core, the member is under low load. */
 const CALM_CPU_SHARE = 0.2;
-/** A member is nearly idle while it takes less than this share. */
+/** Below this fraction, the member is idle. */
 const IDLE_CPU_SHARE = 0.05;
-/** A member is busy while it takes more than this share. */
+/** Above this fraction, the member is busy. */
 const BUSY_CPU_SHARE = 0.5;
-/** Less freed memory is not worth giving back. */
+/** Less freed memory than this is not worth returning to the kernel. */
 const FREED_BYTES_MIN = 16 * 1024 * 1024;
-/** The work that justifies a collection: thirty times as much as the collection takes. */
+/** CPU time that must be spent between idle collections: 30 times the cost of a collection. */
 const WORK_MS_PER_HEAP_BYTE = 100 / 1e6;
 
-/** Decides when to ask for a collection. */
+/** Decides when an idle member should request a garbage collection. */
 export class IdleCollection {
-  /** The CPU time of the process when it last asked. */
+  /** The process's CPU time at the last request. */
   #askedCpuMs = 0;
 
-  /** Called in each period, with the CPU time so far and the share that it took of this period. */
+  /** Call once per period with the total CPU time and the CPU utilization during that period. */
   isDue(cpuMs: number, cpuShare: number, heapUsedBytes: number): boolean {
     const hasWorked = cpuMs - this.#askedCpuMs >= WORK_MS_PER_HEAP_BYTE * heapUsedBytes;
     if (!hasWorked || cpuShare >= IDLE_CPU_SHARE) return false;
@@ -63,7 +61,7 @@ export class HeapGrowth {
   /** Periods since the last full collection. */
   #periods = 0;
 
-  /** Called in each period, with whether it had a full collection. */
+  /** Call once per period, passing whether a full collection ran during it. */
   note(hasCollected: boolean): void {
     this.#periods++;
     if (hasCollected && this.#periods <= QUICK_PERIODS) {
@@ -74,14 +72,14 @@ export class HeapGrowth {
     if (hasCollected) this.#periods = 0;
   }
 
-  /** Returns the allowed growth in percent of the heap in use; `leftBytes` of memory are free. */
+  /** Returns the allowed growth as a percentage of the used heap. */
   percent(usedBytes: number, leftBytes: number): number {
     const growthBytes = Math.min(Math.max(usedBytes, this.#leastBytes), leftBytes / 2);
     return Math.max(GROWTH_PERCENT_MIN, Math.ceil((100 * growthBytes) / usedBytes));
   }
 }
 
-/** Keeps V8's settings up to date until the process ends. */
+/** Starts a timer that keeps adjusting V8's settings for the lifetime of the process. */
 export function keepHeapGrowth(): void {
   const freed = new FreedMemory();
   const growth = new HeapGrowth();
@@ -103,7 +101,7 @@ export function keepHeapGrowth(): void {
     freed.check(usedBytes, cpuShare < CALM_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
       BufferPool.clearAll();
-      // A measurement makes V8 collect within 20 seconds, in steps. `gc()` would stop the thread.
+      // Measuring triggers an incremental collection within 20 s, whereas `gc()` would block.
       void measureMemory().then(() => freed.expect());
     }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
@@ -130,17 +128,17 @@ function flagSetter(name: string): (value: number) => void {
   };
 }
 
-/** Estimates freed memory by the growth of what V8 does not account for. */
+/** Estimates freed but unreturned memory from the growth of RSS that V8 does not account for. */
 class FreedMemory {
-  /** The least that V8 has not accounted for since memory was last given back. */
+  /** The minimum unaccounted memory since the last trim. */
   #leastBytes = Number.POSITIVE_INFINITY;
 
-  /** Makes the next calm period give memory back, however little. */
+  /** Forces a trim in the next low-load period, regardless of the amount. */
   expect(): void {
     this.#leastBytes = Number.NEGATIVE_INFINITY;
   }
 
-  /** Called in each period, with the memory that the process uses. */
+  /** Call once per period with the process's memory usage. */
   check(usedBytes: number, isCalm: boolean): void {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
     const otherBytes = usedBytes - heapBytes - bufferBytes;

@@ -117,7 +117,7 @@ function recorder(lines: Line[]): ProcessLogger {
   };
 }
 
-/** Returns the error in the last line of the log, which is why the start failed. */
+/** Returns the error in the last log line, which is the reason that startup failed. */
 function reason(result: Result): unknown {
   const last = result.lines.at(-1);
   return last && failure(last);
@@ -140,7 +140,7 @@ test("without flags the configuration has etcd's defaults", async () => {
   assert.equal(config.grpcKeepaliveIntervalMs, 7_200_000);
   assert.equal(config.warningUnaryRequestMs, 300);
   assert.equal(config.initialCluster, "default=http://localhost:2380");
-  // Unlike etcd: web pages of other sites must be allowed.
+  // Unlike in etcd, cross-origin requests must be enabled explicitly.
   assert.deepEqual(config.cors, []);
 });
 
@@ -163,7 +163,7 @@ test("a flag and its environment variable have the same effect", async () => {
     const value = flag.slice(flag.indexOf("=") + 1).replace("<DIR>", root);
     const byFlag = await load([...common, `--${name}=${value}`]);
     const byVariable = await load(common, { [environmentName(name)]: value });
-    // Some flags require others. Then the variable must be refused with the same text.
+    // Some flags require others. The variable must then be rejected with the same error.
     assert.equal(reason(byVariable), reason(byFlag), name);
     assert.deepEqual(byVariable.loaded?.config, byFlag.loaded?.config, name);
     if (byFlag.loaded === undefined) continue;
@@ -573,7 +573,7 @@ test("memberOptions has the member's part of the configuration", async () => {
   assert.equal(options.bootstrapDefragThresholdBytes, 3 * 1024 * 1024);
 });
 
-// ---------------------------------------------------------------- files
+// Configuration files.
 
 const basis = [
   "listen-client-urls: http://127.0.0.1:21310",
@@ -701,7 +701,7 @@ test("TLS options that lost their indentation are never dropped", async () => {
     String(reason(flag)),
     /below peer-transport-security, with the name client-cert-auth/,
   );
-  // Left-overs that protect nothing, or that the group has as well, do no harm.
+  // Stray options are harmless if they are empty or also set in the group.
   const harmless = ["cert-file: ''", "auto-tls: false", "trusted-ca-file:", "allowed-cn: [a]"];
   const group = "client-transport-security: { allowed-cn: [b] }";
   const { loaded } = await loadFile(...harmless, group);

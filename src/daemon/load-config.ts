@@ -1,11 +1,11 @@
-// Turns the command line into a validated configuration and the log it asks for:
+// Turns the command line into a validated configuration and a logger:
 //
 //     flags ─▶ environment ┐
 //                          ├─▶ EtcdConfig ─▶ log ─▶ checks ─▶ unsupported options ─▶ bootstrap
 //     configuration file ──┘
 //
-// A step that fails reports the reason with etcd's text and ends the process with etcd's exit code:
-// 2 if the command line cannot be parsed, 1 if the configuration is invalid.
+// A step that fails reports etcd's error message and exits with etcd's code: 2 if the command line
+// cannot be parsed, and 1 if the configuration is invalid.
 
 import { readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
@@ -53,17 +53,17 @@ import { parseRotation } from "./telemetry/rotating-file.ts";
 export interface Loaded {
   readonly config: EtcdConfig;
   readonly log: ProcessLogger;
-  /** How users authenticate after their login. */
+  /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
-  /** True if this member already has a log. The initial cluster is ignored then. */
+  /** True if this member already has a WAL, in which case the initial cluster is ignored. */
   readonly memberInitialized: boolean;
   /** The members of a new cluster. Empty if this member is initialized. */
   readonly initialCluster: ClusterUrls;
 }
 
-/** What loading a configuration needs from the process. Tests pass their own. */
+/** The process facilities that loading a configuration needs. Tests inject fakes. */
 export interface Surroundings {
-  /** Command line arguments, without the runtime and the program. */
+  /** Command line arguments, excluding the runtime and the script. */
   readonly args: readonly string[];
   readonly environment: Environment;
   readonly stdout: (text: string) => void;
@@ -74,10 +74,10 @@ export interface Surroundings {
   readonly disk: Disk;
 }
 
-/** More files than a member opens at a time: a segment, a snapshot and their directories. */
+/** Descriptors reserved for files: enough for a WAL segment, a snapshot and their directories. */
 const SPARE_DESCRIPTORS = 8;
 
-/** Returns the real process. `args` excludes the runtime and the program. */
+/** Returns the dependencies of the real process. `args` excludes the runtime and the script. */
 export function processSurroundings(args: readonly string[]): Surroundings {
   return {
     args,
@@ -90,7 +90,7 @@ export function processSurroundings(args: readonly string[]): Surroundings {
   };
 }
 
-/** Ends the process instead of returning a configuration. The reason has already been printed. */
+/** Thrown to make the process exit with `code`. The reason has already been printed. */
 export class StartRefused extends Error {
   override name = "StartRefused";
   readonly code: number;
@@ -133,7 +133,7 @@ export async function loadConfig(surroundings: Surroundings): Promise<Loaded> {
   return { config, log, tokens, memberInitialized, initialCluster };
 }
 
-/** Parses the flags. Returns the first word that is not a flag, if there is one. */
+/** Parses the flags. Returns the first positional argument, if any. */
 function readCommandLine(surroundings: Surroundings, values: FlagValues): string | undefined {
   const parsed = parseCommandLine(surroundings.args, values);
   if (parsed.kind === "help") {
@@ -254,10 +254,7 @@ function refuse(fault: string, log: ProcessLogger): never {
 
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
-/**
- * Fills in options that depend on others: the advertised host, the cluster of one member, the data
- * directory.
- */
+/** Derives the defaults for the advertise URLs, the initial cluster and the data directory. */
 function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
   let { advertisePeerUrls, advertiseClientUrls, initialCluster, dataDir } = config;
   const peer = advertisedInstead(advertisePeerUrls, config.listenPeerUrls, 2380);
@@ -284,8 +281,8 @@ function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
 }
 
 /**
- * Returns the port to advertise with this machine's address, or undefined to keep the configured
- * URLs.
+ * Returns the port to advertise with this host's address if the member listens on 0.0.0.0 and has
+ * the default advertise URL. Returns undefined to keep the configured URLs.
  */
 function advertisedInstead(
   advertised: EtcdConfig["advertisePeerUrls"],
@@ -298,8 +295,8 @@ function advertisedInstead(
 }
 
 /**
- * Validates the options that etcd only checks while starting; a fault ends the start with a fatal
- * log line. Returns the parsed `--auth-token`.
+ * Validates the options that etcd checks later, during startup, where an error is logged as fatal.
+ * Returns the parsed `--auth-token`.
  */
 function checkValues(config: EtcdConfig, log: ProcessLogger): AuthOptions["tokens"] {
   try {
@@ -314,7 +311,7 @@ function checkValues(config: EtcdConfig, log: ProcessLogger): AuthOptions["token
 
 /**
  * Returns the members from the flags or from DNS. With a discovery token it returns only this
- * member; the others are discovered later. @throws ParseError, Error
+ * member, because the others are discovered later. Rejects if parsing or DNS discovery fails.
  */
 async function namedCluster(config: EtcdConfig, log: ProcessLogger): Promise<ClusterUrls> {
   if (config.discovery !== undefined) return new Map([[config.name, config.advertisePeerUrls]]);
@@ -346,9 +343,9 @@ async function prepareCluster(
   return cluster;
 }
 
-// Parses the command line like Go's flag package, which etcd uses: `-name` equals `--name`, `--name
-// value` equals `--name=value`, booleans take a value only after `=`, and the first word that is
-// not a flag ends the flags. The error texts are Go's.
+// Parses the command line like Go's flag package, which etcd uses, with the same error messages.
+// `-name` is equivalent to `--name`, and `--name value` to `--name=value`. Booleans take a value
+// only after `=`. Parsing stops at the first positional argument.
 
 type ParsedLine =
   | { readonly kind: "parsed"; readonly rest: readonly string[] }
@@ -438,11 +435,12 @@ function helpText(): string {
   return sections.join("");
 }
 
-// Finds the address at which other machines reach this one: that of the interface with the default
-// route. Used if a member listens on all addresses and has no advertise URLs. Linux only, as in
-// etcd.
-
-/** Returns the address. @throws Error when there is no default route */
+/**
+ * Returns the IPv4 address of the interface with the default route. It is advertised if a member
+ * listens on all addresses and has no advertise URLs. Linux only, as in etcd.
+ *
+ * @throws Error if there is no default route
+ */
 function findDefaultHost(): string {
   const name = defaultInterface(readFileSync("/proc/net/route", "utf8"));
   const addresses = networkInterfaces()[name ?? ""] ?? [];
@@ -460,7 +458,7 @@ export function defaultInterface(table: string): string | undefined {
   return rows.find((row) => row[1] === "00000000" && row[7] === "00000000")?.[0];
 }
 
-// Parses --auth-token: a kind and its options, as in "jwt,pub-key=k.pem,sign-method=RS256".
+// Parses --auth-token: a token type and its options, as in "jwt,pub-key=k.pem,sign-method=RS256".
 
 const TTL = "5m";
 const NS_PER_MS = 1e6;
@@ -469,8 +467,9 @@ const KNOWN = ["sign-method", "pub-key", "priv-key", "ttl"];
 const invalidOptions = "auth: invalid auth options";
 
 /**
- * Parses the flag and reads the key files that its options name. @throws ParseError with etcd's
- * text
+ * Parses the flag and reads the key files that it names.
+ *
+ * @throws ParseError with etcd's error message
  */
 function parseAuthToken(text: string, log: Logger): AuthOptions["tokens"] {
   const [kind, ...rest] = text.split(",");

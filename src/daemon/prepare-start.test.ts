@@ -10,7 +10,7 @@ import { parseClusterUrls } from "./config/urls.ts";
 import type { Loaded } from "./load-config.ts";
 import { prepareStart } from "./prepare-start.ts";
 
-/** Sends requests like the transport; `failures` gets the reasons of those that fail. */
+/** Returns a minimal peer client that records the errors of failed requests in `failures`. */
 function asking(t: TestContext, failures: string[]): Pick<Network, "request"> {
   const client = new HttpClient({ tls: undefined, localAddress: undefined });
   t.after(() => client.close());

@@ -1,8 +1,8 @@
-// Collects what must be known before a member can be created, from other members if necessary:
+// Gathers the information needed to create a member, querying its peers if necessary:
 //
-//   has data           nothing to ask; --force-new-cluster rewrites the log first
-//   state "existing"   ask the current members for the cluster id and this member's id
-//   state "new"        check that this member has not joined before; find others by discovery
+//   has data           nothing to query. --force-new-cluster rewrites the WAL first.
+//   state "existing"   fetch the cluster ID and this member's ID from the current members
+//   state "new"        check that this member is not already bootstrapped, then run discovery
 
 import type { Socket } from "node:net";
 import { ParseError } from "../cli/go-text.ts";
@@ -25,8 +25,8 @@ import type { Loaded } from "./load-config.ts";
 
 export interface PreparedStart {
   /**
-   * The members of a new cluster. For an existing one, the members if the configuration still lists
-   * them, else empty.
+   * The members to bootstrap with. For a member that has data, this is empty unless the
+   * configuration still describes a valid new cluster.
    */
   readonly initialCluster: ClusterUrls;
   readonly joined: JoinedCluster | undefined;
@@ -40,7 +40,7 @@ interface PrepareParts {
   readonly peerPort: readonly Pick<Listener, "serve">[];
 }
 
-/** @throws Error (rejects) */
+/** Rejects if the member cannot join or bootstrap the cluster. */
 export async function prepareStart(loaded: Loaded, parts: PrepareParts): Promise<PreparedStart> {
   const { config, log, memberInitialized } = loaded;
   if (memberInitialized) {
@@ -75,8 +75,8 @@ export async function prepareStart(loaded: Loaded, parts: PrepareParts): Promise
 }
 
 /**
- * Closes connections of other members until this one serves them. New members that start together
- * ask each other; none of them knows anything, and each would wait for the timeouts of all others.
+ * Closes incoming peer connections until this member is ready to serve them. New members that start
+ * together query each other, and would otherwise all wait for those queries to time out.
  */
 function closeConnections(peerPort: PrepareParts["peerPort"]): void {
   const onSocket = (socket: Socket): void => void socket.destroy();
@@ -94,8 +94,8 @@ function checkedDiscovery(found: string): ClusterUrls {
 }
 
 /**
- * Returns the configured cluster if it is still valid, else an empty one. The first start may have
- * been interrupted before the members agreed on anything; then the cluster is bootstrapped again.
+ * Returns the configured cluster if it is still valid, and otherwise an empty map. It is needed to
+ * bootstrap again if the first startup was interrupted before anything was committed.
  */
 async function rememberedCluster(config: EtcdConfig): Promise<ClusterUrls> {
   if (config.initialClusterState !== "new") return new Map();

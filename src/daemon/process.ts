@@ -1,5 +1,5 @@
-// The environment of a member: its own process with signals and a service manager, or the program
-// that embeds it.
+// Connects a member to its host, which is either a dedicated process (with signal handling and
+// systemd notifications) or an application that embeds the member.
 
 import { createRequire } from "node:module";
 import type { Logger } from "../base/log.ts";
@@ -11,27 +11,26 @@ import type { ProcessLogger } from "./telemetry/logger.ts";
 
 export interface Host {
   readonly disk: Disk;
-  /** Binds the addresses of URLs. Default: `bindAll`. */
+  /** Binds the listen URLs. Default: `bindAll`. */
   readonly bind?: typeof bindAll | undefined;
-  /** Called when the member begins to read its data. */
+  /** Called when the member starts loading its data. */
   opening(): void;
   /**
-   * Called when the data are loaded and the member waits for the others. From now on `stop` shuts
-   * it down.
+   * Called when the data is loaded and the member is waiting for a quorum. `stop` shuts it down.
    */
   waiting(stop: Stop): void;
-  /** Called when the member serves clients. */
+  /** Called when the member starts serving clients. */
   ready(): void;
   /** Called when the cluster has removed the member and it has stopped. */
   removed(): void;
   /**
-   * Called when the member has died of an error, in a program that goes on. The member's files are
-   * still open.
+   * Called when a fatal error has stopped the member but the embedding application keeps running.
+   * The member's files are still open.
    */
   died(): void;
   /**
-   * Called when the member has stopped in order to enter or leave quarantine, and must be started
-   * again. If left out, the member dies instead.
+   * Called when the member has stopped in order to enter or leave quarantine, and must be
+   * restarted. If this is not implemented, the member fails instead.
    */
   restart?(): void;
 }
@@ -55,32 +54,32 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
     },
     // Exit code 0 tells the supervisor not to restart the member.
     removed: () => process.exit(0),
-    // A fatal error ends the process.
+    // Never called, because a fatal error exits the process.
     died() {},
   };
 }
 
-/** Tells systemd that a proxy serves clients. From now on `stop` shuts it down. */
+/** Notifies systemd that a proxy is ready, and registers `stop` as its shutdown handler. */
 export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
   signals.stopBy(stop);
   ServiceManager.of(process.env, log).ready();
   closeDebugger();
 }
 
-// SIGTERM, SIGINT and SIGHUP shut the process down cleanly, whatever it is doing:
+// SIGTERM, SIGINT and SIGHUP trigger a graceful shutdown at any stage:
 //
-//   no member yet   exit at once: nothing was promised to any client
-//   with a member   close the ports, finish calls in progress, commit the database
-//   finally         raise the same signal again, so that the parent process sees why we exited
+//   no member yet   exit immediately, since no client has been served
+//   with a member   close the ports, drain in-flight calls, commit the database
+//   finally         re-raise the signal, so that the parent process sees why we exited
 //
-// SIGHUP stays ignored if it was ignored at the start (nohup). The other two do not: a shell
-// without job control ignores SIGINT for commands started with `&`, but etcd handles it anyway.
+// SIGHUP stays ignored if it was ignored at startup (nohup). The other two are always handled, as
+// in etcd, although a shell without job control ignores SIGINT for background commands.
 // bin/load.cjs handles the signals that etcd ignores.
 
-/** Go's names of the signals, which appear in etcd's log. */
+/** Go's signal names, which appear in etcd's log. */
 const STOPPING = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
 
-/** Shuts down cleanly. Resolves when the process may exit. */
+/** Shuts down gracefully. Resolves when the process may exit. */
 type Stop = () => Promise<void>;
 
 export class StopSignals {
@@ -109,39 +108,35 @@ export class StopSignals {
   }
 
   async #received(signal: keyof typeof STOPPING): Promise<void> {
-    // A second signal must not interrupt the shutdown: under npm, Ctrl-C arrives twice.
+    // Ignore repeated signals during shutdown. Under npm, Ctrl-C arrives twice.
     if (this.#isStopping) return;
     this.#isStopping = true;
     this.#log?.info("received signal; shutting down", { signal: STOPPING[signal] });
     await this.#stop?.();
     this.#log?.flush();
-    // In a container we may be process 1, which the kernel does not kill by signals without a
-    // handler.
+    // In a container we may be PID 1, for which the kernel ignores signals that have no handler.
     if (process.pid === 1) process.exit(0);
     process.removeAllListeners(signal);
     process.kill(process.pid, signal);
   }
 }
 
-// Notifies systemd about a service of `Type=notify` (sd_notify(3)) by datagrams to the socket in
-// NOTIFY_SOCKET. With NotifyAccess=main, the default, systemd only accepts them from the main
-// process, so no helper program can send them.
+// Implements sd_notify(3) for a systemd service of `Type=notify`, by sending datagrams to
+// NOTIFY_SOCKET. They cannot come from a helper process, because with the default NotifyAccess=main
+// systemd accepts them only from the main process.
 //
-//   opening ─ EXTEND_TIMEOUT_USEC every 10 s ─► waiting for others ─► READY=1 ─► STOPPING=1
+//   loading ─ EXTEND_TIMEOUT_USEC every 10 s ─► waiting for quorum ─► READY=1 ─► STOPPING=1
 //                                                TimeoutStartSec       WATCHDOG=1
 //
-// While this member reads its data, the start may take longer than TimeoutStartSec. While it only
-// waits for the other members, the operator's limit applies, as it does for etcd.
+// Loading the data may take longer than TimeoutStartSec. While the member is only waiting for a
+// quorum, the operator's timeout applies, as it does for etcd.
 
 const EXTENSION_PERIOD_MS = 10_000;
-/**
- * Extends the start timeout by 60 s, so that a message may be late when a long step blocks the
- * thread.
- */
+/** Each extension is 60 s, so that an event-loop stall can safely delay the next message. */
 const EXTENSION_US = 60_000_000;
-/** Time to wait for the other members once the data are loaded: systemd's default start timeout. */
+/** Time allowed for reaching a quorum after the data is loaded: systemd's default start timeout. */
 const LAST_EXTENSION_US = 90_000_000;
-/** Retry interval when systemd's queue is full, which lasts only moments. */
+/** Retry interval while the notification socket's queue is full. */
 const RETRY_MS = 100;
 
 type Send = (message: string) => void;
@@ -153,10 +148,7 @@ class ServiceManager {
   #opening: NodeJS.Timeout | undefined;
   #watchdog: NodeJS.Timeout | undefined;
 
-  /**
-   * Without `send` no notifications are sent. `watchdogMs` 0 means that systemd expects no watchdog
-   * messages.
-   */
+  /** Without `send`, notifications are disabled. A `watchdogMs` of 0 disables the watchdog. */
   constructor(send: Send | undefined, log: Logger, watchdogMs: number) {
     this.#send = send;
     this.#log = log;
@@ -169,14 +161,14 @@ class ServiceManager {
     return new ServiceManager(send, log, watchdogMs(environment, process.pid));
   }
 
-  /** Called when the member begins to read its data. */
+  /** Called when the member starts loading its data. */
   opening(): void {
     const extend = (): void => this.#notify(`EXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
     this.#notify(`STATUS=reading the data directory\nEXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
     this.#opening = setInterval(extend, EXTENSION_PERIOD_MS).unref();
   }
 
-  /** Called when the data are loaded. From here on, the start depends on the other members. */
+  /** Called when the data is loaded. The rest of startup depends on the other members. */
   waiting(): void {
     clearInterval(this.#opening);
     const status = "STATUS=waiting until a majority of the members is there";
@@ -189,7 +181,7 @@ class ServiceManager {
     this.#notify("READY=1\nSTATUS=serving clients");
     this.#log.info("successfully notified init daemon");
     if (this.#watchdogMs === 0 || this.#send === undefined) return;
-    // Sent from the thread that serves requests: if it hangs, the messages stop.
+    // Sent from the main thread, so that systemd detects a hung event loop.
     this.#watchdog ??= setInterval(() => this.#notify("WATCHDOG=1"), this.#watchdogMs / 2).unref();
   }
 
@@ -228,9 +220,9 @@ function sender(address: string, log: Logger): Send | undefined {
   return undefined;
 }
 
-// Node's debugger lets any user of the machine run code in this process. SIGUSR1 opens it until
-// bin/load.cjs has run, that is in the first milliseconds of a process that was not started by
-// bin/etcd.
+// Node's inspector lets any local user run code in this process. SIGUSR1 can open it until
+// bin/load.cjs has run, which leaves a window of a few milliseconds if the process was not started
+// through bin/etcd.
 
 type Inspector = typeof import("node:inspector");
 

@@ -1,8 +1,8 @@
-// Starts a member from a configuration. This is the one place where all parts are connected.
+// Starts and stops a member, connecting it to real ports, disks and clocks.
 //
-//   ports bound ─► Member (data directory, log, database, state) ─► peers served
-//     ─► member.start ─► published, "ready to serve client requests" ─► clients served
-//     ─► signal: ports closed, calls end, loop stops, database committed
+//   bind ports ─► load the data directory ─► create the Member ─► serve peers
+//     ─► publish to the cluster ─► "ready to serve client requests" ─► serve clients
+//     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
 import { stat } from "node:fs";
 import type { Clock, Disk } from "../io/io.ts";
@@ -51,7 +51,7 @@ export async function start(loaded: Loaded, host: Host): Promise<Running> {
   try {
     return await startOn(ports, loaded, host);
   } catch (error) {
-    // An embedding program keeps running without the member, so close the ports explicitly.
+    // Close the ports explicitly, because an embedding application keeps running.
     closePorts(ports);
     throw error;
   }
@@ -88,7 +88,7 @@ async function startOn(ports: Ports, loaded: Loaded, host: Host): Promise<Runnin
   return running;
 }
 
-/** Access to network, clock and files, and what `prepareStart` found out. */
+/** The I/O resources of a starting member, and the result of `prepareStart`. */
 interface Opened {
   readonly network: PeerTransport;
   readonly clock: Clock;
@@ -98,6 +98,7 @@ interface Opened {
   readonly security: Security;
 }
 
+/** A member with its ports and telemetry, from startup to shutdown. */
 export class Running {
   readonly #loaded: Loaded;
   readonly #ports: Ports;
@@ -109,7 +110,7 @@ export class Running {
   #profiles: HttpHandler | undefined;
   #tracing: Tracing | undefined;
   #lockedFile: LockedFile | undefined;
-  /** Ends the wait for the cluster: the member is ready, or was stopped, or has died. */
+  /** Settles when the member is ready, has been stopped, or has failed. */
   readonly #published: Promise<void>;
   #endWait!: (failure?: unknown) => void;
   #stopped: Promise<void> | undefined;
@@ -122,7 +123,7 @@ export class Running {
     this.#published = new Promise((resolve, reject) => {
       this.#endWait = (failure) => (failure === undefined ? resolve() : reject(failure));
     });
-    // The member may die before anything waits for it.
+    // The member may fail before anything awaits this promise.
     this.#published.catch(() => {});
     this.#loaded = loaded;
     this.#ports = ports;
@@ -153,7 +154,7 @@ export class Running {
       onReady: () => this.#endWait(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
-        // Removal is not a fault, so the supervisor need not restart the member.
+        // Removal is not an error, so the supervisor should not restart the member.
         void this.stop().then(host.removed);
       },
     };
@@ -164,7 +165,7 @@ export class Running {
     return this.#stopped !== undefined;
   }
 
-  /** Reads the data directory. Signals are still handled while it does. */
+  /** Loads the data directory in time slices, so that signals are still handled. */
   async open(): Promise<void> {
     const { config, log } = this.#loaded;
     if (config.hasProfiles) {
@@ -181,7 +182,9 @@ export class Running {
       await this.#lockDatabase(memberPaths(this.#parts.options).database);
   }
 
-  /** Not in a `JobQueue`: a start delays no client, so its long steps must not count as stalls. */
+  /**
+   * Bypasses the `JobQueue`, because startup delays no clients and must not be logged as stalls.
+   */
   async #boot(): Promise<Booted> {
     const steps = boot(this.#parts);
     for (;;) {
@@ -194,7 +197,7 @@ export class Running {
     }
   }
 
-  /** Keeps the database in memory. As in etcd, the member does not start if it may not. */
+  /** Locks the database in memory (--memory-mlock). As in etcd, a failure aborts startup. */
   #lockDatabase(path: string): Promise<void> {
     return new Promise((resolve, reject) => {
       this.#lockedFile = new LockedFile(path, this.#clock, (error) => {
@@ -228,7 +231,7 @@ export class Running {
     log.info("grpc service status changed", { service: "", status: "SERVING" });
   }
 
-  /** Compares this member's data with the other members' before it takes part in the cluster. */
+  /** Runs the InitialCorruptCheck: compares hashes with the peers before joining the cluster. */
   async #checkData(): Promise<void> {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
@@ -243,8 +246,8 @@ export class Running {
   }
 
   /**
-   * Shuts down cleanly. Acknowledged writes are on disk already; this only makes the next start
-   * faster.
+   * Shuts down gracefully. Acknowledged writes are already durable, so this only speeds up the next
+   * startup.
    */
   stop(): Promise<void> {
     this.#stopped ??= this.#stop();
@@ -265,15 +268,15 @@ export class Running {
     await this.#tracing?.close();
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));
-    // Also closes ports that were never served, because an embedding program keeps running.
+    // Also close the ports that were never served, because an embedding application keeps running.
     closePorts(this.#ports);
     log.info("closed etcd server", fields);
     log.flush();
   }
 
   /**
-   * Ends the process after a failed write or a broken invariant: a wrong response is worse than
-   * none. In a program that embeds the member, `fatal` throws, and only the member ends.
+   * Exits after a failed disk write or a broken invariant, because a wrong response is worse than
+   * none. In an embedding application, `fatal` throws instead, and only the member stops.
    */
   #die(error: Error): void {
     try {
@@ -287,7 +290,7 @@ export class Running {
     }
   }
 
-  /** Closes ports and connections at once. */
+  /** Closes ports and connections immediately, without draining. */
   async #abandon(): Promise<void> {
     this.#member?.abandon();
     this.#parts.world.network?.close();

@@ -1,4 +1,4 @@
-// Detects what runs this process, so that `etcdctl status` suggests commands that exist on its
+// Detects the process supervisor, so that `etcdctl status` suggests commands that work on this
 // host.
 
 import { readFileSync } from "node:fs";

@@ -1,5 +1,5 @@
-// Tests a backup as an operator would, with `etcdutl snapshot restore` and `etcdutl doctor`. They
-// run in child processes at low priority, so that the member is not slowed down.
+// Verifies a backup with a test restore, using `etcdutl snapshot restore` and `etcdutl doctor` as
+// an operator would. They run as low-priority child processes, so that they do not slow the member.
 
 import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";

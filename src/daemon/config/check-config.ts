@@ -1,5 +1,5 @@
-// Validates a configuration. The checks have etcd's order and texts, because operators search for
-// those texts. Only the first fault is reported.
+// Validates a configuration. The checks use etcd's order and error messages, because operators
+// search for those messages. Only the first error is reported.
 
 import { isIP } from "node:net";
 import { formatDuration } from "../../base/duration-text.ts";
@@ -21,7 +21,7 @@ const ELECTION_MS_MAX = 50_000;
 export const ADVERTISE_CLIENT_URLS_UNSET =
   "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 
-/** Returns the first fault, or undefined. Settings that are legal but unwise only log a warning. */
+/** Returns the first error, or undefined. Settings that are valid but risky only log a warning. */
 export function checkConfig(
   config: EtcdConfig,
   values: FlagValues,
@@ -37,7 +37,7 @@ export function checkConfig(
   );
 }
 
-/** An interval of 0 does not mean "off": it would replace all existing backups within seconds. */
+/** Rejects an interval near 0, which would rotate out all existing backups within seconds. */
 function checkBackup({ backup }: EtcdConfig): string | undefined {
   if (backup === undefined || backup.intervalMs >= 1000) return undefined;
   return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
@@ -70,10 +70,7 @@ function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
   return undefined;
 }
 
-/**
- * Rejects host names: a listener needs an IP address, because a name may resolve differently
- * tomorrow.
- */
+/** Rejects host names. A listener needs an IP address, because DNS records can change. */
 function checkBindable(urls: readonly EtcdUrl[]): string | undefined {
   const wrong = urls.find(
     (url) => !isSocketFile(url) && url.hostname !== "localhost" && !isPlainAddress(url.hostname),
@@ -175,7 +172,7 @@ function checkModes(config: EtcdConfig, log: Logger): string | undefined {
   return undefined;
 }
 
-/** Returns what is wrong with the versions of TLS and the cipher suites. */
+/** Validates the TLS versions and cipher suites. Returns the error, or undefined. */
 export function checkTls({
   minVersion,
   maxVersion,
@@ -195,9 +192,11 @@ export function checkTls({
   return undefined;
 }
 
-// Checks that the listen URLs and the certificates fit together.
-
-/** @throws ParseError */
+/**
+ * Checks that the listen URLs and certificates are consistent.
+ *
+ * @throws ParseError
+ */
 export function checkListeners(config: EtcdConfig, log: Logger): void {
   const { tls, listenClientUrls, listenClientHttpUrls } = config;
   checkCipherSuites(tls.cipherSuites);
@@ -240,8 +239,8 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
 }
 
 /**
- * Warns of access restrictions that restrict nothing. etcd starts with these configurations and
- * admits everyone, so refusing to start would break working deployments.
+ * Warns about access restrictions that have no effect. etcd accepts these configurations and admits
+ * every client, so failing startup would break working deployments.
  */
 function warnOfIneffectiveFlags(
   port: "client" | "peer",
@@ -297,8 +296,7 @@ function checkPeerListeners({ peerTls, listenPeerUrls }: EtcdConfig, log: Logger
       );
     }
   }
-  // The member also connects to others with these files, so they must be right even if it listens
-  // without TLS.
+  // These files are also used to dial peers, so they must be valid even if no listener uses TLS.
   if (hasFiles) checkFiles(peerTls);
 }
 

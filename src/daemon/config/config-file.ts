@@ -1,7 +1,9 @@
-// Reads `--config-file`: YAML 1.1 or JSON. Keys are flag names, except that TLS, discovery and
-// socket options are grouped. Durations are integers in nanoseconds. Unknown keys are ignored, as
-// in etcd, but the log names them. A TLS option in the wrong place ends the start: the member would
-// serve everybody. The error texts are those of Go's decoder, because etcd prints them.
+// Reads `--config-file`, in YAML 1.1 or JSON. Keys are flag names, except that TLS, discovery and
+// socket options are nested in groups. Durations are integer nanoseconds. Error messages match Go's
+// decoder, because etcd prints those.
+//
+// As in etcd, unknown keys are ignored, but we log them. A misplaced TLS option fails startup,
+// because ignoring it would leave the member open to every client.
 
 import { readFileSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
@@ -107,7 +109,8 @@ function isUrlList(name: string): boolean {
 type Json = Readonly<Record<string, unknown>>;
 
 /**
- * Applies the settings of a file. Returns the keys that had no effect, although they have a value.
+ * Applies the file's settings to `values`. Returns the keys that have a value but were ignored.
+ *
  * @throws ParseError, FileUrlError
  */
 export async function applyConfigFile(path: string, values: FlagValues): Promise<string[]> {
@@ -128,7 +131,8 @@ export async function applyConfigFile(path: string, values: FlagValues): Promise
 }
 
 /**
- * Checks a key that had no effect. A TLS option outside its group has usually lost its indentation.
+ * Checks an ignored key. A TLS option outside its group usually means an indentation mistake.
+ *
  * @throws ParseError if the option is not set in the group either
  */
 function checkMisplaced(key: string, values: FlagValues): void {
@@ -153,7 +157,7 @@ function read(path: string): string {
 }
 
 async function parseDocument(source: string): Promise<unknown> {
-  // Imported on demand: most starts have no file, and every millisecond of a start counts.
+  // Loaded on demand to keep startup fast, since most members have no configuration file.
   const { parseAllDocuments } = await import("yaml");
   const options = { version: "1.1", merge: true, uniqueKeys: false, logLevel: "error" } as const;
   try {
@@ -172,7 +176,7 @@ function applyGroup(group: string, settings: Json, values: FlagValues): string[]
   const ignored: string[] = [];
   for (const written of Object.keys(settings).sort()) {
     const value = settings[written];
-    // Go's JSON finds fields whatever their case; "Client-Cert-Auth" must not be ignored.
+    // Go's JSON decoder is case-insensitive, so "Client-Cert-Auth" must not be ignored.
     const key = written.toLowerCase();
     const path = group === "" ? key : `${group}.${key}`;
     if (value === null || value === undefined) continue;

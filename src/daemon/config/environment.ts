@@ -1,5 +1,5 @@
-// Reads options from the environment: ETCD_MAX_WALS=3 is --max-wals 3. Setting both the flag and
-// its variable is an error that stops the start, because it is unclear which one is meant.
+// Reads options from the environment: ETCD_MAX_WALS=3 is equivalent to --max-wals 3. As in etcd,
+// setting both a flag and its variable is ambiguous and fails startup.
 
 import type { Fields, Logger } from "../../base/log.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
@@ -10,7 +10,7 @@ import { removedFlagAdvice } from "./removed-flags.ts";
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 
-/** A flag and its variable are both set. Logged as a fatal line, which ends the start. */
+/** A flag and its environment variable are both set. Logged at the fatal level. */
 export class FatalConflict extends Error {
   override name = "FatalConflict";
   readonly fields: Fields;
@@ -22,8 +22,9 @@ export class FatalConflict extends Error {
 }
 
 /**
- * Applies the variables. @throws ParseError for an invalid value, FatalConflict if the flag is set
- * too
+ * Applies the ETCD_* environment variables to `values`.
+ *
+ * @throws ParseError for an invalid value, FatalConflict if the corresponding flag is also set
  */
 export function applyEnvironment(environment: Environment, values: FlagValues, log: Logger): void {
   const { ETCD_VERSION: version } = environment;

@@ -38,7 +38,8 @@ export function gateEnabled(settings: GateSettings, gate: FeatureGate): boolean 
 }
 
 /**
- * Adds to the settings of an earlier flag, because `--feature-gates` may be repeated.
+ * Parses `text` and merges it into earlier settings, because `--feature-gates` may be repeated.
+ *
  * @throws ParseError
  */
 export function parseGates(text: string, before: GateSettings): GateSettings {

@@ -1,6 +1,6 @@
-// One option of the server: its name, value format, default and help text. The same definition
-// serves the command line (`--max-wals 3`), the environment (`ETCD_MAX_WALS=3`) and the
-// configuration file (`max-wals: 3`).
+// Defines a server flag: its name, value type, default and help text. One definition serves the
+// command line (`--max-wals 3`), the environment (`ETCD_MAX_WALS=3`) and the configuration file
+// (`max-wals: 3`).
 
 import { formatDuration } from "../../base/duration-text.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
@@ -27,19 +27,16 @@ interface Kind<Value> {
 
 export interface ServerFlag<Option = unknown> {
   readonly name: string;
-  /**
-   * Parses and prints the values of this flag. `unknown` is safe because it only ever sees those
-   * values.
-   */
+  /** Parses and formats values. `unknown` is safe, because it only receives this flag's values. */
   readonly kind: Kind<unknown>;
   readonly initial: unknown;
   readonly help: string;
-  /** Turns a value into what the code uses. */
+  /** Converts a parsed value to its `EtcdConfig` form. */
   readonly use: (value: unknown) => Option;
   readonly isOnlyInFiles: boolean;
 }
 
-/** `use` gets durations in milliseconds. Without it, the option is the value. */
+/** Defines a flag. The optional `convert` receives durations in milliseconds. */
 export function flag<Value, Option = Value>(
   name: string,
   kind: Kind<Value>,
@@ -54,12 +51,12 @@ export function flag<Value, Option = Value>(
   return { name, kind: kind as Kind<unknown>, initial, help, use: convert, isOnlyInFiles: false };
 }
 
-/** Marks a setting of configuration files that has no flag. */
+/** Marks a setting that exists only in configuration files. */
 export function onlyInFiles<Option>(setting: ServerFlag<Option>): ServerFlag<Option> {
   return { ...setting, isOnlyInFiles: true };
 }
 
-/** Returns the variable of a flag: ETCD_MAX_WALS for max-wals. */
+/** Returns a flag's environment variable, such as ETCD_MAX_WALS for max-wals. */
 export function environmentName(flagName: string): string {
   return `ETCD_${flagName.toUpperCase().replaceAll("-", "_")}`;
 }
@@ -149,7 +146,7 @@ export const sortedText: Kind<readonly string[]> = { ...sortedList, goType: "str
 
 export const gates: Kind<GateSettings> = kind("string", parseGates, showGates);
 
-/** A string that `check` accepts. `check` throws a ParseError for invalid ones. */
+/** A string validated by `check`, which throws a ParseError if it is invalid. */
 export function checkedText(check: (value: string) => unknown): Kind<string> {
   return kind<string>(
     "string",
@@ -161,7 +158,7 @@ export function checkedText(check: (value: string) => unknown): Kind<string> {
   );
 }
 
-/** One word out of `words`. */
+/** An enum: exactly one of `words`. */
 export function choice<Word extends string>(...words: readonly Word[]): Kind<Word> {
   return kind<Word>(
     "string",
@@ -174,7 +171,7 @@ export function choice<Word extends string>(...words: readonly Word[]): Kind<Wor
   );
 }
 
-/** A list of words out of `words`. The error names the wrong one. */
+/** A comma-separated list of `words`. The error names the first invalid entry. */
 export function choices(...words: readonly string[]): Kind<readonly string[]> {
   return kind<readonly string[]>(
     "string",

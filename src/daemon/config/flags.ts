@@ -1,5 +1,5 @@
-// The options of `etcd`. Each is one row of a table: its name in the code, its flag, the kind of
-// its value, its default, its help text, and perhaps a function that makes the value ready for use.
+// The flags of the `etcd` command, as a table. Each row gives the `EtcdConfig` field, flag name,
+// value type, default, help text and an optional conversion:
 //
 //   maxWals: flag("max-wals", uint, 5, "Number of WAL segments …")
 //
@@ -40,7 +40,7 @@ import {
 } from "./flag.ts";
 import { parseUniqueUrls } from "./urls.ts";
 
-/** Options of a member that do not come from one flag alone; `memberOptions` adds them. */
+/** Member options that do not map to a single flag. `memberOptions` derives them. */
 type Composed =
   | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
   | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
@@ -79,7 +79,7 @@ export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
 
   readonly tls: TlsConfig;
   readonly peerTls: TlsConfig;
-  /** Origins whose pages may use the API; ["*"] allows all. By default none, not all as in etcd. */
+  /** Allowed CORS origins; ["*"] allows all. The default is none, whereas etcd allows all. */
   readonly cors: readonly string[];
   readonly hostWhitelist: readonly string[];
   readonly connectionLimits: CallerLimits;
@@ -107,27 +107,27 @@ export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
   readonly locksDatabase: boolean;
 }
 
-/** Where traces of requests go. */
+/** Settings for exporting request traces. */
 export interface TracingConfig {
   /** "host:port" of an OpenTelemetry collector. */
   readonly address: string;
   readonly serviceName: string;
-  /** "" leaves it out. */
+  /** Omitted from traces if "". */
   readonly instanceId: string;
   readonly samplesPerMillion: number;
 }
 
-/** Makes every option required; a missing one is "". */
+/** Makes every option required. An unset option is "". */
 type Given<Options> = { readonly [Name in keyof Options]-?: NonNullable<Options[Name]> };
 
-/** TLS of the client ports or of the peer port. */
+/** TLS settings for the client ports or the peer port. */
 export interface TlsConfig extends Omit<Given<PeerTlsOptions>, "isSelfSigned" | "serverName"> {
   /** The member generates its own certificate instead of reading files. */
   readonly isAutomatic: boolean;
   readonly madeValidityYears: number;
 }
 
-/** The discovery service, another etcd, in which the members of a new cluster find each other. */
+/** Settings for the discovery service, a separate etcd cluster used to bootstrap this cluster. */
 export interface DiscoveryConfig {
   readonly endpoints: readonly string[];
   readonly token: string;
@@ -147,11 +147,11 @@ export interface DiscoveryConfig {
 const SECOND_NS = 1e9;
 const HOUR_NS = 3600 * SECOND_NS;
 
-/** Shortest interval between progress notifications, whatever is configured. */
+/** Lower bound for --watch-progress-notify-interval. */
 const PROGRESS_NOTIFY_MIN_MS = 100;
-/** Shortest timeout for connections between members, whatever is configured. */
+/** Lower bound for --raft-read-timeout and --raft-write-timeout. */
 export const RAFT_TIMEOUT_MIN_MS = 5000;
-/** How long a few small changes wait for their commit, without `--backend-batch-interval`. */
+/** The backend commit interval under low load, unless --backend-batch-interval is set. */
 const CALM_INTERVAL_MS = 5000;
 
 const MEMBER_FLAGS = {
@@ -828,8 +828,7 @@ const SECURITY_FLAGS = {
   ),
 };
 
-// Options that etcd does not have: maintenance that a member does by itself so that its store does
-// not fill up.
+// Quorate extensions: auto-maintenance, scrubbing and backups.
 
 const DAY_NS = 24 * 3600e9;
 
@@ -863,7 +862,7 @@ const MAINTENANCE_FLAGS = {
   },
 };
 
-// All options in the order of the help text, and the values they have in one start.
+// All flags in help order, and the values that they have in this process.
 
 const GENERAL_FLAGS = {
   configFile: flag(
@@ -972,7 +971,7 @@ export class FlagValues {
     return Object.fromEntries(options);
   }
 
-  /** Returns a value as it was given, or its default. */
+  /** Returns a value before conversion, or the flag's default if it is not set. */
   given(name: string): unknown {
     const one = settingsByName.get(name);
     assert(one !== undefined, `no flag --${name}`);
@@ -981,8 +980,8 @@ export class FlagValues {
 }
 
 /**
- * Where the values come from. The default advertise URLs are accepted from a file, but not from
- * flags.
+ * Where the values came from. As in etcd, setting the listen URLs without the advertise URLs is an
+ * error on the command line but not in a file.
  */
 export type ConfigSource = "flags" | "file";
 
@@ -1008,7 +1007,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     ...UNSAFE_FLAGS,
     ...DEPRECATED_FLAGS,
   });
-  // If the listen URLs are set, the advertise URLs must be set too: their default would be wrong.
+  // Custom listen URLs require explicit advertise URLs, because the default would be wrong.
   const isGuessed =
     source === "flags" &&
     values.isSet("listen-client-urls") &&
@@ -1023,7 +1022,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     initialCluster: discovers && !values.isSet("initial-cluster") ? "" : config.initialCluster,
     initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
     discovery: hasService ? discovery : undefined,
-    // An operator who sets the interval wants it always.
+    // An explicit interval also applies under low load.
     backendCalmIntervalMs: hasInterval ? config.backendBatchIntervalMs : CALM_INTERVAL_MS,
     tls: { ...commonTls, ...config.tls },
     peerTls: { ...commonTls, ...config.peerTls },

@@ -1,5 +1,5 @@
-// Compares `--initial-cluster` with this member's own name and URLs. Both are hashed into ids that
-// can never change, so mistakes must be caught here.
+// Validates `--initial-cluster` against this member's name and URLs. The URLs are hashed into
+// permanent member and cluster IDs, so mistakes must be caught before bootstrap.
 
 import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
@@ -12,10 +12,10 @@ import { isSocketFile, parseUrls, showClusterUrls } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 
-/** Returns the canonical addresses of a host. @throws Error (rejects) when there are none */
+/** Resolves to a host's canonical addresses. Rejects if there are none. */
 export type Resolve = (hostname: string) => Promise<readonly string[]>;
 
-/** How long etcd waits for the names of peers to appear in DNS, and how often it asks. */
+/** etcd's timeout and retry interval for resolving peer host names. */
 const RESOLVE_TIMEOUT_MS = 30_000;
 const RESOLVE_RETRY_MS = 1000;
 
@@ -44,7 +44,7 @@ export function withRetries(
   };
 }
 
-/** Reports whether two lists of URLs point to the same machines, or why that is unknown. */
+/** Resolves to true if both lists of URLs point to the same hosts, and otherwise to the reason. */
 export async function sameUrls(
   a: readonly string[],
   b: readonly string[],
@@ -53,7 +53,7 @@ export async function sameUrls(
   return (await differ(parseUrls(a), parseUrls(b), resolve)) ?? true;
 }
 
-/** Returns what is wrong with the description of an existing cluster, or undefined. */
+/** Validates the configuration for joining an existing cluster. Returns the error, or undefined. */
 export function checkExistingCluster(
   { name, discovery }: Pick<EtcdConfig, "name" | "discovery">,
   cluster: ClusterUrls,
@@ -75,7 +75,7 @@ function duplicateOf(cluster: ClusterUrls): string | undefined {
 
 type OwnUrls = Pick<EtcdConfig, "name" | "advertisePeerUrls">;
 
-/** Returns what is wrong with the description of a new cluster, or undefined. */
+/** Validates the configuration for bootstrapping a cluster. Returns the error, or undefined. */
 export async function checkNewCluster(
   config: OwnUrls,
   cluster: ClusterUrls,
@@ -146,7 +146,7 @@ async function differ(
 
 /** Returns the URL once for each address of its host. */
 async function resolved(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
-  // `localhost` is not resolved: its address differs between machines and between IPv4 and IPv6.
+  // `localhost` is not resolved, because its address varies by host and by IP version.
   if (isSocketFile(url) || url.hostname === "localhost") return [url.text];
   try {
     const addresses = await resolve(decodeURIComponent(url.hostname));

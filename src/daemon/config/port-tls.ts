@@ -20,8 +20,8 @@ interface PortTlsParts {
 }
 
 /**
- * Returns undefined for ports without TLS. @throws Error (rejects) when a certificate cannot be
- * made
+ * Returns the port's TLS options, or undefined if it does not use TLS. Rejects if a self-signed
+ * certificate cannot be generated.
  */
 export async function portTls(
   config: EtcdConfig,
@@ -48,7 +48,7 @@ async function makeOptions(
   { clock, log }: PortTlsParts,
 ): Promise<PeerTlsOptions | undefined> {
   const tls = port === "peer" ? config.peerTls : config.tls;
-  // etcd ignores the certificate if no URL has TLS: its files may even be missing.
+  // etcd ignores the certificate if no URL uses TLS, even if its files are missing.
   if (port === "client" && !hasSecureClientUrl(config)) return undefined;
   if (tls.certFile !== "" || tls.keyFile !== "") {
     // As in etcd: without a trusted CA file, the peers' certificates may be issued for the
@@ -72,15 +72,15 @@ async function makeOptions(
   return { ...rules, ...files, isSelfSigned: true };
 }
 
-/** Reports whether clients, probes or monitors connect with TLS. */
+/** Reports whether any client, HTTP or metrics listener uses TLS. */
 export function hasSecureClientUrl(config: EtcdConfig): boolean {
   const { listenClientUrls, listenClientHttpUrls, listenMetricsUrls } = config;
   return [...listenClientUrls, ...listenClientHttpUrls, ...listenMetricsUrls].some(isSecure);
 }
 
 /**
- * Removes all rules about peer certificates. Members with generated certificates cannot verify each
- * other. etcd drops the rules silently; we log a warning.
+ * Removes all peer certificate restrictions, because members with self-signed certificates cannot
+ * verify each other. etcd drops the restrictions silently, whereas we log a warning.
  */
 function withoutRules(tls: TlsConfig, log: Logger): TlsConfig {
   const { trustedCaFile, clientCertAuth, crlFile, allowedCns, allowedHostnames } = tls;
@@ -98,18 +98,13 @@ function withoutRules(tls: TlsConfig, log: Logger): TlsConfig {
   };
 }
 
-// Extracts the part of the configuration that the transport between members needs.
-
-/** Connect timeout: this plus one election timeout, as etcd's peerDialTimeout. */
+/** The dial timeout is this plus one election timeout, like etcd's peerDialTimeout. */
 const DIAL_MS = 1000;
 
-/** Loopback and unspecified addresses, which other machines cannot reach. */
+/** Loopback and unspecified addresses, which other hosts cannot reach. */
 const UNSUITABLE = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
 
-/**
- * Returns the options of the transport. @throws Error (rejects) when certificate files cannot be
- * used
- */
+/** Returns the peer transport's options. Rejects if the certificate files are unusable. */
 export async function peerTransportOptions(
   config: EtcdConfig,
   parts: PeerTlsDeps & PortTlsParts,
@@ -126,8 +121,9 @@ export async function peerTransportOptions(
 }
 
 /**
- * Returns the first advertised URL that has an IP address (feature gate SetMemberLocalAddr). On a
- * machine with several addresses, peers then see connections from the one that they know.
+ * Returns the source address for peer connections (feature gate SetMemberLocalAddr): the first
+ * routable IP address in the advertised URLs. On a multihomed host, peers then see connections from
+ * the address that they expect.
  */
 export function localAddress(
   { featureGates, advertisePeerUrls }: Pick<EtcdConfig, "featureGates" | "advertisePeerUrls">,
@@ -162,7 +158,7 @@ async function peerTls(
 ): Promise<PeerTls | undefined> {
   const options = (await portTls(config, "peer", parts)) ?? dialOnlyOptions(config.peerTls);
   if (options === undefined) return undefined;
-  // Imported on demand: most members have no certificates.
+  // Loaded on demand, because most members do not use peer TLS.
   const { PeerTls } = await import("../../net/peer/peer-tls.ts");
   return new PeerTls(options, parts);
 }

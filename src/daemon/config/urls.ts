@@ -1,6 +1,6 @@
-// Parses URLs of members and clients as etcd's flags do: `http://127.0.0.1:2380`, and `unix://`
-// sockets. They stay strings, not WHATWG URLs, because member ids are hashes of the exact spelling
-// (`http://h:80` keeps its port) and errors must have Go's text.
+// Parses peer and client URLs as etcd's flags do, including `unix://` sockets. We do not use WHATWG
+// URLs, because member IDs are hashes of the exact spelling (`http://h:80` must keep its port) and
+// error messages must match Go's.
 
 import { type EtcdUrl, parseEtcdUrl, UrlError } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
@@ -13,12 +13,12 @@ export function isSocketFile(url: EtcdUrl): boolean {
   return url.scheme === "unix" || url.scheme === "unixs";
 }
 
-/** Returns the URLs sorted by their text. @throws ParseError with Go's and etcd's texts */
+/** Returns the URLs in sorted order. @throws ParseError with etcd's error message */
 export function parseUrls(texts: readonly string[]): EtcdUrl[] {
   return texts.map(parseUrl).sort(byText);
 }
 
-/** Parses a comma separated list. Returns it sorted and without duplicates. @throws ParseError */
+/** Parses a comma-separated list, sorts it and removes duplicates. @throws ParseError */
 export function parseUniqueUrls(list: string): EtcdUrl[] {
   const urls = parseUrls(list.split(","));
   return urls.filter((url, at) => at === 0 || url.text !== urls[at - 1]!.text);

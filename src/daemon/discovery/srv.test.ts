@@ -11,7 +11,7 @@ const addresses: Readonly<Record<string, string>> = {
   "c.example": "10.0.0.3",
 };
 
-/** Fakes DNS with these records per service. Any other look-up fails. */
+/** Returns a fake resolver with these SRV records. Any other lookup fails. */
 function dns(records: Readonly<Record<string, readonly string[]>>): DnsQuestions {
   return {
     async srv(name) {

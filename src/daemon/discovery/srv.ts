@@ -1,6 +1,6 @@
-// Finds the members of a new cluster through DNS: SRV records `_etcd-server-ssl._tcp.<domain>`
-// (https) and `_etcd-server._tcp.<domain>` (http). The record that points to this machine gets this
-// member's name; the others are numbered.
+// DNS discovery: finds the members of a new cluster in the SRV records
+// `_etcd-server-ssl._tcp.<domain>` (https) and `_etcd-server._tcp.<domain>` (http). The record that
+// points to this host gets this member's name, and the others are numbered.
 
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
@@ -16,9 +16,9 @@ interface SrvRecord {
 
 /** The two DNS queries that discovery needs. Tests pass a fake. */
 export interface DnsQuestions {
-  /** Returns the SRV records. @throws Error (rejects) when there are none */
+  /** Resolves to the SRV records. Rejects if there are none. */
   srv(name: string): Promise<readonly SrvRecord[]>;
-  /** Returns the addresses of a host. @throws Error (rejects) when there are none */
+  /** Resolves to a host's addresses. Rejects if there are none. */
   addresses(host: string): Promise<readonly string[]>;
 }
 
@@ -29,10 +29,7 @@ type Settings = Pick<
   "name" | "discoverySrv" | "discoverySrvName" | "advertisePeerUrls"
 >;
 
-/**
- * Returns the cluster in the format of `--initial-cluster`. @throws Error (rejects) when this
- * member is not in it
- */
+/** Resolves to the cluster in `--initial-cluster` format. Rejects if this member is not in it. */
 export async function clusterFromDns(
   config: Settings,
   log: Logger,

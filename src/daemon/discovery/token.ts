@@ -1,12 +1,12 @@
-// v3 discovery: the members of a new cluster find each other through keys in another etcd. The
-// operator has stored the size of the cluster there. Each member registers itself and waits for the
-// others.
+// v3 discovery: the members of a new cluster find each other through keys in a separate etcd
+// cluster. The operator stores the cluster size there. Each member then registers itself and waits
+// for the others.
 //
 //   /_etcd/registry/<token>/_config/size           "3"
 //   /_etcd/registry/<token>/members/<id in hex>    "m1=http://10.0.0.1:2380"
 //
-// If more members register than the size allows, those with the highest create revisions are left
-// out. Failed requests are retried without a limit.
+// If more members register than the size allows, the latest (by create revision) are excluded.
+// Failed requests are retried indefinitely with exponential backoff.
 
 import type { Fields, Logger } from "../../base/log.ts";
 import { bytes, text } from "../../client/rpc/bytes.ts";
@@ -40,7 +40,7 @@ interface Registered {
   readonly createRevision: number;
 }
 
-/** Returns the cluster in the format of `--initial-cluster`. @throws Error (rejects) */
+/** Registers this member, and resolves to the complete cluster in `--initial-cluster` format. */
 export async function joinByDiscovery(
   config: DiscoveryConfig,
   parts: DiscoveryParts,
@@ -102,8 +102,9 @@ class Discovery {
   }
 
   /**
-   * Reads the registered members. Returns the revision of that read. @throws Error when the cluster
-   * is full without this member
+   * Reads the registered members and returns the revision of that read.
+   *
+   * @throws Error if the cluster is already full without this member
    */
   async #readMembers(): Promise<number> {
     const found = await this.#retry("cluster status check", async () => ({
@@ -199,7 +200,7 @@ class Discovery {
   }
 }
 
-/** @throws Error when a file of the TLS flags cannot be read */
+/** @throws Error if a certificate, key or CA file cannot be read */
 function connect(config: DiscoveryConfig): Client {
   const { certFile, keyFile, trustedCaFile, insecureSkipVerify, insecureTransport } = config;
   const file = (path: string): Uint8Array | undefined =>

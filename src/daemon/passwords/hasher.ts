@@ -1,5 +1,5 @@
-// Runs bcrypt on a worker thread, which is started for the first password and has a lower priority
-// than the thread that serves requests. Passwords are passed to it in memory only.
+// Runs bcrypt on a worker thread, so that hashing does not block the event loop. The worker starts
+// on first use and runs at a lower priority than the main thread.
 
 import { readFileSync } from "node:fs";
 import { Worker } from "node:worker_threads";
@@ -8,8 +8,9 @@ import type { PasswordHasher } from "../../server/auth/passwords.ts";
 import type { PasswordQuestion, PasswordReply } from "./worker.ts";
 
 /**
- * Returns the program of the thread. In a bundle it is a file of its own (tools/bundle.ts), read
- * at the start, because the next release may replace it while this one runs.
+ * Returns the worker's source code or URL. In a bundle the worker is a separate file
+ * (tools/bundle.ts). It is read at startup, because an upgrade may replace it while this process
+ * runs.
  */
 function threadProgram(): string | URL {
   const name = "passwords.cjs";
@@ -22,8 +23,8 @@ function threadProgram(): string | URL {
 }
 
 /**
- * Give up a password after this time, because others wait for the thread. Each step of the cost
- * doubles the work: 50 ms at 10, a day at 31, which the hash of a stored password may ask for.
+ * Timeout per request, because other requests queue behind it. Each cost increment doubles the
+ * work: cost 10 takes 50 ms, and cost 31, which a stored hash may specify, takes a day.
  */
 const LIMIT_MS = 30_000;
 
@@ -67,7 +68,7 @@ export class BcryptHasher implements PasswordHasher {
       if (this.#waiting.size === 0) worker.unref();
       done?.(reply);
     });
-    // The worker never exits by itself. If it fails anyway, the next password starts a new one.
+    // The worker never exits on its own. If it crashes, the next request starts a new worker.
     worker.on("error", (error: Error) => this.#failed(worker, error));
     worker.on("exit", () => this.#failed(worker, new Error("the thread for passwords has ended")));
     return worker;

@@ -21,22 +21,21 @@ export interface PasswordReply {
 
 const SALT_BYTES = 16;
 
-/** Lets the main thread run first. With 5, logins took over 5 s beside 12 busy threads. */
+/** Favors the main thread. At niceness 5, logins took over 5 s when 12 other threads were busy. */
 const NICENESS = 2;
 
-/** Lowers the priority of this thread. On Linux each thread has its own, addressed by thread id. */
+/** Lowers this thread's priority. On Linux, priorities are per thread and set by thread ID. */
 function yieldToOthers(): void {
   try {
     const thread = Number(readlinkSync("/proc/thread-self").split("/").pop());
     setPriority(thread, NICENESS);
   } catch {
-    // Other systems have no priority per thread; their scheduler has to cope.
+    // Other platforms have no per-thread priority, so the worker keeps the default.
   }
 }
 
 /**
- * Returns a salt with the version prefix of Go's library, so that all members write the same kind
- * of hash.
+ * Returns a salt with Go's version prefix ($2a$), so that hashes have the same format as etcd's.
  */
 function newSalt(cost: number): string {
   return `$2a$${String(cost).padStart(2, "0")}$${encodeBase64(randomBytes(SALT_BYTES), SALT_BYTES)}`;

@@ -1,11 +1,11 @@
-// The file of the audit log. Lines are collected during a turn of the event loop and written
-// together off this thread, one write at a time, so that requests never wait for them.
+// Writes the audit log file. Lines are batched per event-loop iteration and written asynchronously,
+// with one write in flight, so that requests never wait for the disk.
 //
-//   add ─► lines ──end of turn──► write ──done──► what came meanwhile
+//   add ─► queue ──end of iteration──► write ──done──► next batch
 //
-// When the disk cannot keep up, requests go on and lines are lost. Their number is in the log
-// itself, where they are missing, and in a metric. Other programs may rename or remove the file to
-// rotate it: a new one is created within a second.
+// If the disk cannot keep up, lines are dropped and requests continue. The number of dropped lines
+// is recorded in the log itself and in a metric. External tools may rotate the log by renaming or
+// removing it, and a new file is created within a second.
 
 import { close, constants, fstatSync, openSync, statSync, write, writeSync } from "node:fs";
 import type { AuditSink } from "../../api/audit.ts";
@@ -14,7 +14,7 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 
-/** Limits the lines that wait for the disk: some seconds of 50,000 requests each. */
+/** Bounds the write queue. This holds a few seconds of lines at 50,000 requests per second. */
 const QUEUE_CHARACTERS_MAX = 32 * 1024 * 1024;
 /** How often to check whether the file has been renamed. */
 const ROTATION_CHECK_MS = 1000;
@@ -33,7 +33,7 @@ export class AuditFile implements AuditSink {
   #checkedMs: number;
   #lines: string[] = [];
   #characters = 0;
-  /** Lines lost since the log last reported their number. */
+  /** Lines dropped since the last count was written to the log. */
   #unreported = 0;
   #isWriting = false;
   #isScheduled = false;
@@ -138,17 +138,17 @@ export class AuditFile implements AuditSink {
       this.#descriptor = openSync(this.#path, FLAGS, PERMISSIONS);
       close(old, () => {});
     } catch (error) {
-      // The lines go into the renamed file until a new one can be created.
+      // Keep writing to the renamed file until a new file can be created.
       this.#log.warn("failed to open the audit log", { path: this.#path, error: error as Error });
     }
   }
 
-  /** Writes the waiting lines on this thread. A write in progress still ends before the process. */
+  /** Writes the queued lines synchronously. An in-flight write still completes before exit. */
   #flush(): void {
     try {
       if (this.#lines.length > 0 || this.#unreported > 0) writeSync(this.#descriptor, this.#take());
     } catch {
-      // The process is ending, so the failure cannot be reported.
+      // The process is exiting, so the failure cannot be reported.
     }
   }
 }

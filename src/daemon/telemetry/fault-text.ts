@@ -1,5 +1,4 @@
-// Formats the last log line of a member that gives up: the error and what the operator can do about
-// it.
+// Formats a fatal error for the log, adding advice for the operator where there is any.
 
 import { FileError } from "../../base/file-error.ts";
 
@@ -21,7 +20,7 @@ export function faultText(error: Error): string {
   return advice === undefined ? error.message : `${error.message}; ${advice}`;
 }
 
-/** Reports whether the error came from a file. Its stack trace is then useless and is left out. */
+/** Reports whether a file operation caused the error, in which case no stack trace is logged. */
 export function isFileFault(error: Error): boolean {
   return fileErrorIn(error) !== undefined;
 }

@@ -1,4 +1,6 @@
-// The log of a process: levels, logger names, and the source location of each line.
+// The process logger. It is compatible with etcd's zap configuration: the same levels, formats,
+// sampling and outputs. Writes are batched and non-blocking, so that a slow log reader cannot stall
+// the member.
 
 import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
@@ -12,13 +14,13 @@ export interface LoggerOptions {
   readonly level: string;
   readonly format: string;
   readonly outputs: readonly string[];
-  /** Applies to the one file among the outputs. Without it the file grows without limit. */
+  /** Rotation for the single file output. If unset, the file grows without limit. */
   readonly rotation?: RotationConfig | undefined;
 }
 
 export interface ProcessLogger extends Logger {
   panic(message: string, fields?: Fields): void;
-  /** Writes the line, flushes, and ends the process with code 1. */
+  /** Writes the line, flushes, and exits with code 1. */
   fatal(message: string, fields?: Fields): never;
   named(name: string): ProcessLogger;
   flush(): void;
@@ -33,7 +35,7 @@ const ranks: Readonly<Record<Level, number>> = {
   fatal: 5,
 };
 
-/** @throws ParseError for options that are wrong */
+/** @throws ParseError for invalid options */
 export function createLogger(options: LoggerOptions): ProcessLogger {
   const rank = parseLevel(options.level);
   const encode = parseFormat(options.format);
@@ -106,9 +108,9 @@ interface Core {
 }
 
 /**
- * Of the lines with the same text, the first hundred of each second are written, and then every
- * hundredth. A client causes a line with each wrong password or refused connection, and could
- * otherwise fill the disk. etcd does the same.
+ * Log sampling, as in etcd: each second, the first 100 lines with the same message are written, and
+ * then every 100th. Otherwise a client could fill the disk with failed logins or rejected
+ * connections.
  */
 const LINES_PER_SECOND = 100;
 
@@ -184,7 +186,7 @@ type Entry = (message: string, fields?: Fields) => unknown;
 
 /**
  * Returns `folder/file.ts:line` of the code that called `entry`. Capturing one stack frame takes
- * some microseconds, which is fine: no line is logged per request unless something is wrong.
+ * a few microseconds, which is acceptable because successful requests log nothing.
  */
 function callerOf(entry: Entry): string {
   const limit = Error.stackTraceLimit;
@@ -203,7 +205,7 @@ function callerOf(entry: Entry): string {
 //     {"level":"info","ts":"2026-01-31T12:00:00.000000Z","logger":"raft","caller":"raft/step.ts:7",
 //      "msg":"became leader","term":2}
 //
-// or, for people, the same fields separated by tabs:
+// The console format has the same fields, separated by tabs:
 //
 //     2026-…Z  info  raft  raft/step.ts:7  became leader  {"term": 2}
 
@@ -297,18 +299,17 @@ function zone(offsetMinutes: number): string {
   return (offsetMinutes < 0 ? "-" : "+") + String(digits).padStart(4, "0");
 }
 
-// Writes log lines. Lines logged in one turn of the event loop are written together at its end;
-// lines still pending when the process exits are written then. A reader that stops reading must not
-// block the server, so pipes and terminals are reopened in non-blocking mode. While they are full,
-// lines are buffered here up to a limit; beyond it they are dropped and counted.
+// Log sinks. Lines are batched per event-loop iteration and flushed on exit. A stalled reader must
+// not block the server, so pipes and terminals are reopened in non-blocking mode. While they are
+// full, lines are buffered up to a limit, beyond which they are dropped and counted.
 //
-//     line ──▶ pending ──end of turn──▶ write(2) ──full──▶ again in 10 ms
-//                  └────────────exit──▶ write(2), for at most 100 ms
+//     line ──▶ pending ──end of iteration──▶ write(2) ──full──▶ retry in 10 ms
+//                  └─────────────────exit──▶ write(2), for at most 100 ms
 
-/** Limits the buffer for a slow reader: some 10,000 lines, and too little to matter in memory. */
+/** Bounds the buffer for a slow reader to about 10,000 lines. */
 const PENDING_BYTES_MAX = 4 * 1024 * 1024;
 const RETRY_MS = 10;
-/** Flush at once, before the turn ends, if more than this is pending. */
+/** A batch larger than this is written immediately instead of at the end of the iteration. */
 const TURN_CHARACTERS_MAX = 64 * 1024;
 /** How long an exiting process retries writing to a full pipe. */
 const EXIT_RETRY_MS = 100;
@@ -403,8 +404,7 @@ class FileSink implements LogSink {
       return this.#target.write(bytes);
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code === "EAGAIN") return 0;
-      // The reader has exited or the disk is full. Drop the lines: the log is not worth stopping
-      // the server.
+      // The reader has exited or the disk is full. Drop the lines rather than stop the server.
       return bytes.length;
     }
   }
@@ -426,7 +426,7 @@ function standardSink(descriptor: 1 | 2): LogSink {
   return sink;
 }
 
-/** Opens a log file. @throws Error with Go's text */
+/** Opens a log file for appending. @throws Error from the file system */
 function openFileSink(path: string): LogSink {
   const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_CREAT;
   return new FileSink(targetOf(openSync(path, flags, 0o666)));
@@ -447,17 +447,17 @@ function withoutBlocking(descriptor: number): number {
     if (fstatSync(again).ino === stat.ino) return again;
     closeSync(again);
   } catch {
-    // /proc is missing or access is denied. A full pipe then blocks, as it does in other programs.
+    // /proc is missing or inaccessible, so writes to a full pipe will block.
   }
   return descriptor;
 }
 
-// Writes log lines to systemd's journal: `--log-outputs=systemd/journal`. Each line is a datagram
-// of fields, NAME=value; lines of JSON contain no newline.
+// The sink for `--log-outputs=systemd/journal`. Each line is sent as one datagram of NAME=value
+// fields. No escaping is needed, because JSON lines contain no newlines.
 
 const JOURNAL_SOCKET = "/run/systemd/journal/socket";
 
-/** The journal's priorities are those of syslog. */
+/** The journal uses syslog priorities. */
 const PRIORITIES: Readonly<Record<string, number>> = { debug: 7, info: 6, warn: 4, error: 3 };
 const CRITICAL = 2;
 
@@ -465,7 +465,7 @@ export class JournalSink implements LogSink {
   readonly #socket: string;
   readonly #fallback: LogSink;
 
-  /** Lines that the journal does not take go to `fallback`. @throws Error without a journal */
+  /** Lines that cannot be sent go to `fallback`. @throws Error if the journal is unavailable */
   constructor(socket: string, fallback: LogSink) {
     const missing = existsSync(socket)
       ? "the optional package koffi is missing"
@@ -488,7 +488,7 @@ export class JournalSink implements LogSink {
       ];
       sendUnixDatagram(this.#socket, `${fields.join("\n")}\n`);
     } catch {
-      // The format is "console", the line is too long for a datagram, or the journal restarts.
+      // The format is "console", the line is too long for a datagram, or journald is restarting.
       this.#fallback.write(line);
     }
   }

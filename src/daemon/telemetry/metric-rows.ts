@@ -1,4 +1,5 @@
-// Exports how many lines the audit log has, and how many the disk was too slow for.
+// Defines the metrics of components that the daemon owns: transports, TLS, the audit log and the
+// event loop. The member's own metrics are in api/metrics/metrics.ts.
 
 import {
   counters,
@@ -29,9 +30,9 @@ export function auditRows({ written, lost }: AuditFile): Metric[] {
   });
 }
 
-// Exports grpc_server_* to Prometheus. As in etcd, every method is listed from the start with every
-// status code.
-
+/**
+ * Returns the grpc_server_* metrics. As in etcd, every method and status code is pre-registered.
+ */
 export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
   const labelsOf = (at: number): (readonly [string, string])[] => {
     const { service, method, type } = metrics.methods[at]!;
@@ -82,8 +83,6 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
   ];
 }
 
-// Exports to Prometheus how much memory clients and their large responses use.
-
 export function heldRows(held: SharedBudget): Metric[] {
   return [
     ...gauges({
@@ -105,7 +104,7 @@ export function heldRows(held: SharedBudget): Metric[] {
   ];
 }
 
-/** Exports where the resident memory of the process is. */
+/** Returns the breakdown of resident memory by component. */
 export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedBudget): Metric[] {
   const sample = (name: string, value: number): Sample => ({
     labels: [["component", name]],
@@ -155,8 +154,6 @@ export function largeResponseRows(responses: ResponseScheduler): Metric[] {
   });
 }
 
-// Exports how many requests were rejected because of --connection-limits or --user-limits.
-
 export function limitRows({ refused }: CallerLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
@@ -166,8 +163,7 @@ export function limitRows({ refused }: CallerLimiter): Metric[] {
   });
 }
 
-// Exports the traffic between members as etcd_network_*, with etcd's names.
-
+/** Returns the peer traffic metrics, under etcd's etcd_network_* names. */
 export function peerMetricRows(m: PeerMetrics): Metric[] {
   return [
     ...gauges({
@@ -225,8 +221,6 @@ export function peerMetricRows(m: PeerMetrics): Metric[] {
   ];
 }
 
-// Exports to Prometheus how long the main thread runs without a pause.
-
 export function stallRows(meter: StallMeter): Metric[] {
   return [
     ...histograms({
@@ -243,9 +237,6 @@ export function stallRows(meter: StallMeter): Metric[] {
     }),
   ];
 }
-
-// Exports to Prometheus when certificates expire and how many connections are waiting for a TLS
-// handshake.
 
 export function tlsRows(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric[] {
   return [

@@ -1,5 +1,5 @@
-// Serves /debug/pprof/ like Go's net/http/pprof, for `go tool pprof` and for people. Pages for
-// profiles that Node does not have say so.
+// Serves /debug/pprof/ like Go's net/http/pprof, so that `go tool pprof` works. Profile types that
+// Node.js does not support return 404 with an explanation.
 
 import type { HeapProfiler, Session, Profiler as V8Profiler } from "node:inspector";
 import { createRequire } from "node:module";
@@ -11,9 +11,7 @@ import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 
 const ROOT = "/debug/pprof/";
 const SECONDS_DEFAULT = 30;
-/**
- * Limits the length of a profile: each minute takes some 100 KB of memory until the profile ends.
- */
+/** Maximum duration of a CPU profile, which holds about 100 KB of memory per minute. */
 const SECONDS_MAX = 600;
 
 const PAGES: Readonly<Record<string, string>> = {
@@ -32,7 +30,7 @@ const MISSING: Readonly<Record<string, string>> = {
   trace: "Node.js makes no traces in Go's format: see profile",
 };
 
-/** Handles requests below /debug/pprof/. `commandLine` is how the process was started. */
+/** Handles requests under /debug/pprof/. `commandLine` is served at /debug/pprof/cmdline. */
 export function pprofHandler(commandLine: readonly string[]): HttpHandler {
   const profiler = new Profiler();
   return (request) => {
@@ -107,7 +105,7 @@ function index(): string {
 // Takes profiles of this process with V8's built-in profilers. They are controlled through
 // node:inspector within the process; no port is opened.
 
-/** Sampling period. Go samples every 10 ms; we can afford half of that with only one thread. */
+/** The sampling period. Go uses 10 ms, but we can afford 5 ms because there is only one thread. */
 const CPU_PERIOD_US = 5000;
 /** Takes one heap sample per this many bytes allocated, as Go does. */
 const HEAP_PERIOD_BYTES = 512 * 1024;
@@ -195,8 +193,8 @@ function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8A
 }
 
 /**
- * Builds the heap profile. `bufferBytes` is memory outside of V8's heap, which V8 does not sample:
- * database pages, sockets, the log.
+ * Builds the heap profile. `bufferBytes` is the off-heap memory, which V8 does not sample: database
+ * pages, socket buffers and the Raft log.
  */
 function heapProfile(
   { head }: HeapProfiler.SamplingHeapProfile,

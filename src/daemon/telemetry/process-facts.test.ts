@@ -30,7 +30,7 @@ test("pages of a locked file count as used, because the system cannot take them 
     await new Promise<void>((done) => file.lock(done));
     return file;
   };
-  // The first one loads a library, whose pages can be taken back.
+  // The first lock loads a native library, whose pages are reclaimable.
   const small = await lock("small", 4096);
   const beforeBytes = filePagesBytes();
   const large = await lock("large", 6 << 20);

@@ -1,4 +1,5 @@
-// Facts about the running process for /metrics and /debug/vars, from Node and /proc.
+// Measures the process and its disks for /metrics, /debug/vars and the health report, using Node.js
+// APIs and /proc.
 
 import { readdirSync } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
@@ -46,7 +47,7 @@ export const processMemory: ProcessMemory = {
       collect = runInNewContext("gc") as Collect;
     }
     collect();
-    // Other threads free the buffers that a collection has found. The next one waits for them.
+    // Dead buffers are freed on background threads. A second, minor collection waits for them.
     collect({ type: "minor" });
     trimMemory();
   },
@@ -56,8 +57,8 @@ type Collect = (options?: { readonly type: "minor" }) => void;
 let collect: Collect | undefined;
 
 /**
- * Returns the resident pages of files that the system can take back: those of the program. With
- * --memory-mlock it cannot take back those of the database.
+ * Returns the size of the resident file-backed pages that the kernel can reclaim, which are mostly
+ * the binary's. Database pages locked by --memory-mlock are excluded.
  */
 export function filePagesBytes(): number {
   const status = readOrEmpty("/proc/self/status");
@@ -162,8 +163,8 @@ function networkBytes(column: number): number {
 }
 
 /**
- * Watches how full the file systems of some directories are. It asks off this thread: a disk that
- * hangs, such as one for backups behind a network, must not stop the member.
+ * Monitors the usage of the file systems that hold the given directories. It polls asynchronously,
+ * so that a hung disk, such as a network mount for backups, cannot block the member.
  */
 export class DiskWatch {
   readonly #directories: readonly string[];
@@ -175,7 +176,7 @@ export class DiskWatch {
     this.look();
   }
 
-  /** Returns what was found last, each file system once, and asks again. */
+  /** Returns the last result, with one entry per file system, and starts a new poll. */
   look(): ProcessStats["disks"] {
     if (!this.#isAsking) {
       this.#isAsking = true;
@@ -194,12 +195,12 @@ async function fillingOf(directories: readonly string[]): Promise<ProcessStats["
     try {
       const { dev } = await stat(path);
       const { blocks, bavail, bfree, bsize } = await statfs(path);
-      // As df does: what is reserved for the system counts for neither.
+      // As in df, blocks reserved for root count as neither used nor available.
       const usedBytes = (blocks - bfree) * bsize;
       const disk = { path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
       if (!disks.has(dev)) disks.set(dev, disk);
     } catch {
-      // It does not exist yet, or its file system does not tell.
+      // The directory does not exist yet, or its file system does not support statfs.
     }
   }
   return [...disks.values()];

@@ -15,7 +15,7 @@ export const WRITE_METHODS: readonly string[] = [
   "LeaseGrant",
   "LeaseRevoke",
 ];
-/** Other codes, such as NotFound or PermissionDenied, are correct responses to a wrong request. */
+/** Other codes, such as NotFound or PermissionDenied, indicate client errors. */
 export const FAILURE_CODES: readonly (keyof typeof Code)[] = [
   "Unknown",
   "DeadlineExceeded",

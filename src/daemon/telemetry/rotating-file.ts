@@ -1,4 +1,5 @@
-// Parses --log-rotation-config-json. The error texts are etcd's.
+// Log rotation (--enable-log-rotation). The settings in --log-rotation-config-json, their error
+// messages and the names of rotated files all match etcd's.
 
 import {
   constants,
@@ -44,7 +45,7 @@ export function parseRotation(json: string, outputs: readonly string[]): Rotatio
   const truth = (name: string): boolean => settingOf(settings, name, "boolean", "bool") ?? false;
   const maxMib = number("maxsize");
   if (maxMib < 0) {
-    // etcd starts with such a value and then fails to write every single line.
+    // etcd accepts a negative value and then fails to write every line.
     throw new ParseError(`invalid log rotation config: maxsize ${maxMib} is negative`);
   }
   return {
@@ -98,13 +99,13 @@ function goName(value: unknown): string {
   return typeof value === "boolean" ? "bool" : typeof value;
 }
 
-// A log file that is renamed when it is full. Old files are named as etcd names them, so that
-// scripts that collect or remove them keep working:
+// A log file that is rotated when it reaches its size limit. Rotated files have the same names as
+// in etcd, so that scripts that collect or remove them keep working:
 //
 //   etcd.log   etcd-2026-01-31T23-59-59.999.log   etcd-2026-01-30T08-15-00.123.log.gz
 //
 // Old files are removed and compressed in the background. If a rename fails, logging continues in
-// the same file: a log that is too long is better than none.
+// the same file, because an oversized log is better than none.
 
 const PERMISSIONS = 0o600;
 const DAY_MS = 24 * 3600 * 1000;
@@ -162,7 +163,7 @@ export class RotatingFile {
       return;
     }
     this.#sizeBytes = 0;
-    // Closing the last reference to a large file can be slow, so it is done off this thread.
+    // Close asynchronously, because closing the last reference to a large file can be slow.
     createWriteStream("", { fd: full }).end();
     this.#tidyLater();
   }
@@ -174,7 +175,7 @@ export class RotatingFile {
     }
   }
 
-  /** Starts a cleanup unless one is running. After a failure, the next cleanup tries again. */
+  /** Queues a cleanup after any that is running. If it fails, the next cleanup retries. */
   #tidyLater(): void {
     this.#tidying = this.#tidying.then(() => this.#tidy()).catch(() => {});
   }
@@ -183,7 +184,7 @@ export class RotatingFile {
     const { maxAgeDays, maxBackups, isCompressed, isLocalTime } = this.#config;
     const folder = dirname(this.#path);
     const nowMs = this.#wallMs();
-    // A backup with a later date was made while the clock was ahead, so it is the oldest in fact.
+    // A backup dated in the future was written while the clock was ahead, so treat it as oldest.
     const ageMs = ({ wallMs }: Backup): number =>
       wallMs > nowMs ? Number.MAX_SAFE_INTEGER - wallMs : nowMs - wallMs;
     const backups = (await readdir(folder))

@@ -1,5 +1,5 @@
-// Logs the whole configuration in one line with flag names as keys, which operators and their tools
-// search for, and warns of unwise settings.
+// Logs the configuration at startup and warns about risky settings. As in etcd, the configuration
+// is one line keyed by flag name, because operators and their tools search for it.
 
 import { availableParallelism, cpus } from "node:os";
 import { join } from "node:path";
@@ -18,7 +18,7 @@ import type { ClusterUrls } from "../config/initial-cluster.ts";
 import { showClusterUrls, urlTexts } from "../config/urls.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
-/** etcd warns above 8 GiB. Ours is measured with 30 GB, for which this quota has room to spare. */
+/** etcd warns above 8 GiB. Quorate has been tested with 30 GB of data, and this leaves headroom. */
 const QUOTA_BYTES_ADVISED = 100 * 1024 ** 3;
 /** etcd warns above this limit, because requests of that size are not tested. */
 const REQUEST_BYTES_ADVISED = 10 * 1024 ** 2;
@@ -190,9 +190,7 @@ function warnOfSizes(config: EtcdConfig, log: Logger): void {
   });
 }
 
-/**
- * Logs a long step of the main thread: which client called which method, but never keys or values.
- */
+/** Returns a logger for event-loop stalls. It logs the client and method, never keys or values. */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {
     log.warn("a long step delayed all other requests", {

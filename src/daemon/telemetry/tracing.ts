@@ -1,10 +1,11 @@
-// Distributed tracing: spans of requests for an OpenTelemetry collector, named as etcd names them.
+// Distributed tracing. Exports request spans to an OpenTelemetry collector, using etcd's span
+// names:
 //
-//   etcdserverpb.KV/Put      a call, from its request to its response
-//     put {key: "a"}         what the member does for it
+//   etcdserverpb.KV/Put      the RPC, from request to response
+//     put {key: "a"}         the operation inside it
 //
-// The official packages decide which requests are traced, collect their spans and encode them; our
-// own client sends them. This module is loaded only with --enable-distributed-tracing.
+// The OpenTelemetry SDK samples, batches and encodes the spans, and our own gRPC client sends them.
+// This module is loaded only with --enable-distributed-tracing.
 
 import {
   type Attributes,
@@ -68,16 +69,16 @@ import { codeName } from "../../wire/status-text.ts";
 import type { TracingConfig } from "../config/flags.ts";
 
 const MILLION = 1e6;
-/** Limits how much of a key a span contains: a key may be as large as a request. */
+/** Keys are truncated to this length in spans, because a key may be as large as a request. */
 const TEXT_MAX = 1024;
-/** A larger transaction has only the span of its call, because it takes long to decode. */
+/** Larger transactions get only the RPC span, because decoding them would take too long. */
 const TXN_ELEMENTS_MAX = 4000;
-/** Spans are encoded on the main thread; the 512 of the default take 20 ms. */
+/** Spans are encoded on the main thread, where the default batch of 512 would take 20 ms. */
 const BATCH_SPANS = 64;
 const EXPORT_TIMEOUT_MS = 10_000;
-/** The member reads nothing in the responses. */
+/** The collector's responses are ignored, so a small limit is enough. */
 const RESPONSE_BYTES_MAX = 65_536;
-/** Limits the time that a member which stops waits for the collector. */
+/** How long shutdown waits for the collector. */
 const CLOSE_TIMEOUT_MS = 1000;
 
 export class Tracing {
@@ -87,7 +88,7 @@ export class Tracing {
   readonly #parents = new W3CTraceContextPropagator();
 
   constructor({ address, serviceName, instanceId, samplesPerMillion }: TracingConfig, log: Logger) {
-    // As in etcd, a request whose caller is traced is traced, whatever the rate.
+    // As in etcd, a request with a sampled parent span is always traced, regardless of the rate.
     const root =
       samplesPerMillion === 0
         ? new AlwaysOffSampler()
@@ -119,7 +120,7 @@ export class Tracing {
     return new Map([...methods].map(([path, method]) => [path, this.#traced(path, method)]));
   }
 
-  /** Sends the last spans. */
+  /** Flushes the remaining spans. */
   async close(): Promise<void> {
     const sent = this.#provider.shutdown().catch(() => {});
     await Promise.race([sent, new Promise((done) => setTimeout(done, CLOSE_TIMEOUT_MS).unref())]);
@@ -147,7 +148,7 @@ export class Tracing {
               close(span, ended);
             });
             method.handle(observed, bytes, start, end);
-            // A request that is refused has its response by now.
+            // A rejected request has already completed at this point.
             if (!isProposed || hasEnded) return;
             wasSent = true;
             operation?.addEvent("Send raft proposal");
@@ -181,7 +182,7 @@ export class Tracing {
   #openStream(path: string, open: OpenMethod, call: StreamCall): ReturnType<OpenMethod> {
     const span = this.#open(path, call);
     if (span === null) return open(call);
-    /** Operations whose first response is not sent yet, in their order. */
+    /** Operations awaiting their first response, in request order. */
     const pending: (Span | undefined)[] = [];
     const watchers = new Map<number, Span | undefined>();
     const isWatch = path === Paths.Watch.Watch;
@@ -208,7 +209,7 @@ export class Tracing {
     });
   }
 
-  /** Begins the span of a call. Returns null if the call is not traced. */
+  /** Starts the RPC span. Returns null if the call is not sampled. */
   #open(path: string, call: Caller): Span | null {
     const parent = this.#parents.extract(ROOT_CONTEXT, call, {
       keys: () => [],
@@ -220,7 +221,7 @@ export class Tracing {
     return span.isRecording() ? span : null;
   }
 
-  /** Begins the span of what the member does for a call. */
+  /** Starts the operation span as a child of the RPC span. */
   #begin(
     call: Span,
     path: string,
@@ -235,7 +236,7 @@ export class Tracing {
       const attributes = operation.describe(bytes, start, end);
       return this.#operations.startSpan(operation.name, { attributes }, parent);
     } catch (error) {
-      // The method refuses the request.
+      // The handler will reject the malformed request.
       if (error instanceof ProtoError) return undefined;
       throw error;
     }
@@ -244,7 +245,7 @@ export class Tracing {
 
 type OpenMethod = Extract<Method, { kind: "bidi-stream" }>["open"];
 
-/** Codes that are the server's fault, by the conventions of OpenTelemetry. */
+/** The codes that OpenTelemetry's semantic conventions treat as server errors. */
 const FAULTS: ReadonlySet<Code> = new Set([
   ...[Code.Unknown, Code.DeadlineExceeded, Code.Unimplemented],
   ...[Code.Internal, Code.Unavailable, Code.DataLoss],
@@ -258,7 +259,7 @@ function close(span: Span, { error }: CallResult): void {
   span.end();
 }
 
-/** Returns the name of a status as gRPC's specification spells it: OUT_OF_RANGE. */
+/** Returns the status name as spelled in the gRPC specification, such as OUT_OF_RANGE. */
 function conventionalName(error: RpcError | null): string {
   if (error === null) return "OK";
   if (error.code === Code.Canceled) return "CANCELLED";
@@ -267,14 +268,14 @@ function conventionalName(error: RpcError | null): string {
     .toUpperCase();
 }
 
-/** Returns the address that the client has called. */
+/** Returns the server address that the client dialed, from :authority. */
 function serverOf(call: Caller): Attributes {
   const parts = /^\[?([^\]]+?)\]?:(\d+)$/.exec(call.metadata(":authority") ?? "");
   if (parts === null) return {};
   return { "server.address": parts[1]!, "server.port": Number(parts[2]) };
 }
 
-// What etcd notes of each request. Keys are shown, values never.
+// The span attributes for each request type, as in etcd. They include keys but never values.
 
 interface Operation {
   readonly name: string;
@@ -283,10 +284,10 @@ interface Operation {
 }
 
 const utf8 = new TextDecoder();
-/** Decodes no more than is shown: a part of a long string would keep all of it in memory. */
+/** Truncates before decoding, because a substring would keep the whole string in memory. */
 const textOf = (bytes: Uint8Array): string => utf8.decode(bytes.subarray(0, TEXT_MAX));
 
-/** Returns the id as a number where that is exact: the protocol has 64 bits, the package 53. */
+/** Returns the 64-bit ID as a number if that is exact, and otherwise as a string. */
 function idOf(id: bigint): number | string {
   const number = Number(id);
   return Number.isSafeInteger(number) ? number : id.toString();
