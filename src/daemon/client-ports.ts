@@ -131,7 +131,7 @@ export class ClientPorts {
     this.held = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.held.onFull = (network) => {
       parts.loaded.log.warn(
-        "clients leave too many streams open, responses unread, or requests half sent; those who hold most lose theirs",
+        "client buffer limit reached by open streams, unread responses or partial requests; evicting the largest consumers",
         { "remote-addr": network, "limit-bytes": this.held.limitBytes },
       );
     };

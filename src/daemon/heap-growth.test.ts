@@ -4,14 +4,14 @@ import { HeapGrowth, IdleCollection } from "./heap-growth.ts";
 
 const mebibyte = 1024 * 1024;
 
-test("the heap may double, and at first grow by 64 MB", () => {
+test("the heap may double, and initially grow by at least 64 MiB", () => {
   assert.equal(new HeapGrowth().percent(1000 * mebibyte, Infinity), 100);
   assert.equal(new HeapGrowth().percent(64 * mebibyte, Infinity), 100);
   assert.equal(new HeapGrowth().percent(32 * mebibyte, Infinity), 200);
   assert.equal(new HeapGrowth().percent(8 * mebibyte, Infinity), 800);
 });
 
-test("the heap may take half of the memory that is left", () => {
+test("heap growth is limited to half of the free memory", () => {
   assert.equal(new HeapGrowth().percent(100 * mebibyte, 100 * mebibyte), 50);
   assert.equal(new HeapGrowth().percent(32 * mebibyte, 64 * mebibyte), 100);
   assert.equal(new HeapGrowth().percent(100 * mebibyte, 0), 20);
@@ -30,7 +30,7 @@ test("the heap may grow less while collections are rare, and more when they are 
   assert.equal(after(7, 7), 200);
 });
 
-test("a member asks for a collection when its work is over, and again only after more work", () => {
+test("an idle collection is due after a burst of work, and only once per burst", () => {
   const collection = new IdleCollection();
   const isDue = (cpuMs: number, cpuShare: number) => collection.isDue(cpuMs, cpuShare, 20e6);
   assert.ok(!isDue(1000, 0.01));

@@ -50,10 +50,18 @@ function valid(...more: string[]): string[] {
   const client = "http://127.0.0.1:21310";
   const peer = "http://127.0.0.1:21311";
   return [
-    ...["--data-dir", join(root, `data-${directories++}`)],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--initial-cluster", `default=${peer}`],
+    "--data-dir",
+    join(root, `data-${directories++}`),
+    "--listen-client-urls",
+    client,
+    "--advertise-client-urls",
+    client,
+    "--listen-peer-urls",
+    peer,
+    "--initial-advertise-peer-urls",
+    peer,
+    "--initial-cluster",
+    `default=${peer}`,
     ...more,
   ];
 }
@@ -185,11 +193,15 @@ test("flags accept one or two dashes, and a value after a space or =", async () 
   assert.deepEqual([maxWals, maxTxnOps, preVote, socketReusePort], [16, 10, false, true]);
 });
 
-test("of a repeated flag the last one counts, but feature gates add up", async () => {
+test("the last value of a repeated flag wins, but feature gates accumulate", async () => {
   const { loaded } = await load(
     valid(
-      ...["--max-wals=1", "--max-wals=2", "--cors=http://a:1", "--cors=http://b:1"],
-      ...["--feature-gates=CompactHashCheck=true", "--feature-gates=InitialCorruptCheck=true"],
+      "--max-wals=1",
+      "--max-wals=2",
+      "--cors=http://a:1",
+      "--cors=http://b:1",
+      "--feature-gates=CompactHashCheck=true",
+      "--feature-gates=InitialCorruptCheck=true",
     ),
   );
   const { maxWals, cors, featureGates } = loaded!.config;
@@ -200,8 +212,12 @@ test("of a repeated flag the last one counts, but feature gates add up", async (
 test("durations, lists and URLs are parsed as in Go", async () => {
   const { loaded } = await load(
     valid(
-      ...["--backend-batch-interval", "1m1.5s", "--host-whitelist", "b,a,b"],
-      ...["--listen-metrics-urls", "http://127.0.0.1:2, http://127.0.0.1:1,http://127.0.0.1:2"],
+      "--backend-batch-interval",
+      "1m1.5s",
+      "--host-whitelist",
+      "b,a,b",
+      "--listen-metrics-urls",
+      "http://127.0.0.1:2, http://127.0.0.1:1,http://127.0.0.1:2",
     ),
   );
   const { backendBatchIntervalMs, hostWhitelist, listenMetricsUrls } = loaded!.config;
@@ -514,7 +530,7 @@ test("an invalid certificate file is reported before any port is opened", async 
   );
 });
 
-test("the peers' certificate is checked even if no URL has TLS", async () => {
+test("the peer certificate is validated even if no URL uses TLS", async () => {
   const path = join(root, "missing.pem");
   const result = await load(valid("--peer-cert-file", path, "--peer-key-file", path));
   assert.equal(reason(result), `open ${path}: no such file or directory`);
@@ -543,7 +559,7 @@ async function loggedStart(...flags: string[]): Promise<Fields> {
   return lines.find((line) => line.message === "starting an etcd server")!.fields;
 }
 
-test("the start logs the configuration with flag names as keys", async () => {
+test("startup logs the configuration with flag names as keys", async () => {
   const fields = await loggedStart("--snapshot-catchup-entries", "1000");
   assert.equal(fields["snapshot-catchup-entries"], 1000);
   assert.equal(fields["election-timeout"], "1s");
@@ -552,11 +568,17 @@ test("the start logs the configuration with flag names as keys", async () => {
   assert.equal(Object.keys(fields).length, 58);
 });
 
-test("the start logs what discovery and --force-new-cluster are set to", async () => {
+test("startup logs the discovery settings and --force-new-cluster", async () => {
   assert.equal((await loggedStart("--force-new-cluster"))["force-new-cluster"], true);
   const fields = await loggedStart(
-    ...["--discovery-endpoints", "a:1,b:1", "--discovery-token", "x", "--initial-cluster", ""],
-    ...["--discovery-keepalive-time=9s", "--discovery-user=root:secret"],
+    "--discovery-endpoints",
+    "a:1,b:1",
+    "--discovery-token",
+    "x",
+    "--initial-cluster",
+    "",
+    "--discovery-keepalive-time=9s",
+    "--discovery-user=root:secret",
   );
   const shown = ["endpoints", "token", "keepalive-time", "dial-timeout", "user"].map((name) => {
     return fields[`discovery-${name}`];
@@ -564,7 +586,7 @@ test("the start logs what discovery and --force-new-cluster are set to", async (
   assert.deepEqual(shown, ["a:1,b:1", "x", "9s", "2s", "root"]);
 });
 
-test("memberOptions has the member's part of the configuration", async () => {
+test("memberOptions extracts the member's options from the configuration", async () => {
   const { loaded } = await load(valid("--bootstrap-defrag-threshold-megabytes", "3"));
   const { initialCluster } = loaded!;
   const options = memberOptions(loaded!, { initialCluster, joined: undefined });
@@ -667,14 +689,14 @@ const wrongInFiles: readonly (readonly [string, string])[] = [
 ];
 
 for (const [line, message] of wrongInFiles) {
-  test(`wrong in a file: ${line}`, async () => {
+  test(`invalid configuration file: ${line}`, async () => {
     const result = await loadFile(line);
     assert.equal(result.code, 1);
     assert.equal(reason(result), message);
   });
 }
 
-test("a file that is missing, not YAML or has a wrong URL is refused", async () => {
+test("a missing file, invalid YAML or an invalid URL is rejected", async () => {
   const urls = await loadFile("listen-client-http-urls: foo");
   assert.match(
     urls.stderr,
@@ -686,21 +708,18 @@ test("a file that is missing, not YAML or has a wrong URL is refused", async () 
   assert.equal(reason(missing), "open /nonexistent: no such file or directory");
 });
 
-test("TLS options that lost their indentation are never dropped", async () => {
+test("misindented TLS options are never silently ignored", async () => {
   const pair = ["cert-file: /cert", "key-file: /key", "client-cert-auth: true"];
   const peer = await loadFile("peer-transport-security:", ...pair);
   assert.equal(reason(peer), "invalid peer-transport-security");
   const client = await loadFile("client-transport-security:", ...pair);
   assert.equal(
     reason(client),
-    "cert-file has no effect where it is: " +
-      "indent it below client-transport-security, with the name cert-file",
+    "cert-file is ignored at the top level of the file: " +
+      "nest it under client-transport-security as cert-file",
   );
   const flag = await loadFile("peer-client-cert-auth: true");
-  assert.match(
-    String(reason(flag)),
-    /below peer-transport-security, with the name client-cert-auth/,
-  );
+  assert.match(String(reason(flag)), /under peer-transport-security as client-cert-auth/);
   // Stray options are harmless if they are empty or also set in the group.
   const harmless = ["cert-file: ''", "auto-tls: false", "trusted-ca-file:", "allowed-cn: [a]"];
   const group = "client-transport-security: { allowed-cn: [b] }";
@@ -708,10 +727,10 @@ test("TLS options that lost their indentation are never dropped", async () => {
   assert.deepEqual(loaded!.config.tls.allowedCns, ["b"]);
 });
 
-test("the log names the options that have no effect", async () => {
+test("ignored flags and options are logged", async () => {
   const unknown = ["proxy: on", "enable-v2: false", "discovery-proxy: ''", "max-walls: 3"];
   const { lines } = await loadFile(...unknown, "peer-transport-security: { peer-cert-auth: true }");
-  const found = lines.filter(({ message }) => message.includes("no effect"));
+  const found = lines.filter(({ message }) => message.startsWith("ignoring"));
   assert.deepEqual(
     found.map(({ fields }) => fields),
     [
@@ -721,7 +740,7 @@ test("the log names the options that have no effect", async () => {
   );
 });
 
-test("the keys of a file may be written in capitals, as in Go", async () => {
+test("keys in a configuration file are case-insensitive, as in Go", async () => {
   const result = await loadFile(
     "Max-WALs: 7",
     "CLIENT-TRANSPORT-SECURITY:",
@@ -732,13 +751,13 @@ test("the keys of a file may be written in capitals, as in Go", async () => {
   assert.deepEqual([maxWals, tls.clientCertAuth, peerTls.trustedCaFile], [7, true, "ca"]);
 });
 
-test("only the first document of a file counts, as in Go", async () => {
+test("only the first YAML document in a file is used, as in Go", async () => {
   const result = await loadFile("max-wals: 7", "---", "max-wals: 8", "a: b: c");
   assert.equal(result.loaded?.config.maxWals, 7);
   assert.ok((await loadFile("...")).loaded);
 });
 
-test("client TLS in a file has settings without a flag", async () => {
+test("some client TLS settings exist only in configuration files", async () => {
   const result = await loadFile(
     "client-transport-security:",
     "  allowed-cn: [root]",
@@ -756,7 +775,7 @@ test("each TLS flag sets the option of its port", async () => {
   const peer = [...names, "client-cert-file", "client-key-file", "crl-file"].map(
     (n) => `peer-${n}`,
   );
-  // The peers' files are read at the start.
+  // The peer TLS files must exist, because they are read at startup.
   const authority = new Authority(root);
   const { certFile, keyFile } = authority.issue("m1");
   authority.revoke();
@@ -769,15 +788,22 @@ test("each TLS flag sets the option of its port", async () => {
   const { loaded } = await load(
     valid(
       ...[...client, ...peer].map((name) => `--${name}=${pathOf(name)}`),
-      ...["--client-cert-auth", "--client-cert-allowed-hostname=a,b"],
-      ...["--peer-client-cert-auth", "--peer-cert-allowed-hostname=c"],
-      ...["--tls-min-version=TLS1.3", "--self-signed-cert-validity=3"],
+      "--client-cert-auth",
+      "--client-cert-allowed-hostname=a,b",
+      "--peer-client-cert-auth",
+      "--peer-cert-allowed-hostname=c",
+      "--tls-min-version=TLS1.3",
+      "--self-signed-cert-validity=3",
     ),
   );
   const { tls, peerTls } = loaded!.config;
   const filesOf = (one: typeof tls): unknown[] => [
-    ...[one.certFile, one.keyFile, one.trustedCaFile],
-    ...[one.clientCertFile, one.clientKeyFile, one.crlFile],
+    one.certFile,
+    one.keyFile,
+    one.trustedCaFile,
+    one.clientCertFile,
+    one.clientKeyFile,
+    one.crlFile,
   ];
   assert.deepEqual(filesOf(tls), client.map(pathOf));
   assert.deepEqual(filesOf(peerTls), peer.map(pathOf));
@@ -812,8 +838,14 @@ test("access restrictions that have no effect cause a warning", async () => {
   authority.revoke();
   const url = "https://127.0.0.1:21310";
   const secure = [
-    ...["--listen-client-urls", url, "--advertise-client-urls", url],
-    ...["--cert-file", certFile, "--key-file", keyFile],
+    "--listen-client-urls",
+    url,
+    "--advertise-client-urls",
+    url,
+    "--cert-file",
+    certFile,
+    "--key-file",
+    keyFile,
   ];
   const warnings = async (...flags: string[]): Promise<string[]> => {
     const { lines, loaded } = await load(valid(...flags));

@@ -177,11 +177,13 @@ async function readOptions(
   }).filter((name) => name !== "--config-file" && name !== "ETCD_CONFIG_FILE");
   values.clear();
   if (given.length > 0) {
-    log.warn("flags and variables have no effect beside a configuration file", { flags: given });
+    log.warn("ignoring flags and environment variables because a configuration file is used", {
+      flags: given,
+    });
   }
   const ignored = await applyConfigFile(path, values);
   if (ignored.length > 0) {
-    log.warn("options in the configuration file are unknown and have no effect", {
+    log.warn("ignoring unknown options in the configuration file", {
       options: ignored,
     });
   }
@@ -418,10 +420,10 @@ const USAGE = `Usage:
     Show the help information about etcd.
 
   etcd --config-file FILE
-    Take all options from a YAML or JSON file; flags and variables are then ignored.
-    Durations are whole nanoseconds there (600000000000 for 10m).
+    Read the configuration from a YAML or JSON file, ignoring flags and environment variables.
+    Durations in the file are integer nanoseconds (600000000000 for 10m).
 
-Every flag has a variable: ETCD_MAX_WALS for --max-wals.
+Every flag can also be set as an environment variable, such as ETCD_MAX_WALS for --max-wals.
 
 `;
 
@@ -531,7 +533,10 @@ function bcryptCostOf(cost: number, log: Logger): number {
   const { min, max, usual } = BCRYPT_COSTS;
   if (cost >= min && cost <= max) return cost;
   log.warn("use default bcrypt cost instead of the invalid given cost", {
-    ...{ "min-cost": min, "max-cost": max, "default-cost": usual, "given-cost": cost },
+    "min-cost": min,
+    "max-cost": max,
+    "default-cost": usual,
+    "given-cost": cost,
   });
   return usual;
 }

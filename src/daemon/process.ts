@@ -171,7 +171,7 @@ class ServiceManager {
   /** Called when the data is loaded. The rest of startup depends on the other members. */
   waiting(): void {
     clearInterval(this.#opening);
-    const status = "STATUS=waiting until a majority of the members is there";
+    const status = "STATUS=waiting for a quorum";
     this.#notify(`${status}\nEXTEND_TIMEOUT_USEC=${LAST_EXTENSION_US}`);
   }
 
@@ -215,8 +215,8 @@ function sender(address: string, log: Logger): Send | undefined {
   if (isUnix && hasUnixDatagrams()) return (message) => sendUnixDatagram(address, message);
   const why = isUnix
     ? "the optional package koffi is missing; install it, or use Type=exec"
-    : "only sockets of this machine are supported";
-  log.warn("systemd cannot be notified", { "notify-socket": address, error: why });
+    : "only Unix domain sockets are supported";
+  log.warn("cannot notify systemd", { "notify-socket": address, error: why });
   return undefined;
 }
 

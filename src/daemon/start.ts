@@ -201,7 +201,7 @@ export class Running {
   #lockDatabase(path: string): Promise<void> {
     return new Promise((resolve, reject) => {
       this.#lockedFile = new LockedFile(path, this.#clock, (error) => {
-        this.#loaded.log.warn("the database is not locked in memory", { error: error.message });
+        this.#loaded.log.warn("failed to lock the database in memory", { error: error.message });
         reject(new Error(`--memory-mlock: ${error.message}`));
       });
       this.#lockedFile.lock(resolve);
@@ -280,7 +280,7 @@ export class Running {
    */
   #die(error: Error): void {
     try {
-      this.#loaded.log.fatal("the member cannot go on", {
+      this.#loaded.log.fatal("stopping after an unrecoverable error", {
         error: faultText(error),
         ...(isFileFault(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
       });

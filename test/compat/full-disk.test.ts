@@ -141,7 +141,7 @@ test("a new member reports a full disk, and starts once there is space", async (
     const program = disk.wrap(OUR_ETCD, join(root, "start.sh"));
     disk.fill();
     const message = await failedStart(dataDir, ports, [], program);
-    assert.match(message, /no space left on device; make room and start the member again$/);
+    assert.match(message, /no space left on device; free up disk space and restart the member$/);
     disk.resize(64 * MIB);
     removeLog(dataDir);
     const member = await MemberProcess.start(program, dataDir, ports);
@@ -167,7 +167,7 @@ test("an existing member reports a full disk, and starts once there is space", a
     const exited = failedStart(dataDir, ports, [], program);
     await load(ports, exited);
     const message = await exited;
-    assert.match(message, /no space left on device; make room and start the member again$/);
+    assert.match(message, /no space left on device; free up disk space and restart the member$/);
     disk.resize(128 * MIB);
     removeLog(dataDir);
     const restarted = await MemberProcess.start(program, dataDir, ports);
@@ -196,7 +196,10 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
         return program;
       },
     );
-    assert.match(message, /^write \S+: no space left on device; make room and start the member/);
+    assert.match(
+      message,
+      /^write \S+: no space left on device; free up disk space and restart the member/,
+    );
   } finally {
     disk.unmount();
   }
@@ -214,7 +217,7 @@ test("no write is lost if only the database's disk fills up", async () => {
       disk.resize(512 * MIB);
       return program;
     });
-    assert.match(message, /member\/snap\/db: no space left on device; make room/);
+    assert.match(message, /member\/snap\/db: no space left on device; free up disk space/);
   } finally {
     disk.unmount();
   }

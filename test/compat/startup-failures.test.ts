@@ -218,7 +218,7 @@ test("directories without write permission are rejected", async () => {
   const program = withoutCapabilities();
   const parent = mkdtempSync(join(root, "parent-"));
   chmodSync(parent, 0o555);
-  const advice = /permission denied; give the user of this process the right to it$/;
+  const advice = /permission denied; make it accessible to the user that runs this process$/;
   assert.match(await failedStart(join(parent, "data"), ports, [], program), advice);
   for (const part of ["", "member", "member/snap", "member/wal", "member/snap/db"]) {
     const dataDir = modifiedCopy(() => {});

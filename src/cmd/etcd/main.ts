@@ -39,7 +39,10 @@ async function run(signals: StopSignals): Promise<void> {
   signals.logTo(log);
   process.on("uncaughtException", (error) => {
     if (error instanceof CorruptionError && error.isContained) return;
-    log.fatal("the member cannot go on", { error: error.message, stacktrace: error.stack });
+    log.fatal("stopping after an unrecoverable error", {
+      error: error.message,
+      stacktrace: error.stack,
+    });
   });
   // Node would print warnings as plain text between the JSON lines of the log.
   process.removeAllListeners("warning");

@@ -35,7 +35,7 @@ test("an empty or zero retention disables compaction", () => {
   }
 });
 
-test("invalid values are refused with etcd's texts", () => {
+test("invalid values are rejected with etcd's error messages", () => {
   const cases: [string, string][] = [
     ["foo", 'time: invalid duration "foo"'],
     ["1.5", 'time: missing unit in duration "1.5"'],

@@ -142,7 +142,7 @@ function checkMisplaced(key: string, values: FlagValues): void {
     if (option === undefined) continue;
     if (values.isSet(flags[option]!)) return;
     throw new ParseError(
-      `${key} has no effect where it is: indent it below ${group}, with the name ${option}`,
+      `${key} is ignored at the top level of the file: nest it under ${group} as ${option}`,
     );
   }
 }

@@ -1038,7 +1038,7 @@ function parseCallerLimits(text: string): CallerLimits {
     if (pair === "") continue;
     const [name = "", value = "", ...rest] = pair.split("=");
     if (!Object.hasOwn(limits, name) || rest.length > 0) {
-      throw new ParseError(`${quote(pair)} is not requests=N, bytes=N or rate=N`);
+      throw new ParseError(`invalid limit ${quote(pair)}: expected requests=N, bytes=N or rate=N`);
     }
     limits[name as keyof CallerLimits] = Number(parseUint64(value, 10));
   }

@@ -17,7 +17,7 @@ test("URLs match across IPv6 spellings and through any address of a name", async
   );
 });
 
-test("a name that appears late is retried for 30 seconds", async () => {
+test("failed DNS lookups are retried for 30 seconds", async () => {
   let nowMs = 0;
   const clock = {
     monotonicMs: () => nowMs,

@@ -86,7 +86,7 @@ function withoutRules(tls: TlsConfig, log: Logger): TlsConfig {
   const { trustedCaFile, clientCertAuth, crlFile, allowedCns, allowedHostnames } = tls;
   const names = [...allowedCns, ...allowedHostnames];
   if (trustedCaFile !== "" || clientCertAuth || crlFile !== "" || names.length > 0) {
-    log.warn("with --peer-auto-tls the certificates of other members are not checked");
+    log.warn("peer certificate restrictions are ignored because --peer-auto-tls is set");
   }
   return {
     ...tls,

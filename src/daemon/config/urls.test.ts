@@ -64,7 +64,8 @@ const faults: readonly (readonly [string, string])[] = [
 ];
 
 for (const [url, text] of faults) {
-  test(`fault of ${JSON.stringify(url)}`, () => assert.equal(fault(url), text));
+  test(`${JSON.stringify(url)} is rejected with etcd's error`, () =>
+    assert.equal(fault(url), text));
 }
 
 test("an initial cluster is parsed to a map from names to URLs", () => {

@@ -34,7 +34,7 @@ function settings(url = "http://a.example:2380", discoverySrvName = "") {
   return { name: "m1", discoverySrv: "example", discoverySrvName, advertisePeerUrls };
 }
 
-test("the record of this machine gets this member's name, others are numbered", async () => {
+test("this host's record gets the member's name, and the other records are numbered", async () => {
   const found = await clusterFromDns(
     settings(),
     silentLogger,

@@ -141,7 +141,7 @@ class Discovery {
     const startRevision = revision + 1;
     const watcher = this.#client.watcher({ key, rangeEnd: prefixEnd(key), startRevision });
     for await (const { events, canceled } of watcher) {
-      if (canceled) throw new Error("discovery: the watch of the members was canceled");
+      if (canceled) throw new Error("discovery: the watch on the member list was canceled");
       for (const { type, kv } of events) {
         if (type === EventType.PUT && kv !== undefined) this.#add(kv);
       }

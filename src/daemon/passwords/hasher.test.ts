@@ -25,7 +25,7 @@ test("password hashes are compatible with Go's library", async () => {
   assert.equal(await matches(hasher, "", ""), false);
 });
 
-test("a hash that would take a day does not hold up the next password", async (t) => {
+test("a hash with an excessive cost times out and does not block later requests", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   const hasher = new BcryptHasher();
   const response = matches(hasher, "secret", GO_HASH.replace("$04$", "$31$"));

@@ -70,7 +70,7 @@ export class BcryptHasher implements PasswordHasher {
     });
     // The worker never exits on its own. If it crashes, the next request starts a new worker.
     worker.on("error", (error: Error) => this.#failed(worker, error));
-    worker.on("exit", () => this.#failed(worker, new Error("the thread for passwords has ended")));
+    worker.on("exit", () => this.#failed(worker, new Error("the password hashing worker exited")));
     return worker;
   }
 

@@ -15,7 +15,7 @@ async function untilWritten(file: AuditFile, count: number): Promise<void> {
   while (file.written.value < count) await nextTurn();
 }
 
-test("lines that the disk is too slow for are counted where they are missing", async () => {
+test("lines dropped because of a slow disk are counted in the log itself", async () => {
   const path = join(root, "slow.log");
   const file = new AuditFile(path, new SteppedClock(), silentLogger, 10);
   for (const line of ["one\n", "two\n", "three\n", "4\n"]) file.add(line);
@@ -23,7 +23,7 @@ test("lines that the disk is too slow for are counted where they are missing", a
   file.add("five\n");
   file.close();
   file.add("six\n");
-  const lost = `{"time":"1970-01-01T00:00:00.000Z","lost":1}`;
+  const lost = `{"time":"1970-01-01T00:00:00.000Z","dropped":1}`;
   assert.deepEqual(readFileSync(path, "utf8").split("\n"), ["one", "two", "4", lost, "five", ""]);
   assert.equal(file.lost.value, 1);
   assert.equal(statSync(path).mode & 0o777, 0o600);

@@ -90,7 +90,7 @@ export class AuditFile implements AuditSink {
   #take(): Uint8Array {
     if (this.#unreported > 0) {
       const time = isoTime(this.#clock.wallMs());
-      this.#lines.push(`{"time":"${time}","lost":${this.#unreported}}\n`);
+      this.#lines.push(`{"time":"${time}","dropped":${this.#unreported}}\n`);
       this.#unreported = 0;
     }
     const bytes = Buffer.from(this.#lines.join(""));

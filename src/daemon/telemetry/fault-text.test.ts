@@ -7,9 +7,9 @@ function errno(code: string): Error {
   return Object.assign(new Error(code), { code });
 }
 
-test("a file error, also as the cause of another, is logged with advice", () => {
+test("a file error is logged with advice, even when it is the cause of another error", () => {
   const full = new FileError("write", "/d/0.wal", errno("ENOSPC"));
-  const text = "write /d/0.wal: no space left on device; make room and start the member again";
+  const text = "write /d/0.wal: no space left on device; free up disk space and restart the member";
   assert.equal(faultText(full), text);
   const outer = new Error(`cannot access data directory: ${full.message}`, { cause: full });
   assert.equal(faultText(outer), `cannot access data directory: ${text}`);

@@ -3,15 +3,15 @@
 import { FileError } from "../../base/file-error.ts";
 
 const ADVICE: Readonly<Record<string, string>> = {
-  ENOSPC: "make room and start the member again",
-  EDQUOT: "make room or raise the quota of the user, and start the member again",
+  ENOSPC: "free up disk space and restart the member",
+  EDQUOT: "free up disk space or raise the user's disk quota, and restart the member",
   EIO:
-    "the disk may be failing: replace it, and let the other members replace this one " +
-    '("etcdctl member remove", "etcdctl member add", then a start without data); if it is the only ' +
-    "member, restore its newest backup",
+    "the disk may be failing: replace it, then replace this member " +
+    '("etcdctl member remove", "etcdctl member add", and start with an empty data directory); ' +
+    "if this is the only member, restore the latest backup",
   EROFS: "make the file system writable",
-  EACCES: "give the user of this process the right to it",
-  EMFILE: "raise the limit of open files (ulimit -n)",
+  EACCES: "make it accessible to the user that runs this process",
+  EMFILE: "raise the open file limit (ulimit -n)",
 };
 
 export function faultText(error: Error): string {

@@ -62,7 +62,7 @@ test("level names are accepted in upper and lower case", () => {
   assert.throws(() => parseLevel("loud"), { message: 'unrecognized level: "loud"' });
 });
 
-test("an output that cannot be opened is reported with zap's text", () => {
+test("an output that cannot be opened is reported with zap's error message", () => {
   const open = (...outputs: string[]) => createLogger({ level: "", format: "json", outputs });
   assert.throws(() => open("default", "stderr"), /multi logoutput for "default" is not supported/);
   assert.throws(() => open("foo://x"), {
@@ -98,7 +98,7 @@ test("lines are written in order, and those below the level are dropped", () => 
   assert.match(lines[0].caller, /^telemetry\/logger\.test\.ts:\d+$/);
 });
 
-test("a file gets all lines of one turn, even above the buffer limit", () => {
+test("a file receives all lines of one event-loop iteration, even above the buffer limit", () => {
   const path = join(root, "many.log");
   const log = createLogger({ level: "info", format: "json", outputs: [path] });
   for (let n = 0; n < 60_000; n++) log.info(`line ${n}`, { n, filler: "x".repeat(40) });
@@ -108,7 +108,7 @@ test("a file gets all lines of one turn, even above the buffer limit", () => {
   assert.equal(JSON.parse(lines.at(-1)!).n, 59_999);
 });
 
-test("of equal lines, a hundred are written per second, and then every hundredth", () => {
+test("repeated messages are sampled: the first 100 per second, then every 100th", () => {
   const path = join(root, "flood.log");
   const log = createLogger({ level: "info", format: "json", outputs: [path] });
   const began = Date.now();
@@ -131,7 +131,7 @@ function run(script: string): { status: number | null; stderr: string } {
   return spawnSync(process.execPath, args, { encoding: "utf8" });
 }
 
-test("a fatal line is written as the last one", () => {
+test("a fatal line is the last line written", () => {
   const { status, stderr } = run('log.info("a"); log.fatal("b", { n: 1 }); log.info("c");');
   assert.equal(status, 1);
   assert.deepEqual(
@@ -143,7 +143,7 @@ test("a fatal line is written as the last one", () => {
   );
 });
 
-test("lines from the turn in which the process exits are written", () => {
+test("lines logged just before the process exits are flushed", () => {
   const { status, stderr } = run('log.warn("last words"); throw new Error("bug");');
   assert.notEqual(status, 0);
   assert.match(stderr, /"msg":"last words"/);

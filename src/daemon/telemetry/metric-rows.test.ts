@@ -11,7 +11,7 @@ import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import { tlsRows } from "./metric-rows.ts";
 
-test("a metric says when each certificate expires", (t) => {
+test("each certificate's expiry time is exported as a metric", (t) => {
   const root = mkdtempSync(join(tmpdir(), "quorate-rows-"));
   t.after(() => rmSync(root, { recursive: true }));
   const clock = new SteppedClock(Date.now());

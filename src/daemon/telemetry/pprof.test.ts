@@ -13,7 +13,10 @@ async function get(path: string): Promise<HttpResponse | undefined> {
   const url = new URL(path, "http://localhost");
   return await handler({
     ...{ method: "GET", path: url.pathname, query: url.searchParams, header: () => undefined },
-    remoteAddress: "",
+    method: "GET",
+    path: url.pathname,
+    query: url.searchParams,
+    header: () => undefined,
   });
 }
 
@@ -37,7 +40,7 @@ function sumsOf({ sample, location, function: functions, stringTable }: Profile)
   return sums;
 }
 
-test("a profile names the functions that took the time", async () => {
+test("a CPU profile attributes time to the busy function", async () => {
   let sum = 0;
   function keepBusy(): void {
     const endMs = performance.now() + 40;
@@ -61,12 +64,12 @@ test("the heap profile shows the memory in use, including buffers", async () => 
   const kept = Array.from({ length: 200_000 }, (_, at) => ({ at, text: `${at}` }));
   const buffer = Buffer.alloc(30 * 1024 * 1024);
   const sums = sumsOf(await profile("/debug/pprof/heap?gc=1"));
-  assert.ok(sums.get("(buffers outside of the heap)")! >= buffer.length);
-  const heap = [...sums].filter(([name]) => !name.startsWith("(buffers"));
-  assert.ok(heap.length > 0, `nothing of ${kept.length} objects`);
+  assert.ok(sums.get("(off-heap buffers)")! >= buffer.length);
+  const heap = [...sums].filter(([name]) => name !== "(off-heap buffers)");
+  assert.ok(heap.length > 0, `no samples for ${kept.length} live objects`);
 });
 
-test("the other pages respond, and say what Node does not support", async () => {
+test("the other endpoints respond, and unsupported profiles explain why", async () => {
   assert.match(String((await get("/debug/pprof/"))?.body), /heap[\s\S]*goroutine/);
   assert.equal((await get("/debug/pprof/cmdline"))?.body, "etcd\0--name\0m1");
   assert.equal((await get("/debug/pprof/symbol"))?.body, "num_symbols: 1\n");

@@ -16,18 +16,18 @@ const SECONDS_MAX = 600;
 
 const PAGES: Readonly<Record<string, string>> = {
   cmdline: "the command line",
-  heap: "memory in use, by who allocated it; gc=1 collects garbage first",
-  profile: "CPU time of the thread that serves requests, for seconds=30",
-  symbol: "nothing: the profiles name their functions",
+  heap: "memory in use, by allocation site; gc=1 collects garbage first",
+  profile: "CPU profile of the main thread; seconds=N sets the duration (default 30)",
+  symbol: "unused, because profiles already contain function names",
 };
 
 const MISSING: Readonly<Record<string, string>> = {
-  allocs: "V8 counts only what is still in use: see heap",
-  block: "there is one thread, and it takes no locks",
-  goroutine: "Node.js has no goroutines: see profile for what the thread does",
-  mutex: "there is one thread, and it takes no locks",
-  threadcreate: "the threads are those of Node.js, made at the start",
-  trace: "Node.js makes no traces in Go's format: see profile",
+  allocs: "V8 only samples live allocations; see heap",
+  block: "requests are served by one thread, without locks",
+  goroutine: "Node.js has no goroutines; see profile",
+  mutex: "requests are served by one thread, without locks",
+  threadcreate: "Node.js creates its threads at startup",
+  trace: "Node.js cannot produce Go execution traces; see profile",
 };
 
 /** Handles requests under /debug/pprof/. `commandLine` is served at /debug/pprof/cmdline. */
@@ -66,7 +66,8 @@ function secondsOf({ query }: HttpRequest): number {
 }
 
 async function cpuPage(profiler: Profiler, seconds: number): Promise<HttpResponse> {
-  if (seconds > SECONDS_MAX) return failure(400, `a profile takes ${SECONDS_MAX} seconds at most`);
+  if (seconds > SECONDS_MAX)
+    return failure(400, `profile duration exceeds the limit of ${SECONDS_MAX} seconds`);
   const bytes = await profiler.cpu(seconds * 1000);
   if (bytes !== undefined) return file("profile", bytes);
   return failure(500, "Could not enable CPU profiling: cpu profiling already in use");
@@ -97,7 +98,7 @@ function index(): string {
       .map(([name, what]) => `  ${name.padEnd(14)}${what}\n`)
       .join("");
   return (
-    `${ROOT}\n\n${list(PAGES)}\nNot here:\n\n${list(MISSING)}\n` +
+    `${ROOT}\n\n${list(PAGES)}\nNot supported:\n\n${list(MISSING)}\n` +
     "go tool pprof -top http://HOST:PORT/debug/pprof/profile?seconds=10\n"
   );
 }
@@ -209,7 +210,7 @@ function heapProfile(
     for (const child of node.children) visit(child, stack);
   };
   visit(head, []);
-  const buffers = { functionName: "(buffers outside of the heap)", url: "", lineNumber: -1 };
+  const buffers = { functionName: "(off-heap buffers)", url: "", lineNumber: -1 };
   builder.add([builder.locate(buffers)], [bufferBytes]);
   return builder.build({
     kinds: [SPACE],

@@ -11,7 +11,7 @@ import { DiskWatch, filePagesBytes } from "./process-facts.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-process-facts-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test("a disk is listed once, and directories that do not exist are left out", async () => {
+test("each file system is listed once, and missing directories are omitted", async () => {
   const watch = new DiskWatch([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
   await until(() => watch.look().length > 0, atIntervals);
   const disks = watch.look();
@@ -22,7 +22,7 @@ test("a disk is listed once, and directories that do not exist are left out", as
   assert.ok(disks[0]!.usedBytes > 0 && disks[0]!.usedBytes < disks[0]!.totalBytes);
 });
 
-test("pages of a locked file count as used, because the system cannot take them back", async () => {
+test("locked file pages count as used memory, because the kernel cannot reclaim them", async () => {
   const lock = async (name: string, sizeBytes: number): Promise<LockedFile> => {
     const path = join(root, name);
     writeFileSync(path, new Uint8Array(sizeBytes));

@@ -89,13 +89,13 @@ export function processMetrics(): Metric[] {
     row("process_virtual_memory_bytes", "gauge", "Virtual memory.", () => {
       return Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
     }),
-    row("process_virtual_memory_max_bytes", "gauge", "Limit of the virtual memory.", () =>
+    row("process_virtual_memory_max_bytes", "gauge", "Virtual memory limit.", () =>
       limitOf("Max address space"),
     ),
     row("process_open_fds", "gauge", "Open file descriptors.", openFiles),
-    row("process_max_fds", "gauge", "Limit of open file descriptors.", openFilesLimit),
+    row("process_max_fds", "gauge", "Open file descriptor limit.", openFilesLimit),
     row("os_fd_used", "gauge", "Open file descriptors.", openFiles),
-    row("os_fd_limit", "gauge", "Limit of open file descriptors.", openFilesLimit),
+    row("os_fd_limit", "gauge", "Open file descriptor limit.", openFilesLimit),
     row("process_network_receive_bytes_total", "counter", "Bytes received by the host.", () =>
       networkBytes(0),
     ),
@@ -105,13 +105,13 @@ export function processMetrics(): Metric[] {
     row(
       "promhttp_metric_handler_requests_in_flight",
       "gauge",
-      "Requests of /metrics that are being answered.",
+      "Number of scrapes being served.",
       () => 1,
     ),
     {
       name: "promhttp_metric_handler_requests_total",
       kind: "counter",
-      help: "Requests of /metrics, by HTTP status.",
+      help: "Total scrapes, by HTTP status code.",
       source: scrapes(),
     },
   ];

@@ -13,7 +13,11 @@ after(() => rmSync(root, { recursive: true, force: true }));
 const NOON = Date.UTC(2026, 0, 31, 12);
 const DAY_MS = 24 * 3600 * 1000;
 const SMALL: RotationConfig = {
-  ...{ maxBytes: 10, maxAgeDays: 0, maxBackups: 0, isLocalTime: false, isCompressed: false },
+  maxBytes: 10,
+  maxAgeDays: 0,
+  maxBackups: 0,
+  isLocalTime: false,
+  isCompressed: false,
 };
 const line = (text: string): Uint8Array => Buffer.from(`${text}\n`);
 
@@ -40,7 +44,7 @@ test("an existing log file is appended to", () => {
   assert.equal(readFileSync(path, "utf8"), "next\n");
 });
 
-test("old backups are removed by number and age, other files are kept", async () => {
+test("old backups are removed by count and age, and unrelated files are kept", async () => {
   const folder = mkdtempSync(join(root, "f-"));
   const path = join(folder, "etcd.log");
   const others = ["etcd-notes.log", "other-2020-01-31T12-00-00.000.log"];
@@ -98,8 +102,11 @@ test("the rotation options have etcd's defaults, units and errors", () => {
   assert.deepEqual(parseRotation("{}", outputs), { ...SMALL, maxBytes: 100 * 1024 * 1024 });
   const all = '{"MaxSize": 5, "maxage": 7, "maxbackups": 3, "localtime": true, "compress": true}';
   assert.deepEqual(parseRotation(all, outputs), {
-    ...{ maxBytes: 5 * 1024 * 1024, maxAgeDays: 7, maxBackups: 3 },
-    ...{ isLocalTime: true, isCompressed: true },
+    maxBytes: 5 * 1024 * 1024,
+    maxAgeDays: 7,
+    maxBackups: 3,
+    isLocalTime: true,
+    isCompressed: true,
   });
   const single = /^--log-outputs requires a single file path when --log-rotate-config-json is def/;
   assert.throws(() => parseRotation("{}", ["default"]), { message: single });

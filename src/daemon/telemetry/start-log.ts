@@ -193,7 +193,7 @@ function warnOfSizes(config: EtcdConfig, log: Logger): void {
 /** Returns a logger for event-loop stalls. It logs the client and method, never keys or values. */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {
-    log.warn("a long step delayed all other requests", {
+    log.warn("event loop stalled by a long step", {
       took: `${tookMs.toFixed(3)}ms`,
       method: operation === "" ? "unknown" : operation,
       "method-took": `${partMs.toFixed(3)}ms`,

@@ -247,8 +247,12 @@ type OpenMethod = Extract<Method, { kind: "bidi-stream" }>["open"];
 
 /** The codes that OpenTelemetry's semantic conventions treat as server errors. */
 const FAULTS: ReadonlySet<Code> = new Set([
-  ...[Code.Unknown, Code.DeadlineExceeded, Code.Unimplemented],
-  ...[Code.Internal, Code.Unavailable, Code.DataLoss],
+  Code.Unknown,
+  Code.DeadlineExceeded,
+  Code.Unimplemented,
+  Code.Internal,
+  Code.Unavailable,
+  Code.DataLoss,
 ]);
 
 function close(span: Span, { error }: CallResult): void {
@@ -390,8 +394,12 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
 };
 
 const PROPOSED: ReadonlySet<string> = new Set([
-  ...[Paths.KV.Put, Paths.KV.DeleteRange, Paths.KV.Txn, Paths.KV.Compact],
-  ...[Paths.Lease.LeaseGrant, Paths.Lease.LeaseRevoke],
+  Paths.KV.Put,
+  Paths.KV.DeleteRange,
+  Paths.KV.Txn,
+  Paths.KV.Compact,
+  Paths.Lease.LeaseGrant,
+  Paths.Lease.LeaseRevoke,
 ]);
 
 function isProposal(path: string, bytes: Uint8Array, start: number, end: number): boolean {
@@ -429,7 +437,7 @@ class Collector implements SpanExporter {
       (error: Error) => {
         if (!this.#isFailing) {
           const fields = { address: this.#address, error: error.message };
-          this.#log.warn("traces are lost, because the collector does not take them", fields);
+          this.#log.warn("failed to export traces to the collector; dropping spans", fields);
         }
         this.#isFailing = true;
         done({ code: ExportResultCode.FAILED, error });

@@ -171,7 +171,7 @@ test("a fatal error stops only the member, and start rejects with the cause", as
     await etcd.put("a", "2", { timeoutMs: 60_000 }).catch(({ code }) => console.log(code));
     console.log(second.isRunning);
     etcd.close();`;
-  const lines = ["the member cannot go on: disk is full", "Stopped", "false", ""];
+  const lines = ["stopping after an unrecoverable error: disk is full", "Stopped", "false", ""];
   assert.equal(outputOf(text), lines.join("\n"));
 });
 
