@@ -61,6 +61,9 @@ test("streams that require a leader are closed in batches after a grace period w
   assert.equal(harness.errors.length, 10_000);
   assert.equal(harness.canceledCount, 10_000);
   assert.ok(harness.errors.every((error) => error === Errors.NoLeader));
-  const { maxPerIteration: mostInTurn } = harness;
-  assert.ok(mostInTurn > 0 && mostInTurn < 5000, `${mostInTurn} closed in one iteration`);
+  const { maxPerIteration } = harness;
+  assert.ok(
+    maxPerIteration > 0 && maxPerIteration < 5000,
+    `${maxPerIteration} closed in one iteration`,
+  );
 });

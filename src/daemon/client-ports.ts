@@ -49,21 +49,21 @@ import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-g
 import type { EtcdConfig } from "./config/flags.ts";
 import { isSecure, urlTexts } from "./config/urls.ts";
 import { consoleHandler } from "./console-page.ts";
-import type { Loaded } from "./load-config.ts";
+import type { LoadedConfig } from "./load-config.ts";
 import { detectSupervisor } from "./supervisor.ts";
 import type { AuditFile } from "./telemetry/audit-file.ts";
 import {
-  auditRows,
-  grpcMetricRows,
-  heldRows,
-  largeResponseRows,
-  limitRows,
-  memoryRows,
-  peerMetricRows,
-  stallRows,
-  tlsRows,
-} from "./telemetry/metric-rows.ts";
-import { DiskWatch, processFacts, processMetrics } from "./telemetry/process-facts.ts";
+  auditMetrics,
+  clientBufferMetrics,
+  clientLimitMetrics,
+  eventLoopMetrics,
+  grpcServerMetrics,
+  memoryMetrics,
+  peerNetworkMetrics,
+  streamedResponseMetrics,
+  tlsMetrics,
+} from "./telemetry/metrics.ts";
+import { DiskMonitor, processInfo, processMetrics } from "./telemetry/process-info.ts";
 import { countRequests } from "./telemetry/request-counts.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 
@@ -74,45 +74,48 @@ const RESERVED_DESCRIPTORS = 150;
 const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 
 /** Delay before serving status requests. With a quorum available, startup is faster than this. */
-const STATUS_AFTER_MS = 3000;
+const STATUS_DELAY_MS = 3000;
 /**
  * Matches the first bytes sent by the console and by `etcdctl status`. This is not access control,
  * since any client can send them. It only keeps ordinary clients waiting, so that they fail over to
  * another member. The guard limits what an early connection may do.
  */
-const ASKS_FOR_STATUS = RegExp(`^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`, "i");
+const STATUS_REQUEST_PATTERN = RegExp(
+  `^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`,
+  "i",
+);
 const NOT_JOINED: HttpResponse = { status: 503, headers: [], body: `${notJoined.message}\n` };
 
 /** TLS state shared by all ports of the member. */
-export interface Security {
+export interface TlsState {
   /** TLS options of the client ports. */
   readonly tls: PeerTlsOptions | undefined;
   readonly handshakes: HandshakeQueue;
   readonly expiry: ExpiryWatch;
 }
 
-interface ClientPortsParts {
-  readonly loaded: Loaded;
+interface ClientPortsDeps {
+  readonly loaded: LoadedConfig;
   readonly ports: Ports;
   readonly clock: Clock;
-  readonly security: Security;
+  readonly security: TlsState;
   readonly peerMetrics: PeerMetrics;
   /** undefined unless --audit-log is given. */
   readonly auditFile: AuditFile | undefined;
 }
 
-type ServedParts = Pick<ClientServerOptions, "methods" | "http" | "access" | "admitsOnly"> & {
+type ServeOptions = Pick<ClientServerOptions, "methods" | "http" | "access" | "admitsOnly"> & {
   readonly grpcMetrics: GrpcMetrics;
 };
 
 export class ClientPorts {
-  readonly #parts: ClientPortsParts;
+  readonly #deps: ClientPortsDeps;
   readonly #servers: ClientServer[] = [];
-  readonly #metrics: Metric[] = [...processMetrics(), ...stallRows(stallMeter)];
+  readonly #metrics: Metric[] = [...processMetrics(), ...eventLoopMetrics(stallMeter)];
   readonly #audit: Audit | undefined;
   /** The memory budget for client buffers, shared by all ports. */
   readonly held: SharedBudget;
-  readonly #disks: DiskWatch;
+  readonly #disks: DiskMonitor;
   #probes: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
@@ -121,25 +124,25 @@ export class ClientPorts {
   #grpcMetrics: GrpcMetrics | undefined;
   readonly #supervisor: string;
 
-  constructor(parts: ClientPortsParts) {
-    const { ports, security, auditFile, clock } = parts;
-    this.#parts = parts;
-    const { dataDir, walDir, backup } = parts.loaded.config;
-    this.#disks = new DiskWatch([dataDir, walDir, backup?.directory ?? ""]);
-    this.#supervisor = detectSupervisor(parts.loaded.config.tls.certFile);
+  constructor(deps: ClientPortsDeps) {
+    const { ports, security, auditFile, clock } = deps;
+    this.#deps = deps;
+    const { dataDir, walDir, backup } = deps.loaded.config;
+    this.#disks = new DiskMonitor([dataDir, walDir, backup?.directory ?? ""]);
+    this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
     this.#probes = startingHttpHandler(clock, this.#metrics);
     this.held = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.held.onFull = (network) => {
-      parts.loaded.log.warn(
+      deps.loaded.log.warn(
         "client buffer limit reached by open streams, unread responses or partial requests; evicting the largest consumers",
         { "remote-addr": network, "limit-bytes": this.held.limitBytes },
       );
     };
     if (auditFile !== undefined) {
       this.#audit = new Audit(auditFile, () => clock.wallMs());
-      pushAll(this.#metrics, auditRows(auditFile));
+      pushAll(this.#metrics, auditMetrics(auditFile));
     }
-    pushAll(this.#metrics, tlsRows(security.expiry, security.handshakes));
+    pushAll(this.#metrics, tlsMetrics(security.expiry, security.handshakes));
     if (ports.metrics.length === 0) return;
     const server = this.#newServer({
       methods: new Map(),
@@ -154,33 +157,34 @@ export class ClientPorts {
 
   /** Attaches the member to the ports. `profiles` serves /debug/pprof/. */
   open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
-    const { loaded, peerMetrics, clock } = this.#parts;
+    const { loaded, peerMetrics, clock } = this.#deps;
     const { config } = loaded;
     const api = new Api(member, loaded.log);
-    const facts = { runtimeVersion: runtimeName(), featureGates: gatesOf(config) };
+    const serverInfo = { runtimeVersion: runtimeName(), featureGates: featureGateStates(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
     this.#grpcMetrics = grpcMetrics;
     pushAll(this.#metrics, [
-      ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo: facts }),
-      ...memoryRows(member.mvcc, this.held),
-      ...peerMetricRows(peerMetrics),
-      ...grpcMetricRows(grpcMetrics),
-      ...limitRows(member.callerLimiter),
+      ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo }),
+      ...memoryMetrics(member.mvcc, this.held),
+      ...peerNetworkMetrics(peerMetrics),
+      ...grpcServerMetrics(grpcMetrics),
+      ...clientLimitMetrics(member.callerLimiter),
     ]);
     // Hide names if the client port requires a certificate but the metrics port does not.
-    const isOpen = config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
-    const readsNames = (): boolean => !isOpen && !member.auth.isEnabled;
-    this.#probes = metricsHttpHandler(clock, api.health, this.#metrics, readsNames);
+    const isMetricsPortOpen =
+      config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
+    const includeNames = (): boolean => !isMetricsPortOpen && !member.auth.isEnabled;
+    this.#probes = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console uses the gateway.
     const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
-    const more: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
+    const extraHandler: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
     const endpoints = clientHttpHandler({
       clock,
       member,
       health: api.health,
       metrics: this.#metrics,
-      extraHandler: more,
-      processInfo: processFacts(),
+      extraHandler,
+      processInfo: processInfo(),
       hasGateway: config.enableGrpcGateway,
     });
     const http: HttpHandler = (request) =>
@@ -199,16 +203,16 @@ export class ClientPorts {
     };
     this.#status = member.status;
     member.status.isJoining = true;
-    this.#statusTimer = clock.after(STATUS_AFTER_MS, () => {
+    this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
-      if (member.members.find(member.id) !== undefined) this.#serve?.(ASKS_FOR_STATUS);
+      if (member.members.find(member.id) !== undefined) this.#serve?.(STATUS_REQUEST_PATTERN);
     });
   }
 
   serve(): void {
     this.#status!.isJoining = false;
     // The data directory of a new member did not exist yet when it was first measured.
-    this.#disks.look();
+    this.#disks.poll();
     this.#serve?.();
     for (const server of this.#servers) server.admitAll();
     this.#logTraffic();
@@ -223,12 +227,12 @@ export class ClientPorts {
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
       maxConnections: this.#limits().maxConnections,
-      disks: this.#disks.look(),
-      certificates: this.#parts.security.expiry.inUse(),
+      disks: this.#disks.poll(),
+      certificates: this.#deps.security.expiry.inUse(),
       requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
       supervisor: this.#supervisor,
       peerRoundTripSeconds: Array.from(
-        this.#parts.peerMetrics.roundTripSeconds.children(),
+        this.#deps.peerMetrics.roundTripSeconds.children(),
         ({ metric }) => metric,
       ),
     };
@@ -241,13 +245,13 @@ export class ClientPorts {
   /** Closes the ports. Calls in progress get up to `graceMs` to finish. */
   async close(graceMs: number): Promise<void> {
     this.#statusTimer?.cancel();
-    this.#parts.security.expiry.close();
+    this.#deps.security.expiry.close();
     await Promise.all(this.#servers.map((server) => server.close(graceMs)));
-    this.#parts.auditFile?.close();
+    this.#deps.auditFile?.close();
   }
 
-  #serveClients({ methods, grpcMetrics, ...parts }: ServedParts): void {
-    const { loaded, ports, clock } = this.#parts;
+  #serveClients({ methods, grpcMetrics, ...deps }: ServeOptions): void {
+    const { loaded, ports, clock } = this.#deps;
     const { config, log } = loaded;
     const gateway = config.enableGrpcGateway
       ? new JsonGateway({
@@ -261,9 +265,12 @@ export class ClientPorts {
       : undefined;
     const hasOwnHttp = config.listenClientHttpUrls.length > 0;
     const traffic = hasOwnHttp ? ("grpc" as const) : ("grpc+http" as const);
-    const web = { ...parts, gateway };
+    const web = { ...deps, gateway };
     const client = this.#newServer({ ...web, methods, grpcMetrics, traffic });
-    pushAll(this.#metrics, [...heldRows(this.held), ...largeResponseRows(client.largeResponses)]);
+    pushAll(this.#metrics, [
+      ...clientBufferMetrics(this.held),
+      ...streamedResponseMetrics(client.largeResponses),
+    ]);
     client.serve(ports.client);
     if (hasOwnHttp) {
       this.#newServer({ ...web, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
@@ -271,10 +278,10 @@ export class ClientPorts {
   }
 
   #logTraffic(): void {
-    const { config, log } = this.#parts.loaded;
+    const { config, log } = this.#deps.loaded;
     const traffic = config.listenClientHttpUrls.length > 0 ? "grpc" : "grpc+http";
-    config.listenClientUrls.forEach((url, at) => {
-      const fields = { traffic, address: this.#parts.ports.client[at]?.address ?? url.host };
+    config.listenClientUrls.forEach((url, index) => {
+      const fields = { traffic, address: this.#deps.ports.client[index]?.address ?? url.host };
       if (isSecure(url)) log.info("serving client traffic securely", fields);
       else {
         log.info("serving client traffic insecurely; this is strongly discouraged!", fields);
@@ -283,7 +290,7 @@ export class ClientPorts {
   }
 
   #newServer(options: Omit<ClientServerOptions, "clock" | "log">): ClientServer {
-    const { loaded, clock, security } = this.#parts;
+    const { loaded, clock, security } = this.#deps;
     const { tls, handshakes } = security;
     const common = {
       tls,
@@ -302,9 +309,9 @@ export class ClientPorts {
   }
 
   #limits() {
-    const { config } = this.#parts.loaded;
+    const { config } = this.#deps.loaded;
     return {
-      maxConnections: Math.max(1, processFacts().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
+      maxConnections: Math.max(1, processInfo().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
       maxMessageBytes: config.maxRequestBytes + GRPC_OVERHEAD_BYTES,
       maxConcurrentStreams: config.maxConcurrentStreams,
       keepaliveMinTimeMs: config.grpcKeepaliveMinTimeMs,
@@ -314,7 +321,7 @@ export class ClientPorts {
   }
 }
 
-function gatesOf(config: EtcdConfig) {
+function featureGateStates(config: EtcdConfig) {
   return Object.entries(FEATURE_GATES).map(([name, { stage }]) => ({
     name,
     stage,

@@ -18,7 +18,7 @@ const PAGE: URL = new URL(
 );
 
 /** The attribute that tells the page whether to offer writes without authentication. */
-const CHANGES_MARK = 'data-changes=""';
+const WRITE_MODE_ATTRIBUTE = 'data-changes=""';
 
 interface Page {
   readonly plain: Uint8Array;
@@ -38,13 +38,13 @@ export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | un
     if (request.path === "/console/") return redirect("../console");
     if (request.path !== "/console") return undefined;
     if (request.method !== "GET" && request.method !== "HEAD") return notAllowed;
-    const mayChange = mode === "write" && isFromThisMachine(request);
-    let page = pages.get(mayChange);
+    const canWrite = mode === "write" && isLocalRequest(request);
+    let page = pages.get(canWrite);
     if (page === undefined) {
-      page = file.then((content) => makePage(content, mayChange));
-      pages.set(mayChange, page);
+      page = file.then((content) => buildPage(content, canWrite));
+      pages.set(canWrite, page);
     }
-    return page.then((made) => answer(request, made));
+    return page.then((built) => respond(request, built));
   };
 }
 
@@ -55,14 +55,14 @@ function redirect(location: string): HttpResponse {
 }
 
 /** Reports whether the client is on this host. Requests forwarded by a local proxy do not count. */
-function isFromThisMachine({ remoteAddress, header }: HttpRequest): boolean {
+function isLocalRequest({ remoteAddress, header }: HttpRequest): boolean {
   if (header("forwarded") !== undefined || header("x-forwarded-for") !== undefined) return false;
   return /^(?:127\.|\[::1\]:|@)/.test(remoteAddress);
 }
 
-async function makePage(file: Uint8Array, mayChange: boolean): Promise<Page> {
+async function buildPage(file: Uint8Array, canWrite: boolean): Promise<Page> {
   const text = Buffer.from(file).toString();
-  const filled = text.replace(CHANGES_MARK, `data-changes="${mayChange ? "here" : ""}"`);
+  const filled = text.replace(WRITE_MODE_ATTRIBUTE, `data-changes="${canWrite ? "here" : ""}"`);
   const plain = Buffer.from(filled);
   return {
     plain,
@@ -103,7 +103,7 @@ function pageHeaders(text: string): [string, string][] {
   ];
 }
 
-function answer(request: HttpRequest, page: Page): HttpResponse {
+function respond(request: HttpRequest, page: Page): HttpResponse {
   const isCompressed = /\bgzip\b/.test(request.header("accept-encoding") ?? "");
   const tag = `"${page.tag}${isCompressed ? "-gzip" : ""}"`;
   const headers = [...page.headers, ["ETag", tag] as const];

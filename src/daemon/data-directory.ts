@@ -44,16 +44,16 @@ export function checkPermissions(dataDir: string, log: ProcessLogger): void {
 /** Formats a mode as `drwxr-xr-x`. */
 function modeText(mode: number): string {
   const letters = [..."rwxrwxrwx"];
-  return `d${letters.map((letter, at) => ((mode >> (8 - at)) & 1 ? letter : "-")).join("")}`;
+  return `d${letters.map((letter, index) => ((mode >> (8 - index)) & 1 ? letter : "-")).join("")}`;
 }
 
 function listDirectory(directory: string, disk: Disk, log: ProcessLogger): string[] {
   try {
     return disk.list(directory);
   } catch (error) {
-    const { code, message: why } = error as NodeJS.ErrnoException;
+    const { code, message: reason } = error as NodeJS.ErrnoException;
     if (code === "ENOENT") return [];
-    return log.fatal("failed to list data directory", { dir: directory, error: why });
+    return log.fatal("failed to list data directory", { dir: directory, error: reason });
   }
 }
 

@@ -18,69 +18,69 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { measureMemory } from "node:vm";
 import { BufferPool } from "../base/buffer-pool.ts";
 import { trimMemory } from "../io/libc.ts";
-import { processMemory } from "./telemetry/process-facts.ts";
+import { processMemory } from "./telemetry/process-info.ts";
 
-const BUSY_GROWTH_BYTES = 64 * 1024 * 1024;
-const CALM_GROWTH_BYTES = 16 * 1024 * 1024;
+const MAX_GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
+const MIN_GROWTH_FLOOR_BYTES = 16 * 1024 * 1024;
 /** Collections at most this many periods apart count as frequent, and double the growth floor. */
-const QUICK_PERIODS = 2;
+const FREQUENT_PERIODS = 2;
 /** The growth floor is halved after this many periods without a collection. */
 const RARE_PERIODS = 6;
 /** Below this, V8 would spend most of its time collecting. */
-const GROWTH_PERCENT_MIN = 20;
+const MIN_GROWTH_PERCENT = 20;
 /** How often to update the percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
 /** Below this fraction of one CPU core, the member is under low load. */
-const CALM_CPU_SHARE = 0.2;
+const LOW_LOAD_CPU_SHARE = 0.2;
 /** Below this fraction, the member is idle. */
 const IDLE_CPU_SHARE = 0.05;
 /** Above this fraction, the member is busy. */
 const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
-const FREED_BYTES_MIN = 16 * 1024 * 1024;
+const MIN_TRIM_BYTES = 16 * 1024 * 1024;
 /** CPU time that must be spent between idle collections: 30 times the cost of a collection. */
 const WORK_MS_PER_HEAP_BYTE = 100 / 1e6;
 
 /** Decides when an idle member should request a garbage collection. */
 export class IdleCollection {
   /** The process's CPU time at the last request. */
-  #askedCpuMs = 0;
+  #lastRequestCpuMs = 0;
 
   /** Call once per period with the total CPU time and the CPU utilization during that period. */
   isDue(cpuMs: number, cpuShare: number, heapUsedBytes: number): boolean {
-    const hasWorked = cpuMs - this.#askedCpuMs >= WORK_MS_PER_HEAP_BYTE * heapUsedBytes;
+    const hasWorked = cpuMs - this.#lastRequestCpuMs >= WORK_MS_PER_HEAP_BYTE * heapUsedBytes;
     if (!hasWorked || cpuShare >= IDLE_CPU_SHARE) return false;
-    this.#askedCpuMs = cpuMs;
+    this.#lastRequestCpuMs = cpuMs;
     return true;
   }
 }
 
 /** Decides how much the heap may grow. */
 export class HeapGrowth {
-  #leastBytes = BUSY_GROWTH_BYTES;
+  #minBytes = MAX_GROWTH_FLOOR_BYTES;
   /** Periods since the last full collection. */
   #periods = 0;
 
   /** Call once per period, passing whether a full collection ran during it. */
-  note(hasCollected: boolean): void {
+  observe(hasCollected: boolean): void {
     this.#periods++;
-    if (hasCollected && this.#periods <= QUICK_PERIODS) {
-      this.#leastBytes = Math.min(BUSY_GROWTH_BYTES, 2 * this.#leastBytes);
+    if (hasCollected && this.#periods <= FREQUENT_PERIODS) {
+      this.#minBytes = Math.min(MAX_GROWTH_FLOOR_BYTES, 2 * this.#minBytes);
     } else if (this.#periods % RARE_PERIODS === 0) {
-      this.#leastBytes = Math.max(CALM_GROWTH_BYTES, this.#leastBytes / 2);
+      this.#minBytes = Math.max(MIN_GROWTH_FLOOR_BYTES, this.#minBytes / 2);
     }
     if (hasCollected) this.#periods = 0;
   }
 
   /** Returns the allowed growth as a percentage of the used heap. */
-  percent(usedBytes: number, leftBytes: number): number {
-    const growthBytes = Math.min(Math.max(usedBytes, this.#leastBytes), leftBytes / 2);
-    return Math.max(GROWTH_PERCENT_MIN, Math.ceil((100 * growthBytes) / usedBytes));
+  percent(usedBytes: number, freeBytes: number): number {
+    const growthBytes = Math.min(Math.max(usedBytes, this.#minBytes), freeBytes / 2);
+    return Math.max(MIN_GROWTH_PERCENT, Math.ceil((100 * growthBytes) / usedBytes));
   }
 }
 
 /** Starts a timer that keeps adjusting V8's settings for the lifetime of the process. */
-export function keepHeapGrowth(): void {
+export function startGcTuning(): void {
   const freed = new FreedMemory();
   const growth = new HeapGrowth();
   const collection = new IdleCollection();
@@ -95,14 +95,14 @@ export function keepHeapGrowth(): void {
     const { user, system } = process.cpuUsage();
     const cpuShare = ((user + system) / 1000 - cpuMs) / PERIOD_MS;
     cpuMs = (user + system) / 1000;
-    growth.note(hasCollected);
+    growth.observe(hasCollected);
     hasCollected = false;
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
-    freed.check(usedBytes, cpuShare < CALM_CPU_SHARE);
+    freed.check(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
       BufferPool.clearAll();
       // Measuring triggers an incremental collection within 20 s, whereas `gc()` would block.
-      void measureMemory().then(() => freed.expect());
+      void measureMemory().then(() => freed.forceTrim());
     }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
     setYoungFactor(cpuShare > BUSY_CPU_SHARE ? 2 : 1);
@@ -131,20 +131,20 @@ function flagSetter(name: string): (value: number) => void {
 /** Estimates freed but unreturned memory from the growth of RSS that V8 does not account for. */
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */
-  #leastBytes = Number.POSITIVE_INFINITY;
+  #minBytes = Number.POSITIVE_INFINITY;
 
   /** Forces a trim in the next low-load period, regardless of the amount. */
-  expect(): void {
-    this.#leastBytes = Number.NEGATIVE_INFINITY;
+  forceTrim(): void {
+    this.#minBytes = Number.NEGATIVE_INFINITY;
   }
 
   /** Call once per period with the process's memory usage. */
-  check(usedBytes: number, isCalm: boolean): void {
+  check(usedBytes: number, isLowLoad: boolean): void {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
     const otherBytes = usedBytes - heapBytes - bufferBytes;
-    this.#leastBytes = Math.min(this.#leastBytes, otherBytes);
-    if (!isCalm || otherBytes - this.#leastBytes < FREED_BYTES_MIN) return;
+    this.#minBytes = Math.min(this.#minBytes, otherBytes);
+    if (!isLowLoad || otherBytes - this.#minBytes < MIN_TRIM_BYTES) return;
     trimMemory();
-    this.#leastBytes = Number.POSITIVE_INFINITY;
+    this.#minBytes = Number.POSITIVE_INFINITY;
   }
 }

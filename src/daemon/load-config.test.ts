@@ -18,10 +18,10 @@ import { FLAGS, IGNORED_FLAGS } from "./config/flags.ts";
 import { peerTransportOptions } from "./config/port-tls.ts";
 import {
   defaultInterface,
-  type Loaded,
+  type LoadedConfig,
   loadConfig,
   memberOptions,
-  StartRefused,
+  StartupAborted,
 } from "./load-config.ts";
 import { type LoggerOptions, type ProcessLogger, parseLevel } from "./telemetry/logger.ts";
 import { logStart } from "./telemetry/start-log.ts";
@@ -33,7 +33,7 @@ interface Line {
 }
 
 interface Result {
-  readonly loaded: Loaded | undefined;
+  readonly loaded: LoadedConfig | undefined;
   readonly code: number | undefined;
   readonly lines: readonly Line[];
   readonly logs: readonly LoggerOptions[];
@@ -73,7 +73,7 @@ async function load(
   const lines: Line[] = [];
   const logs: LoggerOptions[] = [];
   const out = { stdout: "", stderr: "" };
-  let loaded: Loaded | undefined;
+  let loaded: LoadedConfig | undefined;
   let code: number | undefined;
   try {
     loaded = await loadConfig({
@@ -98,7 +98,7 @@ async function load(
       },
     });
   } catch (error) {
-    if (!(error instanceof StartRefused)) throw error;
+    if (!(error instanceof StartupAborted)) throw error;
     code = error.code;
   }
   return { loaded, code, lines, logs, ...out };
@@ -118,7 +118,7 @@ function recorder(lines: Line[]): ProcessLogger {
     panic: add("panic"),
     fatal(message, fields) {
       add("fatal")(message, fields);
-      throw new StartRefused(1);
+      throw new StartupAborted(1);
     },
     named: () => recorder(lines),
     flush() {},
@@ -229,7 +229,7 @@ test("durations, lists and URLs are parsed as in Go", async () => {
   );
 });
 
-const unreadable: readonly (readonly [readonly string[], string])[] = [
+const unparsable: readonly (readonly [readonly string[], string])[] = [
   [["--nope=3"], "flag provided but not defined: -nope"],
   [["---x"], "bad flag syntax: ---x"],
   [["--=x"], "bad flag syntax: --=x"],
@@ -276,7 +276,7 @@ const unreadable: readonly (readonly [readonly string[], string])[] = [
   ],
 ];
 
-for (const [args, message] of unreadable) {
+for (const [args, message] of unparsable) {
   test(`exit 2: ${args.join(" ")}`, async () => {
     const result = await load(args);
     assert.equal(result.code, 2);
@@ -285,7 +285,7 @@ for (const [args, message] of unreadable) {
   });
 }
 
-const faulty: readonly (readonly [readonly string[], string])[] = [
+const invalid: readonly (readonly [readonly string[], string])[] = [
   [["foo"], '"foo" is not a valid flag'],
   [["--pre-vote", "maybe"], '"maybe" is not a valid flag'],
   [["--version", "foo"], '"foo" is not a valid flag'],
@@ -353,13 +353,13 @@ const faulty: readonly (readonly [readonly string[], string])[] = [
   ],
 ];
 
-for (const [args, message] of faulty) {
+for (const [args, message] of invalid) {
   test(`exit 1: ${args.join(" ")}`, async () => {
     const result = await load(args);
     assert.equal(result.code, 1);
     assert.equal(result.lines.find((line) => line.message === "Running: ")?.level, "info");
-    const verdict = result.lines.find((line) => line.message === "failed to verify flags");
-    assert.equal(verdict && failure(verdict), message);
+    const warning = result.lines.find((line) => line.message === "failed to verify flags");
+    assert.equal(warning && failure(warning), message);
   });
 }
 
@@ -597,7 +597,7 @@ test("memberOptions extracts the member's options from the configuration", async
 
 // Configuration files.
 
-const basis = [
+const baseLines = [
   "listen-client-urls: http://127.0.0.1:21310",
   "advertise-client-urls: http://127.0.0.1:21310",
   "listen-peer-urls: http://127.0.0.1:21311",
@@ -608,7 +608,7 @@ const basis = [
 
 async function loadFile(...more: string[]): Promise<Result> {
   const path = join(root, `config-${directories++}.yml`);
-  const lines = [...basis, `data-dir: ${path}.data`, ...more];
+  const lines = [...baseLines, `data-dir: ${path}.data`, ...more];
   writeFileSync(path, lines.join("\n"));
   return load(["--config-file", path, "--name", "ignored"], { ETCD_NAME: "ignored too" });
 }
@@ -651,7 +651,7 @@ test("the configuration file can be JSON and named by a variable", async () => {
 });
 
 const decode = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
-const wrongInFiles: readonly (readonly [string, string])[] = [
+const invalidFiles: readonly (readonly [string, string])[] = [
   [
     "max-wals: abc",
     `${decode} string into Go struct field configYAML.Config.max-wals of type uint`,
@@ -688,7 +688,7 @@ const wrongInFiles: readonly (readonly [string, string])[] = [
   ["discovery-config: {token: x}", "both --discovery-token and --discovery-endpoints must be set"],
 ];
 
-for (const [line, message] of wrongInFiles) {
+for (const [line, message] of invalidFiles) {
   test(`invalid configuration file: ${line}`, async () => {
     const result = await loadFile(line);
     assert.equal(result.code, 1);
@@ -797,19 +797,19 @@ test("each TLS flag sets the option of its port", async () => {
     ),
   );
   const { tls, peerTls } = loaded!.config;
-  const filesOf = (one: typeof tls): unknown[] => [
-    one.certFile,
-    one.keyFile,
-    one.trustedCaFile,
-    one.clientCertFile,
-    one.clientKeyFile,
-    one.crlFile,
+  const filesOf = (config: typeof tls): unknown[] => [
+    config.certFile,
+    config.keyFile,
+    config.trustedCaFile,
+    config.clientCertFile,
+    config.clientKeyFile,
+    config.crlFile,
   ];
   assert.deepEqual(filesOf(tls), client.map(pathOf));
   assert.deepEqual(filesOf(peerTls), peer.map(pathOf));
   assert.deepEqual([tls.allowedHostnames, peerTls.allowedHostnames], [["a", "b"], ["c"]]);
-  for (const one of [tls, peerTls]) {
-    assert.deepEqual([one.clientCertAuth, one.minVersion], [true, "TLS1.3"]);
+  for (const config of [tls, peerTls]) {
+    assert.deepEqual([config.clientCertAuth, config.minVersion], [true, "TLS1.3"]);
   }
 });
 

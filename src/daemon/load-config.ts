@@ -35,7 +35,7 @@ import {
   FlagValues,
   findFlag,
   IGNORED_FLAGS,
-  RAFT_TIMEOUT_MIN_MS,
+  MIN_RAFT_TIMEOUT_MS,
 } from "./config/flags.ts";
 import {
   type ClusterUrls,
@@ -50,7 +50,7 @@ import { identifyDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
 import { parseRotation } from "./telemetry/rotating-file.ts";
 
-export interface Loaded {
+export interface LoadedConfig {
   readonly config: EtcdConfig;
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
@@ -62,7 +62,7 @@ export interface Loaded {
 }
 
 /** The process facilities that loading a configuration needs. Tests inject fakes. */
-export interface Surroundings {
+export interface ConfigDeps {
   /** Command line arguments, excluding the runtime and the script. */
   readonly args: readonly string[];
   readonly environment: Environment;
@@ -78,7 +78,7 @@ export interface Surroundings {
 const SPARE_DESCRIPTORS = 8;
 
 /** Returns the dependencies of the real process. `args` excludes the runtime and the script. */
-export function processSurroundings(args: readonly string[]): Surroundings {
+export function processConfigDeps(args: readonly string[]): ConfigDeps {
   return {
     args,
     environment: process.env,
@@ -91,8 +91,8 @@ export function processSurroundings(args: readonly string[]): Surroundings {
 }
 
 /** Thrown to make the process exit with `code`. The reason has already been printed. */
-export class StartRefused extends Error {
-  override name = "StartRefused";
+export class StartupAborted extends Error {
+  override name = "StartupAborted";
   readonly code: number;
 
   constructor(code: number) {
@@ -103,51 +103,51 @@ export class StartRefused extends Error {
 
 const DEFAULT_LOGGER: LoggerOptions = { level: "info", format: "json", outputs: ["default"] };
 
-/** @throws StartRefused */
-export async function loadConfig(surroundings: Surroundings): Promise<Loaded> {
+/** @throws StartupAborted */
+export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const values = new FlagValues();
-  const rest = readCommandLine(surroundings, values);
-  const early = surroundings.makeLogger(DEFAULT_LOGGER);
+  const rest = readCommandLine(deps, values);
+  const early = deps.makeLogger(DEFAULT_LOGGER);
   let log = early;
   let config: EtcdConfig | undefined;
-  let fault: string | undefined;
+  let problem: string | undefined;
   try {
     if (rest !== undefined) throw new ParseError(`"${rest}" is not a valid flag`);
-    const source = await readOptions(surroundings.environment, values, early);
+    const source = await readOptions(deps.environment, values, early);
     config = buildConfig(values, source);
-    log = openLog(config, values, surroundings);
-    fault = checkConfig(config, values, log);
-    if (fault === undefined) logSources(values, source, log);
+    log = openLog(config, values, deps);
+    problem = checkConfig(config, values, log);
+    if (problem === undefined) logSources(values, source, log);
   } catch (error) {
-    fault = faultOf(error, surroundings);
+    problem = describeConfigError(error, deps);
   }
-  log.info("Running: ", { args: ["etcd", ...redactSecrets(surroundings.args)] });
-  if (fault !== undefined || config === undefined) return refuse(fault ?? "", log);
+  log.info("Running: ", { args: ["etcd", ...redactSecrets(deps.args)] });
+  if (problem !== undefined || config === undefined) return abortStartup(problem ?? "", log);
   config = withDefaultNames(config, log);
-  const memberInitialized = isMemberInitialized(config, surroundings.disk);
+  const memberInitialized = isMemberInitialized(config, deps.disk);
   const tokens = checkValues(config, log);
-  identifyDirectory(config, surroundings.disk, log);
+  identifyDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
     ? new Map()
-    : await prepareCluster(config, surroundings.resolve, log);
+    : await prepareCluster(config, deps.resolve, log);
   return { config, log, tokens, memberInitialized, initialCluster };
 }
 
 /** Parses the flags. Returns the first positional argument, if any. */
-function readCommandLine(surroundings: Surroundings, values: FlagValues): string | undefined {
-  const parsed = parseCommandLine(surroundings.args, values);
+function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefined {
+  const parsed = parseCommandLine(deps.args, values);
   if (parsed.kind === "help") {
-    surroundings.stderr(USAGE);
-    surroundings.stdout(helpText());
-    throw new StartRefused(0);
+    deps.stderr(USAGE);
+    deps.stdout(helpText());
+    throw new StartupAborted(0);
   }
   if (parsed.kind === "error") {
-    surroundings.stderr(`${parsed.message}\n${USAGE}`);
-    throw new StartRefused(2);
+    deps.stderr(`${parsed.message}\n${USAGE}`);
+    throw new StartupAborted(2);
   }
-  if (parsed.rest.length === 0 && values.given("version") === true) {
-    surroundings.stdout(versionText());
-    throw new StartRefused(0);
+  if (parsed.rest.length === 0 && values.get("version") === true) {
+    deps.stdout(versionText());
+    throw new StartupAborted(0);
   }
   return parsed.rest[0];
 }
@@ -159,11 +159,11 @@ async function readOptions(
   log: Logger,
 ): Promise<ConfigSource> {
   const { ETCD_CONFIG_FILE: variable = "" } = environment;
-  const path = String(values.given("config-file")) || variable;
+  const path = String(values.get("config-file")) || variable;
   if (path === "") {
     applyEnvironment(environment, values, log);
     for (const side of ["read", "write"]) {
-      if (Number(values.given(`raft-${side}-timeout`)) / 1e6 < RAFT_TIMEOUT_MIN_MS) {
+      if (Number(values.get(`raft-${side}-timeout`)) / 1e6 < MIN_RAFT_TIMEOUT_MS) {
         log.info(`raft-${side}-timeout increased to minimum value: 5s`);
       }
     }
@@ -193,12 +193,8 @@ async function readOptions(
 }
 
 /** @throws ParseError */
-function openLog(
-  config: EtcdConfig,
-  values: FlagValues,
-  surroundings: Surroundings,
-): ProcessLogger {
-  if (values.given("discovery-fallback") === "proxy") {
+function openLog(config: EtcdConfig, values: FlagValues, deps: ConfigDeps): ProcessLogger {
+  if (values.get("discovery-fallback") === "proxy") {
     throw new ParseError(
       `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
     );
@@ -206,11 +202,11 @@ function openLog(
   if (config.logger === "capnslog") throw new ParseError("--logger=capnslog is removed in v3.5");
   if (config.logger !== "zap") throw new ParseError(`unknown logger option "${config.logger}"`);
   const outputs = config.logOutputs.length === 0 ? ["default"] : config.logOutputs;
-  return surroundings.makeLogger({
+  return deps.makeLogger({
     level: config.logLevel,
     format: config.logFormat,
     outputs,
-    rotation: config.hasLogRotation ? parseRotation(config.logRotation, outputs) : undefined,
+    rotation: config.enableLogRotation ? parseRotation(config.logRotation, outputs) : undefined,
   });
 }
 
@@ -219,7 +215,7 @@ function logSources(values: FlagValues, source: ConfigSource, log: Logger): void
     log.info(
       "loaded server configuration, other configuration command line flags and environment " +
         "variables will be ignored if provided",
-      { path: values.given("config-file") },
+      { path: values.get("config-file") },
     );
   }
   if (values.isSet("max-snapshots")) {
@@ -233,25 +229,25 @@ function logSources(values: FlagValues, source: ConfigSource, log: Logger): void
   }
 }
 
-function faultOf(error: unknown, surroundings: Surroundings): string {
+function describeConfigError(error: unknown, deps: ConfigDeps): string {
   if (error instanceof FileUrlError) {
-    surroundings.stderr(`${error.message}\n`);
-    throw new StartRefused(1);
+    deps.stderr(`${error.message}\n`);
+    throw new StartupAborted(1);
   }
   if (error instanceof FatalConflict) {
-    surroundings.makeLogger(DEFAULT_LOGGER).fatal(error.message, error.fields);
+    deps.makeLogger(DEFAULT_LOGGER).fatal(error.message, error.fields);
   }
   if (error instanceof ParseError) return error.message;
   throw error;
 }
 
-function refuse(fault: string, log: ProcessLogger): never {
-  log.warn("failed to verify flags", { error: fault });
-  if (fault === ADVERTISE_CLIENT_URLS_UNSET) {
-    log.warn("advertise client URLs are not set", { error: fault });
+function abortStartup(problem: string, log: ProcessLogger): never {
+  log.warn("failed to verify flags", { error: problem });
+  if (problem === ADVERTISE_CLIENT_URLS_UNSET) {
+    log.warn("advertise client URLs are not set", { error: problem });
   }
   log.flush();
-  throw new StartRefused(1);
+  throw new StartupAborted(1);
 }
 
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
@@ -259,8 +255,8 @@ const DEFAULT_CLUSTER = "default=http://localhost:2380";
 /** Derives the defaults for the advertise URLs, the initial cluster and the data directory. */
 function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
   let { advertisePeerUrls, advertiseClientUrls, initialCluster, dataDir } = config;
-  const peer = advertisedInstead(advertisePeerUrls, config.listenPeerUrls, 2380);
-  const client = advertisedInstead(advertiseClientUrls, config.listenClientUrls, 2379);
+  const peer = portToAdvertise(advertisePeerUrls, config.listenPeerUrls, 2380);
+  const client = portToAdvertise(advertiseClientUrls, config.listenClientUrls, 2379);
   if (peer !== undefined || client !== undefined) {
     try {
       const host = findDefaultHost();
@@ -286,7 +282,7 @@ function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
  * Returns the port to advertise with this host's address if the member listens on 0.0.0.0 and has
  * the default advertise URL. Returns undefined to keep the configured URLs.
  */
-function advertisedInstead(
+function portToAdvertise(
   advertised: EtcdConfig["advertisePeerUrls"],
   listening: EtcdConfig["listenPeerUrls"],
   defaultPort: number,
@@ -315,7 +311,7 @@ function checkValues(config: EtcdConfig, log: ProcessLogger): AuthOptions["token
  * Returns the members from the flags or from DNS. With a discovery token it returns only this
  * member, because the others are discovered later. Rejects if parsing or DNS discovery fails.
  */
-async function namedCluster(config: EtcdConfig, log: ProcessLogger): Promise<ClusterUrls> {
+async function configuredCluster(config: EtcdConfig, log: ProcessLogger): Promise<ClusterUrls> {
   if (config.discovery !== undefined) return new Map([[config.name, config.advertisePeerUrls]]);
   if (config.discoverySrv === "") return parseClusterUrls(config.initialCluster);
   const { clusterFromDns } = await import("./discovery/srv.ts");
@@ -329,18 +325,18 @@ async function prepareCluster(
 ): Promise<ClusterUrls> {
   let cluster: ClusterUrls;
   try {
-    cluster = await namedCluster(config, log);
+    cluster = await configuredCluster(config, log);
   } catch (error) {
-    const why = `error setting up initial cluster: ${(error as Error).message}`;
-    return log.fatal("discovery failed", { error: why });
+    const reason = `error setting up initial cluster: ${(error as Error).message}`;
+    return log.fatal("discovery failed", { error: reason });
   }
-  const fault =
+  const problem =
     config.initialClusterState === "existing"
       ? checkExistingCluster(config, cluster)
       : await checkNewCluster(config, cluster, withRetries(resolve, log, new SystemClock()));
-  if (fault !== undefined) {
-    log.error("bootstrap failed", { error: fault });
-    log.fatal("discovery failed", { error: fault });
+  if (problem !== undefined) {
+    log.error("bootstrap failed", { error: problem });
+    log.fatal("discovery failed", { error: problem });
   }
   return cluster;
 }
@@ -354,19 +350,19 @@ type ParsedLine =
   | { readonly kind: "help" }
   | { readonly kind: "error"; readonly message: string };
 
-interface Word {
+interface FlagArgument {
   readonly name: string;
   readonly value: string | undefined;
 }
 
 function parseCommandLine(words: readonly string[], values: FlagValues): ParsedLine {
-  let at = 0;
-  while (at < words.length) {
-    const raw = words[at]!;
+  let index = 0;
+  while (index < words.length) {
+    const raw = words[index]!;
     if (raw[0] !== "-" || raw === "-") break;
-    at++;
+    index++;
     if (raw === "--") break;
-    const word = takeApart(raw);
+    const word = parseFlagArgument(raw);
     if (word === undefined) return { kind: "error", message: `bad flag syntax: ${raw}` };
     if (IGNORED_FLAGS.includes(word.name)) continue;
     const flag = findFlag(word.name);
@@ -378,7 +374,7 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
     }
     let value = word.value;
     if (value === undefined) {
-      value = flag.kind.standsAlone ? "true" : words[at++];
+      value = flag.kind.isBoolean ? "true" : words[index++];
       if (value === undefined) {
         return { kind: "error", message: `flag needs an argument: -${flag.name}` };
       }
@@ -386,10 +382,10 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
     const message = assign(flag, value, values);
     if (message !== undefined) return { kind: "error", message };
   }
-  return { kind: "parsed", rest: words.slice(at) };
+  return { kind: "parsed", rest: words.slice(index) };
 }
 
-function takeApart(raw: string): Word | undefined {
+function parseFlagArgument(raw: string): FlagArgument | undefined {
   const match = /^--?([^-=][^=]*)(?:=(.*))?$/s.exec(raw);
   return match === null ? undefined : { name: match[1]!, value: match[2] };
 }
@@ -400,7 +396,7 @@ function assign(flag: ServerFlag, value: string, values: FlagValues): string | u
     return undefined;
   } catch (error) {
     if (!(error instanceof ParseError)) throw error;
-    return flag.kind.standsAlone
+    return flag.kind.isBoolean
       ? `invalid boolean value ${quote(value)} for -${flag.name}: ${error.message}`
       : `invalid value ${quote(value)} for flag -${flag.name}: ${error.message}`;
   }
@@ -429,8 +425,8 @@ Every flag can also be set as an environment variable, such as ETCD_MAX_WALS for
 
 function helpText(): string {
   const sections = FLAG_SECTIONS.map(([title, flags]) => {
-    const lines = flags.map((one) => {
-      return `  --${one.name} '${one.kind.show(one.initial)}'\n    ${one.help}`;
+    const lines = flags.map((flag) => {
+      return `  --${flag.name} '${flag.kind.format(flag.defaultValue)}'\n    ${flag.help}`;
     });
     return `\n${title}:\n${lines.join("\n")}\n`;
   });
@@ -462,9 +458,9 @@ export function defaultInterface(table: string): string | undefined {
 
 // Parses --auth-token: a token type and its options, as in "jwt,pub-key=k.pem,sign-method=RS256".
 
-const TTL = "5m";
+const DEFAULT_JWT_TTL = "5m";
 const NS_PER_MS = 1e6;
-const KNOWN = ["sign-method", "pub-key", "priv-key", "ttl"];
+const JWT_OPTION_NAMES = ["sign-method", "pub-key", "priv-key", "ttl"];
 
 const invalidOptions = "auth: invalid auth options";
 
@@ -483,7 +479,7 @@ function parseAuthToken(text: string, log: Logger): AuthOptions["tokens"] {
   if (kind === "simple") return "simple";
   if (kind === "") return "none";
   if (kind !== "jwt") throw new ParseError(invalidOptions);
-  const unknown = [...options.keys()].filter((name) => !KNOWN.includes(name));
+  const unknown = [...options.keys()].filter((name) => !JWT_OPTION_NAMES.includes(name));
   if (unknown.length > 0) log.warn("unknown JWT options", { keys: unknown });
   const jwt = readJwtOptions(options, log);
   try {
@@ -502,9 +498,9 @@ function readJwtOptions(options: ReadonlyMap<string, string>, log: Logger): JwtO
     if (!isJwtMethod(method)) throw new ParseError("auth: invalid auth signature method");
     return {
       method,
-      publicKey: fileOf(options.get("pub-key")),
-      privateKey: fileOf(options.get("priv-key")),
-      ttlMs: parseDuration(options.get("ttl") || TTL) / NS_PER_MS,
+      publicKey: readKeyFile(options.get("pub-key")),
+      privateKey: readKeyFile(options.get("priv-key")),
+      ttlMs: parseDuration(options.get("ttl") || DEFAULT_JWT_TTL) / NS_PER_MS,
     };
   } catch (error) {
     log.error("problem loading JWT options", { error: (error as Error).message });
@@ -513,7 +509,7 @@ function readJwtOptions(options: ReadonlyMap<string, string>, log: Logger): JwtO
 }
 
 /** @throws FileError */
-function fileOf(path: string | undefined): Uint8Array | undefined {
+function readKeyFile(path: string | undefined): Uint8Array | undefined {
   if (path === undefined || path === "") return undefined;
   try {
     return readFileSync(path);
@@ -527,22 +523,22 @@ function fileOf(path: string | undefined): Uint8Array | undefined {
 /** Lifetime of simple tokens if none is configured. */
 const DEFAULT_TTL_SECONDS = 300;
 
-const BCRYPT_COSTS = { min: 4, max: 31, usual: 10 };
+const BCRYPT_COSTS = { min: 4, max: 31, fallback: 10 };
 
 function bcryptCostOf(cost: number, log: Logger): number {
-  const { min, max, usual } = BCRYPT_COSTS;
+  const { min, max, fallback } = BCRYPT_COSTS;
   if (cost >= min && cost <= max) return cost;
   log.warn("use default bcrypt cost instead of the invalid given cost", {
     "min-cost": min,
     "max-cost": max,
-    "default-cost": usual,
+    "default-cost": fallback,
     "given-cost": cost,
   });
-  return usual;
+  return fallback;
 }
 
 export function memberOptions(
-  { config, tokens, log }: Loaded,
+  { config, tokens, log }: LoadedConfig,
   { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },
 ): MemberOptions {
   return {

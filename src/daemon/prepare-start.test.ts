@@ -7,11 +7,11 @@ import { NodeDisk } from "../io/node-disk.ts";
 import { HttpClient } from "../net/peer/http-client.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
 import { parseClusterUrls } from "./config/urls.ts";
-import type { Loaded } from "./load-config.ts";
+import type { LoadedConfig } from "./load-config.ts";
 import { prepareStart } from "./prepare-start.ts";
 
 /** Returns a minimal peer client that records the errors of failed requests in `failures`. */
-function asking(t: TestContext, failures: string[]): Pick<Network, "request"> {
+function fakeNetwork(t: TestContext, failures: string[]): Pick<Network, "request"> {
   const client = new HttpClient({ tls: undefined, localAddress: undefined });
   t.after(() => client.close());
   return {
@@ -31,18 +31,18 @@ test("new members that start together do not wait for each other", async (t) => 
   t.after(() => {
     for (const [listener] of ports) listener!.close();
   });
-  const urls = ports.map(([listener], at) => `${names[at]}=http://${listener!.address}`);
+  const urls = ports.map(([listener], index) => `${names[index]}=http://${listener!.address}`);
   const initialCluster = parseClusterUrls(urls.join(","));
   const failures: string[] = [];
   await Promise.all(
-    names.map((name, at) => {
+    names.map((name, index) => {
       const config = { name, initialClusterState: "new", initialClusterToken: "t" };
       const loaded = { config, log: silentLogger, memberInitialized: false, initialCluster };
-      return prepareStart(loaded as unknown as Loaded, {
-        network: asking(t, failures),
+      return prepareStart(loaded as unknown as LoadedConfig, {
+        network: fakeNetwork(t, failures),
         clock: new NodeClock(),
         disk: new NodeDisk(),
-        peerPort: ports[at]!,
+        peerPort: ports[index]!,
       });
     }),
   );

@@ -20,8 +20,8 @@ import {
   sameUrls,
   withRetries,
 } from "./config/initial-cluster.ts";
-import { parseClusterUrls, showClusterUrls, urlTexts } from "./config/urls.ts";
-import type { Loaded } from "./load-config.ts";
+import { formatClusterUrls, parseClusterUrls, urlTexts } from "./config/urls.ts";
+import type { LoadedConfig } from "./load-config.ts";
 
 export interface PreparedStart {
   /**
@@ -32,7 +32,7 @@ export interface PreparedStart {
   readonly joined: JoinedCluster | undefined;
 }
 
-interface PrepareParts {
+interface PrepareDeps {
   readonly network: Pick<Network, "request">;
   readonly clock: Clock;
   readonly disk: Disk;
@@ -41,25 +41,28 @@ interface PrepareParts {
 }
 
 /** Rejects if the member cannot join or bootstrap the cluster. */
-export async function prepareStart(loaded: Loaded, parts: PrepareParts): Promise<PreparedStart> {
+export async function prepareStart(
+  loaded: LoadedConfig,
+  deps: PrepareDeps,
+): Promise<PreparedStart> {
   const { config, log, memberInitialized } = loaded;
   if (memberInitialized) {
-    if (config.forceNewCluster) await forceNewCluster({ ...parts, log, options: config });
-    return { initialCluster: await rememberedCluster(config), joined: undefined };
+    if (config.forceNewCluster) await forceNewCluster({ ...deps, log, options: config });
+    return { initialCluster: await clusterForRetry(config), joined: undefined };
   }
   const own = membersOf(config, loaded.initialCluster);
-  const asking = { network: parts.network, log, name: config.name, members: own };
+  const query = { network: deps.network, log, name: config.name, members: own };
   if (config.initialClusterState === "existing") {
-    const resolve = withRetries(lookupHost, log, parts.clock);
+    const resolve = withRetries(lookupHost, log, deps.clock);
     const joined = await joinCluster({
-      ...asking,
+      ...query,
       options: config,
       sameUrls: (a, b) => sameUrls(a, b, resolve),
     });
     return { initialCluster: loaded.initialCluster, joined };
   }
-  closeConnections(parts.peerPort);
-  await refuseIfBootstrapped(asking);
+  closeConnections(deps.peerPort);
+  await refuseIfBootstrapped(query);
   if (config.discovery === undefined) {
     return { initialCluster: loaded.initialCluster, joined: undefined };
   }
@@ -67,28 +70,28 @@ export async function prepareStart(loaded: Loaded, parts: PrepareParts): Promise
   const id = own.find(({ name }) => name === config.name)!.id;
   const found = await joinByDiscovery(config.discovery, {
     log,
-    clock: parts.clock,
+    clock: deps.clock,
     memberId: id,
-    self: showClusterUrls(loaded.initialCluster),
+    self: formatClusterUrls(loaded.initialCluster),
   });
-  return { initialCluster: checkedDiscovery(found), joined: undefined };
+  return { initialCluster: parseDiscoveredCluster(found), joined: undefined };
 }
 
 /**
  * Closes incoming peer connections until this member is ready to serve them. New members that start
  * together query each other, and would otherwise all wait for those queries to time out.
  */
-function closeConnections(peerPort: PrepareParts["peerPort"]): void {
+function closeConnections(peerPort: PrepareDeps["peerPort"]): void {
   const onSocket = (socket: Socket): void => void socket.destroy();
   for (const listener of peerPort) listener.serve({ onSocket, onAcceptError() {} });
 }
 
 /** @throws Error */
-function checkedDiscovery(found: string): ClusterUrls {
+function parseDiscoveredCluster(found: string): ClusterUrls {
   const cluster = parseClusterUrls(found);
   const urls = [...cluster.values()].flatMap((list) => urlTexts(list));
   if (new Set(urls).size < urls.length) {
-    throw new Error(`discovery cluster ${showClusterUrls(cluster)} has duplicate url`);
+    throw new Error(`discovery cluster ${formatClusterUrls(cluster)} has duplicate url`);
   }
   return cluster;
 }
@@ -97,12 +100,12 @@ function checkedDiscovery(found: string): ClusterUrls {
  * Returns the configured cluster if it is still valid, and otherwise an empty map. It is needed to
  * bootstrap again if the first startup was interrupted before anything was committed.
  */
-async function rememberedCluster(config: EtcdConfig): Promise<ClusterUrls> {
+async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
   if (config.initialClusterState !== "new") return new Map();
   try {
     const cluster = parseClusterUrls(config.initialCluster);
-    const fault = await checkNewCluster(config, cluster, lookupHost);
-    return fault === undefined ? cluster : new Map();
+    const problem = await checkNewCluster(config, cluster, lookupHost);
+    return problem === undefined ? cluster : new Map();
   } catch (error) {
     if (error instanceof ParseError) return new Map();
     throw error;

@@ -27,7 +27,7 @@ export interface Host {
    * Called when a fatal error has stopped the member but the embedding application keeps running.
    * The member's files are still open.
    */
-  died(): void;
+  failed(): void;
   /**
    * Called when the member has stopped in order to enter or leave quarantine, and must be
    * restarted. If this is not implemented, the member fails instead.
@@ -37,32 +37,32 @@ export interface Host {
 
 /** Returns the host for a process that runs only this member. */
 export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger): Host {
-  const manager = ServiceManager.of(process.env, log);
+  const notifier = SystemdNotifier.of(process.env, log);
   return {
     disk,
-    opening: () => manager.opening(),
+    opening: () => notifier.opening(),
     waiting(stop) {
-      signals.stopBy(() => {
-        manager.stopping();
+      signals.onStop(() => {
+        notifier.stopping();
         return stop();
       });
-      manager.waiting();
+      notifier.waiting();
     },
     ready() {
-      manager.ready();
+      notifier.ready();
       closeDebugger();
     },
     // Exit code 0 tells the supervisor not to restart the member.
     removed: () => process.exit(0),
     // Never called, because a fatal error exits the process.
-    died() {},
+    failed() {},
   };
 }
 
 /** Notifies systemd that a proxy is ready, and registers `stop` as its shutdown handler. */
 export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
-  signals.stopBy(stop);
-  ServiceManager.of(process.env, log).ready();
+  signals.onStop(stop);
+  SystemdNotifier.of(process.env, log).ready();
   closeDebugger();
 }
 
@@ -77,7 +77,7 @@ export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop)
 // bin/load.cjs handles the signals that etcd ignores.
 
 /** Go's signal names, which appear in etcd's log. */
-const STOPPING = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
+const STOP_SIGNALS = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
 
 /** Shuts down gracefully. Resolves when the process may exit. */
 type Stop = () => Promise<void>;
@@ -90,7 +90,7 @@ export class StopSignals {
   constructor() {
     // If SIGHUP is to be ignored, bin/etcd has already installed a handler.
     const isHangupIgnored = process.listenerCount("SIGHUP") > 0;
-    for (const signal of Object.keys(STOPPING) as (keyof typeof STOPPING)[]) {
+    for (const signal of Object.keys(STOP_SIGNALS) as (keyof typeof STOP_SIGNALS)[]) {
       if (signal === "SIGHUP" && isHangupIgnored) continue;
       process.removeAllListeners(signal);
       process.on(signal, () => void this.#received(signal));
@@ -103,15 +103,15 @@ export class StopSignals {
   }
 
   /** Calls `stop` when a signal arrives, before the process exits. */
-  stopBy(stop: Stop): void {
+  onStop(stop: Stop): void {
     this.#stop = stop;
   }
 
-  async #received(signal: keyof typeof STOPPING): Promise<void> {
+  async #received(signal: keyof typeof STOP_SIGNALS): Promise<void> {
     // Ignore repeated signals during shutdown. Under npm, Ctrl-C arrives twice.
     if (this.#isStopping) return;
     this.#isStopping = true;
-    this.#log?.info("received signal; shutting down", { signal: STOPPING[signal] });
+    this.#log?.info("received signal; shutting down", { signal: STOP_SIGNALS[signal] });
     await this.#stop?.();
     this.#log?.flush();
     // In a container we may be PID 1, for which the kernel ignores signals that have no handler.
@@ -141,7 +141,7 @@ const RETRY_MS = 100;
 
 type Send = (message: string) => void;
 
-class ServiceManager {
+class SystemdNotifier {
   readonly #send: Send | undefined;
   readonly #log: Logger;
   readonly #watchdogMs: number;
@@ -155,10 +155,10 @@ class ServiceManager {
     this.#watchdogMs = watchdogMs;
   }
 
-  static of(environment: Environment, log: Logger): ServiceManager {
+  static of(environment: Environment, log: Logger): SystemdNotifier {
     const { NOTIFY_SOCKET: address = "" } = environment;
     const send = address === "" ? undefined : sender(address, log);
-    return new ServiceManager(send, log, watchdogMs(environment, process.pid));
+    return new SystemdNotifier(send, log, watchdogMs(environment, process.pid));
   }
 
   /** Called when the member starts loading its data. */
@@ -205,18 +205,18 @@ class ServiceManager {
 
 /** Returns the watchdog timeout, or 0. WATCHDOG_PID may name another process, such as a wrapper. */
 export function watchdogMs(environment: Environment, pid: number): number {
-  const { WATCHDOG_USEC: period = "", WATCHDOG_PID: asked = "" } = environment;
-  const isAsked = asked === "" || asked === String(pid);
-  return isAsked && /^[1-9]\d*$/.test(period) ? Number(period) / 1000 : 0;
+  const { WATCHDOG_USEC: period = "", WATCHDOG_PID: watchdogPid = "" } = environment;
+  const isForThisProcess = watchdogPid === "" || watchdogPid === String(pid);
+  return isForThisProcess && /^[1-9]\d*$/.test(period) ? Number(period) / 1000 : 0;
 }
 
 function sender(address: string, log: Logger): Send | undefined {
   const isUnix = address.startsWith("/") || address.startsWith("@");
   if (isUnix && hasUnixDatagrams()) return (message) => sendUnixDatagram(address, message);
-  const why = isUnix
+  const reason = isUnix
     ? "the optional package koffi is missing; install it, or use Type=exec"
     : "only Unix domain sockets are supported";
-  log.warn("cannot notify systemd", { "notify-socket": address, error: why });
+  log.warn("cannot notify systemd", { "notify-socket": address, error: reason });
   return undefined;
 }
 
@@ -226,12 +226,12 @@ function sender(address: string, log: Logger): Send | undefined {
 
 type Inspector = typeof import("node:inspector");
 
-const ASKED_FOR = /(^|\s)--inspect(-brk|-wait)?($|[\s=])/;
+const INSPECT_FLAG = /(^|\s)--inspect(-brk|-wait)?($|[\s=])/;
 
 /** Closes the debugger unless it was opened by a flag. */
 function closeDebugger(): void {
   const { NODE_OPTIONS: options = "" } = process.env;
-  if (ASKED_FOR.test([options, ...process.execArgv].join(" "))) return;
+  if (INSPECT_FLAG.test([options, ...process.execArgv].join(" "))) return;
   const inspector: Inspector = createRequire(import.meta.url)("node:inspector");
   if (inspector.url() !== undefined) inspector.close();
 }

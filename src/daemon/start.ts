@@ -19,18 +19,18 @@ import type { Member } from "../server/member/member.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
-import { bindPorts, ClientPorts, closePorts, type Ports, type Security } from "./client-ports.ts";
+import { bindPorts, ClientPorts, closePorts, type Ports, type TlsState } from "./client-ports.ts";
 import { gateEnabled } from "./config/feature-gates.ts";
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
 import { urlTexts } from "./config/urls.ts";
 import { checkPermissions } from "./data-directory.ts";
-import { type Loaded, memberOptions } from "./load-config.ts";
+import { type LoadedConfig, memberOptions } from "./load-config.ts";
 import { BcryptHasher } from "./passwords/hasher.ts";
 import { type PreparedStart, prepareStart } from "./prepare-start.ts";
 import type { Host } from "./process.ts";
 import { AuditFile } from "./telemetry/audit-file.ts";
-import { faultText, isFileFault } from "./telemetry/fault-text.ts";
-import { processFacts, processMemory } from "./telemetry/process-facts.ts";
+import { fatalErrorText, isFileError } from "./telemetry/fatal-error.ts";
+import { processInfo, processMemory } from "./telemetry/process-info.ts";
 import { logListening, logStall, logStart } from "./telemetry/start-log.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 import { testRestore } from "./test-restore.ts";
@@ -44,7 +44,7 @@ const STOP_GRACE_MS = 1000;
 /** One per process, because its thread never exits and would leak with every in-process restart. */
 let hasher: BcryptHasher | undefined;
 
-export async function start(loaded: Loaded, host: Host): Promise<Running> {
+export async function start(loaded: LoadedConfig, host: Host): Promise<RunningMember> {
   logListening(loaded.config, loaded.log);
   // Bind the ports first: a member that cannot be reached must not leave a data directory behind.
   const ports = await bindPorts(loaded.config, host.bind);
@@ -57,7 +57,7 @@ export async function start(loaded: Loaded, host: Host): Promise<Running> {
   }
 }
 
-async function startOn(ports: Ports, loaded: Loaded, host: Host): Promise<Running> {
+async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<RunningMember> {
   logStart(loaded, loaded.log);
   checkPermissions(loaded.config.dataDir, loaded.log);
   const clock = new NodeClock();
@@ -74,8 +74,8 @@ async function startOn(ports: Ports, loaded: Loaded, host: Host): Promise<Runnin
   const prepared = await prepareStart(loaded, { network, clock, disk, peerPort: ports.peer });
   host.opening();
   const tls = await portTls(loaded.config, "client", security);
-  const opened = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
-  const running = new Running(loaded, ports, opened);
+  const resources = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
+  const running = new RunningMember(loaded, ports, resources);
   await running.open();
   host.waiting(() => running.stop());
   try {
@@ -89,22 +89,22 @@ async function startOn(ports: Ports, loaded: Loaded, host: Host): Promise<Runnin
 }
 
 /** The I/O resources of a starting member, and the result of `prepareStart`. */
-interface Opened {
+interface StartupResources {
   readonly network: PeerTransport;
   readonly clock: Clock;
   readonly disk: Disk;
   readonly prepared: PreparedStart;
   readonly host: Host;
-  readonly security: Security;
+  readonly security: TlsState;
 }
 
 /** A member with its ports and telemetry, from startup to shutdown. */
-export class Running {
-  readonly #loaded: Loaded;
+export class RunningMember {
+  readonly #loaded: LoadedConfig;
   readonly #ports: Ports;
   readonly #clock: Clock;
   readonly #clients: ClientPorts;
-  readonly #parts: MemberDeps;
+  readonly #deps: MemberDeps;
   readonly #host: Host;
   #member: Member | undefined;
   #profiles: HttpHandler | undefined;
@@ -112,16 +112,16 @@ export class Running {
   #lockedFile: LockedFile | undefined;
   /** Settles when the member is ready, has been stopped, or has failed. */
   readonly #published: Promise<void>;
-  #endWait!: (failure?: unknown) => void;
+  #settlePublished!: (failure?: unknown) => void;
   #stopped: Promise<void> | undefined;
 
-  constructor(loaded: Loaded, ports: Ports, opened: Opened) {
-    const { network, clock, disk, prepared, host, security } = opened;
+  constructor(loaded: LoadedConfig, ports: Ports, resources: StartupResources) {
+    const { network, clock, disk, prepared, host, security } = resources;
     const { log, config } = loaded;
     const { auditLog } = config;
     stallMeter.onStall = logStall(log);
     this.#published = new Promise((resolve, reject) => {
-      this.#endWait = (failure) => (failure === undefined ? resolve() : reject(failure));
+      this.#settlePublished = (failure) => (failure === undefined ? resolve() : reject(failure));
     });
     // The member may fail before anything awaits this promise.
     this.#published.catch(() => {});
@@ -137,7 +137,7 @@ export class Running {
       peerMetrics: network.metrics,
       auditFile: auditLog === "" ? undefined : new AuditFile(auditLog, clock, log),
     });
-    this.#parts = {
+    this.#deps = {
       world: { clock, disk, random: new NodeRandom(), network },
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
@@ -149,9 +149,9 @@ export class Running {
         ...processMemory,
         leaveToClients: (bytes) => this.#clients.held.setHeadroom(bytes),
       },
-      onFatal: (error) => this.#die(error),
+      onFatal: (error) => this.#fail(error),
       onAnswered: () => this.#clients.flush(),
-      onReady: () => this.#endWait(),
+      onReady: () => this.#settlePublished(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
         // Removal is not an error, so the supervisor should not restart the member.
@@ -168,25 +168,25 @@ export class Running {
   /** Loads the data directory in time slices, so that signals are still handled. */
   async open(): Promise<void> {
     const { config, log } = this.#loaded;
-    if (config.hasProfiles) {
+    if (config.enablePprof) {
       log.info("pprof is enabled", { path: "/debug/pprof" });
       const { pprofHandler } = await import("./telemetry/pprof.ts");
-      this.#profiles = pprofHandler(processFacts().commandLine);
+      this.#profiles = pprofHandler(processInfo().commandLine);
     }
     if (config.tracing !== undefined) {
       const { Tracing } = await import("./telemetry/tracing.ts");
       this.#tracing = new Tracing(config.tracing, log);
     }
-    this.#member = createMember(this.#parts, await this.#boot());
-    if (config.locksDatabase && !this.#member.status.isQuarantined)
-      await this.#lockDatabase(memberPaths(this.#parts.options).database);
+    this.#member = createMember(this.#deps, await this.#boot());
+    if (config.memoryMlock && !this.#member.status.isQuarantined)
+      await this.#lockDatabase(memberPaths(this.#deps.options).database);
   }
 
   /**
    * Bypasses the `JobQueue`, because startup delays no clients and must not be logged as stalls.
    */
   async #boot(): Promise<Booted> {
-    const steps = boot(this.#parts);
+    const steps = boot(this.#deps);
     for (;;) {
       const untilMs = this.#clock.monotonicMs() + BOOT_SLICE_MS;
       do {
@@ -220,7 +220,7 @@ export class Running {
       "listen-metrics-urls": urlTexts(config.listenMetricsUrls),
     });
     for (const { address } of this.#ports.peer) log.info("serving peer traffic", { address });
-    await this.#checkData();
+    await this.#initialCorruptCheck();
     if (this.isStopped) return this.#published;
     member.start();
     this.#clients.open(member, this.#profiles, this.#tracing);
@@ -232,7 +232,7 @@ export class Running {
   }
 
   /** Runs the InitialCorruptCheck: compares hashes with the peers before joining the cluster. */
-  async #checkData(): Promise<void> {
+  async #initialCorruptCheck(): Promise<void> {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
     if (this.#member!.status.isQuarantined) return;
@@ -255,7 +255,7 @@ export class Running {
   }
 
   async #stop(): Promise<void> {
-    this.#endWait();
+    this.#settlePublished();
     const { config, log } = this.#loaded;
     const fields = {
       name: config.name,
@@ -278,14 +278,14 @@ export class Running {
    * Exits after a failed disk write or a broken invariant, because a wrong response is worse than
    * none. In an embedding application, `fatal` throws instead, and only the member stops.
    */
-  #die(error: Error): void {
+  #fail(error: Error): void {
     try {
       this.#loaded.log.fatal("stopping after an unrecoverable error", {
-        error: faultText(error),
-        ...(isFileFault(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
+        error: fatalErrorText(error),
+        ...(isFileError(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
       });
     } catch (failure) {
-      this.#endWait(failure);
+      this.#settlePublished(failure);
       this.#stopped ??= this.#abandon();
     }
   }
@@ -293,9 +293,9 @@ export class Running {
   /** Closes ports and connections immediately, without draining. */
   async #abandon(): Promise<void> {
     this.#member?.abandon();
-    this.#parts.world.network?.close();
+    this.#deps.world.network?.close();
     await this.#clients.close(0);
     closePorts(this.#ports);
-    this.#host.died();
+    this.#host.failed();
   }
 }

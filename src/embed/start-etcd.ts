@@ -18,9 +18,9 @@ import {
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Fields } from "../base/log.ts";
-import { loadConfig, StartRefused, type Surroundings } from "../daemon/load-config.ts";
+import { type ConfigDeps, loadConfig, StartupAborted } from "../daemon/load-config.ts";
 import type { Host } from "../daemon/process.ts";
-import { type Running, start } from "../daemon/start.ts";
+import { type RunningMember, start } from "../daemon/start.ts";
 import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
 import type { Disk } from "../io/io.ts";
 import { MemoryDisk } from "../io/memory-disk.ts";
@@ -159,7 +159,7 @@ export class StartedMember implements EmbeddedMember {
   readonly endpoint: string;
   readonly #options: StartedMemberOptions;
   #starting: Promise<void> | undefined;
-  #running: Running | undefined;
+  #running: RunningMember | undefined;
   #shouldRun = false;
   /** Resolves when a member that crashed or failed to start has closed its files. */
   #released: Promise<void> | undefined;
@@ -218,7 +218,7 @@ export class StartedMember implements EmbeddedMember {
         this.#stopWaiting = stop;
         if (!this.#shouldRun) void stop();
       },
-      died: release,
+      failed: release,
       bind,
     });
     try {
@@ -231,7 +231,7 @@ export class StartedMember implements EmbeddedMember {
       this.#running = running;
     } catch (error) {
       release();
-      if (error instanceof StartRefused) {
+      if (error instanceof StartupAborted) {
         throw new MemberFailure(`${name} has invalid flags: ${lastError}`);
       }
       throw error;
@@ -251,7 +251,7 @@ function embeddedSurroundings(
   args: readonly string[],
   disk: Disk,
   log: ((line: LogLine) => void) | undefined,
-): Surroundings {
+): ConfigDeps {
   const output: string[] = [];
   return {
     args,
@@ -267,7 +267,7 @@ function embeddedSurroundings(
 }
 
 /** `waiting` receives a function that stops the member before it is ready. */
-function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "died">): Host {
+function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "failed">): Host {
   return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
 }
 

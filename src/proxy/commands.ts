@@ -6,7 +6,7 @@ import { execute } from "../cli/execute.ts";
 import type { FlagSet } from "../cli/flag-set.ts";
 import { checkTls } from "../daemon/config/check-config.ts";
 import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
-import { processFacts } from "../daemon/telemetry/process-facts.ts";
+import { processInfo } from "../daemon/telemetry/process-info.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { type ClientTls, contextOf } from "../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../net/lazy-node.ts";
@@ -245,7 +245,7 @@ function serviceFlags(
     isOrdered: isOrdered.value,
     logsMessages: logsMessages.value,
     pprof: hasPprof.value
-      ? (await import("../daemon/telemetry/pprof.ts")).pprofHandler(processFacts().commandLine)
+      ? (await import("../daemon/telemetry/pprof.ts")).pprofHandler(processInfo().commandLine)
       : undefined,
   });
 }

@@ -20,8 +20,8 @@ import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
 import { Cluster } from "../client/rpc/cluster.ts";
 import { dial, usesTls } from "../client/rpc/dial.ts";
 import { failureLogger } from "../client/rpc/failure-logger.ts";
-import { grpcMetricRows } from "../daemon/telemetry/metric-rows.ts";
-import { processMetrics } from "../daemon/telemetry/process-facts.ts";
+import { grpcServerMetrics } from "../daemon/telemetry/metrics.ts";
+import { processMetrics } from "../daemon/telemetry/process-info.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import type { ClientTls } from "../net/grpc/client-tls.ts";
 import { GrpcMetrics } from "../net/grpc/metrics.ts";
@@ -176,7 +176,7 @@ export class GrpcProxy {
     const grpcMetrics = new GrpcMetrics(methods);
     const pages = this.#pages([
       ...processMetrics(),
-      ...grpcMetricRows(grpcMetrics),
+      ...grpcServerMetrics(grpcMetrics),
       ...this.#metricRows(),
     ]);
     const { log, tls, limits, syncIntervalMs, pprof } = this.#options;

@@ -48,9 +48,9 @@ function flagsPage(): string[] {
       `## ${title}`,
       table(
         ["Flag", "Default", "Description"],
-        flags.map(({ name, kind, initial, help }) => [
+        flags.map(({ name, kind, defaultValue: initial, help }) => [
           code(`--${name}`),
-          code(kind.show(initial)),
+          code(kind.format(initial)),
           prose(help) + (etcdFlags.has(name) ? "" : " **Quorate only.**"),
         ]),
       ),

@@ -228,9 +228,9 @@ interface MetricDeps {
   readonly serverInfo: ServerInfo;
 }
 
-function serverMetrics({ member, health, guard, serverInfo: facts }: MetricDeps): Metric[] {
+function serverMetrics({ member, health, guard, serverInfo }: MetricDeps): Metric[] {
   return [
-    ...identityMetrics(member, facts),
+    ...identityMetrics(member, serverInfo),
     ...raftMetrics(member),
     ...healthMetrics(health, guard),
   ];

@@ -1,15 +1,15 @@
 // The `etcd` binary: loads the configuration, starts the member and handles signals.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
-import { keepHeapGrowth } from "../../daemon/heap-growth.ts";
+import { startGcTuning } from "../../daemon/heap-growth.ts";
 import {
-  type Loaded,
+  type LoadedConfig,
   loadConfig,
-  processSurroundings,
-  StartRefused,
+  processConfigDeps,
+  StartupAborted,
 } from "../../daemon/load-config.ts";
 import { processHost, proxyReady, StopSignals } from "../../daemon/process.ts";
-import { faultText } from "../../daemon/telemetry/fault-text.ts";
+import { fatalErrorText } from "../../daemon/telemetry/fatal-error.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";
 
 /** Starts the member. Resolves when it serves clients. */
@@ -18,22 +18,22 @@ export async function main(): Promise<void> {
   try {
     await run(signals);
   } catch (error) {
-    if (!(error instanceof StartRefused)) throw error;
+    if (!(error instanceof StartupAborted)) throw error;
     process.exit(error.code);
   }
 }
 
-/** @throws StartRefused */
+/** @throws StartupAborted */
 async function run(signals: StopSignals): Promise<void> {
   const words = process.argv.slice(2);
   if (words[0] === "gateway" || words[0] === "grpc-proxy") {
     const { runProxy } = await import("../../proxy/commands.ts");
     const log = (level: string) => createLogger({ level, format: "json", outputs: ["stderr"] });
     const code = await runProxy(words, { log, ready: (to, stop) => proxyReady(signals, to, stop) });
-    if (code !== 0) throw new StartRefused(code);
+    if (code !== 0) throw new StartupAborted(code);
     return;
   }
-  const surroundings = processSurroundings(words);
+  const surroundings = processConfigDeps(words);
   const loaded = await loadConfig(surroundings);
   const { log } = loaded;
   signals.logTo(log);
@@ -50,7 +50,7 @@ async function run(signals: StopSignals): Promise<void> {
     // Warnings about experimental APIs are not actionable for an operator.
     if (name !== "ExperimentalWarning") log.warn("Node.js warning", { name, message });
   });
-  keepHeapGrowth();
+  startGcTuning();
   const host = {
     ...processHost(surroundings.disk, signals, log),
     // Never repeat --force-new-cluster, because members may have been added since startup.
@@ -61,13 +61,13 @@ async function run(signals: StopSignals): Promise<void> {
         config: { ...loaded.config, forceNewCluster: false },
       }),
   };
-  async function launch(settings: Loaded): Promise<void> {
+  async function launch(settings: LoadedConfig): Promise<void> {
     try {
       // Imported lazily to keep --version, --help and flag errors fast.
       const { start } = await import("../../daemon/start.ts");
       await start(settings, host);
     } catch (error) {
-      log.fatal("discovery failed", { error: faultText(error as Error) });
+      log.fatal("discovery failed", { error: fatalErrorText(error as Error) });
     }
   }
   await launch(loaded);

@@ -5,11 +5,11 @@ import { ParseError, parseDuration, quote } from "../../cli/go-text.ts";
 import type { AutoCompaction } from "../../server/options.ts";
 
 const HOUR_NS = 3600e9;
-const INT64_MAX = 2n ** 63n - 1n;
+const MAX_INT64 = 2n ** 63n - 1n;
 
 /** Returns the retention in etcd's unit: nanoseconds or revisions. @throws ParseError */
 export function retentionNumber(mode: string, retention: string): number {
-  if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= INT64_MAX) {
+  if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= MAX_INT64) {
     return Math.abs(Number(retention)) * (mode === "periodic" ? HOUR_NS : 1);
   }
   if (retention === "") return 0;

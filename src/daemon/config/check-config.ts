@@ -16,7 +16,7 @@ import { isSecure, isSocketFile } from "./urls.ts";
 
 const MILLION = 1e6;
 /** Upper limit of the election timeout. A longer election would look like an outage. */
-const ELECTION_MS_MAX = 50_000;
+const MAX_ELECTION_MS = 50_000;
 
 export const ADVERTISE_CLIENT_URLS_UNSET =
   "--advertise-client-urls is required when --listen-client-urls is set explicitly";
@@ -72,10 +72,10 @@ function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
 
 /** Rejects host names. A listener needs an IP address, because DNS records can change. */
 function checkBindable(urls: readonly EtcdUrl[]): string | undefined {
-  const wrong = urls.find(
+  const invalid = urls.find(
     (url) => !isSocketFile(url) && url.hostname !== "localhost" && !isPlainAddress(url.hostname),
   );
-  return wrong && `expected IP in URL for binding (${wrong.text})`;
+  return invalid && `expected IP in URL for binding (${invalid.text})`;
 }
 
 function isPlainAddress(hostname: string): boolean {
@@ -83,23 +83,23 @@ function isPlainAddress(hostname: string): boolean {
 }
 
 function checkReachable(urls: readonly EtcdUrl[]): string | undefined {
-  const wrong = urls.find((url) => !isSocketFile(url) && url.hostname === "");
-  return wrong && `unexpected empty host (${wrong.text})`;
+  const invalid = urls.find((url) => !isSocketFile(url) && url.hostname === "");
+  return invalid && `unexpected empty host (${invalid.text})`;
 }
 
 function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefined {
   const state = config.initialClusterState;
   if (state !== "new" && state !== "existing") return `unexpected clusterState ${quote(state)}`;
   const endpoints = config.discovery?.endpoints ?? [];
-  const ways = [config.initialCluster !== "", config.discoverySrv !== ""];
-  ways.push(endpoints.length > 0);
-  if (ways.filter((way) => way).length > 1) {
+  const methods = [config.initialCluster !== "", config.discoverySrv !== ""];
+  methods.push(endpoints.length > 0);
+  if (methods.filter((isSet) => isSet).length > 1) {
     return (
       "multiple discovery or bootstrap flags are set. " +
       'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
     );
   }
-  if ((values.given("discovery-token") !== "") !== endpoints.length > 0) {
+  if ((values.get("discovery-token") !== "") !== endpoints.length > 0) {
     return "both --discovery-token and --discovery-endpoints must be set";
   }
   if (endpoints.some((endpoint) => endpoint.trim() === "")) {
@@ -123,10 +123,10 @@ function checkTimes(config: EtcdConfig): string | undefined {
       `--heartbeat-interval[${tickMs}ms]`
     );
   }
-  if (electionMs > ELECTION_MS_MAX) {
+  if (electionMs > MAX_ELECTION_MS) {
     return (
       `--election-timeout[${electionMs}ms] is too long, ` +
-      `and should be set less than ${ELECTION_MS_MAX}ms`
+      `and should be set less than ${MAX_ELECTION_MS}ms`
     );
   }
   if (config.advertiseClientUrls.length === 0) return ADVERTISE_CLIENT_URLS_UNSET;
@@ -201,11 +201,11 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
   const { tls, listenClientUrls, listenClientHttpUrls } = config;
   checkCipherSuites(tls.cipherSuites);
   checkPeerListeners(config, log);
-  warnOfIneffectiveFlags("client", tls, [...listenClientUrls, ...listenClientHttpUrls], log);
-  warnOfIneffectiveFlags("peer", config.peerTls, config.listenPeerUrls, log);
+  warnAboutIneffectiveFlags("client", tls, [...listenClientUrls, ...listenClientHttpUrls], log);
+  warnAboutIneffectiveFlags("peer", config.peerTls, config.listenPeerUrls, log);
   const hasFiles = tls.certFile !== "" || tls.keyFile !== "";
-  const hasCertificate = hasFiles || tls.isAutomatic;
-  if (hasFiles && tls.isAutomatic) log.warn("ignoring client auto TLS since certs given");
+  const hasCertificate = hasFiles || tls.autoTls;
+  if (hasFiles && tls.autoTls) log.warn("ignoring client auto TLS since certs given");
   for (const url of [...listenClientUrls, ...listenClientHttpUrls]) {
     if (isSecure(url) && !hasCertificate) {
       throw new ParseError(
@@ -242,7 +242,7 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
  * Warns about access restrictions that have no effect. etcd accepts these configurations and admits
  * every client, so failing startup would break working deployments.
  */
-function warnOfIneffectiveFlags(
+function warnAboutIneffectiveFlags(
   port: "client" | "peer",
   tls: TlsConfig,
   urls: EtcdConfig["listenPeerUrls"],
@@ -271,8 +271,8 @@ function warnOfIneffectiveFlags(
 
 function checkPeerListeners({ peerTls, listenPeerUrls }: EtcdConfig, log: Logger): void {
   const hasFiles = peerTls.certFile !== "" || peerTls.keyFile !== "";
-  const hasCertificate = hasFiles || peerTls.isAutomatic;
-  if (hasFiles && peerTls.isAutomatic) {
+  const hasCertificate = hasFiles || peerTls.autoTls;
+  if (hasFiles && peerTls.autoTls) {
     log.warn("ignoring peer auto TLS since certs given");
   }
   for (const url of listenPeerUrls) {
@@ -305,7 +305,7 @@ function checkCertificate(config: EtcdConfig): void {
   if (!hasSecureClientUrl(config)) return;
   const { tls } = config;
   if (tls.certFile === "" && tls.keyFile === "") {
-    if (tls.isAutomatic) return;
+    if (tls.autoTls) return;
     throw new ParseError(
       "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
     );

@@ -77,7 +77,7 @@ const GROUP_TYPES: Readonly<Record<string, string>> = {
 };
 
 /** Options that only the command line accepts. In a file they are unknown keys. */
-const NOT_IN_FILES = new Set([
+const COMMAND_LINE_ONLY = new Set([
   "config-file",
   "version",
   "discovery-fallback",
@@ -87,7 +87,7 @@ const NOT_IN_FILES = new Set([
 ]);
 
 /** Options that Go first decodes as strings, into a struct with another name. */
-const READ_AS_TEXT = new Set([
+const DECODED_AS_STRINGS = new Set([
   "listen-peer-urls",
   "listen-client-urls",
   "listen-client-http-urls",
@@ -100,7 +100,7 @@ const READ_AS_TEXT = new Set([
   "feature-gates",
 ]);
 
-const URL_LISTS = new Set([...READ_AS_TEXT, "listen-metrics-urls"].filter(isUrlList));
+const URL_LISTS = new Set([...DECODED_AS_STRINGS, "listen-metrics-urls"].filter(isUrlList));
 
 function isUrlList(name: string): boolean {
   return name.endsWith("-urls") || name === "cors";
@@ -163,8 +163,8 @@ async function parseDocument(source: string): Promise<unknown> {
   try {
     // As in Go, only the first document counts.
     const [document] = parseAllDocuments(source, options);
-    const [fault] = document?.errors ?? [];
-    if (fault !== undefined) throw fault;
+    const [firstError] = document?.errors ?? [];
+    if (firstError !== undefined) throw firstError;
     return document?.toJS();
   } catch (error) {
     const [firstLine] = (error as Error).message.split("\n");
@@ -174,10 +174,10 @@ async function parseDocument(source: string): Promise<unknown> {
 
 function applyGroup(group: string, settings: Json, values: FlagValues): string[] {
   const ignored: string[] = [];
-  for (const written of Object.keys(settings).sort()) {
-    const value = settings[written];
+  for (const rawKey of Object.keys(settings).sort()) {
+    const value = settings[rawKey];
     // Go's JSON decoder is case-insensitive, so "Client-Cert-Auth" must not be ignored.
-    const key = written.toLowerCase();
+    const key = rawKey.toLowerCase();
     const path = group === "" ? key : `${group}.${key}`;
     if (value === null || value === undefined) continue;
     if (Object.hasOwn(GROUPS, path)) {
@@ -188,7 +188,7 @@ function applyGroup(group: string, settings: Json, values: FlagValues): string[]
       continue;
     }
     const name = group === "" ? key : GROUPS[group]![key];
-    const isKnown = name !== undefined && (group !== "" || !NOT_IN_FILES.has(name));
+    const isKnown = name !== undefined && (group !== "" || !COMMAND_LINE_ONLY.has(name));
     const flag = isKnown ? findSetting(name) : undefined;
     if (flag !== undefined) applyOption(flag, path, value, values);
     else if (value !== "" && value !== false) ignored.push(path);
@@ -219,7 +219,7 @@ function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
     // Validated with the rest of the configuration. An empty value means "new".
     values.set(flag.name, value === "" ? "new" : value);
   } else if (value === "" && URL_LISTS.has(flag.name)) {
-    values.set(flag.name, flag.initial);
+    values.set(flag.name, flag.defaultValue);
   } else {
     try {
       values.parse(flag, value);
@@ -232,9 +232,9 @@ function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
 
 function readStrings(path: string, value: unknown): string[] {
   if (!Array.isArray(value)) throw fieldError(path, typeName(value), "[]string");
-  return value.map((one) => {
-    if (typeof one !== "string") throw fieldError(path, typeName(one), "string");
-    return one;
+  return value.map((item) => {
+    if (typeof item !== "string") throw fieldError(path, typeName(item), "string");
+    return item;
   });
 }
 
@@ -253,7 +253,7 @@ function typeName(value: unknown): string {
 }
 
 function fieldError(path: string, what: string, goType: string): ParseError {
-  const root = READ_AS_TEXT.has(path.split(".", 1)[0]!) ? "configJSON" : "Config";
+  const root = DECODED_AS_STRINGS.has(path.split(".", 1)[0]!) ? "configJSON" : "Config";
   return decodeError(
     `cannot unmarshal ${what} into Go struct field configYAML.${root}.${path} of type ${goType}`,
   );

@@ -35,7 +35,7 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
     FLAGS.filter((flag) => values.isSet(flag.name)).map((flag) => environmentName(flag.name)),
   );
   const used = new Set(["ETCD_VERSION"]);
-  let wrong: ParseError | undefined;
+  let parseError: ParseError | undefined;
   for (const flag of FLAGS) {
     const variable = environmentName(flag.name);
     const value = environment[variable];
@@ -44,21 +44,23 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
     try {
       values.parse(flag, value);
       const option = `--${flag.name}=`;
-      const [shown = ""] = redactSecrets([option + value]);
+      const [redacted = ""] = redactSecrets([option + value]);
       log.info("recognized and used environment variable", {
         "variable-name": variable,
-        "variable-value": shown.slice(option.length),
+        "variable-value": redacted.slice(option.length),
       });
     } catch (error) {
       if (!(error instanceof ParseError)) throw error;
-      wrong = new ParseError(`invalid value ${quote(value)} for ${variable}: ${error.message}`);
+      parseError = new ParseError(
+        `invalid value ${quote(value)} for ${variable}: ${error.message}`,
+      );
     }
   }
-  checkOthers(environment, used, byFlag, log);
-  if (wrong !== undefined) throw wrong;
+  checkUnusedVariables(environment, used, byFlag, log);
+  if (parseError !== undefined) throw parseError;
 }
 
-function checkOthers(
+function checkUnusedVariables(
   environment: Environment,
   used: ReadonlySet<string>,
   byFlag: ReadonlySet<string>,

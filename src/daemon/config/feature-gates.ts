@@ -15,26 +15,26 @@ export type FeatureGate =
 
 interface FeatureSpec {
   readonly stage: "ALPHA" | "BETA";
-  readonly initial: boolean;
+  readonly defaultValue: boolean;
 }
 
 export const FEATURE_GATES: Readonly<Record<FeatureGate, FeatureSpec>> = {
-  CompactHashCheck: { stage: "ALPHA", initial: false },
-  FastLeaseKeepAlive: { stage: "BETA", initial: true },
-  InitialCorruptCheck: { stage: "ALPHA", initial: false },
-  LeaseCheckpoint: { stage: "ALPHA", initial: false },
-  LeaseCheckpointPersist: { stage: "ALPHA", initial: false },
-  PriorityRequest: { stage: "ALPHA", initial: false },
-  SetMemberLocalAddr: { stage: "ALPHA", initial: false },
-  StopGRPCServiceOnDefrag: { stage: "ALPHA", initial: false },
-  TxnModeWriteWithSharedBuffer: { stage: "BETA", initial: true },
+  CompactHashCheck: { stage: "ALPHA", defaultValue: false },
+  FastLeaseKeepAlive: { stage: "BETA", defaultValue: true },
+  InitialCorruptCheck: { stage: "ALPHA", defaultValue: false },
+  LeaseCheckpoint: { stage: "ALPHA", defaultValue: false },
+  LeaseCheckpointPersist: { stage: "ALPHA", defaultValue: false },
+  PriorityRequest: { stage: "ALPHA", defaultValue: false },
+  SetMemberLocalAddr: { stage: "ALPHA", defaultValue: false },
+  StopGRPCServiceOnDefrag: { stage: "ALPHA", defaultValue: false },
+  TxnModeWriteWithSharedBuffer: { stage: "BETA", defaultValue: true },
 };
 
 /** Gates that were set, by name or through AllAlpha and AllBeta. All others have their default. */
 export type GateSettings = ReadonlyMap<string, boolean>;
 
 export function gateEnabled(settings: GateSettings, gate: FeatureGate): boolean {
-  return settings.get(gate) ?? FEATURE_GATES[gate].initial;
+  return settings.get(gate) ?? FEATURE_GATES[gate].defaultValue;
 }
 
 /**
@@ -42,8 +42,8 @@ export function gateEnabled(settings: GateSettings, gate: FeatureGate): boolean 
  *
  * @throws ParseError
  */
-export function parseGates(text: string, before: GateSettings): GateSettings {
-  const settings = new Map(before);
+export function parseGates(text: string, previous: GateSettings): GateSettings {
+  const settings = new Map(previous);
   for (const pair of text.split(",")) {
     if (pair === "") continue;
     const equals = pair.indexOf("=");
@@ -72,7 +72,7 @@ function parseSetting(name: string, value: string): boolean {
   }
 }
 
-export function showGates(settings: GateSettings): string {
+export function formatGates(settings: GateSettings): string {
   return [...settings]
     .map(([name, value]) => `${name}=${value}`)
     .sort()

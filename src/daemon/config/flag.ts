@@ -12,24 +12,24 @@ import {
   parseUint64,
   quote,
 } from "../../cli/go-text.ts";
-import { type GateSettings, parseGates, showGates } from "./feature-gates.ts";
+import { formatGates, type GateSettings, parseGates } from "./feature-gates.ts";
 import { parseUniqueUrls } from "./urls.ts";
 
-interface Kind<Value> {
+interface FlagType<Value> {
   /** Go's type name, for errors in the configuration file. */
   readonly goType: string;
   /** True for booleans, which need no value: `--pre-vote`. */
-  readonly standsAlone: boolean;
+  readonly isBoolean: boolean;
   /** @throws ParseError */
-  readonly parse: (text: string, before: Value) => Value;
-  readonly show: (value: Value) => string;
+  readonly parse: (text: string, previous: Value) => Value;
+  readonly format: (value: Value) => string;
 }
 
 export interface ServerFlag<Option = unknown> {
   readonly name: string;
   /** Parses and formats values. `unknown` is safe, because it only receives this flag's values. */
-  readonly kind: Kind<unknown>;
-  readonly initial: unknown;
+  readonly kind: FlagType<unknown>;
+  readonly defaultValue: unknown;
   readonly help: string;
   /** Converts a parsed value to its `EtcdConfig` form. */
   readonly use: (value: unknown) => Option;
@@ -39,8 +39,8 @@ export interface ServerFlag<Option = unknown> {
 /** Defines a flag. The optional `convert` receives durations in milliseconds. */
 export function flag<Value, Option = Value>(
   name: string,
-  kind: Kind<Value>,
-  initial: NoInfer<Value>,
+  kind: FlagType<Value>,
+  defaultValue: NoInfer<Value>,
   help: string,
   use?: (value: Value) => Option,
 ): ServerFlag<Option> {
@@ -48,7 +48,14 @@ export function flag<Value, Option = Value>(
     const value = kind.goType === duration.goType ? (given as number) / 1e6 : given;
     return use === undefined ? (value as Option) : use(value as Value);
   };
-  return { name, kind: kind as Kind<unknown>, initial, help, use: convert, isOnlyInFiles: false };
+  return {
+    name,
+    kind: kind as FlagType<unknown>,
+    defaultValue,
+    help,
+    use: convert,
+    isOnlyInFiles: false,
+  };
 }
 
 /** Marks a setting that exists only in configuration files. */
@@ -63,16 +70,16 @@ export function environmentName(flagName: string): string {
 
 function kind<Value>(
   goType: string,
-  parse: (text: string, before: Value) => Value,
-  show: (value: Value) => string,
-): Kind<Value> {
-  return { goType, standsAlone: goType === "bool", parse, show };
+  parse: (text: string, previous: Value) => Value,
+  format: (value: Value) => string,
+): FlagType<Value> {
+  return { goType, isBoolean: goType === "bool", parse, format };
 }
 
 /**
  * Shortens parse errors to what Go's flag package reports: "parse error" or "value out of range".
  */
-function terse<Value>(parse: (text: string) => Value): (text: string) => Value {
+function withShortErrors<Value>(parse: (text: string) => Value): (text: string) => Value {
   return (text) => {
     try {
       return parse(text);
@@ -84,29 +91,33 @@ function terse<Value>(parse: (text: string) => Value): (text: string) => Value {
   };
 }
 
-const shown = (value: number): string => BigInt(value).toString();
+const formatInteger = (value: number): string => BigInt(value).toString();
 
-export const text: Kind<string> = kind(
+export const text: FlagType<string> = kind(
   "string",
   (value) => value,
   (value) => value,
 );
-export const truth: Kind<boolean> = kind("bool", terse(parseBool), String);
+export const bool: FlagType<boolean> = kind("bool", withShortErrors(parseBool), String);
 /** A duration in nanoseconds. */
-export const duration: Kind<number> = kind("time.Duration", terse(parseDuration), formatDuration);
-export const int: Kind<number> = kind(
+export const duration: FlagType<number> = kind(
+  "time.Duration",
+  withShortErrors(parseDuration),
+  formatDuration,
+);
+export const int: FlagType<number> = kind(
   "int",
-  terse((value) => Number(parseInt64(value, 0))),
-  shown,
+  withShortErrors((value) => Number(parseInt64(value, 0))),
+  formatInteger,
 );
-export const int64: Kind<number> = { ...int, goType: "int64" };
-export const uint: Kind<number> = kind(
+export const int64: FlagType<number> = { ...int, goType: "int64" };
+export const uint: FlagType<number> = kind(
   "uint",
-  terse((value) => Number(parseUint64(value, 0))),
-  shown,
+  withShortErrors((value) => Number(parseUint64(value, 0))),
+  formatInteger,
 );
-export const uint64: Kind<number> = { ...uint, goType: "uint64" };
-export const uint32: Kind<number> = kind("uint32", parseUint32, shown);
+export const uint64: FlagType<number> = { ...uint, goType: "uint64" };
+export const uint32: FlagType<number> = kind("uint32", parseUint32, formatInteger);
 
 function parseUint32(value: string): number {
   const parsed = parseUint64(value, 0);
@@ -117,37 +128,37 @@ function parseUint32(value: string): number {
 }
 
 /** A list of URLs. An empty list keeps the default, as in etcd: "" cannot disable a listener. */
-export const urls: Kind<readonly EtcdUrl[]> = kind<readonly EtcdUrl[]>(
+export const urls: FlagType<readonly EtcdUrl[]> = kind<readonly EtcdUrl[]>(
   "string",
-  (list, before) => (list === "" ? before : parseUniqueUrls(list)),
+  (list, previous) => (list === "" ? previous : parseUniqueUrls(list)),
   (value) => value.map((url) => url.text).join(","),
 );
 
 /** A list of origins: URLs, or "*". */
-export const origins: Kind<readonly string[]> = kind<readonly string[]>(
+export const origins: FlagType<readonly string[]> = kind<readonly string[]>(
   "string",
   (list) => (list === "*" ? ["*"] : parseUniqueUrls(list).map((url) => url.text)),
   (value) => value.join(","),
 );
 
-export const list: Kind<readonly string[]> = kind<readonly string[]>(
+export const list: FlagType<readonly string[]> = kind<readonly string[]>(
   "[]string",
   (value) => value.split(","),
   (value) => value.join(","),
 );
 
-export const sortedList: Kind<readonly string[]> = {
+export const sortedList: FlagType<readonly string[]> = {
   ...list,
   parse: (value) => [...new Set(value.split(","))].sort(),
 };
 
 /** A list of names that is a single string in the configuration file. */
-export const sortedText: Kind<readonly string[]> = { ...sortedList, goType: "string" };
+export const sortedText: FlagType<readonly string[]> = { ...sortedList, goType: "string" };
 
-export const gates: Kind<GateSettings> = kind("string", parseGates, showGates);
+export const gates: FlagType<GateSettings> = kind("string", parseGates, formatGates);
 
 /** A string validated by `check`, which throws a ParseError if it is invalid. */
-export function checkedText(check: (value: string) => unknown): Kind<string> {
+export function checkedText(check: (value: string) => unknown): FlagType<string> {
   return kind<string>(
     "string",
     (value) => {
@@ -159,11 +170,11 @@ export function checkedText(check: (value: string) => unknown): Kind<string> {
 }
 
 /** An enum: exactly one of `words`. */
-export function choice<Word extends string>(...words: readonly Word[]): Kind<Word> {
+export function choice<Word extends string>(...words: readonly Word[]): FlagType<Word> {
   return kind<Word>(
     "string",
     (value) => {
-      const word = words.find((one) => one === value);
+      const word = words.find((candidate) => candidate === value);
       if (word === undefined) throw new ParseError("invalid value");
       return word;
     },
@@ -172,13 +183,13 @@ export function choice<Word extends string>(...words: readonly Word[]): Kind<Wor
 }
 
 /** A comma-separated list of `words`. The error names the first invalid entry. */
-export function choices(...words: readonly string[]): Kind<readonly string[]> {
+export function choices(...words: readonly string[]): FlagType<readonly string[]> {
   return kind<readonly string[]>(
     "string",
     (value) => {
       const chosen = value.split(",");
-      const wrong = chosen.find((one) => !words.includes(one));
-      if (wrong !== undefined) throw new ParseError(`invalid value ${quote(wrong)}`);
+      const invalid = chosen.find((candidate) => !words.includes(candidate));
+      if (invalid !== undefined) throw new ParseError(`invalid value ${quote(invalid)}`);
       return chosen.sort();
     },
     (value) => value.join(","),

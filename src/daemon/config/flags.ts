@@ -17,6 +17,7 @@ import type { PeerTlsOptions } from "../../net/peer/peer-tls.ts";
 import type { CallerLimits, MemberOptions, TestOptions } from "../../server/options.ts";
 import type { GateSettings } from "./feature-gates.ts";
 import {
+  bool,
   checkedText,
   choice,
   choices,
@@ -32,7 +33,6 @@ import {
   sortedList,
   sortedText,
   text,
-  truth,
   uint,
   uint32,
   uint64,
@@ -41,11 +41,11 @@ import {
 import { parseUniqueUrls } from "./urls.ts";
 
 /** Member options that do not map to a single flag. `memberOptions` derives them. */
-type Composed =
+type DerivedOption =
   | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
   | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
 
-export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
+export interface EtcdConfig extends Required<Omit<MemberOptions, DerivedOption>> {
   /** "" means inside the data directory. */
   readonly walDir: string;
 
@@ -99,12 +99,12 @@ export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
   readonly logLevel: string;
   readonly logFormat: string;
   readonly logOutputs: readonly string[];
-  readonly hasProfiles: boolean;
-  readonly hasLogRotation: boolean;
-  /** JSON. Only used if `hasLogRotation` is true. */
+  readonly enablePprof: boolean;
+  readonly enableLogRotation: boolean;
+  /** JSON. Only used if `enableLogRotation` is true. */
   readonly logRotation: string;
   readonly tracing: TracingConfig | undefined;
-  readonly locksDatabase: boolean;
+  readonly memoryMlock: boolean;
 }
 
 /** Settings for exporting request traces. */
@@ -118,13 +118,13 @@ export interface TracingConfig {
 }
 
 /** Makes every option required. An unset option is "". */
-type Given<Options> = { readonly [Name in keyof Options]-?: NonNullable<Options[Name]> };
+type Resolved<Options> = { readonly [Name in keyof Options]-?: NonNullable<Options[Name]> };
 
 /** TLS settings for the client ports or the peer port. */
-export interface TlsConfig extends Omit<Given<PeerTlsOptions>, "isSelfSigned" | "serverName"> {
+export interface TlsConfig extends Omit<Resolved<PeerTlsOptions>, "isSelfSigned" | "serverName"> {
   /** The member generates its own certificate instead of reading files. */
-  readonly isAutomatic: boolean;
-  readonly madeValidityYears: number;
+  readonly autoTls: boolean;
+  readonly selfSignedValidityYears: number;
 }
 
 /** Settings for the discovery service, a separate etcd cluster used to bootstrap this cluster. */
@@ -148,11 +148,11 @@ const SECOND_NS = 1e9;
 const HOUR_NS = 3600 * SECOND_NS;
 
 /** Lower bound for --watch-progress-notify-interval. */
-const PROGRESS_NOTIFY_MIN_MS = 100;
+const MIN_PROGRESS_NOTIFY_MS = 100;
 /** Lower bound for --raft-read-timeout and --raft-write-timeout. */
-export const RAFT_TIMEOUT_MIN_MS = 5000;
+export const MIN_RAFT_TIMEOUT_MS = 5000;
 /** The backend commit interval under low load, unless --backend-batch-interval is set. */
-const CALM_INTERVAL_MS = 5000;
+const LOW_LOAD_COMMIT_INTERVAL_MS = 5000;
 
 const MEMBER_FLAGS = {
   name: flag("name", text, "default", "Name of this member, unique within its cluster."),
@@ -178,7 +178,7 @@ const MEMBER_FLAGS = {
   ),
   initialElectionTickAdvance: flag(
     "initial-election-tick-advance",
-    truth,
+    bool,
     true,
     "Start the first election after one heartbeat interval instead of a full election timeout.",
   ),
@@ -207,7 +207,7 @@ const MEMBER_FLAGS = {
     "Number of Raft snapshot files to keep; 0 keeps all. Deprecated, as in etcd.",
   ),
   maxWals: flag("max-wals", uint, 5, "Number of WAL segments to keep; 0 keeps all."),
-  locksDatabase: flag("memory-mlock", truth, false, "Keep the database's pages in memory."),
+  memoryMlock: flag("memory-mlock", bool, false, "Keep the database's pages in memory."),
   quotaBackendBytes: flag(
     "quota-backend-bytes",
     int64,
@@ -267,19 +267,19 @@ const MEMBER_FLAGS = {
   ),
   socketReusePort: flag(
     "socket-reuse-port",
-    truth,
+    bool,
     false,
     "Set SO_REUSEPORT on listeners, so that another process can bind the same port.",
   ),
   socketReuseAddress: flag(
     "socket-reuse-address",
-    truth,
+    bool,
     false,
     "Set SO_REUSEADDR on listeners, so that they can bind a port in TIME_WAIT.",
   ),
   enableGrpcGateway: flag(
     "enable-grpc-gateway",
-    truth,
+    bool,
     true,
     "Also serve the API as JSON over HTTP.",
   ),
@@ -288,14 +288,14 @@ const MEMBER_FLAGS = {
     duration,
     5 * SECOND_NS,
     "Read timeout for peer connections. At least 5s.",
-    (ms) => Math.max(ms, RAFT_TIMEOUT_MIN_MS),
+    (ms) => Math.max(ms, MIN_RAFT_TIMEOUT_MS),
   ),
   raftWriteTimeoutMs: flag(
     "raft-write-timeout",
     duration,
     5 * SECOND_NS,
     "Write timeout for peer connections. At least 5s.",
-    (ms) => Math.max(ms, RAFT_TIMEOUT_MIN_MS),
+    (ms) => Math.max(ms, MIN_RAFT_TIMEOUT_MS),
   ),
   featureGates: flag(
     "feature-gates",
@@ -315,9 +315,9 @@ const LOGGING_FLAGS = {
   ),
   logLevel: flag("log-level", text, "info", "Log level: debug, info, warn, error, panic or fatal."),
   logFormat: flag("log-format", text, "json", "Log format: json or console."),
-  hasLogRotation: flag(
+  enableLogRotation: flag(
     "enable-log-rotation",
-    truth,
+    bool,
     false,
     "Rotate the log file. Requires exactly one file in --log-outputs.",
   ),
@@ -368,7 +368,7 @@ const FEATURE_FLAGS = {
     duration,
     0,
     "How often to send progress notifications to idle watchers; 0 means 10m.",
-    (ms) => (ms > 0 ? Math.max(ms, PROGRESS_NOTIFY_MIN_MS) : 600_000),
+    (ms) => (ms > 0 ? Math.max(ms, MIN_PROGRESS_NOTIFY_MS) : 600_000),
   ),
   warningApplyMs: flag(
     "warning-apply-duration",
@@ -401,13 +401,13 @@ const FEATURE_FLAGS = {
 const UNSAFE_FLAGS = {
   forceNewCluster: flag(
     "force-new-cluster",
-    truth,
+    bool,
     false,
     "Create a new single-member cluster from this member's data.",
   ),
   unsafeNoFsync: flag(
     "unsafe-no-fsync",
-    truth,
+    bool,
     false,
     "Disable fsync. A crash can lose acknowledged writes.",
   ),
@@ -476,13 +476,13 @@ const CLUSTER_FLAGS = {
   ),
   strictReconfigCheck: flag(
     "strict-reconfig-check",
-    truth,
+    bool,
     true,
     "Reject membership changes that would cause quorum loss.",
   ),
   preVote: flag(
     "pre-vote",
-    truth,
+    bool,
     true,
     "Enable Raft's pre-vote phase, so that a rejoining member does not disrupt the leader.",
   ),
@@ -540,13 +540,13 @@ const DISCOVERY_FLAGS = {
     ),
     insecureTransport: flag(
       "discovery-insecure-transport",
-      truth,
+      bool,
       true,
       "Connect to the discovery service without TLS.",
     ),
     insecureSkipVerify: flag(
       "discovery-insecure-skip-tls-verify",
-      truth,
+      bool,
       false,
       "Skip verification of the discovery service's certificate. For testing only.",
     ),
@@ -582,9 +582,9 @@ const DISCOVERY_FLAGS = {
 };
 
 const MONITORING_FLAGS = {
-  hasProfiles: flag(
+  enablePprof: flag(
     "enable-pprof",
-    truth,
+    bool,
     false,
     "Serve CPU and heap profiles under /debug/pprof/ on the client URLs.",
   ),
@@ -606,7 +606,7 @@ const TRACING_FLAGS = {
   tracing: {
     isEnabled: flag(
       "enable-distributed-tracing",
-      truth,
+      bool,
       false,
       "Export request traces to an OpenTelemetry collector.",
     ),
@@ -661,7 +661,7 @@ const SECURITY_FLAGS = {
     keyFile: flag("key-file", text, "", "Private key for --cert-file (PEM)."),
     clientCertAuth: flag(
       "client-cert-auth",
-      truth,
+      bool,
       false,
       "Require clients to present a valid certificate.",
     ),
@@ -690,9 +690,9 @@ const SECURITY_FLAGS = {
       "",
       "CA bundle for verifying client certificates.",
     ),
-    isAutomatic: flag(
+    autoTls: flag(
       "auto-tls",
-      truth,
+      bool,
       false,
       "Generate a self-signed certificate for client connections.",
     ),
@@ -707,7 +707,7 @@ const SECURITY_FLAGS = {
     skipClientSanVerification: onlyInFiles(
       flag(
         "client-skip-client-san-verification",
-        truth,
+        bool,
         false,
         "Do not verify a metrics client's address against the SANs in its certificate.",
       ),
@@ -718,7 +718,7 @@ const SECURITY_FLAGS = {
     keyFile: flag("peer-key-file", text, "", "Private key for --peer-cert-file (PEM)."),
     clientCertAuth: flag(
       "peer-client-cert-auth",
-      truth,
+      bool,
       false,
       "Require peers to present a valid certificate.",
     ),
@@ -752,22 +752,22 @@ const SECURITY_FLAGS = {
       [],
       "Accept only peer certificates that are valid for one of these host names.",
     ),
-    isAutomatic: flag(
+    autoTls: flag(
       "peer-auto-tls",
-      truth,
+      bool,
       false,
       "Generate a self-signed certificate for peer connections.",
     ),
     crlFile: flag("peer-crl-file", text, "", "Certificate revocation list for peer certificates."),
     skipClientSanVerification: flag(
       "peer-skip-client-san-verification",
-      truth,
+      bool,
       false,
       "Do not verify a peer's address against the SANs in its certificate.",
     ),
   },
   commonTls: {
-    madeValidityYears: flag(
+    selfSignedValidityYears: flag(
       "self-signed-cert-validity",
       uint,
       1,
@@ -871,7 +871,7 @@ const GENERAL_FLAGS = {
     "",
     "Read the configuration from this YAML or JSON file. All other flags are ignored.",
   ),
-  showsVersion: flag("version", truth, false, "Print the version and exit."),
+  showsVersion: flag("version", bool, false, "Print the version and exit."),
 };
 
 const SECTIONS = {
@@ -904,7 +904,7 @@ function rowsOf(table: Table): ServerFlag[] {
 
 export const FLAG_SECTIONS: readonly (readonly [string, readonly ServerFlag[]])[] = Object.entries(
   SECTIONS,
-).map(([title, table]) => [title, rowsOf(table).filter((one) => !one.isOnlyInFiles)]);
+).map(([title, table]) => [title, rowsOf(table).filter((definition) => !definition.isOnlyInFiles)]);
 
 /** Sorted by name. */
 export const FLAGS: readonly ServerFlag[] = FLAG_SECTIONS.flatMap(([, flags]) => flags).sort(
@@ -915,7 +915,7 @@ const byName = mapOf(FLAGS);
 const settingsByName = mapOf(rowsOf(SECTIONS));
 
 function mapOf(flags: readonly ServerFlag[]): ReadonlyMap<string, ServerFlag> {
-  return new Map(flags.map((one) => [one.name, one]));
+  return new Map(flags.map((definition) => [definition.name, definition]));
 }
 
 export function findFlag(name: string): ServerFlag | undefined {
@@ -938,8 +938,8 @@ export class FlagValues {
   readonly #values = new Map<string, unknown>();
 
   /** @throws ParseError */
-  parse(one: ServerFlag, value: string): void {
-    this.#values.set(one.name, one.kind.parse(value, this.given(one.name)));
+  parse(definition: ServerFlag, value: string): void {
+    this.#values.set(definition.name, definition.kind.parse(value, this.get(definition.name)));
   }
 
   /** Sets a value from a file, which needs no parsing. */
@@ -955,27 +955,27 @@ export class FlagValues {
     return this.#values.has(name);
   }
 
-  isDefault(one: ServerFlag): boolean {
-    return this.show(one) === one.kind.show(one.initial);
+  isDefault(definition: ServerFlag): boolean {
+    return this.format(definition) === definition.kind.format(definition.defaultValue);
   }
 
-  show(one: ServerFlag): string {
-    return one.kind.show(this.given(one.name));
+  format(definition: ServerFlag): string {
+    return definition.kind.format(this.get(definition.name));
   }
 
   /** Returns the options of a table, in its shape. */
   read<Rows extends Table>(table: Rows): Options<Rows> {
     const options = Object.entries(table).map(([key, row]) => {
-      return [key, isFlag(row) ? row.use(this.given(row.name)) : this.read(row)];
+      return [key, isFlag(row) ? row.use(this.get(row.name)) : this.read(row)];
     });
     return Object.fromEntries(options);
   }
 
   /** Returns a value before conversion, or the flag's default if it is not set. */
-  given(name: string): unknown {
-    const one = settingsByName.get(name);
-    assert(one !== undefined, `no flag --${name}`);
-    return this.#values.has(name) ? this.#values.get(name) : one.initial;
+  get(name: string): unknown {
+    const definition = settingsByName.get(name);
+    assert(definition !== undefined, `no flag --${name}`);
+    return this.#values.has(name) ? this.#values.get(name) : definition.defaultValue;
   }
 }
 
@@ -990,7 +990,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
   const {
     commonTls,
     discovery,
-    tracing: { isEnabled: traces, ...tracing },
+    tracing: { isEnabled: isTracingEnabled, ...tracing },
     backup,
     ...config
   } = values.read({
@@ -1008,25 +1008,27 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     ...DEPRECATED_FLAGS,
   });
   // Custom listen URLs require explicit advertise URLs, because the default would be wrong.
-  const isGuessed =
+  const isAdvertiseUrlMissing =
     source === "flags" &&
     values.isSet("listen-client-urls") &&
     !values.isSet("advertise-client-urls");
   const hasService = discovery.endpoints.length > 0;
-  const discovers = hasService || config.discoverySrv !== "" || config.discoverySrvName !== "";
-  const hasInterval = values.given("backend-batch-interval") !== 0;
+  const usesDiscovery = hasService || config.discoverySrv !== "" || config.discoverySrvName !== "";
+  const hasInterval = values.get("backend-batch-interval") !== 0;
   return {
     ...config,
-    advertiseClientUrls: isGuessed ? [] : config.advertiseClientUrls,
+    advertiseClientUrls: isAdvertiseUrlMissing ? [] : config.advertiseClientUrls,
     // With discovery there is no initial cluster to parse, and the members share its token.
-    initialCluster: discovers && !values.isSet("initial-cluster") ? "" : config.initialCluster,
+    initialCluster: usesDiscovery && !values.isSet("initial-cluster") ? "" : config.initialCluster,
     initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
     discovery: hasService ? discovery : undefined,
     // An explicit interval also applies under low load.
-    backendCalmIntervalMs: hasInterval ? config.backendBatchIntervalMs : CALM_INTERVAL_MS,
+    backendCalmIntervalMs: hasInterval
+      ? config.backendBatchIntervalMs
+      : LOW_LOAD_COMMIT_INTERVAL_MS,
     tls: { ...commonTls, ...config.tls },
     peerTls: { ...commonTls, ...config.peerTls },
-    tracing: traces ? tracing : undefined,
+    tracing: isTracingEnabled ? tracing : undefined,
     backup: backup.directory === "" ? undefined : backup,
   };
 }

@@ -8,7 +8,7 @@ import { quote } from "../../cli/go-text.ts";
 import type { Clock } from "../../io/io.ts";
 import { joinHostPort } from "../../net/resolver.ts";
 import type { EtcdConfig } from "./flags.ts";
-import { isSocketFile, parseUrls, showClusterUrls } from "./urls.ts";
+import { formatClusterUrls, isSocketFile, parseUrls } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 
@@ -50,7 +50,7 @@ export async function sameUrls(
   b: readonly string[],
   resolve: Resolve,
 ): Promise<boolean | string> {
-  return (await differ(parseUrls(a), parseUrls(b), resolve)) ?? true;
+  return (await diffUrls(parseUrls(a), parseUrls(b), resolve)) ?? true;
 }
 
 /** Validates the configuration for joining an existing cluster. Returns the error, or undefined. */
@@ -64,13 +64,13 @@ export function checkExistingCluster(
   if (discovery !== undefined) {
     return "discovery URL should not be set when joining existing initial cluster";
   }
-  return duplicateOf(cluster);
+  return checkDuplicateUrls(cluster);
 }
 
-function duplicateOf(cluster: ClusterUrls): string | undefined {
+function checkDuplicateUrls(cluster: ClusterUrls): string | undefined {
   const texts = [...cluster.values()].flatMap((urls) => urls.map((url) => url.text));
   if (new Set(texts).size === texts.length) return undefined;
-  return `initial cluster ${showClusterUrls(cluster)} has duplicate url`;
+  return `initial cluster ${formatClusterUrls(cluster)} has duplicate url`;
 }
 
 type OwnUrls = Pick<EtcdConfig, "name" | "advertisePeerUrls">;
@@ -85,7 +85,7 @@ export async function checkNewCluster(
   if (own === undefined) {
     return `couldn't find local name ${quote(config.name)} in the initial cluster configuration`;
   }
-  return (await compare(config, own, resolve)) ?? duplicateOf(cluster);
+  return (await compare(config, own, resolve)) ?? checkDuplicateUrls(cluster);
 }
 
 async function compare(
@@ -95,7 +95,7 @@ async function compare(
 ): Promise<string | undefined> {
   const advertised = config.advertisePeerUrls.map((url) => url.text);
   const listed = own.map((url) => url.text);
-  const difference = await differ(config.advertisePeerUrls, own, resolve);
+  const difference = await diffUrls(config.advertisePeerUrls, own, resolve);
   if (difference === undefined) return undefined;
   const unadvertised = listed.filter((url) => !advertised.includes(url));
   if (unadvertised.length > 0) {
@@ -105,36 +105,36 @@ async function compare(
       `--initial-advertise-peer-urls=${advertised.join(",")} (${difference})`
     );
   }
-  const said = advertised.map((url) => `${config.name}=${url}`).join(",");
+  const advertisedPairs = advertised.map((url) => `${config.name}=${url}`).join(",");
   const unlisted = advertised.filter((url) => !listed.includes(url));
   if (unlisted.length > 0) {
     return (
       `--initial-advertise-peer-urls has ${unlisted.join(",")} but missing from ` +
-      `--initial-cluster=${said}`
+      `--initial-cluster=${advertisedPairs}`
     );
   }
-  return `failed to resolve ${advertised.join(",")} to match --initial-cluster=${said} (${difference})`;
+  return `failed to resolve ${advertised.join(",")} to match --initial-cluster=${advertisedPairs} (${difference})`;
 }
 
 /** Compares the URLs as strings first, then by the addresses that their host names resolve to. */
-async function differ(
+async function diffUrls(
   advertised: readonly EtcdUrl[],
   listed: readonly EtcdUrl[],
   resolve: Resolve,
 ): Promise<string | undefined> {
-  const shown = (urls: readonly EtcdUrl[]) => urls.map((url) => quote(url.text)).join(" ");
+  const format = (urls: readonly EtcdUrl[]) => urls.map((url) => quote(url.text)).join(" ");
   if (advertised.length !== listed.length) {
-    return `len([${shown(advertised)}]) != len([${shown(listed)}])`;
+    return `len([${format(advertised)}]) != len([${format(listed)}])`;
   }
-  if (advertised.every((url, at) => url.text === listed[at]!.text)) return undefined;
+  if (advertised.every((url, index) => url.text === listed[index]!.text)) return undefined;
   try {
-    const left = await Promise.all(advertised.map((url) => resolved(url, resolve)));
-    const right = await Promise.all(listed.map((url) => resolved(url, resolve)));
+    const left = await Promise.all(advertised.map((url) => resolveUrl(url, resolve)));
+    const right = await Promise.all(listed.map((url) => resolveUrl(url, resolve)));
     // A host with several addresses matches a URL with any one of them.
     const unmatched = left.filter((urls) => {
-      const at = right.findIndex((others) => others.some((url) => urls.includes(url)));
-      if (at >= 0) right.splice(at, 1);
-      return at < 0;
+      const index = right.findIndex((others) => others.some((url) => urls.includes(url)));
+      if (index >= 0) right.splice(index, 1);
+      return index < 0;
     });
     if (unmatched.length === 0) return undefined;
     const [a, b] = [unmatched, right].map((list) => list.map((urls) => urls[0]!).sort()[0]!);
@@ -145,7 +145,7 @@ async function differ(
 }
 
 /** Returns the URL once for each address of its host. */
-async function resolved(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
+async function resolveUrl(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
   // `localhost` is not resolved, because its address varies by host and by IP version.
   if (isSocketFile(url) || url.hostname === "localhost") return [url.text];
   try {

@@ -13,7 +13,7 @@ import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, TlsConfig } from "./flags.ts";
 import { isSecure } from "./urls.ts";
 
-interface PortTlsParts {
+interface PortTlsDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly expiry: ExpiryWatch;
@@ -26,11 +26,11 @@ interface PortTlsParts {
 export async function portTls(
   config: EtcdConfig,
   port: "client" | "peer",
-  parts: PortTlsParts,
+  deps: PortTlsDeps,
 ): Promise<PeerTlsOptions | undefined> {
-  const options = await makeOptions(config, port, parts);
+  const options = await makeOptions(config, port, deps);
   if (options === undefined) return undefined;
-  parts.log.info(`starting with ${port} TLS`, {
+  deps.log.info(`starting with ${port} TLS`, {
     "tls-info":
       `cert = ${options.certFile}, key = ${options.keyFile}, ` +
       `client-cert=${options.clientCertFile}, client-key=${options.clientKeyFile}, ` +
@@ -38,14 +38,14 @@ export async function portTls(
       `crl-file = ${options.crlFile}`,
     "cipher-suites": options.cipherSuites,
   });
-  parts.expiry.add(port, options);
+  deps.expiry.add(port, options);
   return options;
 }
 
 async function makeOptions(
   config: EtcdConfig,
   port: "client" | "peer",
-  { clock, log }: PortTlsParts,
+  { clock, log }: PortTlsDeps,
 ): Promise<PeerTlsOptions | undefined> {
   const tls = port === "peer" ? config.peerTls : config.tls;
   // etcd ignores the certificate if no URL uses TLS, even if its files are missing.
@@ -56,7 +56,7 @@ async function makeOptions(
     const serverName = port === "peer" && tls.trustedCaFile === "" ? config.discoverySrv : "";
     return { ...tls, isSelfSigned: false, serverName };
   }
-  if (!tls.isAutomatic) return undefined;
+  if (!tls.autoTls) return undefined;
   const urls =
     port === "peer"
       ? config.listenPeerUrls
@@ -64,11 +64,11 @@ async function makeOptions(
   const files = await selfCertFiles({
     directory: join(config.dataDir, "fixtures", port),
     hosts: urls.map((url) => url.host),
-    validityYears: tls.madeValidityYears,
+    validityYears: tls.selfSignedValidityYears,
     clock,
     log,
   });
-  const rules = port === "client" ? tls : withoutRules(tls, log);
+  const rules = port === "client" ? tls : withoutRestrictions(tls, log);
   return { ...rules, ...files, isSelfSigned: true };
 }
 
@@ -82,7 +82,7 @@ export function hasSecureClientUrl(config: EtcdConfig): boolean {
  * Removes all peer certificate restrictions, because members with self-signed certificates cannot
  * verify each other. etcd drops the restrictions silently, whereas we log a warning.
  */
-function withoutRules(tls: TlsConfig, log: Logger): TlsConfig {
+function withoutRestrictions(tls: TlsConfig, log: Logger): TlsConfig {
   const { trustedCaFile, clientCertAuth, crlFile, allowedCns, allowedHostnames } = tls;
   const names = [...allowedCns, ...allowedHostnames];
   if (trustedCaFile !== "" || clientCertAuth || crlFile !== "" || names.length > 0) {
@@ -107,7 +107,7 @@ const UNSUITABLE = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
 /** Returns the peer transport's options. Rejects if the certificate files are unusable. */
 export async function peerTransportOptions(
   config: EtcdConfig,
-  parts: PeerTlsDeps & PortTlsParts,
+  deps: PeerTlsDeps & PortTlsDeps,
 ): Promise<Pick<PeerTransportOptions, "timeouts" | "tls" | "localAddress">> {
   return {
     timeouts: {
@@ -115,8 +115,8 @@ export async function peerTransportOptions(
       readMs: config.raftReadTimeoutMs,
       writeMs: config.raftWriteTimeoutMs,
     },
-    tls: await peerTls(config, parts),
-    localAddress: localAddress(config, parts.log),
+    tls: await peerTls(config, deps),
+    localAddress: localAddress(config, deps.log),
   };
 }
 
@@ -148,17 +148,17 @@ export function localAddress(
  */
 function dialOnlyOptions(tls: TlsConfig): PeerTlsOptions | undefined {
   const { trustedCaFile, allowedCns, allowedHostnames } = tls;
-  const hasRules = trustedCaFile !== "" || allowedCns.length + allowedHostnames.length > 0;
-  return hasRules ? { ...tls, isSelfSigned: false } : undefined;
+  const hasRestrictions = trustedCaFile !== "" || allowedCns.length + allowedHostnames.length > 0;
+  return hasRestrictions ? { ...tls, isSelfSigned: false } : undefined;
 }
 
 async function peerTls(
   config: EtcdConfig,
-  parts: PeerTlsDeps & PortTlsParts,
+  deps: PeerTlsDeps & PortTlsDeps,
 ): Promise<PeerTls | undefined> {
-  const options = (await portTls(config, "peer", parts)) ?? dialOnlyOptions(config.peerTls);
+  const options = (await portTls(config, "peer", deps)) ?? dialOnlyOptions(config.peerTls);
   if (options === undefined) return undefined;
   // Loaded on demand, because most members do not use peer TLS.
   const { PeerTls } = await import("../../net/peer/peer-tls.ts");
-  return new PeerTls(options, parts);
+  return new PeerTls(options, deps);
 }

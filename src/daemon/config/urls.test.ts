@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { parseClusterUrls, parseUniqueUrls, parseUrls, showClusterUrls } from "./urls.ts";
+import { formatClusterUrls, parseClusterUrls, parseUniqueUrls, parseUrls } from "./urls.ts";
 
-function fault(list: string): string {
+function parseError(list: string): string {
   try {
     parseUrls(list.split(","));
   } catch (error) {
@@ -30,14 +30,14 @@ test("a URL is split into its parts", () => {
 
 test("URLs that Go accepts are accepted", () => {
   for (const url of ["http://:", "http://h:", "http://u:p@h:1", "http://h:1?x", "http://h:1#f"]) {
-    assert.equal(fault(url), "", url);
+    assert.equal(parseError(url), "", url);
   }
   for (const url of ["HTTP://h:1", "http://h%e4:1", "unix://", "http://\u00e9:1", "http://@h:1"]) {
-    assert.equal(fault(url), "", url);
+    assert.equal(parseError(url), "", url);
   }
 });
 
-const faults: readonly (readonly [string, string])[] = [
+const invalidUrls: readonly (readonly [string, string])[] = [
   ["", "URL scheme must be http, https, unix, or unixs: "],
   ["foo", "URL scheme must be http, https, unix, or unixs: foo"],
   ["localhost:2379", "URL scheme must be http, https, unix, or unixs: localhost:2379"],
@@ -63,14 +63,14 @@ const faults: readonly (readonly [string, string])[] = [
   ["http://a\u0001:1", 'parse "http://a\\x01:1": net/url: invalid control character in URL'],
 ];
 
-for (const [url, text] of faults) {
+for (const [url, text] of invalidUrls) {
   test(`${JSON.stringify(url)} is rejected with etcd's error`, () =>
-    assert.equal(fault(url), text));
+    assert.equal(parseError(url), text));
 }
 
 test("an initial cluster is parsed to a map from names to URLs", () => {
   const cluster = parseClusterUrls("b=http://b:1,,a=http://a:2,a=http://a:1");
-  assert.equal(showClusterUrls(cluster), "a=http://a:1,a=http://a:2,b=http://b:1");
+  assert.equal(formatClusterUrls(cluster), "a=http://a:1,a=http://a:2,b=http://b:1");
   assert.throws(() => parseClusterUrls("foo"), /URL scheme must be/);
   assert.equal(parseClusterUrls("").size, 0);
 });

@@ -21,7 +21,7 @@ export function parseUrls(texts: readonly string[]): EtcdUrl[] {
 /** Parses a comma-separated list, sorts it and removes duplicates. @throws ParseError */
 export function parseUniqueUrls(list: string): EtcdUrl[] {
   const urls = parseUrls(list.split(","));
-  return urls.filter((url, at) => at === 0 || url.text !== urls[at - 1]!.text);
+  return urls.filter((url, index) => index === 0 || url.text !== urls[index - 1]!.text);
 }
 
 /** Parses `name=url,name=url2,other=url3`. A name may occur several times. @throws ParseError */
@@ -44,7 +44,7 @@ export function urlTexts(urls: readonly EtcdUrl[]): string[] {
 }
 
 /** Formats a cluster as `parseClusterUrls` reads it, sorted. */
-export function showClusterUrls(cluster: ReadonlyMap<string, readonly EtcdUrl[]>): string {
+export function formatClusterUrls(cluster: ReadonlyMap<string, readonly EtcdUrl[]>): string {
   const pairs = [...cluster].flatMap(([name, urls]) => urls.map((url) => `${name}=${url.text}`));
   return pairs.sort().join(",");
 }
@@ -58,7 +58,7 @@ function parseUrl(text: string): EtcdUrl {
     return parseEtcdUrl(text);
   } catch (error) {
     if (!(error instanceof UrlError)) throw new ParseError((error as Error).message);
-    const fault = error.format.replace("%q", () => quote(error.part));
-    throw new ParseError(`parse ${quote(text.trim())}: ${fault}`);
+    const reason = error.format.replace("%q", () => quote(error.part));
+    throw new ParseError(`parse ${quote(text.trim())}: ${reason}`);
   }
 }

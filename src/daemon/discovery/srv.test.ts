@@ -3,7 +3,7 @@ import { isIP } from "node:net";
 import { test } from "node:test";
 import { silentLogger } from "../../base/log.ts";
 import { parseUrls } from "../config/urls.ts";
-import { clusterFromDns, type DnsQuestions } from "./srv.ts";
+import { clusterFromDns, type DnsResolver } from "./srv.ts";
 
 const addresses: Readonly<Record<string, string>> = {
   "a.example": "10.0.0.1",
@@ -12,7 +12,7 @@ const addresses: Readonly<Record<string, string>> = {
 };
 
 /** Returns a fake resolver with these SRV records. Any other lookup fails. */
-function dns(records: Readonly<Record<string, readonly string[]>>): DnsQuestions {
+function dns(records: Readonly<Record<string, readonly string[]>>): DnsResolver {
   return {
     async srv(name) {
       const found = records[name];

@@ -15,14 +15,14 @@ interface SrvRecord {
 }
 
 /** The two DNS queries that discovery needs. Tests pass a fake. */
-export interface DnsQuestions {
+export interface DnsResolver {
   /** Resolves to the SRV records. Rejects if there are none. */
   srv(name: string): Promise<readonly SrvRecord[]>;
   /** Resolves to a host's addresses. Rejects if there are none. */
   addresses(host: string): Promise<readonly string[]>;
 }
 
-const nodeDns: DnsQuestions = { srv: lookupSrv, addresses: lookupHost };
+const nodeDns: DnsResolver = { srv: lookupSrv, addresses: lookupHost };
 
 type Settings = Pick<
   EtcdConfig,
@@ -33,7 +33,7 @@ type Settings = Pick<
 export async function clusterFromDns(
   config: Settings,
   log: Logger,
-  dns: DnsQuestions = nodeDns,
+  dns: DnsResolver = nodeDns,
 ): Promise<string> {
   const found: string[] = [];
   const errors: string[] = [];
@@ -70,7 +70,7 @@ async function lookUp(
   config: Settings,
   scheme: "http" | "https",
   service: string,
-  dns: DnsQuestions,
+  dns: DnsResolver,
 ): Promise<string[] | Error> {
   try {
     const own = await ownAddresses(config.advertisePeerUrls, dns);
@@ -107,7 +107,7 @@ async function lookUp(
 /** Returns the `address:port` pairs at which this member is reachable. */
 async function ownAddresses(
   urls: readonly EtcdUrl[],
-  dns: DnsQuestions,
+  dns: DnsResolver,
 ): Promise<Map<string, EtcdUrl>> {
   const own = new Map<string, EtcdUrl>();
   for (const url of urls) {

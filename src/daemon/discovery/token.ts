@@ -22,9 +22,9 @@ import type { DiscoveryConfig } from "../config/flags.ts";
 import { parseClusterUrls } from "../config/urls.ts";
 
 /** Limits the backoff between retries to 2^8 seconds. */
-const DOUBLINGS_MAX = 8;
+const MAX_BACKOFF_EXPONENT = 8;
 
-interface DiscoveryParts {
+interface DiscoveryDeps {
   readonly log: Logger;
   readonly clock: Clock;
   readonly memberId: bigint;
@@ -34,7 +34,7 @@ interface DiscoveryParts {
   readonly client?: Pick<Client, "kv" | "watcher" | "close">;
 }
 
-interface Registered {
+interface Registration {
   readonly key: string;
   readonly value: string;
   readonly createRevision: number;
@@ -43,21 +43,21 @@ interface Registered {
 /** Registers this member, and resolves to the complete cluster in `--initial-cluster` format. */
 export async function joinByDiscovery(
   config: DiscoveryConfig,
-  parts: DiscoveryParts,
+  deps: DiscoveryDeps,
 ): Promise<string> {
-  const discovery = new Discovery(config, parts);
-  const { log } = parts;
-  const where = {
+  const discovery = new Discovery(config, deps);
+  const { log } = deps;
+  const fields = {
     "discovery-token": config.token,
     "discovery-endpoints": config.endpoints.join(","),
   };
   try {
     const cluster = await discovery.join();
-    log.info("discovery joined cluster successfully", { ...where, cluster });
+    log.info("discovery joined cluster successfully", { ...fields, cluster });
     return cluster;
   } catch (error) {
     const reason = errorText(error);
-    log.error("discovery failed to join cluster", { ...where, cluster: "", error: reason });
+    log.error("discovery failed to join cluster", { ...fields, cluster: "", error: reason });
     throw new Error(`discovery: failed to join cluster: ${reason}`);
   } finally {
     discovery.close();
@@ -66,20 +66,20 @@ export async function joinByDiscovery(
 
 class Discovery {
   readonly #config: DiscoveryConfig;
-  readonly #parts: DiscoveryParts;
+  readonly #deps: DiscoveryDeps;
   readonly #client: Pick<Client, "kv" | "watcher" | "close">;
   readonly #prefix: string;
   readonly #ownKey: string;
-  #members: Registered[] = [];
+  #members: Registration[] = [];
   #size = 0;
   #retries = 0;
 
-  constructor(config: DiscoveryConfig, parts: DiscoveryParts) {
+  constructor(config: DiscoveryConfig, deps: DiscoveryDeps) {
     this.#config = config;
-    this.#parts = parts;
-    this.#client = parts.client ?? connect(config);
+    this.#deps = deps;
+    this.#client = deps.client ?? connect(config);
     this.#prefix = `/_etcd/registry/${config.token}`;
-    this.#ownKey = `${this.#prefix}/members/${idText(parts.memberId)}`;
+    this.#ownKey = `${this.#prefix}/members/${idText(deps.memberId)}`;
   }
 
   close(): void {
@@ -119,14 +119,14 @@ class Discovery {
     }
     this.#members = [];
     for (const kv of found.members.kvs) this.#add(kv);
-    const place = this.#members.findIndex(({ key }) => key === this.#ownKey);
-    const before = place < 0 ? this.#members.length : place;
+    const position = this.#members.findIndex(({ key }) => key === this.#ownKey);
+    const before = position < 0 ? this.#members.length : position;
     if (before >= this.#size) throw new Error("discovery: cluster is full");
     return found.members.header?.revision ?? 0;
   }
 
   async #register(): Promise<void> {
-    const { self } = this.#parts;
+    const { self } = this.#deps;
     await this.#client.kv.put({ key: bytes(this.#ownKey), value: bytes(self) }, this.#options());
     this.#log("register member itself successfully", {
       memberKey: this.#ownKey,
@@ -154,9 +154,9 @@ class Discovery {
     const found = { key: text(key).trim(), value: text(value).trim(), createRevision };
     const fields = { memberKey: found.key, memberInfo: found.value };
     if (!found.value.includes("=")) {
-      this.#parts.log.warn("invalid peer info returned from discovery service", fields);
+      this.#deps.log.warn("invalid peer info returned from discovery service", fields);
     } else if (this.#members.some((member) => member.key === found.key)) {
-      this.#parts.log.warn("found duplicate peer from discovery service", fields);
+      this.#deps.log.warn("found duplicate peer from discovery service", fields);
     } else {
       this.#log("found peer from discovery service", fields);
       this.#members.push(found);
@@ -166,7 +166,7 @@ class Discovery {
 
   /** Repeats `attempt` until it succeeds. `step` names it in the log. */
   async #retry<Result>(step: string, attempt: () => Promise<Result>): Promise<Result> {
-    const { log, clock } = this.#parts;
+    const { log, clock } = this.#deps;
     for (;;) {
       try {
         const result = await attempt();
@@ -174,13 +174,13 @@ class Discovery {
         return result;
       } catch (error) {
         this.#retries++;
-        const pauseSeconds = 2 ** Math.min(this.#retries, DOUBLINGS_MAX);
+        const backoffSeconds = 2 ** Math.min(this.#retries, MAX_BACKOFF_EXPONENT);
         log.warn("retry connecting to discovery service", {
           reason: step,
-          backoff: `${pauseSeconds}s`,
+          backoff: `${backoffSeconds}s`,
           error: errorText(error),
         });
-        await new Promise<void>((resolve) => void clock.after(pauseSeconds * 1000, resolve));
+        await new Promise<void>((resolve) => void clock.after(backoffSeconds * 1000, resolve));
       }
     }
   }
@@ -196,7 +196,7 @@ class Discovery {
   }
 
   #log(message: string, fields: Fields): void {
-    this.#parts.log.info(message, fields);
+    this.#deps.log.info(message, fields);
   }
 }
 

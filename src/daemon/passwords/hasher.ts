@@ -5,14 +5,14 @@ import { readFileSync } from "node:fs";
 import { Worker } from "node:worker_threads";
 import { embeddedFile } from "../../io/embedded-files.ts";
 import type { PasswordHasher } from "../../server/auth/passwords.ts";
-import type { PasswordQuestion, PasswordReply } from "./worker.ts";
+import type { PasswordReply, PasswordRequest } from "./worker.ts";
 
 /**
  * Returns the worker's source code or URL. In a bundle the worker is a separate file
  * (tools/bundle.ts). It is read at startup, because an upgrade may replace it while this process
  * runs.
  */
-function threadProgram(): string | URL {
+function workerSource(): string | URL {
   const name = "passwords.cjs";
   let content = embeddedFile(name);
   if (content === undefined) {
@@ -26,46 +26,50 @@ function threadProgram(): string | URL {
  * Timeout per request, because other requests queue behind it. Each cost increment doubles the
  * work: cost 10 takes 50 ms, and cost 31, which a stored hash may specify, takes a day.
  */
-const LIMIT_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 
 type Done = (reply: PasswordReply["reply"] | Error) => void;
 
 export class BcryptHasher implements PasswordHasher {
-  readonly #program = threadProgram();
-  readonly #waiting = new Map<number, Done>();
+  readonly #source = workerSource();
+  readonly #pending = new Map<number, Done>();
   #worker: Worker | undefined;
   #nextId = 1;
 
   hash(password: string, cost: number, done: (hash: string | Error) => void): void {
-    this.#ask({ password, cost }, (reply) => done(reply instanceof Error ? reply : String(reply)));
+    this.#submit({ password, cost }, (reply) =>
+      done(reply instanceof Error ? reply : String(reply)),
+    );
   }
 
-  matches(password: string, hash: string, done: (isRight: boolean | Error) => void): void {
-    this.#ask({ password, hash }, (reply) => done(reply instanceof Error ? reply : reply === true));
+  matches(password: string, hash: string, done: (isMatch: boolean | Error) => void): void {
+    this.#submit({ password, hash }, (reply) =>
+      done(reply instanceof Error ? reply : reply === true),
+    );
   }
 
-  #ask(question: PasswordQuestion["question"], done: Done): void {
+  #submit(task: PasswordRequest["task"], done: Done): void {
     const worker = (this.#worker ??= this.#start());
     const id = this.#nextId++;
     const timer = setTimeout(() => {
       this.#failed(worker, new Error("hashing the password took too long"));
       worker.terminate();
-    }, LIMIT_MS);
-    this.#waiting.set(id, (reply) => {
+    }, TIMEOUT_MS);
+    this.#pending.set(id, (reply) => {
       clearTimeout(timer);
       done(reply);
     });
     worker.ref();
-    worker.postMessage({ id, question } satisfies PasswordQuestion);
+    worker.postMessage({ id, task } satisfies PasswordRequest);
   }
 
   #start(): Worker {
-    const worker = new Worker(this.#program, { eval: typeof this.#program === "string" });
+    const worker = new Worker(this.#source, { eval: typeof this.#source === "string" });
     worker.on("message", ({ id, reply }: PasswordReply) => {
-      const done = this.#waiting.get(id);
-      this.#waiting.delete(id);
+      const done = this.#pending.get(id);
+      this.#pending.delete(id);
       // An idle worker must not keep the process alive.
-      if (this.#waiting.size === 0) worker.unref();
+      if (this.#pending.size === 0) worker.unref();
       done?.(reply);
     });
     // The worker never exits on its own. If it crashes, the next request starts a new worker.
@@ -77,8 +81,8 @@ export class BcryptHasher implements PasswordHasher {
   #failed(worker: Worker, error: Error): void {
     if (this.#worker !== worker) return;
     this.#worker = undefined;
-    const waiting = [...this.#waiting.values()];
-    this.#waiting.clear();
+    const waiting = [...this.#pending.values()];
+    this.#pending.clear();
     for (const done of waiting) done(error);
   }
 }

@@ -6,9 +6,9 @@ import { setPriority } from "node:os";
 import { parentPort } from "node:worker_threads";
 import { compareSync, encodeBase64, hashSync } from "bcryptjs";
 
-export interface PasswordQuestion {
+export interface PasswordRequest {
   readonly id: number;
-  readonly question:
+  readonly task:
     | { readonly password: string; readonly cost: number }
     | { readonly password: string; readonly hash: string };
 }
@@ -25,7 +25,7 @@ const SALT_BYTES = 16;
 const NICENESS = 2;
 
 /** Lowers this thread's priority. On Linux, priorities are per thread and set by thread ID. */
-function yieldToOthers(): void {
+function lowerPriority(): void {
   try {
     const thread = Number(readlinkSync("/proc/thread-self").split("/").pop());
     setPriority(thread, NICENESS);
@@ -41,11 +41,11 @@ function newSalt(cost: number): string {
   return `$2a$${String(cost).padStart(2, "0")}$${encodeBase64(randomBytes(SALT_BYTES), SALT_BYTES)}`;
 }
 
-yieldToOthers();
-parentPort!.on("message", ({ id, question }: PasswordQuestion) => {
+lowerPriority();
+parentPort!.on("message", ({ id, task }: PasswordRequest) => {
   const reply =
-    "hash" in question
-      ? compareSync(question.password, question.hash)
-      : hashSync(question.password, newSalt(question.cost));
+    "hash" in task
+      ? compareSync(task.password, task.hash)
+      : hashSync(task.password, newSalt(task.cost));
   parentPort!.postMessage({ id, reply } satisfies PasswordReply);
 });

@@ -23,9 +23,9 @@ test("lines dropped because of a slow disk are counted in the log itself", async
   file.add("five\n");
   file.close();
   file.add("six\n");
-  const lost = `{"time":"1970-01-01T00:00:00.000Z","dropped":1}`;
-  assert.deepEqual(readFileSync(path, "utf8").split("\n"), ["one", "two", "4", lost, "five", ""]);
-  assert.equal(file.lost.value, 1);
+  const marker = `{"time":"1970-01-01T00:00:00.000Z","dropped":1}`;
+  assert.deepEqual(readFileSync(path, "utf8").split("\n"), ["one", "two", "4", marker, "five", ""]);
+  assert.equal(file.dropped.value, 1);
   assert.equal(statSync(path).mode & 0o777, 0o600);
 });
 

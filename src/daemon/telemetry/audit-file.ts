@@ -15,7 +15,7 @@ import type { Clock } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 
 /** Bounds the write queue. This holds a few seconds of lines at 50,000 requests per second. */
-const QUEUE_CHARACTERS_MAX = 32 * 1024 * 1024;
+const MAX_QUEUE_CHARACTERS = 32 * 1024 * 1024;
 /** How often to check whether the file has been renamed. */
 const ROTATION_CHECK_MS = 1000;
 const PERMISSIONS = 0o600;
@@ -23,11 +23,11 @@ const FLAGS = constants.O_WRONLY | constants.O_APPEND | constants.O_CREAT;
 
 export class AuditFile implements AuditSink {
   readonly written: Counter = new Counter();
-  readonly lost: Counter = new Counter();
+  readonly dropped: Counter = new Counter();
   readonly #path: string;
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #queueMax: number;
+  readonly #maxQueueCharacters: number;
   readonly #flushAtExit = (): void => this.#flush();
   #descriptor: number;
   #checkedMs: number;
@@ -41,11 +41,16 @@ export class AuditFile implements AuditSink {
   #isClosed = false;
 
   /** @throws Error when the file cannot be opened */
-  constructor(path: string, clock: Clock, log: Logger, queueMax: number = QUEUE_CHARACTERS_MAX) {
+  constructor(
+    path: string,
+    clock: Clock,
+    log: Logger,
+    maxQueueCharacters: number = MAX_QUEUE_CHARACTERS,
+  ) {
     this.#path = path;
     this.#clock = clock;
     this.#log = log;
-    this.#queueMax = queueMax;
+    this.#maxQueueCharacters = maxQueueCharacters;
     this.#descriptor = openSync(path, FLAGS, PERMISSIONS);
     this.#checkedMs = clock.monotonicMs();
     process.on("exit", this.#flushAtExit);
@@ -53,8 +58,8 @@ export class AuditFile implements AuditSink {
 
   add(line: string): void {
     if (this.#isClosed) return;
-    if (this.#characters + line.length > this.#queueMax) {
-      this.#lose(1);
+    if (this.#characters + line.length > this.#maxQueueCharacters) {
+      this.#drop(1);
       return;
     }
     this.#lines.push(line);
@@ -75,11 +80,11 @@ export class AuditFile implements AuditSink {
     this.#isScheduled = true;
     this.#clock.endOfTurn(() => {
       this.#isScheduled = false;
-      this.#begin();
+      this.#startWrite();
     });
   }
 
-  #begin(): void {
+  #startWrite(): void {
     if (this.#lines.length === 0) return;
     this.#followRotation();
     this.#isWriting = true;
@@ -107,23 +112,23 @@ export class AuditFile implements AuditSink {
         return;
       }
       this.#isWriting = false;
-      this.#ended(error, count);
+      this.#finishWrite(error, count);
       if (this.#isClosed) close(this.#descriptor, () => {});
       else if (this.#lines.length > 0) this.#schedule();
     });
   }
 
-  #ended(error: Error | null, count: number): void {
+  #finishWrite(error: Error | null, count: number): void {
     if (error === null) this.written.add(count);
-    else this.#lose(count);
+    else this.#drop(count);
     if (error !== null && !this.#isFailing) {
       this.#log.warn("failed to write the audit log", { path: this.#path, error });
     }
     this.#isFailing = error !== null;
   }
 
-  #lose(count: number): void {
-    this.lost.add(count);
+  #drop(count: number): void {
+    this.dropped.add(count);
     this.#unreported += count;
   }
 

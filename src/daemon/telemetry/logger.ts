@@ -86,8 +86,8 @@ function openSink(output: string, rotation: RotationConfig | undefined): LogSink
     if (rotation === undefined) return openFileSink(path);
     return new FileSink(new RotatingFile(path, rotation));
   } catch (error) {
-    const why = fileErrorText("open", path, error);
-    throw new ParseError(`open sink ${quote(output)}: ${why}`);
+    const reason = fileErrorText("open", path, error);
+    throw new ParseError(`open sink ${quote(output)}: ${reason}`);
   }
 }
 
@@ -194,10 +194,10 @@ function callerOf(entry: Entry): string {
   const holder: { stack?: string } = {};
   Error.captureStackTrace(holder, entry);
   Error.stackTraceLimit = limit;
-  const place = /([^/\\(\s]+[/\\][^/\\:]+:\d+)(?::\d+)?\)?$/.exec(
+  const location = /([^/\\(\s]+[/\\][^/\\:]+:\d+)(?::\d+)?\)?$/.exec(
     mapStackTrace(holder.stack ?? ""),
   );
-  return place === null ? "" : place[1]!.replace("\\", "/");
+  return location === null ? "" : location[1]!.replace("\\", "/");
 }
 
 // Encodes log lines as zap does, because operators' tools parse that format:
@@ -266,7 +266,7 @@ function encodeValue(value: unknown, spacing: Spacing): string {
   if (value instanceof Error) return JSON.stringify(value.message);
   if (value instanceof Uint8Array) return `"${Buffer.from(value).toString("base64")}"`;
   if (Array.isArray(value)) {
-    return `[${value.map((one) => encodeValue(one, spacing)).join(spacing.comma)}]`;
+    return `[${value.map((item) => encodeValue(item, spacing)).join(spacing.comma)}]`;
   }
   if (value instanceof Map) return `{${encodeFields(Object.fromEntries(value), spacing)}}`;
   return `{${encodeFields(value as Fields, spacing)}}`;
@@ -307,10 +307,10 @@ function zone(offsetMinutes: number): string {
 //                  └─────────────────exit──▶ write(2), for at most 100 ms
 
 /** Bounds the buffer for a slow reader to about 10,000 lines. */
-const PENDING_BYTES_MAX = 4 * 1024 * 1024;
+const MAX_PENDING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
 /** A batch larger than this is written immediately instead of at the end of the iteration. */
-const TURN_CHARACTERS_MAX = 64 * 1024;
+const MAX_BATCH_CHARACTERS = 64 * 1024;
 /** How long an exiting process retries writing to a full pipe. */
 const EXIT_RETRY_MS = 100;
 
@@ -340,13 +340,13 @@ class FileSink implements LogSink {
   }
 
   write(line: string): void {
-    if (this.#pendingBytes + this.#lineCharacters > PENDING_BYTES_MAX) {
+    if (this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES) {
       this.#dropped++;
       return;
     }
     this.#lines.push(line);
     this.#lineCharacters += line.length;
-    if (this.#lineCharacters > TURN_CHARACTERS_MAX) this.#push();
+    if (this.#lineCharacters > MAX_BATCH_CHARACTERS) this.#push();
     if (this.#scheduled) return;
     this.#scheduled = true;
     setImmediate(() => this.#drain());
@@ -420,7 +420,7 @@ const standard = new Map<number, LogSink>();
 function standardSink(descriptor: 1 | 2): LogSink {
   let sink = standard.get(descriptor);
   if (sink === undefined) {
-    sink = new FileSink(targetOf(withoutBlocking(descriptor)));
+    sink = new FileSink(targetOf(reopenNonBlocking(descriptor)));
     standard.set(descriptor, sink);
   }
   return sink;
@@ -437,15 +437,15 @@ function openFileSink(path: string): LogSink {
  * would change it for every process that shares it. Files never block, and sockets cannot be
  * reopened.
  */
-function withoutBlocking(descriptor: number): number {
+function reopenNonBlocking(descriptor: number): number {
   try {
     const stat = fstatSync(descriptor);
     if (!stat.isFIFO() && !stat.isCharacterDevice()) return descriptor;
     const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_NONBLOCK;
-    const again = openSync(`/proc/self/fd/${descriptor}`, flags);
+    const reopened = openSync(`/proc/self/fd/${descriptor}`, flags);
     // The terminal of another session may reopen as a different device.
-    if (fstatSync(again).ino === stat.ino) return again;
-    closeSync(again);
+    if (fstatSync(reopened).ino === stat.ino) return reopened;
+    closeSync(reopened);
   } catch {
     // /proc is missing or inaccessible, so writes to a full pipe will block.
   }

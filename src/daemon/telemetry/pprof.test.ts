@@ -12,11 +12,11 @@ const handler = pprofHandler(["etcd", "--name", "m1"]);
 async function get(path: string): Promise<HttpResponse | undefined> {
   const url = new URL(path, "http://localhost");
   return await handler({
-    ...{ method: "GET", path: url.pathname, query: url.searchParams, header: () => undefined },
     method: "GET",
     path: url.pathname,
     query: url.searchParams,
     header: () => undefined,
+    remoteAddress: "",
   });
 }
 

@@ -10,9 +10,9 @@ import { nodeZlib } from "../../net/lazy-node.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 
 const ROOT = "/debug/pprof/";
-const SECONDS_DEFAULT = 30;
+const DEFAULT_SECONDS = 30;
 /** Maximum duration of a CPU profile, which holds about 100 KB of memory per minute. */
-const SECONDS_MAX = 600;
+const MAX_SECONDS = 600;
 
 const PAGES: Readonly<Record<string, string>> = {
   cmdline: "the command line",
@@ -21,7 +21,7 @@ const PAGES: Readonly<Record<string, string>> = {
   symbol: "unused, because profiles already contain function names",
 };
 
-const MISSING: Readonly<Record<string, string>> = {
+const UNSUPPORTED: Readonly<Record<string, string>> = {
   allocs: "V8 only samples live allocations; see heap",
   block: "requests are served by one thread, without locks",
   goroutine: "Node.js has no goroutines; see profile",
@@ -50,24 +50,24 @@ export function pprofHandler(commandLine: readonly string[]): HttpHandler {
           .heap(Number(request.query.get("gc")) > 0)
           .then((bytes) => file(name, bytes));
       default:
-        return missing(name);
+        return unsupported(name);
     }
   };
 }
 
-function missing(name: string): HttpResponse {
-  const why = Object.hasOwn(MISSING, name) ? MISSING[name] : "Unknown profile";
-  return failure(404, `${name}: ${why}`);
+function unsupported(name: string): HttpResponse {
+  const reason = Object.hasOwn(UNSUPPORTED, name) ? UNSUPPORTED[name] : "Unknown profile";
+  return failure(404, `${name}: ${reason}`);
 }
 
 function secondsOf({ query }: HttpRequest): number {
   const seconds = Number(query.get("seconds"));
-  return Number.isInteger(seconds) && seconds > 0 ? seconds : SECONDS_DEFAULT;
+  return Number.isInteger(seconds) && seconds > 0 ? seconds : DEFAULT_SECONDS;
 }
 
 async function cpuPage(profiler: Profiler, seconds: number): Promise<HttpResponse> {
-  if (seconds > SECONDS_MAX)
-    return failure(400, `profile duration exceeds the limit of ${SECONDS_MAX} seconds`);
+  if (seconds > MAX_SECONDS)
+    return failure(400, `profile duration exceeds the limit of ${MAX_SECONDS} seconds`);
   const bytes = await profiler.cpu(seconds * 1000);
   if (bytes !== undefined) return file("profile", bytes);
   return failure(500, "Could not enable CPU profiling: cpu profiling already in use");
@@ -98,7 +98,7 @@ function index(): string {
       .map(([name, what]) => `  ${name.padEnd(14)}${what}\n`)
       .join("");
   return (
-    `${ROOT}\n\n${list(PAGES)}\nNot supported:\n\n${list(MISSING)}\n` +
+    `${ROOT}\n\n${list(PAGES)}\nNot supported:\n\n${list(UNSUPPORTED)}\n` +
     "go tool pprof -top http://HOST:PORT/debug/pprof/profile?seconds=10\n"
   );
 }
@@ -174,11 +174,11 @@ function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8A
   }
   const byId = new Map(nodes.map((node) => [node.id, node]));
   const builder = new PprofBuilder();
-  const visit = (id: number, above: readonly number[]): void => {
+  const visit = (id: number, callers: readonly number[]): void => {
     const { callFrame, children = [] } = byId.get(id)!;
     if (callFrame.functionName === IDLE) return;
     const isRoot = callFrame.functionName === "(root)";
-    const stack = isRoot ? above : [builder.locate(callFrame), ...above];
+    const stack = isRoot ? callers : [builder.locate(callFrame), ...callers];
     const sum = measured.get(id);
     if (sum !== undefined && !isRoot) builder.add(stack, [sum.count, Math.max(0, sum.us) * 1000]);
     for (const child of children) visit(child, stack);
@@ -203,9 +203,9 @@ function heapProfile(
   wallMs: number,
 ): Promise<Uint8Array> {
   const builder = new PprofBuilder();
-  const visit = (node: HeapProfiler.SamplingHeapProfileNode, above: readonly number[]): void => {
+  const visit = (node: HeapProfiler.SamplingHeapProfileNode, callers: readonly number[]): void => {
     const isRoot = node.callFrame.functionName === "(root)";
-    const stack = isRoot ? above : [builder.locate(node.callFrame), ...above];
+    const stack = isRoot ? callers : [builder.locate(node.callFrame), ...callers];
     if (node.selfSize > 0 && !isRoot) builder.add(stack, [node.selfSize]);
     for (const child of node.children) visit(child, stack);
   };
@@ -236,7 +236,7 @@ interface ValueKind {
   readonly unit: string;
 }
 
-interface ProfileFacts {
+interface ProfileMetadata {
   readonly kinds: readonly ValueKind[];
   /** The unit of the sampling period, and the period itself. */
   readonly periodKind: ValueKind;
@@ -277,7 +277,7 @@ class PprofBuilder {
   }
 
   /** Encodes the profile, yielding to the event loop between fields. */
-  build({ kinds, periodKind, period, wallMs, durationNs }: ProfileFacts): Promise<Uint8Array> {
+  build({ kinds, periodKind, period, wallMs, durationNs }: ProfileMetadata): Promise<Uint8Array> {
     const valueType = ({ type, unit }: ValueKind) => ({
       type: this.#strings.dedup(type),
       unit: this.#strings.dedup(unit),

@@ -30,7 +30,7 @@ export interface RotationConfig {
 }
 
 const MIB = 1024 * 1024;
-const MAX_MIB_DEFAULT = 100;
+const DEFAULT_MAX_MIB = 100;
 const STANDARD_OUTPUTS = ["default", "stderr", "stdout"];
 
 /** @throws ParseError */
@@ -42,18 +42,18 @@ export function parseRotation(json: string, outputs: readonly string[]): Rotatio
   }
   const settings = parseObject(json);
   const number = (name: string): number => settingOf(settings, name, "number", "int") ?? 0;
-  const truth = (name: string): boolean => settingOf(settings, name, "boolean", "bool") ?? false;
+  const flag = (name: string): boolean => settingOf(settings, name, "boolean", "bool") ?? false;
   const maxMib = number("maxsize");
   if (maxMib < 0) {
     // etcd accepts a negative value and then fails to write every line.
     throw new ParseError(`invalid log rotation config: maxsize ${maxMib} is negative`);
   }
   return {
-    maxBytes: (maxMib || MAX_MIB_DEFAULT) * MIB,
+    maxBytes: (maxMib || DEFAULT_MAX_MIB) * MIB,
     maxAgeDays: number("maxage"),
     maxBackups: number("maxbackups"),
-    isLocalTime: truth("localtime"),
-    isCompressed: truth("compress"),
+    isLocalTime: flag("localtime"),
+    isCompressed: flag("compress"),
   };
 }
 
@@ -63,10 +63,10 @@ function parseObject(json: string): Readonly<Record<string, unknown>> {
     value = JSON.parse(json);
   } catch (error) {
     const { message } = error as Error;
-    const why = /end of JSON|Expected .* at position/.test(message)
+    const reason = /end of JSON|Expected .* at position/.test(message)
       ? "unexpected end of JSON input"
       : message;
-    throw new ParseError(`improperly formatted log rotation config: ${why}`);
+    throw new ParseError(`improperly formatted log rotation config: ${reason}`);
   }
   if (typeof value === "object" && !Array.isArray(value)) return { ...value };
   const what = Array.isArray(value) ? "array" : goName(value);
@@ -83,11 +83,11 @@ function settingOf<T>(
   type: "number" | "boolean",
   goType: string,
 ): T | undefined {
-  const key = Object.keys(settings).findLast((one) => one.toLowerCase() === name);
+  const key = Object.keys(settings).findLast((entry) => entry.toLowerCase() === name);
   const value = key === undefined ? undefined : settings[key];
   if (value === undefined || value === null) return undefined;
-  const isRight = type === "number" ? Number.isInteger(value) : typeof value === type;
-  if (isRight) return value as T;
+  const isValid = type === "number" ? Number.isInteger(value) : typeof value === type;
+  if (isValid) return value as T;
   const what = typeof value === "number" ? `number ${value}` : goName(value);
   throw new ParseError(
     `invalid log rotation config: json: cannot unmarshal ${what} into Go struct field ` +
@@ -189,13 +189,13 @@ export class RotatingFile {
       wallMs > nowMs ? Number.MAX_SAFE_INTEGER - wallMs : nowMs - wallMs;
     const backups = (await readdir(folder))
       .map((name) => ({ name, wallMs: backupTime(this.#path, name, isLocalTime) }))
-      .filter((one): one is Backup => one.wallMs !== undefined)
+      .filter((entry): entry is Backup => entry.wallMs !== undefined)
       .sort((left, right) => ageMs(left) - ageMs(right));
     const oldestMs = maxAgeDays > 0 ? nowMs - maxAgeDays * DAY_MS : -Infinity;
-    const countMax = maxBackups > 0 ? maxBackups : Infinity;
+    const maxCount = maxBackups > 0 ? maxBackups : Infinity;
     for (const [at, { name, wallMs }] of backups.entries()) {
       const path = join(folder, name);
-      if (at >= countMax || wallMs < oldestMs) await rm(path, { force: true });
+      if (at >= maxCount || wallMs < oldestMs) await rm(path, { force: true });
       else if (isCompressed && !name.endsWith(COMPRESSED)) await compress(path);
     }
   }

@@ -12,18 +12,18 @@ import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
 import { retentionNumber } from "../config/auto-compaction.ts";
-import { showGates } from "../config/feature-gates.ts";
+import { formatGates } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";
 import type { ClusterUrls } from "../config/initial-cluster.ts";
-import { showClusterUrls, urlTexts } from "../config/urls.ts";
+import { formatClusterUrls, urlTexts } from "../config/urls.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 /** etcd warns above 8 GiB. Quorate has been tested with 30 GB of data, and this leaves headroom. */
-const QUOTA_BYTES_ADVISED = 100 * 1024 ** 3;
+const RECOMMENDED_MAX_QUOTA_BYTES = 100 * 1024 ** 3;
 /** etcd warns above this limit, because requests of that size are not tested. */
-const REQUEST_BYTES_ADVISED = 10 * 1024 ** 2;
+const RECOMMENDED_MAX_REQUEST_BYTES = 10 * 1024 ** 2;
 
-interface StartFacts {
+interface StartupInfo {
   readonly config: EtcdConfig;
   readonly memberInitialized: boolean;
   readonly initialCluster: ClusterUrls;
@@ -45,24 +45,24 @@ export function logListening(config: EtcdConfig, log: Logger): void {
   });
 }
 
-export function logStart(facts: StartFacts, log: Logger): void {
+export function logStart(startup: StartupInfo, log: Logger): void {
   log.info("starting an etcd server", {
-    ...programFields(),
-    ...memberFields(facts),
-    ...addressFields(facts),
-    ...limitFields(facts.config),
-    ...discoveryFields(facts.config),
-    "downgrade-check-interval": durationText(facts.config.downgradeCheckMs),
-    "max-learners": facts.config.maxLearners,
+    ...buildFields(),
+    ...memberFields(startup),
+    ...addressFields(startup),
+    ...limitFields(startup.config),
+    ...discoveryFields(startup.config),
+    "downgrade-check-interval": durationText(startup.config.downgradeCheckMs),
+    "max-learners": startup.config.maxLearners,
     "v2-deprecation": "write-only",
   });
-  warnOfSizes(facts.config, log);
-  if (/^simple\b/.test(facts.config.authToken)) {
+  logSizeLimits(startup.config, log);
+  if (/^simple\b/.test(startup.config.authToken)) {
     log.warn("simple token is not cryptographically signed");
   }
 }
 
-function programFields() {
+function buildFields() {
   return {
     "etcd-version": ETCD_VERSION,
     "git-sha": `none (Quorate ${PRODUCT_VERSION})`,
@@ -74,7 +74,7 @@ function programFields() {
   };
 }
 
-function memberFields({ config, memberInitialized }: StartFacts) {
+function memberFields({ config, memberInitialized }: StartupInfo) {
   return {
     "member-initialized": memberInitialized,
     name: config.name,
@@ -93,7 +93,7 @@ function memberFields({ config, memberInitialized }: StartFacts) {
   };
 }
 
-function addressFields({ config, initialCluster, memberInitialized }: StartFacts) {
+function addressFields({ config, initialCluster, memberInitialized }: StartupInfo) {
   return {
     "initial-advertise-peer-urls": urlTexts(config.advertisePeerUrls),
     "listen-peer-urls": urlTexts(config.listenPeerUrls),
@@ -103,7 +103,7 @@ function addressFields({ config, initialCluster, memberInitialized }: StartFacts
     "local-address": "",
     cors: config.cors,
     "host-whitelist": config.hostWhitelist,
-    "initial-cluster": showClusterUrls(initialCluster),
+    "initial-cluster": formatClusterUrls(initialCluster),
     "initial-cluster-state": config.initialClusterState,
     "initial-cluster-token": memberInitialized ? "" : config.initialClusterToken,
   };
@@ -117,7 +117,7 @@ function limitFields(config: EtcdConfig) {
     "max-request-bytes": config.maxRequestBytes,
     "max-concurrent-streams": config.maxConcurrentStreams,
     "pre-vote": config.preVote,
-    "feature-gates": showGates(config.featureGates),
+    "feature-gates": formatGates(config.featureGates),
     "initial-corrupt-check": false,
     "corrupt-check-time-interval": durationText(config.corruptCheckMs),
     "compact-check-time-interval": durationText(config.compactHashCheckMs),
@@ -154,17 +154,17 @@ function discoveryFields({ discovery }: EtcdConfig) {
 }
 
 function defaultOf(name: string): unknown {
-  const { kind, initial } = findFlag(name)!;
-  return kind.goType === "bool" ? initial : kind.show(initial);
+  const { kind, defaultValue } = findFlag(name)!;
+  return kind.goType === "bool" ? defaultValue : kind.format(defaultValue);
 }
 
-function warnOfSizes(config: EtcdConfig, log: Logger): void {
-  if (config.maxRequestBytes > REQUEST_BYTES_ADVISED) {
+function logSizeLimits(config: EtcdConfig, log: Logger): void {
+  if (config.maxRequestBytes > RECOMMENDED_MAX_REQUEST_BYTES) {
     log.warn("exceeded recommended request limit", {
       "max-request-bytes": config.maxRequestBytes,
       "max-request-size": humanSize(config.maxRequestBytes),
-      "recommended-request-bytes": REQUEST_BYTES_ADVISED,
-      "recommended-request-size": humanSize(REQUEST_BYTES_ADVISED),
+      "recommended-request-bytes": RECOMMENDED_MAX_REQUEST_BYTES,
+      "recommended-request-size": humanSize(RECOMMENDED_MAX_REQUEST_BYTES),
     });
   }
   const quota = config.quotaBackendBytes;
@@ -173,13 +173,13 @@ function warnOfSizes(config: EtcdConfig, log: Logger): void {
     log.info("disabled backend quota", { ...name, "quota-size-bytes": quota });
     return;
   }
-  if (quota > QUOTA_BYTES_ADVISED) {
+  if (quota > RECOMMENDED_MAX_QUOTA_BYTES) {
     log.warn("quota exceeds the maximum value", {
       ...name,
       "quota-size-bytes": quota,
       "quota-size": humanSize(quota),
-      "quota-maximum-size-bytes": QUOTA_BYTES_ADVISED,
-      "quota-maximum-size": humanSize(QUOTA_BYTES_ADVISED),
+      "quota-maximum-size-bytes": RECOMMENDED_MAX_QUOTA_BYTES,
+      "quota-maximum-size": humanSize(RECOMMENDED_MAX_QUOTA_BYTES),
     });
   }
   const bytes = quota || DEFAULT_QUOTA_BYTES;

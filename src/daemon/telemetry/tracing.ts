@@ -70,14 +70,14 @@ import type { TracingConfig } from "../config/flags.ts";
 
 const MILLION = 1e6;
 /** Keys are truncated to this length in spans, because a key may be as large as a request. */
-const TEXT_MAX = 1024;
+const MAX_ATTRIBUTE_LENGTH = 1024;
 /** Larger transactions get only the RPC span, because decoding them would take too long. */
-const TXN_ELEMENTS_MAX = 4000;
+const MAX_TXN_ELEMENTS = 4000;
 /** Spans are encoded on the main thread, where the default batch of 512 would take 20 ms. */
 const BATCH_SPANS = 64;
 const EXPORT_TIMEOUT_MS = 10_000;
 /** The collector's responses are ignored, so a small limit is enough. */
-const RESPONSE_BYTES_MAX = 65_536;
+const MAX_RESPONSE_BYTES = 65_536;
 /** How long shutdown waits for the collector. */
 const CLOSE_TIMEOUT_MS = 1000;
 
@@ -96,7 +96,7 @@ export class Tracing {
     const instance = instanceId === "" ? {} : { "service.instance.id": instanceId };
     this.#provider = new TracerProvider({
       sampler: new ParentBasedSampler({ root }),
-      spanLimits: { attributeValueLengthLimit: TEXT_MAX },
+      spanLimits: { attributeValueLengthLimit: MAX_ATTRIBUTE_LENGTH },
       resource: resourceFromAttributes({ "service.name": serviceName, ...instance }),
       spanProcessors: [
         new BatchSpanProcessor({
@@ -132,12 +132,12 @@ export class Tracing {
         return {
           kind: "unary",
           handle: (call, bytes, start, end) => {
-            const span = this.#open(path, call);
+            const span = this.#startRpcSpan(path, call);
             if (span === null) {
               method.handle(call, bytes, start, end);
               return;
             }
-            const operation = this.#begin(span, path, bytes, start, end);
+            const operation = this.#startOperationSpan(span, path, bytes, start, end);
             const isProposed = operation !== undefined && isProposal(path, bytes, start, end);
             let hasEnded = false;
             let wasSent = false;
@@ -158,9 +158,9 @@ export class Tracing {
         return {
           kind: "server-stream",
           handle: (call, bytes, start, end) => {
-            const span = this.#open(path, call);
+            const span = this.#startRpcSpan(path, call);
             if (span === null) return method.handle(call, bytes, start, end);
-            const operation = this.#begin(span, path, bytes, start, end);
+            const operation = this.#startOperationSpan(span, path, bytes, start, end);
             const observed = new ObservedStreamCall(call, (ended) => {
               operation?.end();
               close(span, ended);
@@ -180,7 +180,7 @@ export class Tracing {
   }
 
   #openStream(path: string, open: OpenMethod, call: StreamCall): ReturnType<OpenMethod> {
-    const span = this.#open(path, call);
+    const span = this.#startRpcSpan(path, call);
     if (span === null) return open(call);
     /** Operations awaiting their first response, in request order. */
     const pending: (Span | undefined)[] = [];
@@ -189,7 +189,7 @@ export class Tracing {
     return observeStream(open, call, {
       onRequest: (bytes, start, end) => {
         if (isWatch && !isCreateRequest(bytes, start, end)) return;
-        pending.push(this.#begin(span, path, bytes, start, end));
+        pending.push(this.#startOperationSpan(span, path, bytes, start, end));
       },
       onResponse(bytes, start, end) {
         if (!isWatch) {
@@ -210,7 +210,7 @@ export class Tracing {
   }
 
   /** Starts the RPC span. Returns null if the call is not sampled. */
-  #open(path: string, call: Caller): Span | null {
+  #startRpcSpan(path: string, call: Caller): Span | null {
     const parent = this.#parents.extract(ROOT_CONTEXT, call, {
       keys: () => [],
       get: (from, name) => from.metadata(name),
@@ -222,7 +222,7 @@ export class Tracing {
   }
 
   /** Starts the operation span as a child of the RPC span. */
-  #begin(
+  #startOperationSpan(
     call: Span,
     path: string,
     bytes: Uint8Array,
@@ -246,7 +246,7 @@ export class Tracing {
 type OpenMethod = Extract<Method, { kind: "bidi-stream" }>["open"];
 
 /** The codes that OpenTelemetry's semantic conventions treat as server errors. */
-const FAULTS: ReadonlySet<Code> = new Set([
+const SERVER_ERROR_CODES: ReadonlySet<Code> = new Set([
   Code.Unknown,
   Code.DeadlineExceeded,
   Code.Unimplemented,
@@ -257,7 +257,7 @@ const FAULTS: ReadonlySet<Code> = new Set([
 
 function close(span: Span, { error }: CallResult): void {
   span.setAttribute("rpc.response.status_code", conventionalName(error));
-  if (error !== null && FAULTS.has(error.code)) {
+  if (error !== null && SERVER_ERROR_CODES.has(error.code)) {
     span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
   }
   span.end();
@@ -289,7 +289,7 @@ interface Operation {
 
 const utf8 = new TextDecoder();
 /** Truncates before decoding, because a substring would keep the whole string in memory. */
-const textOf = (bytes: Uint8Array): string => utf8.decode(bytes.subarray(0, TEXT_MAX));
+const textOf = (bytes: Uint8Array): string => utf8.decode(bytes.subarray(0, MAX_ATTRIBUTE_LENGTH));
 
 /** Returns the 64-bit ID as a number if that is exact, and otherwise as a string. */
 function idOf(id: bigint): number | string {
@@ -310,7 +310,7 @@ function describeRange(bytes: Uint8Array, start: number, end: number): Attribute
 }
 
 function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes {
-  if (isLargeTxn(bytes, start, end, TXN_ELEMENTS_MAX)) throw new ProtoError("not described");
+  if (isLargeTxn(bytes, start, end, MAX_TXN_ELEMENTS)) throw new ProtoError("not described");
   const { compare, success, failure } = decodeTxnRequest(bytes, start, end);
   const first = success.map(partsOf).find(({ key }) => key.length > 0);
   const put = success.find(({ requestPut }) => requestPut !== undefined)?.requestPut;
@@ -424,7 +424,7 @@ class Collector implements SpanExporter {
   constructor(address: string, log: Logger) {
     this.#address = address;
     this.#log = log;
-    this.#client = dial({ endpoints: [address], maxReceiveBytes: RESPONSE_BYTES_MAX });
+    this.#client = dial({ endpoints: [address], maxReceiveBytes: MAX_RESPONSE_BYTES });
   }
 
   export(spans: ReadableSpan[], done: (result: ExportResult) => void): void {

@@ -78,7 +78,7 @@ test("what monitoring asks, and the metrics that alerts and pages name", async (
     (name) => !metrics.includes(`\n# TYPE ${name} `),
   );
   assert.deepEqual(absent.sort(), ABSENT);
-  const rows = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metric-rows.ts");
+  const rows = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metrics.ts");
   for (const name of absent) assert.match(rows, RegExp(`${name}:`));
   for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
     assert.ok(reference.includes(`\`${name}\``), `the metrics reference lacks ${name}`);

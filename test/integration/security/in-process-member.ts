@@ -1,8 +1,8 @@
 // Runs a complete member with real ports in the test process, so that a test can inject a bug by
 // replacing one of its methods.
 
-import { type Loaded, loadConfig, StartRefused } from "../../../src/daemon/load-config.ts";
-import { type Running, start } from "../../../src/daemon/start.ts";
+import { type LoadedConfig, loadConfig, StartupAborted } from "../../../src/daemon/load-config.ts";
+import { type RunningMember, start } from "../../../src/daemon/start.ts";
 import type { ProcessLogger } from "../../../src/daemon/telemetry/logger.ts";
 import type { Disk } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
@@ -15,9 +15,9 @@ export interface LogLine {
 
 export class InProcessMember {
   readonly lines: readonly LogLine[];
-  readonly #running: Running;
+  readonly #running: RunningMember;
 
-  private constructor(lines: readonly LogLine[], running: Running) {
+  private constructor(lines: readonly LogLine[], running: RunningMember) {
     this.lines = lines;
     this.#running = running;
   }
@@ -36,7 +36,7 @@ export class InProcessMember {
       waiting() {},
       ready() {},
       removed() {},
-      died() {},
+      failed() {},
     });
     return new InProcessMember(lines, running);
   }
@@ -49,7 +49,7 @@ export class InProcessMember {
     const disk = new NodeDisk();
     const loaded = await load(args, disk, []);
     return new Promise((resolve, reject) => {
-      const host = { disk, opening() {}, waiting: resolve, ready() {}, removed() {}, died() {} };
+      const host = { disk, opening() {}, waiting: resolve, ready() {}, removed() {}, failed() {} };
       start(loaded, host).catch(reject);
     });
   }
@@ -59,7 +59,7 @@ export class InProcessMember {
   }
 }
 
-async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Promise<Loaded> {
+async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Promise<LoadedConfig> {
   try {
     return await loadConfig({
       args,
@@ -71,7 +71,7 @@ async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Prom
       resolve: async (name) => [name],
     });
   } catch (error) {
-    if (error instanceof StartRefused)
+    if (error instanceof StartupAborted)
       throw new Error(`not started: ${JSON.stringify(lines.at(-1))}`);
     throw error;
   }
@@ -91,7 +91,7 @@ function recorder(lines: LogLine[]): ProcessLogger {
     panic: add("panic"),
     fatal(message, fields) {
       add("fatal")(message, fields);
-      throw new StartRefused(1);
+      throw new StartupAborted(1);
     },
     named: () => recorder(lines),
     flush() {},

@@ -6,15 +6,15 @@ import { after, test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { LockedFile } from "../../io/locked-file.ts";
-import { DiskWatch, filePagesBytes } from "./process-facts.ts";
+import { DiskMonitor, filePagesBytes } from "./process-info.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-process-facts-"));
+const root = mkdtempSync(join(tmpdir(), "quorate-process-info-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test("each file system is listed once, and missing directories are omitted", async () => {
-  const watch = new DiskWatch([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
-  await until(() => watch.look().length > 0, atIntervals);
-  const disks = watch.look();
+  const watch = new DiskMonitor([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
+  await until(() => watch.poll().length > 0, atIntervals);
+  const disks = watch.poll();
   assert.deepEqual(
     disks.map(({ path }) => path),
     [tmpdir()],

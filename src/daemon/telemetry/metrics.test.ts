@@ -9,7 +9,7 @@ import { renderMetrics } from "../../api/http/exposition.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
-import { tlsRows } from "./metric-rows.ts";
+import { tlsMetrics } from "./metrics.ts";
 
 test("each certificate's expiry time is exported as a metric", (t) => {
   const root = mkdtempSync(join(tmpdir(), "quorate-rows-"));
@@ -19,7 +19,7 @@ test("each certificate's expiry time is exported as a metric", (t) => {
   t.after(() => expiry.close());
   const member = new Authority(root).issue("member", { days: 50 });
   expiry.add("client", member);
-  const text = [...renderMetrics(tlsRows(expiry, new HandshakeQueue(clock)), false)].join("");
+  const text = [...renderMetrics(tlsMetrics(expiry, new HandshakeQueue(clock)), false)].join("");
   const found =
     /^quorate_certificate_expiry_timestamp_seconds\{port="client",file="(.+)"\} (\S+)$/m.exec(text);
   assert.equal(found?.[1], member.certFile);

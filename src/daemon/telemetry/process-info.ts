@@ -17,7 +17,7 @@ import type { ProcessStats } from "../../server/health/resources.ts";
 const CLOCK_TICKS_PER_SECOND = 100;
 const PAGE_BYTES = 4096;
 
-export function processFacts(): ProcessInfo {
+export function processInfo(): ProcessInfo {
   return {
     commandLine: redactSecrets(process.argv.slice(1)),
     fileDescriptorLimit: openFilesLimit,
@@ -166,30 +166,30 @@ function networkBytes(column: number): number {
  * Monitors the usage of the file systems that hold the given directories. It polls asynchronously,
  * so that a hung disk, such as a network mount for backups, cannot block the member.
  */
-export class DiskWatch {
+export class DiskMonitor {
   readonly #directories: readonly string[];
-  #known: ProcessStats["disks"] = [];
-  #isAsking = false;
+  #lastResult: ProcessStats["disks"] = [];
+  #isPolling = false;
 
   constructor(directories: readonly string[]) {
     this.#directories = directories;
-    this.look();
+    this.poll();
   }
 
   /** Returns the last result, with one entry per file system, and starts a new poll. */
-  look(): ProcessStats["disks"] {
-    if (!this.#isAsking) {
-      this.#isAsking = true;
-      void fillingOf(this.#directories).then((disks) => {
-        this.#known = disks;
-        this.#isAsking = false;
+  poll(): ProcessStats["disks"] {
+    if (!this.#isPolling) {
+      this.#isPolling = true;
+      void diskUsage(this.#directories).then((disks) => {
+        this.#lastResult = disks;
+        this.#isPolling = false;
       });
     }
-    return this.#known;
+    return this.#lastResult;
   }
 }
 
-async function fillingOf(directories: readonly string[]): Promise<ProcessStats["disks"]> {
+async function diskUsage(directories: readonly string[]): Promise<ProcessStats["disks"]> {
   const disks = new Map<number, ProcessStats["disks"][number]>();
   for (const path of directories) {
     try {

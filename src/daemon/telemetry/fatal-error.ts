@@ -14,14 +14,14 @@ const ADVICE: Readonly<Record<string, string>> = {
   EMFILE: "raise the open file limit (ulimit -n)",
 };
 
-export function faultText(error: Error): string {
+export function fatalErrorText(error: Error): string {
   const cause = fileErrorIn(error);
   const advice = cause?.code === undefined ? undefined : ADVICE[cause.code];
   return advice === undefined ? error.message : `${error.message}; ${advice}`;
 }
 
 /** Reports whether a file operation caused the error, in which case no stack trace is logged. */
-export function isFileFault(error: Error): boolean {
+export function isFileError(error: Error): boolean {
   return fileErrorIn(error) !== undefined;
 }
 

@@ -18,14 +18,14 @@ import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import type { CallerLimiter } from "../../server/admission/caller-limits.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
-import { filePagesBytes } from "./process-facts.ts";
+import { filePagesBytes } from "./process-info.ts";
 
-export function auditRows({ written, lost }: AuditFile): Metric[] {
+export function auditMetrics({ written, dropped }: AuditFile): Metric[] {
   return counters({
     quorate_audit_lines_written_total: ["Lines written to the audit log.", written],
     quorate_audit_lines_dropped_total: [
       "Total audit log lines dropped because the disk was too slow or failed.",
-      lost,
+      dropped,
     ],
   });
 }
@@ -33,9 +33,9 @@ export function auditRows({ written, lost }: AuditFile): Metric[] {
 /**
  * Returns the grpc_server_* metrics. As in etcd, every method and status code is pre-registered.
  */
-export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
-  const labelsOf = (at: number): (readonly [string, string])[] => {
-    const { service, method, type } = metrics.methods[at]!;
+export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
+  const labelsOf = (methodIndex: number): (readonly [string, string])[] => {
+    const { service, method, type } = metrics.methods[methodIndex]!;
     return [
       ["grpc_method", method],
       ["grpc_service", service],
@@ -43,12 +43,15 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
     ];
   };
   const perMethod = (values: Float64Array) => (): Sample[] =>
-    metrics.methods.map((_, at) => ({ labels: labelsOf(at), value: values[at]! }));
+    metrics.methods.map((_, methodIndex) => ({
+      labels: labelsOf(methodIndex),
+      value: values[methodIndex]!,
+    }));
   const handled = (): Sample[] =>
-    metrics.methods.flatMap((_, at) =>
+    metrics.methods.flatMap((_, methodIndex) =>
       CODE_NAMES.map((name, code) => ({
-        labels: [["grpc_code", name] as const, ...labelsOf(at)],
-        value: metrics.handled[at * CODE_COUNT + code]!,
+        labels: [["grpc_code", name] as const, ...labelsOf(methodIndex)],
+        value: metrics.handled[methodIndex * CODE_COUNT + code]!,
       })),
     );
   const row = (name: string, help: string, source: Metric["source"]): Metric => {
@@ -83,7 +86,7 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
   ];
 }
 
-export function heldRows(held: SharedBudget): Metric[] {
+export function clientBufferMetrics(held: SharedBudget): Metric[] {
   return [
     ...gauges({
       quorate_client_buffer_bytes: [
@@ -105,7 +108,10 @@ export function heldRows(held: SharedBudget): Metric[] {
 }
 
 /** Returns the breakdown of resident memory by component. */
-export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedBudget): Metric[] {
+export function memoryMetrics(
+  mvcc: { readonly memoryBytes: number },
+  held: SharedBudget,
+): Metric[] {
   const sample = (name: string, value: number): Sample => ({
     labels: [["component", name]],
     value,
@@ -118,14 +124,14 @@ export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedB
         const index = mvcc.memoryBytes;
         const connections = held.usedBytes;
         const pages = Math.max(0, arrayBuffers - index - connections);
-        const program = filePagesBytes();
-        const other = Math.max(0, rss - index - pages - connections - heapTotal - program);
+        const binary = filePagesBytes();
+        const other = Math.max(0, rss - index - pages - connections - heapTotal - binary);
         return [
           sample("index", index),
           sample("pages", pages),
           sample("connections", connections),
           sample("heap", heapTotal),
-          sample("binary", program),
+          sample("binary", binary),
           sample("other", other),
         ];
       },
@@ -133,7 +139,7 @@ export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedB
   });
 }
 
-export function largeResponseRows(responses: ResponseScheduler): Metric[] {
+export function streamedResponseMetrics(responses: ResponseScheduler): Metric[] {
   return gauges({
     quorate_streamed_responses: [
       "Number of large Range responses being streamed.",
@@ -154,7 +160,7 @@ export function largeResponseRows(responses: ResponseScheduler): Metric[] {
   });
 }
 
-export function limitRows({ refused }: CallerLimiter): Metric[] {
+export function clientLimitMetrics({ refused }: CallerLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
       "Total requests rejected by --connection-limits or --user-limits.",
@@ -164,7 +170,7 @@ export function limitRows({ refused }: CallerLimiter): Metric[] {
 }
 
 /** Returns the peer traffic metrics, under etcd's etcd_network_* names. */
-export function peerMetricRows(m: PeerMetrics): Metric[] {
+export function peerNetworkMetrics(m: PeerMetrics): Metric[] {
   return [
     ...gauges({
       etcd_network_active_peers: ["1 for each connected peer.", m.activePeers],
@@ -221,7 +227,7 @@ export function peerMetricRows(m: PeerMetrics): Metric[] {
   ];
 }
 
-export function stallRows(meter: StallMeter): Metric[] {
+export function eventLoopMetrics(meter: StallMeter): Metric[] {
   return [
     ...histograms({
       quorate_event_loop_task_duration_seconds: [
@@ -238,7 +244,7 @@ export function stallRows(meter: StallMeter): Metric[] {
   ];
 }
 
-export function tlsRows(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric[] {
+export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric[] {
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
