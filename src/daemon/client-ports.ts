@@ -3,8 +3,8 @@
 //
 //   new ClientPorts   --listen-metrics-urls is served immediately, so that liveness probes pass
 //                     regardless of the other members
-//   open(member)      the member has joined Raft and now supplies health and metrics. If it finds no
-//                     quorum within a few seconds, status requests are served to explain why.
+//   open(member)      the member has joined Raft and now supplies health and metrics. If there is
+//                     no quorum within a few seconds, status requests are served to explain why.
 //   serve()           the member has joined the cluster, and all clients are served
 
 import type { X509Certificate } from "node:crypto";

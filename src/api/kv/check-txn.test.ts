@@ -50,7 +50,7 @@ test("nested transactions count as part of the branch, but only one of their two
   assert.equal(check([remove("a", "z"), nested([put("b")])]), Errors.DuplicateKey);
 });
 
-test("the number of operations is limited, including those of nested transactions", () => {
+test("the number of operations is limited, including nested operations", () => {
   assert.equal(check([put("a"), put("b"), put("c")], [], 2), Errors.TooManyOps);
   assert.equal(check([nested([put("a"), put("b")])], [], 2), Errors.TooManyOps);
   assert.equal(check([nested([put("a")])], [], 2), null);
