@@ -15,7 +15,7 @@ after(() => world.close());
 for (const [name, isPartial] of [
   ["a follower is cut off from its peers", true],
   ["half-open: to one member", true],
-  ["requests vanish: to one member", true],
+  ["drop requests: to one member", true],
   ["black hole: to all members", false],
   ["cut: to all members", false],
 ] as const) {
