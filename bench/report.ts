@@ -90,7 +90,7 @@ export function renderTable(rows: readonly StoredRow[]): string {
 
 /** Renders a horizontal bar chart. The background is opaque so that it works on dark pages too. */
 function renderChart(title: string, rows: readonly StoredRow[]): string {
-  const [width, left, top, rowHeight, maxBarWidth] = [800, 300, 56, 48, 340];
+  const [width, left, top, rowHeight, maxBarWidth] = [800, 316, 56, 48, 320];
   const colors = { etcd: "#8c959f", quorate: "#0969da" };
   const height = top + rows.length * rowHeight + 44;
   const scale = maxBarWidth / Math.max(...rows.flatMap((row) => [row.baseline, row.quorate]));

@@ -67,7 +67,7 @@ for (const physical of [false, true]) {
 test("defrag reclaims compacted space even when the disk is full", () => {
   const server = filled(500);
   const { member } = server;
-  server.world.machine(1n).disk.roomBytes = 1000;
+  server.world.machine(1n).disk.availableBytes = 1000;
   const request = encodeCompactionRequest({ revision: member.status.revision, physical: true });
   server.invoke(COMPACT, request, decodeCompactionResponse);
   const response = server.invoke(DEFRAGMENT, EMPTY, decodeDefragmentResponse);

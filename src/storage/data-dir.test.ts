@@ -136,7 +136,7 @@ const MB = 1 << 20;
 
 test("a copy that does not fit is rejected with the required and the free space", () => {
   const disk = new SimWorld(1).machine(1n).disk;
-  disk.roomBytes = 100 * MB;
+  disk.availableBytes = 100 * MB;
   checkDiskSpace(disk, "/data", "a copy", 36 * MB, 64 * MB);
   assert.throws(
     () => checkDiskSpace(disk, "/data", "a copy", 37 * MB, 64 * MB),
@@ -164,7 +164,7 @@ test("only offline defragmentation needs free disk space", () => {
     ...limits,
     onFatal: (error) => assert.fail(error),
   });
-  world.machine(1n).disk.roomBytes = 100;
+  world.machine(1n).disk.availableBytes = 100;
   assert.throws(() => Job.finish(backend.defragmentNow()), DiskSpaceError);
   assert.deepEqual(disk.list("/data"), ["db"]);
   let result: Error | null | undefined;

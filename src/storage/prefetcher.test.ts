@@ -48,7 +48,7 @@ test("a reader gets the I/O error of an unreadable page, and later reads block a
   fetches.shift()!();
   assert.throws(() => attempt(1), /i\/o error/);
   read(2);
-  assert.deepEqual([disk.waitedCount, fetches], [1, []]);
+  assert.deepEqual([disk.blockedReadCount, fetches], [1, []]);
 });
 
 test("attempts block on the disk when the queue is full", () => {

@@ -20,9 +20,15 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
-import { failedStart, fingerprint, lastWords, logLines, refused } from "../support/bad-days.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
+import {
+  assertFatalError,
+  assertStartupFails,
+  failedStart,
+  listWithChecksums,
+  logLines,
+} from "../support/startup-failures.ts";
 import { SmallDisk } from "./small-disk.ts";
 
 const MIB = 1024 * 1024;
@@ -98,7 +104,7 @@ async function fatalErrorOf(member: MemberProcess, dataDir: string): Promise<str
   await member.ended();
   const how = member.child.exitCode ?? member.child.signalCode!;
   const text = readFileSync(`${dataDir}.log`, "utf8");
-  return lastWords({ how, text });
+  return assertFatalError({ how, text });
 }
 
 function removeLog(dataDir: string): void {
@@ -123,7 +129,7 @@ async function fillAndRecover(setup: Setup, addSpace: () => string): Promise<str
   const message = await fatalErrorOf(member, dataDir);
   assert.ok(acknowledged.size > 100, `${acknowledged.size} writes`);
   removeLog(dataDir);
-  const before = fingerprint(outside);
+  const before = listWithChecksums(outside);
   assert.ok(before.length > 0);
   const nextProgram = addSpace();
   const restarted = await MemberProcess.start(nextProgram, dataDir, ports, flags);
@@ -260,7 +266,13 @@ test("a read-only file system is reported, and the data is left unchanged", asyn
     await member.stop();
     removeLog(dataDir);
     disk.setReadOnly(true);
-    const message = await refused(dataDir, ports, [], program, join(disk.outside, "data"));
+    const message = await assertStartupFails(
+      dataDir,
+      ports,
+      [],
+      program,
+      join(disk.outside, "data"),
+    );
     assert.match(message, /read-only file system; make the file system writable$/);
     disk.setReadOnly(false);
     const restarted = await MemberProcess.start(program, dataDir, ports);
@@ -295,7 +307,7 @@ test("no write is lost if a file reaches the size limit", { timeout: 600_000 }, 
 test("the log check accepts exactly one fatal line", () => {
   const text = '{"level":"info","msg":"x"}\n{"level":"fatal","msg":"y","error":"z"}\n';
   assert.equal(logLines(text).length, 2);
-  assert.equal(lastWords({ how: 1, text }), "z");
-  assert.throws(() => lastWords({ how: 0, text }));
-  assert.throws(() => lastWords({ how: 1, text: text + text }));
+  assert.equal(assertFatalError({ how: 1, text }), "z");
+  assert.throws(() => assertFatalError({ how: 0, text }));
+  assert.throws(() => assertFatalError({ how: 1, text: text + text }));
 });

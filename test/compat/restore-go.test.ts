@@ -9,7 +9,7 @@ import { after, describe, it } from "node:test";
 import { runEtcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
-import { MemoryConsole } from "../support/fake-world.ts";
+import { MemoryConsole } from "../support/fake-etcdctl.ts";
 import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 
 const programs = stockPrograms("3.7");

@@ -20,15 +20,15 @@ import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { stockBinaries } from "../../tools/stock.ts";
-import {
-  failedStart,
-  logLines,
-  refused,
-  runToEnd,
-  setStorageVersion,
-} from "../support/bad-days.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
+import {
+  assertStartupFails,
+  failedStart,
+  logLines,
+  runUntilExit,
+  setStorageVersion,
+} from "../support/startup-failures.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const PAGE_BYTES = 4096;
@@ -66,14 +66,14 @@ function last(directory: string, suffix: string): string {
 
 test("a flipped bit in the WAL is reported", async () => {
   const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/wal"), ".wal"), 900));
-  const message = await refused(dataDir, ports);
+  const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
   assert.match(message, /backup/);
 });
 
 test("a flipped bit in a .snap file is reported", async () => {
   const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/snap"), ".snap"), 60));
-  const message = await refused(dataDir, ports);
+  const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
   assert.match(message, /move the file away/);
 });
@@ -83,7 +83,7 @@ test("a database with two corrupted meta pages is rejected", async () => {
     flip(join(copy, "member/snap/db"), 40);
     flip(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
-  const message = await refused(dataDir, ports);
+  const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/snap\/db/);
   assert.match(message, /(offset|byte) \d+/);
   assert.match(message, /etcdutl snapshot restore/);
@@ -127,7 +127,7 @@ test("if a port is in use, no data directory is created", async () => {
   const holder = await MemberProcess.start(OUR_ETCD, join(root, "holder"), ports);
   const free = await freePorts();
   for (const taken of [ports, { ...free, client: ports.client }, { ...free, peer: ports.peer }]) {
-    const message = await refused(join(root, "other"), taken);
+    const message = await assertStartupFails(join(root, "other"), taken);
     assert.match(message, /^listen tcp 127\.0\.0\.1:\d+: bind: address already in use$/);
   }
   await holder.client.kv.put({ key: bytes("still"), value: bytes("served") });
@@ -179,7 +179,7 @@ test("a WAL and a database from different clusters are rejected", async () => {
   }
   const [first, second] = directories as [string, string];
   cpSync(join(second, "member/snap/db"), join(first, "member/snap/db"));
-  const message = await refused(first, ports);
+  const message = await assertStartupFails(first, ports);
   assert.match(message, /they belong to different clusters/);
   assert.match(message, /member\/wal .*member\/snap\/db: they belong to different clusters/);
   assert.match(message, /etcdutl snapshot restore/);
@@ -200,8 +200,11 @@ test("an initialized member ignores the --initial-cluster flags, as in etcd", as
 
 test("a data directory that cannot be created or read is rejected", async () => {
   writeFileSync(join(root, "file"), "");
-  assert.match(await refused(join(root, "file", "data"), ports), /data directory|not a directory/);
-  assert.match(await refused(join(root, "file"), ports), /not a directory/);
+  assert.match(
+    await assertStartupFails(join(root, "file", "data"), ports),
+    /data directory|not a directory/,
+  );
+  assert.match(await assertStartupFails(join(root, "file"), ports), /not a directory/);
 });
 
 /** Returns a command that runs Quorate without root's capabilities, so that file modes apply. */
@@ -225,7 +228,7 @@ test("directories without write permission are rejected", async () => {
     const locked = join(dataDir, part);
     const mode = statSync(locked).mode;
     chmodSync(locked, part.endsWith("db") ? 0o400 : 0o500);
-    assert.match(await refused(dataDir, ports, [], program), advice, part);
+    assert.match(await assertStartupFails(dataDir, ports, [], program), advice, part);
     chmodSync(locked, mode);
     const member = await MemberProcess.start(program, dataDir, ports);
     await member.stop();
@@ -236,21 +239,21 @@ test("a WAL without its database is rejected, and vice versa", async () => {
   const noDatabase = modifiedCopy((copy) => {
     renameSync(join(copy, "member/snap/db"), join(root, "db-elsewhere"));
   });
-  assert.match(await refused(noDatabase, ports), /member\/snap\/db/);
+  assert.match(await assertStartupFails(noDatabase, ports), /member\/snap\/db/);
   const noWal = modifiedCopy((copy) => {
     renameSync(join(copy, "member/wal"), join(root, `wal-elsewhere`));
   });
-  assert.match(await refused(noWal, ports), /member\/(wal|snap)/);
+  assert.match(await assertStartupFails(noWal, ports), /member\/(wal|snap)/);
 });
 
 test("a database or snapshot from a newer version is rejected", async () => {
   const dataDir = modifiedCopy(() => {});
   await setStorageVersion(join(dataDir, "member/snap/db"), "3.8.0");
   const expected = /^version "3\.8\.0" is not supported: .*member\/snap\/db was written by another/;
-  assert.match(await refused(dataDir, ports), expected);
+  assert.match(await assertStartupFails(dataDir, ports), expected);
   const restored = join(root, "restored");
   const args = ["snapshot", "restore", join(dataDir, "member/snap/db"), "--skip-hash-check"];
-  const { how, text } = await runToEnd(join(dirname(OUR_ETCD), "etcdutl"), [
+  const { how, text } = await runUntilExit(join(dirname(OUR_ETCD), "etcdutl"), [
     ...args,
     "--data-dir",
     restored,

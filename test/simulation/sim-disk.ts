@@ -77,13 +77,13 @@ export class SimDisk implements Disk {
   #faults: Fault[] = [];
   #callsUntilDeath = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
-  roomBytes: number = Number.POSITIVE_INFINITY;
+  availableBytes: number = Number.POSITIVE_INFINITY;
   /** If true, the OS page cache contains only pages that were prefetched. */
   isCold = false;
   /** The prefetched page numbers. For simplicity, all files share this set. */
   readonly cachedPages: Set<number> = new Set();
   /** The number of reads that missed the page cache, and so would have blocked. */
-  waitedCount = 0;
+  blockedReadCount = 0;
   /** The number of asynchronous operations in flight. */
   inFlightCount = 0;
   /** Incremented on every crash or kill, which invalidates open files and pending operations. */
@@ -170,7 +170,7 @@ export class SimDisk implements Disk {
   }
 
   freeBytes(): number {
-    return this.roomBytes;
+    return this.availableBytes;
   }
 
   list(directory: string): string[] {
@@ -326,7 +326,7 @@ class SimFile implements File {
 
   read(target: Uint8Array, position: number): number {
     this.#disk.count("read", this.path);
-    if (!this.#isCached(position, target.length)) this.#disk.waitedCount++;
+    if (!this.#isCached(position, target.length)) this.#disk.blockedReadCount++;
     return this.#file("read").visible.read(target, position);
   }
 

@@ -30,11 +30,11 @@ export async function freePorts(): Promise<Ports> {
 
 /** Returns an unused port that this process has not returned before. */
 export function freePort(): Promise<number> {
-  return portsInARow(1);
+  return consecutivePorts(1);
 }
 
 /** Returns the first of `count` consecutive free ports. */
-export function portsInARow(count: number): Promise<number> {
+export function consecutivePorts(count: number): Promise<number> {
   const found = pending.then(() => find(count));
   pending = found.catch(() => {});
   return found;

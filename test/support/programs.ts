@@ -14,7 +14,7 @@ export function programPath(name: ProgramName): string {
 }
 
 /** Returns the fastest command line for a binary, which bypasses the shell wrapper in `bin/`. */
-export function programWords(name: ProgramName): string[] {
+export function programCommand(name: ProgramName): string[] {
   const path = programPath(name);
   return released === undefined ? [process.execPath, path] : [path];
 }

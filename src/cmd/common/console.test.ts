@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { run } from "../../../test/support/fake-world.ts";
+import { run } from "../../../test/support/fake-etcdctl.ts";
 import { encodeWritersResponse } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { CARRIAGE_RETURN, ESCAPE, type OutputChunk, toBytes } from "./console.ts";

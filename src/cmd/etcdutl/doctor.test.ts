@@ -5,7 +5,7 @@ import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
-import { MemoryConsole } from "../../../test/support/fake-world.ts";
+import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
@@ -14,13 +14,13 @@ import { boot } from "../../server/bootstrap/boot.ts";
 import { summarize } from "../../state/mvcc/content-summary.ts";
 import { runEtcdutl } from "./root.ts";
 
-interface Ran {
+interface RunResult {
   readonly code: number;
   readonly out: string;
   readonly err: string;
 }
 
-async function doctor(disk: SimDisk, ...words: string[]): Promise<Ran> {
+async function doctor(disk: SimDisk, ...words: string[]): Promise<RunResult> {
   const console = new MemoryConsole();
   const code = await runEtcdutl(["doctor", ...words], { console, disk, clock: new NodeClock() });
   return { code, out: console.output.toString(), err: console.errors };

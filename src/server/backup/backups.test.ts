@@ -311,11 +311,11 @@ for (const operation of ["write", "close"] as const) {
 
 test("no backup starts without space for it and its test restore", () => {
   const harness = new Harness();
-  harness.disk.roomBytes = 64 << 20;
+  harness.disk.availableBytes = 64 << 20;
   const backups = harness.start();
   assert.match(harness.attempt(backups, 0) ?? "", /for a backup and its test restore/);
   assert.deepEqual(harness.names(), []);
-  harness.disk.roomBytes = 65 << 20;
+  harness.disk.availableBytes = 65 << 20;
   assert.equal(harness.attempt(backups), null);
 });
 

@@ -121,7 +121,7 @@ test("no room for a copy: the start logs a warning and goes on", () => {
   const { open, disk } = bench();
   const backend = open();
   const { sizeBytes } = backend;
-  disk.roomBytes = 1000;
+  disk.availableBytes = 1000;
   const warnings: Fields[] = [];
   const warn = (_message: string, fields: Fields = {}) => {
     warnings.push(fields);

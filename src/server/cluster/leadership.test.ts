@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipBench, OWN } from "../../../test/support/membership-bench.ts";
+import { MembershipFixture, OWN } from "../../../test/support/membership-fixture.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Leadership } from "./leadership.ts";
@@ -10,7 +10,7 @@ const THREE = 0x33n;
 
 /** A leader that begins to stop, in a cluster of three whose members are connected. */
 function stoppingLeader() {
-  const cluster = new MembershipBench();
+  const cluster = new MembershipFixture();
   cluster.has(OWN, "http://1:1").has(TWO, "http://2:2").has(THREE, "http://3:3");
   cluster.connected(TWO).clock.pass(1);
   cluster.connected(THREE);

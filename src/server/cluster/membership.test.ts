@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipBench, newResponse, OWN } from "../../../test/support/membership-bench.ts";
+import { MembershipFixture, newResponse, OWN } from "../../../test/support/membership-fixture.ts";
 import { decodeMember } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
@@ -10,8 +10,8 @@ const TWO = 0x22n;
 const THREE = 0x33n;
 const FOUR = 0x44n;
 
-function three(isStrict = true): MembershipBench {
-  return new MembershipBench(isStrict)
+function three(isStrict = true): MembershipFixture {
+  return new MembershipFixture(isStrict)
     .has(OWN, "http://1:1")
     .has(TWO, "http://2:2")
     .has(THREE, "http://3:3")
@@ -42,7 +42,7 @@ test("an added member's id comes from its URLs and the time; the response waits 
 });
 
 test("the last voter cannot be removed, strict check or not", () => {
-  const cluster = new MembershipBench(false).has(OWN, "http://1:1");
+  const cluster = new MembershipFixture(false).has(OWN, "http://1:1");
   const response = newResponse();
   cluster.membership.remove(OWN, response.done);
   assert.equal(response.value, Errors.MemberNotEnoughStarted.message);
@@ -63,12 +63,12 @@ test("a change that all members refuse is answered with their reason", () => {
 test("without a leader a change waits for one until it times out", () => {
   const cluster = three();
   const response = newResponse();
-  cluster.answerOfRaft = "unavailable";
+  cluster.proposeResult = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
   cluster.clock.pass(100);
   cluster.membership.expire();
   assert.equal(cluster.proposed.length, 0);
-  cluster.answerOfRaft = "ok";
+  cluster.proposeResult = "ok";
   cluster.membership.expire();
   cluster.membership.expire();
   assert.equal(cluster.proposed.length, 1);
@@ -106,7 +106,7 @@ test("strict check: an addition needs a connected quorum of the new configuratio
 });
 
 test("strict check: no addition while earlier added members have not started", () => {
-  const cluster = new MembershipBench().has(OWN, "http://1:1");
+  const cluster = new MembershipFixture().has(OWN, "http://1:1");
   const add = (isLearner = false) => {
     const response = newResponse();
     cluster.membership.add(["http://9:9"], isLearner, response.done);
@@ -134,7 +134,7 @@ test("strict check: a removal must leave a healthy quorum", () => {
   assert.equal(remove(THREE), "proposed");
   cluster.has(FOUR, "http://4:4", { isLearner: true, name: "" });
   assert.equal(remove(FOUR), "proposed");
-  const alone = new MembershipBench().has(OWN, "http://1:1");
+  const alone = new MembershipFixture().has(OWN, "http://1:1");
   const response = newResponse();
   alone.membership.remove(OWN, response.done);
   assert.equal(response.value, Errors.MemberNotEnoughStarted.message);
@@ -150,7 +150,7 @@ test("without the strict check every change is proposed", () => {
 
 // --- promotion
 
-function withLearner(match: number): MembershipBench {
+function withLearner(match: number): MembershipFixture {
   const cluster = three().has(FOUR, "http://4:4", { isLearner: true });
   cluster.match.set(OWN, 1000).set(TWO, 1000).set(THREE, 990).set(FOUR, match);
   return cluster;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { hashOf } from "../../../test/model/hash-of.ts";
-import { CLUSTER, MembershipBench, OWN } from "../../../test/support/membership-bench.ts";
+import { CLUSTER, MembershipFixture, OWN } from "../../../test/support/membership-fixture.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
@@ -24,7 +24,7 @@ import { PeerRequests } from "./peer-requests.ts";
 const LEARNER = 0x44n;
 
 class Peer {
-  readonly cluster: MembershipBench;
+  readonly cluster: MembershipFixture;
   readonly leaseClock: LeaseClock;
   readonly requests: PeerRequests;
   /** The error of linearizable reads; undefined if they succeed. */
@@ -34,7 +34,7 @@ class Peer {
   refusal: RpcError | null = null;
 
   constructor() {
-    this.cluster = new MembershipBench().has(OWN, "http://1:1");
+    this.cluster = new MembershipFixture().has(OWN, "http://1:1");
     const { clock, applied, promotion, appliedWait } = this.cluster;
     const { state } = applied;
     const confirmRead = (waiter: ReadWaiter): boolean => {

@@ -2,15 +2,15 @@
 // tools/stock.ts builds.
 
 import { stockBinaries } from "../../../tools/stock.ts";
-import { programWords } from "../../support/programs.ts";
+import { programCommand } from "../../support/programs.ts";
 import type { Programs } from "./run-program.ts";
 
 export type ProgramName = keyof Programs;
 
 export function ourPrograms(): Programs {
   // Auto-maintenance would prevent the recorded alarm, or disarm it.
-  const etcd = [...programWords("etcd"), "--auto-maintenance=off"];
-  return { etcd, etcdctl: programWords("etcdctl"), etcdutl: programWords("etcdutl") };
+  const etcd = [...programCommand("etcd"), "--auto-maintenance=off"];
+  return { etcd, etcdctl: programCommand("etcdctl"), etcdutl: programCommand("etcdutl") };
 }
 
 /**

@@ -5,7 +5,7 @@ import { mkdtempSync, realpathSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { portsInARow } from "../../support/ports.ts";
+import { consecutivePorts } from "../../support/ports.ts";
 import { Background } from "./background.ts";
 import { changeFile } from "./change-file.ts";
 import { Leases } from "./leases.ts";
@@ -25,7 +25,7 @@ const ADD_ATTEMPTS = 20;
 const PORTS_PER_RUN = 2 * MAX_MEMBERS + 1;
 
 export async function runTranscript(items: readonly Item[], programs: Programs): Promise<Item[]> {
-  const firstPort = await portsInARow(PORTS_PER_RUN);
+  const firstPort = await consecutivePorts(PORTS_PER_RUN);
   const runner = new TranscriptRunner(programs, firstPort, membersOf(items));
   try {
     const out: (Item | Promise<Item>)[] = [];

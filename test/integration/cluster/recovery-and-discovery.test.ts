@@ -9,9 +9,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
-import { changeDatabase } from "../../support/bad-days.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { changeDatabase } from "../../support/startup-failures.ts";
 import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;

@@ -18,7 +18,7 @@ import { after, before, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { programPath, programWords } from "../../support/programs.ts";
+import { programCommand, programPath } from "../../support/programs.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-pipe-"));
 let member: MemberProcess;
@@ -94,7 +94,7 @@ test("both tools restore without flock(1), and load no code from the working dir
   writeFileSync(join(planted, "index.js"), "process.exit(99);");
   assert.equal((await shell("$save alone.db")).code, 0);
   for (const name of ["etcdctl", "etcdutl"] as const) {
-    const tool = `PATH=/nowhere ${programWords(name).join(" ")}`;
+    const tool = `PATH=/nowhere ${programCommand(name).join(" ")}`;
     const restore = `${tool} snapshot restore alone.db --data-dir ${name}.etcd`;
     const { code, err } = await shell(`${restore} && ${tool} defrag --data-dir ${name}.etcd`);
     assert.equal(code, 0, err);

@@ -10,7 +10,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
-import { portsInARow } from "../../support/ports.ts";
+import { consecutivePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 import { until } from "../../support/until.ts";
 
@@ -31,7 +31,7 @@ after(async () => {
 });
 
 test("the README's commands add a fourth member to its cluster", async () => {
-  const port = await portsInARow(LAST_PORT - FIRST_PORT + 1);
+  const port = await consecutivePorts(LAST_PORT - FIRST_PORT + 1);
   const options = ["--port", `${port}`, "--data-dir", join(root, "cluster")];
   start(process.execPath, [
     ...TYPESCRIPT_ARGS,

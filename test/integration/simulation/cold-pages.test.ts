@@ -260,9 +260,9 @@ test("Hash does not reread earlier pages after a cache miss", () => {
   const fixture = new Fixture(40, largeBytes);
   const [hashKv, hash] = [Paths.Maintenance.HashKV, Paths.Maintenance.Hash].map((path) => {
     fixture.restart(true);
-    fixture.machine.disk.waitedCount = 0;
+    fixture.machine.disk.blockedReadCount = 0;
     fixture.call(path, EMPTY);
-    return fixture.machine.disk.waitedCount;
+    return fixture.machine.disk.blockedReadCount;
   });
   assert.ok(hash! < 2 * hashKv!, `${hash} reads, and ${hashKv} for HashKV`);
 });

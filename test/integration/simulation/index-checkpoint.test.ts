@@ -256,7 +256,7 @@ test("a disk that is too full for the checkpoint does not prevent shutdown or st
     const { disk } = fixture.machine;
     fixture.write(100);
     const content = fixture.content();
-    if (!isFailing) disk.roomBytes = 0;
+    if (!isFailing) disk.availableBytes = 0;
     const { open } = disk;
     disk.open = (path, options) => {
       const file = open.call(disk, path, options);
@@ -329,7 +329,7 @@ test("a compaction on a full disk does not wait for a checkpoint", () => {
   fixture.write(100);
   fixture.world.runFor(30_000);
   assert.equal(fixture.checkpointFiles().length, 1);
-  disk.roomBytes = 0;
+  disk.availableBytes = 0;
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(1000);
@@ -425,14 +425,14 @@ test("a startup that is killed repeatedly still makes progress", () => {
 test("a compaction that proceeds without a checkpoint removes the stale file", () => {
   const fixture = new Fixture();
   const { disk } = fixture.machine;
-  const { roomBytes } = disk;
+  const { availableBytes } = disk;
   for (let round = 0; round < 3; round++) {
     fixture.write(30);
     fixture.world.runFor(30_000);
     assert.equal(fixture.checkpointFiles().length, 1);
-    disk.roomBytes = 0;
+    disk.availableBytes = 0;
     fixture.compact();
-    disk.roomBytes = roomBytes;
+    disk.availableBytes = availableBytes;
     assert.deepEqual(fixture.checkpointFiles(), []);
   }
 });

@@ -50,7 +50,7 @@ class CountingClient implements HeavyClient {
     this.#member.world.runFor(10_000);
     this.disk.isCold = true;
     this.disk.cachedPages.clear();
-    this.disk.waitedCount = 0;
+    this.disk.blockedReadCount = 0;
   }
 
   call(path: string, request: Uint8Array): Promise<number> {
@@ -167,8 +167,11 @@ test("no request blocks the main thread on reads from a cold database", async ()
       if (isHttp === true) continue;
       client.dropCaches();
       await run(client);
-      const { waitedCount } = client.disk;
-      assert.ok(waitedCount <= MAX_BLOCKING_READS, `${name}: ${waitedCount} blocking reads`);
+      const { blockedReadCount } = client.disk;
+      assert.ok(
+        blockedReadCount <= MAX_BLOCKING_READS,
+        `${name}: ${blockedReadCount} blocking reads`,
+      );
     }
   }
 });

@@ -10,7 +10,7 @@ import {
   type HealthReport,
 } from "../../../src/wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
-import { type FakeSetup, type Ran, run } from "../../support/fake-world.ts";
+import { type FakeSetup, type RunResult, run } from "../../support/fake-etcdctl.ts";
 import { SmallCluster } from "../small-cluster.ts";
 
 export const MINUTE_MS = 60_000;
@@ -82,7 +82,7 @@ export class StatusCluster extends SmallCluster {
   }
 
   /** Runs `etcdctl status`, by default with the endpoints of all initial members. */
-  status(...flags: readonly string[]): Promise<Ran> {
+  status(...flags: readonly string[]): Promise<RunResult> {
     const hasEndpoints = flags.some((flag) => flag.startsWith("--endpoints"));
     const words = ["status", ...(hasEndpoints ? [] : [`--endpoints=${this.#endpoints}`]), ...flags];
     return run(words, {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { run } from "../../../../test/support/fake-world.ts";
+import { run } from "../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../client/rpc/bytes.ts";
 import { Errors } from "../../../wire/errors.ts";
 import { PermissionType } from "../../../wire/generated/messages/auth.ts";

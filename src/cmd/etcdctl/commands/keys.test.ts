@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { plainErrors, run } from "../../../../test/support/fake-world.ts";
+import { plainErrors, run } from "../../../../test/support/fake-etcdctl.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import { Errors } from "../../../wire/errors.ts";
 import type { KeyValueInit } from "../../../wire/generated/messages/kv.ts";

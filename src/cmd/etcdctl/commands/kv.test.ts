@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Responder } from "../../../../test/integration/client/fake-cluster.ts";
-import { run } from "../../../../test/support/fake-world.ts";
+import { run } from "../../../../test/support/fake-etcdctl.ts";
 import {
   decodeRangeRequest,
   encodeRangeResponse,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, type Ran, run } from "../../../../test/support/fake-world.ts";
+import { type FakeSetup, type RunResult, run } from "../../../../test/support/fake-etcdctl.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   decodePutRequest,
@@ -40,13 +40,13 @@ const source: FakeSetup = {
   ],
 };
 
-function keysPut({ calls }: Ran): string[] {
+function keysPut({ calls }: RunResult): string[] {
   return calls
     .filter(({ path }) => path.endsWith("/Put"))
     .map(({ message }) => text(decodePutRequest(message).key));
 }
 
-function transactions({ calls }: Ran): string[][] {
+function transactions({ calls }: RunResult): string[][] {
   return calls
     .filter(({ path }) => path.endsWith("/Txn"))
     .map(({ message }) =>

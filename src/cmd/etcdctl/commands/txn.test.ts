@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { type Ran, run } from "../../../../test/support/fake-world.ts";
+import { type RunResult, run } from "../../../../test/support/fake-etcdctl.ts";
 import { quote } from "../../../cli/go-text.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
@@ -31,7 +31,7 @@ const done = encodeTxnResponse({
   ],
 });
 
-function txn(stdin: string, ...words: string[]): Promise<Ran> {
+function txn(stdin: string, ...words: string[]): Promise<RunResult> {
   return run(["txn", ...words], { stdin, answer: () => done });
 }
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, type Ran, run } from "../../../../test/support/fake-world.ts";
+import { type FakeSetup, type RunResult, run } from "../../../../test/support/fake-etcdctl.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   decodeWatchRequest,
@@ -34,7 +34,7 @@ function answers(...responses: WatchResponseInit[]): FakeSetup {
   return { stream: () => responses.map(encodeWatchResponse) };
 }
 
-function createOf({ calls }: Ran): WatchCreateRequest {
+function createOf({ calls }: RunResult): WatchCreateRequest {
   const request = decodeWatchRequest(calls[0]!.message).createRequest;
   assert.ok(request);
   return request;

@@ -5,9 +5,9 @@ import { test } from "node:test";
 import {
   type FakeSetup,
   plainErrors,
-  type Ran,
+  type RunResult,
   run,
-} from "../../../../../test/support/fake-world.ts";
+} from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
   encodeForecastResponse,
@@ -210,7 +210,7 @@ const READ_COMMANDS = [
 ];
 
 /** Runs a command on two endpoints, of which the second works. */
-function withFirst(first: FakeSetup, command: string): Promise<Ran> {
+function withFirst(first: FakeSetup, command: string): Promise<RunResult> {
   return run([...command.split(" "), "--endpoints=a:1,b:2"], {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? first : usage),
   });

@@ -6,9 +6,9 @@ import { test } from "node:test";
 import {
   type FakeSetup,
   plainErrors,
-  type Ran,
+  type RunResult,
   run,
-} from "../../../../../test/support/fake-world.ts";
+} from "../../../../../test/support/fake-etcdctl.ts";
 import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
 import {
   AlarmType,
@@ -38,7 +38,7 @@ function cluster({ hasAlarm = true, errors = [] as string[], sizeAfter = 1000 } 
   };
 }
 
-function methodsOf({ calls }: Ran): string[] {
+function methodsOf({ calls }: RunResult): string[] {
   return [...new Set(calls.map(({ path }) => path.split("/").at(-1)!))].sort();
 }
 
@@ -64,7 +64,7 @@ test("reclaim --dry-run shows the plan and changes nothing", async () => {
 });
 
 test("reclaim requires confirmation from a terminal", async () => {
-  const answer = (stdin: string, isInputTerminal: boolean): Promise<Ran> =>
+  const answer = (stdin: string, isInputTerminal: boolean): Promise<RunResult> =>
     run(["reclaim", "--snapshot="], { ...cluster(), stdin, isInputTerminal });
   for (const ran of [
     await answer("\n", true),

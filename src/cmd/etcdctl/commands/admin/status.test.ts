@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { StatusCluster } from "../../../../../test/simulation/status/status-cluster.ts";
-import { type FakeSetup, run } from "../../../../../test/support/fake-world.ts";
+import { type FakeSetup, run } from "../../../../../test/support/fake-etcdctl.ts";
 import { encodeHealthReport } from "../../../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 

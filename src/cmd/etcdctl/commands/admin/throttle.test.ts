@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, run } from "../../../../../test/support/fake-world.ts";
+import { type FakeSetup, plainErrors, run } from "../../../../../test/support/fake-etcdctl.ts";
 import {
   decodeThrottleAddRequest,
   encodeThrottleResponse,

@@ -26,16 +26,16 @@ interface LogLine {
 }
 
 /** A process's exit code or signal, and its combined stdout and stderr. */
-interface Ended {
+interface ProcessResult {
   readonly how: number | NodeJS.Signals;
   readonly text: string;
 }
 
-export function runToEnd(
+export function runUntilExit(
   program: string,
   args: readonly string[],
   options: { cwd?: string } = {},
-): Promise<Ended> {
+): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(program, args, {
       stdio: ["ignore", "pipe", "pipe"],
@@ -65,7 +65,7 @@ export function logLines(text: string): LogLine[] {
 /**
  * Asserts exit code 1 and exactly one error log line, which is the last. Returns its error text.
  */
-export function lastWords({ how, text }: Ended): string {
+export function assertFatalError({ how, text }: ProcessResult): string {
   assert.equal(how, 1, `the process exited with ${how}: ${text}`);
   const lines = logLines(text);
   const errors = lines.filter(({ level }) => ["error", "panic", "fatal"].includes(level));
@@ -76,16 +76,16 @@ export function lastWords({ how, text }: Ended): string {
 }
 
 /** Asserts that startup fails and leaves the data directory unchanged. Returns the error text. */
-export async function refused(
+export async function assertStartupFails(
   dataDir: string,
   ports: Ports,
   flags: readonly string[] = [],
   program: string = OUR_ETCD,
-  seenHereAs: string = dataDir,
+  localPath: string = dataDir,
 ): Promise<string> {
-  const before = fingerprint(seenHereAs);
+  const before = listWithChecksums(localPath);
   const error = await failedStart(dataDir, ports, flags, program);
-  assert.deepEqual(fingerprint(seenHereAs), before, "the data directory must be unchanged");
+  assert.deepEqual(listWithChecksums(localPath), before, "the data directory must be unchanged");
   return error;
 }
 
@@ -96,14 +96,14 @@ export async function failedStart(
   flags: readonly string[],
   program: string,
 ): Promise<string> {
-  return lastWords(await runToEnd(program, [...memberFlags(dataDir, ports), ...flags]));
+  return assertFatalError(await runUntilExit(program, [...memberFlags(dataDir, ports), ...flags]));
 }
 
 /**
  * Lists all files under `directory` with their mode, size and SHA-256, or none if it is missing.
  * Ignores `tmp` files, which a shutdown may leave behind and every startup removes.
  */
-export function fingerprint(directory: string): string[] {
+export function listWithChecksums(directory: string): string[] {
   if (!isDirectory(directory)) return [];
   const names = readdirSync(directory, { recursive: true, encoding: "utf8" })
     .filter((name) => !basename(name).startsWith("tmp"))

@@ -28,7 +28,7 @@ export interface FakeSetup {
   readonly isErrorTerminal?: boolean;
 }
 
-export interface Ran {
+export interface RunResult {
   readonly code: number;
   readonly out: string;
   readonly outBytes: Buffer;
@@ -40,7 +40,7 @@ export interface Ran {
 }
 
 /** Runs a command line against the fake cluster. */
-export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<Ran> {
+export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<RunResult> {
   const console = new MemoryConsole(setup.stdin, setup.isErrorTerminal);
   console.isInputTerminal = setup.isInputTerminal ?? false;
   const clock = new SkippingClock();
@@ -86,7 +86,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
 }
 
 /** Returns the lines of standard error that are not log lines. */
-export function plainErrors({ err }: Ran): string {
+export function plainErrors({ err }: RunResult): string {
   return err
     .split("\n")
     .filter((line) => !line.startsWith('{"level":'))

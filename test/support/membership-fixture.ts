@@ -22,7 +22,7 @@ export const CLUSTER = 0xccn;
 /** The result of a change: the members' peer URLs, or the error message. */
 type ResponseValue = string[] | string;
 
-export class MembershipBench {
+export class MembershipFixture {
   readonly clock: ManualClock = new ManualClock();
   readonly applied: AppliedState = new AppliedState({ maxLearners: 1 });
   readonly membership: Membership;
@@ -35,7 +35,7 @@ export class MembershipBench {
   readonly asked: (PeerRequest & { readonly url: string })[] = [];
   readonly match: Map<bigint, number> = new Map();
   responses: ((url: string) => PeerResponse | Error)[] = [];
-  answerOfRaft: "ok" | "dropped" | "unavailable" = "ok";
+  proposeResult: "ok" | "dropped" | "unavailable" = "ok";
   lead: bigint = OWN;
   commitIndex = 0;
 
@@ -68,8 +68,8 @@ export class MembershipBench {
       memberId: OWN,
       raft: {
         proposeConfChange: (change) => {
-          if (this.answerOfRaft === "ok") this.proposed.push(change as ConfChange);
-          return this.answerOfRaft;
+          if (this.proposeResult === "ok") this.proposed.push(change as ConfChange);
+          return this.proposeResult;
         },
       },
       timeoutReason: () => Errors.Timeout,
