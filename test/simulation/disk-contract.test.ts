@@ -159,7 +159,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         );
         assert.equal(file.sizeBytes(), 9 << 20);
         const emptied = new Promise((resolve) => file.truncateGradually(0, resolve));
-        assert.throws(() => file.close(), /under way/);
+        assert.throws(() => file.close(), /in flight/);
         assert.equal(await emptied, null);
         assert.equal(file.sizeBytes(), 0);
         file.close();
@@ -192,7 +192,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
         const pending = written(file, text("x"), 0);
-        assert.throws(() => file.close(), /under way/);
+        assert.throws(() => file.close(), /in flight/);
         await pending;
         file.close();
       }),

@@ -440,7 +440,7 @@ class SimFile implements File {
 
   close(): void {
     if (this.#epoch !== this.#disk.epoch) return;
-    assert(this.#inFlight === 0, "close of a file with writes or syncs under way");
+    assert(this.#inFlight === 0, "file closed while writes or syncs are in flight");
     this.#open = false;
     this.#node.locks.delete(this);
   }
