@@ -15,6 +15,7 @@ import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
+import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { ROOT } from "./paths.ts";
 import { run } from "./run.ts";
 
@@ -108,8 +109,11 @@ export function stockBinaries(set: StockSet): Record<string, string> {
   const partial = join(dirname(paths[missing[0]!]!), `.${process.pid}`);
   mkdirSync(partial, { recursive: true });
   const command = testTags === undefined ? ["build"] : ["test", "-c", `-tags=${testTags}`];
+  // The test module may be a patch release behind, and its tests expect their own version.
+  const version = `-X go.etcd.io/etcd/api/v3/version.Version=${ETCD_VERSION}`;
+  const ldflags = `-ldflags=-s -w${testTags === undefined ? "" : ` ${version}`}`;
   // Like etcd's releases, omit cgo and debug symbols, which also saves time.
-  const flags = ["-mod=readonly", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s -w"];
+  const flags = ["-mod=readonly", "-buildvcs=false", "-gcflags=all=-dwarf=false", ldflags];
   try {
     // One command for all packages lets Go compile them in parallel.
     run(

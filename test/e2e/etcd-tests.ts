@@ -8,6 +8,9 @@
 //
 // Set ETCD, ETCDCTL or ETCDUTL to test other binaries. With an empty E2E_TEST_MINIMAL, the common
 // tests also run with every TLS configuration. Needs Go.
+//
+// Run it on an idle machine. Many tests have short deadlines, and
+// TestEtcdHealthyWithTinySnapshotCatchupEntries needs both cores of a two-core machine.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
@@ -34,11 +37,10 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
   [/^TestEtcdPeer(Multi)?CNAuth/, "Node.js sends no alert for a rejected certificate"],
   [/^TestEtcdPeerLocalAddr/, "OpenSSL treats its certificates as self-signed"],
   [/^TestNoMetricsMissing/, "it requires the Go runtime's metrics"],
-  [/^TestCtlV3Version$/, "the 3.7.4 suite expects its own version, and we report 3.7.5"],
 ];
 
 /** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
-const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPLivezReadyzHandler)$/;
+const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
 
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK = `ip link set lo up
@@ -129,9 +131,9 @@ class Runner {
 async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-etcd-tests-"));
   const runner = new Runner(directory);
-  const text = process.argv[3] ?? "";
+  const selected = new RegExp(process.argv[3] ?? "");
   const tests = SUITES.flatMap((suite) => runner.tests(suite)).filter(({ suite, name }) => {
-    if (!`${suite} ${name}`.includes(text)) return false;
+    if (!selected.test(`${suite} ${name}`)) return false;
     const reason = SKIPPED.find(([pattern]) => pattern.test(name))?.[1];
     if (reason !== undefined) console.log(`skipped   ${name}: ${reason}`);
     return reason === undefined;
