@@ -9,7 +9,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-lock-"));
 const path = join(root, "db");
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Runs `body` as if no program could be found on this machine. */
+/** Runs `body` as if no external commands were installed. */
 function withoutPrograms<T>(body: () => T): T {
   const environment: { PATH?: string | undefined } = process.env;
   const before = environment.PATH;

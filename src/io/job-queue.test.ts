@@ -4,7 +4,7 @@ import { JobQueue, SLICE_MS } from "./job-queue.ts";
 
 const STEP_MS = 0.5;
 
-/** An event loop whose time passes by work, and whose turns end when the test says so. */
+/** A fake event loop. Time advances only through work, and the test ends each iteration. */
 class Bench {
   nowMs = 1000;
   readonly ended: string[] = [];
@@ -23,7 +23,7 @@ class Bench {
     this.queue.run({ step }, { operation: name, peer: null }, () => void this.ended.push(name));
   }
 
-  /** Runs what waits for the end of this turn. Returns how long that took. */
+  /** Runs the tasks deferred to the end of this iteration. Returns the elapsed time. */
   turn(): number {
     const beganMs = this.nowMs;
     for (const task of this.#tasks.splice(0)) task();

@@ -7,7 +7,7 @@ import { type TestContext, test } from "node:test";
 import { until } from "../../test/support/until.ts";
 import { NodeDisk } from "./node-disk.ts";
 
-/** Returns how often the device was waited for while `run` used the disk in all ways. */
+/** Exercises every disk operation, and returns the number of syncs. */
 async function waitsOf(t: TestContext, disk: NodeDisk): Promise<number> {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
   t.after(() => fs.rmSync(folder, { recursive: true }));

@@ -9,10 +9,10 @@ const LIMIT_BYTES = 1000;
 class Bench {
   readonly clock = new ManualClock();
   readonly budget = new SharedBudget(this.clock, LIMIT_BYTES);
-  /** Names of the callers that had to give up what they held, in order. */
+  /** Names of the evicted clients, in order. */
   readonly ended: string[] = [];
 
-  /** A caller that holds `bytes` and gives all of them up when asked. */
+  /** Adds a client that holds `bytes` and releases all of them when evicted. */
   hold(name: string, network: string, bytes: number): MemoryAccount {
     const holder: Evictable = {
       evict: () => {
@@ -55,7 +55,7 @@ test("many small connections of one network count as one large caller", () => {
   for (let at = 0; at < 90; at++) bench.hold("stranger", "b", 10);
   bench.clock.pass(1);
   assert.ok(!bench.ended.includes("honest"));
-  // One eighth is freed at once, so that the next bytes do not cost another search.
+  // Eviction frees an eighth of the limit, so the next charge does not trigger another scan.
   assert.equal(bench.budget.usedBytes, 870);
 });
 
@@ -103,7 +103,7 @@ test("memory is taken back before other long work goes on", () => {
   for (let at = 0; at < 100; at++) {
     queue.enqueue(() => {
       slices++;
-      // Only the first ones run before the budget is exceeded and the next turn ends.
+      // Only the first jobs run before the budget is exceeded and the next iteration ends.
       if (slices === 1) bench.hold("large", "a", 2 * LIMIT_BYTES);
       if (slices > 20) assert.deepEqual(bench.ended, ["large"]);
     });

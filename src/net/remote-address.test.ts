@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { clientNameOf } from "./remote-address.ts";
 
 test("a client that has just disconnected has no name, and is no fault", () => {
-  // As Node does it: a request that was read before may still be served.
+  // Mimics Node after a disconnect, when a request that was already read may still be served.
   const socket = Object.assign(new PassThrough(), {
     authorized: true,
     getPeerCertificate: () => null,

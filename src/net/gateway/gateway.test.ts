@@ -1,5 +1,5 @@
-// The gateway behind a real HTTP server, with methods made for the test. Where bytes matter, they
-// are the ones recorded from etcd.
+// Tests the gateway behind a real HTTP server, with stub methods. Expected bytes were recorded from
+// etcd.
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
@@ -463,7 +463,7 @@ test("a stream sends one answer for each value in the body", async () => {
     [JSON_TYPE, METADATA, ...CHUNKED],
     chunks(result(7), result(8)),
   );
-  // The gateway ignores everything behind a value that it cannot read.
+  // The gateway ignores everything after a malformed value.
   for (const body of ['{"ID":7}{"ID":"8"}', '{"ID":7}\n{"ID":8} x {"ID":9}']) {
     assert.equal(await roundTrip("POST /v3/lease/keepalive", body), expected);
   }
@@ -691,8 +691,8 @@ test("WebSocket: invalid JSON, broken frames and wrong handshakes are refused", 
   const broken: readonly Uint8Array[] = [
     Uint8Array.of(0x81, 0x01, 0x61), // not masked
     clientFrame(3, "x"), // unknown opcode
-    clientFrame(0, "x"), // continuation of nothing
-    clientFrame(9, "x", false), // a ping in parts
+    clientFrame(0, "x"), // continuation without a first fragment
+    clientFrame(9, "x", false), // a fragmented ping
     Uint8Array.of(0xc1, 0x80, 0, 0, 0, 0), // a reserved bit
   ];
   for (const bytes of broken) {
@@ -736,7 +736,7 @@ test("WebSocket: a message that has arrived in part is charged, until it is read
   await until(() => held.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
   const [client] = await openSocket("/v3/lease/keepalive");
   client.send(clientFrame(1, " ".repeat(1000), false));
-  // The open call itself is kept, not charged.
+  // The open call itself counts as long-lived memory.
   const chargedBytes = (): number => held.usedBytes - held.longLivedBytes;
   await until(() => chargedBytes() > 1000, { ...atIntervals, what: "a charge" });
   client.send(clientFrame(0, '{"ID":7}'));

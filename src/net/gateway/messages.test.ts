@@ -1,4 +1,4 @@
-// Responses that are larger than a text may be are printed in parts, as their client takes them.
+// Tests incremental JSON conversion of large responses, with backpressure from the client.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

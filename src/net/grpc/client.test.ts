@@ -53,7 +53,7 @@ async function serve(handle: Handler, settings: Settings = {}): Promise<Peer> {
 
 const grpc = { ":status": 200, "content-type": "application/grpc" };
 
-/** Answers with messages and a status. */
+/** Returns a handler that responds with messages and a status. */
 function answer(messages: Uint8Array[], status = 0, text = ""): Handler {
   return (stream) => {
     stream.respond(grpc, { waitForTrailers: true });
@@ -293,7 +293,7 @@ test("a renewed channel connects again, and gives calls in progress some time", 
   const last = channel.unary("/x", hello, {});
   while (held.length < 3) await new Promise(setImmediate);
   assert.equal(peer.sessions.length, 2);
-  // Closing also ends what connections that take no new calls still have.
+  // Closing the channel also fails the calls on draining connections.
   channel.renew("again", 3_600_000);
   channel.close();
   assert.equal((await failure(last)).code, Code.Unavailable);

@@ -30,7 +30,7 @@ interface Received {
 interface Request {
   readonly path: string;
   readonly headers?: Record<string, string>;
-  /** Written one by one. */
+  /** Each chunk is written separately. */
   readonly chunks?: readonly Uint8Array[];
 }
 
@@ -233,7 +233,7 @@ test("malformed timeouts are refused, and calls end when their timeout has passe
   assert.equal(one.isCanceled, true);
   assert.equal(status(await pending), "4 context deadline exceeded");
   assert.equal(isDone, true);
-  // Too late: dropped.
+  // A response after the deadline is dropped.
   one.reserve(10);
   one.send();
   one.fail(failureOf());

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { HttpParseError, HttpReader } from "./http-reader.ts";
 
-/** Reads messages that arrive in these packets. Returns what the hooks were told. */
+/** Parses the packets and returns the hook calls. */
 function read(packets: readonly Uint8Array[]): string[] {
   const events: string[] = [];
   let body = "";

@@ -1,4 +1,4 @@
-// What a client of the HTTP/1.1 side sees when it offers another protocol or takes its time.
+// Tests the HTTP/1.1 server: protocol upgrades, browser access rules, timeouts and fairness.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -21,7 +21,7 @@ const accepted: Socket[] = [];
 
 /** The paths of all plain requests. */
 const handled: string[] = [];
-/** What arrived at /v3/slow, which needs a whole slice for each part. */
+/** Input received by /v3/slow, which takes a whole time slice per chunk. */
 let slowBytes = 0;
 /** True if the last plain request was handled in a step that `stallMeter` measures. */
 let isMeasured = false;
@@ -91,7 +91,7 @@ async function connect(
   return Object.assign(client, { server });
 }
 
-/** Lets time pass for the server's connections. */
+/** Advances the clock and sweeps the server's connections. */
 function pass(server: Http1Server, ms: number): void {
   for (let passed = 0; passed < ms; passed += 1000) {
     clock.pass(1000);
@@ -138,7 +138,7 @@ test("a WebSocket with a foreign Host is refused like any request (DNS rebinding
   }
 });
 
-// What a browser adds to a page's requests; whether they get in by default, and with a --cors list.
+// Each case: the browser's headers, and whether it is allowed by default and with a --cors list.
 const BROWSER = "User-Agent: Mozilla/5.0\r\n";
 const evil = "Origin: http://evil.example\r\n";
 const pages: readonly (readonly [string, boolean, boolean])[] = [
@@ -192,7 +192,7 @@ test("a page under a public name that the member does not know is rejected (DNS 
   for (const host of ["evil.example", "evil.example.", "etcd.svc.evil.example", "evilsvc.com"]) {
     assert.equal(await ask(host), "403", host);
   }
-  // The page itself came from another port, where the attacker still had the name.
+  // The page was loaded from another port while the name still resolved to the attacker.
   assert.equal(await ask("evil.example", {}, "http://evil.example"), "403");
   assert.equal(await ask("evil.example", {}, "http://evil.example:8080"), "403");
   assert.equal(await ask("known.example", { hostWhitelist: ["known.example"] }), "200");
@@ -240,7 +240,7 @@ test("a GET that a rebound page may have sent is served, but marked for redactio
   assert.equal(await isRedacted("evil.example", language), true);
   assert.equal(await isRedacted("10.0.0.1", language), false);
   assert.equal(await isRedacted("etcd.example", "User-Agent: Prometheus/3.0\r\n"), false);
-  // The fetch of Node.js.
+  // The headers of Node's fetch.
   assert.equal(await isRedacted("etcd.example", `${language}Sec-Fetch-Mode: cors\r\n`), false);
 });
 
@@ -278,7 +278,7 @@ test("a client that does not read its response is disconnected, an idle watch is
   quiet.send(`${head}5\r\nfirst\r\n`);
   await quiet.until("first\r\n");
   stuck.pause();
-  // The response is as large as the request: more than the buffers of both kernels take.
+  // The response echoes the request, which exceeds the socket buffers on both ends.
   const chunk = Buffer.concat([
     Buffer.from("100000\r\n"),
     Buffer.alloc(1 << 20),

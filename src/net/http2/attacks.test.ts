@@ -1,4 +1,4 @@
-// Misbehaving clients over real sockets: the server stops each of them and serves others meanwhile.
+// Misbehaving clients over real sockets. The server must stop each of them and keep serving others.
 
 import assert from "node:assert/strict";
 import { connect } from "node:net";
@@ -204,7 +204,7 @@ test("a window that overflows is a protocol error", async () => {
   const settings = new RawClient(address).hello([[Setting.InitialWindowSize, 0x8000_0000]]);
   assert.equal(await settings.goAway(), ErrorCode.FlowControlError);
 
-  // SETTINGS may push it further, because we do not visit 65,536 streams for each of them.
+  // SETTINGS may overflow a window undetected, because the server does not visit every stream.
   const both = new RawClient(address).hello();
   both.send(both.headers(1, grpcHeaders("/test.T/Echo")), both.windowUpdate(1, 0x7fff_0000));
   both.send(frame(FrameType.Settings, 0, 0, initialWindow(0x7fff_ffff)));
@@ -347,7 +347,7 @@ test("padding in DATA frames is counted against the window and refunded", async 
   const padded = Buffer.alloc(256);
   padded[0] = 254;
   padded[1] = 0;
-  // One byte per frame, of messages without content: five bytes make a message.
+  // Each frame carries one byte, and every five bytes form an empty message.
   for (let sent = 0; sent < 1000; sent++)
     client.send(frame(FrameType.Data, Flag.Padded, 1, padded));
   await client.until(() => client.of(FrameType.Data, 1).length === 200);

@@ -1,4 +1,4 @@
-// A connection on a fake socket, with bytes that are cut at any place.
+// Tests Http2Connection on a fake socket, with input split at arbitrary offsets.
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
@@ -103,7 +103,7 @@ class Bench {
     return Buffer.concat(this.socket.written);
   }
 
-  /** Lets time pass within a turn, in which input would have to wait. */
+  /** Advances the clock within one iteration, so that further input must be deferred. */
   neverLetInputWait(): this {
     this.context.input.canRunInline = () => true;
     return this;
@@ -265,7 +265,7 @@ test("above the socket's backlog limit, answers are queued and reading stops", (
   bench.connection.receive(call(1));
   assert.ok(bench.output.includes("answer 1"), "known only after the write");
   assert.equal(bench.socket.isPaused, true);
-  // The frames that had been read already.
+  // These frames had already been read.
   bench.connection.receive(call(3));
   assert.equal(bench.output.includes("answer 3"), false);
   assert.ok(bench.context.budget.usedBytes > 0);
@@ -529,7 +529,7 @@ test("ping acknowledgements do not wait long for a response that does not come",
   bench.close();
 });
 
-/** Returns a connection that has answered a call, with that output dropped. */
+/** Returns a connection that has completed one call, with its output discarded. */
 function answered(): { bench: Bench; call: (id: number, bytes?: number) => void } {
   const bench = new Bench().neverLetInputWait();
   const call = (id: number, bytes = 1): void => {

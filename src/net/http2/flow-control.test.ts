@@ -161,7 +161,7 @@ test("a handler is called when its stream has drained", async () => {
   assert.equal(call.queuedBytes, 160_010 - 65_535);
   call.whenDrained(50_000, () => {
     drained++;
-    // From inside it may send on.
+    // The callback may send further messages.
     if (drained < 4) call.whenDrained(10_000, () => drained++);
     sendBytes(call, Buffer.alloc(10));
   });

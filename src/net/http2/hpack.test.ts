@@ -12,7 +12,7 @@ const MAX_LIST_BYTES = 10_000;
 function decodeBytes(decoder: HpackDecoder, bytes: Uint8Array): string[] {
   const lines: string[] = [];
   const sink = { onField: (field: HeaderField) => lines.push(`${field.name}: ${field.value}`) };
-  // Decode from the middle of a larger buffer, so that wrong offsets show.
+  // Decode from the middle of a larger buffer, to catch offset errors.
   const padded = Buffer.concat([Buffer.alloc(7, 0xff), bytes, Buffer.alloc(7, 0xff)]);
   decoder.decode(padded, 7, 7 + bytes.length, sink);
   return lines;
@@ -64,7 +64,7 @@ test("entries are evicted as in RFC 7541, C.5", () => {
     date,
     "location: https://www.example.com",
   ]);
-  // ":status: 302" was the oldest entry and is gone: there is no fifth.
+  // ":status: 302" was the oldest entry and has been evicted, so there is no fifth entry.
   assert.throws(() => decode(decoder, "c2"), ConnectionError);
 });
 
@@ -93,7 +93,7 @@ test("malformed blocks are connection errors", () => {
   for (const hex of [
     "80", // index 0
     "c6", // beyond both tables
-    "ff", // integer without its end
+    "ff", // truncated integer
     "ffffffffffff7f", // integer too large
     "40", // literal without a name
     "4001", // name without its characters
@@ -102,7 +102,7 @@ test("malformed blocks are connection errors", () => {
     "4001618118", // wrong padding
     "3fe21f", // table size above the limit (4097)
     "8220", // table size update after a field
-    "7f", // name index without its end
+    "7f", // truncated name index
   ]) {
     assert.throws(() => decode(new HpackDecoder(MAX_LIST_BYTES), hex), ConnectionError, hex);
   }

@@ -12,7 +12,7 @@ import {
 } from "../limits.ts";
 import { ErrorCode, FrameType, Setting } from "./frames.ts";
 
-/** Produces bytes that encode their position, in pieces of an odd size, like KeyValues. */
+/** Produces bytes that encode their position, in odd-sized chunks like KeyValues. */
 class Counting implements ResponseSource {
   static open = 0;
   readonly #scratch = Buffer.alloc(1 << 20);
@@ -43,7 +43,7 @@ function isCounting(body: Uint8Array): boolean {
   return body.every((byte, at) => byte === at % 251);
 }
 
-/** The request holds the size in KiB, and the size of a piece in units of 100 bytes. */
+/** The request holds the response size in KiB and the chunk size in units of 100 bytes. */
 function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   const sizeBytes = bytes[start]! * 1024 + bytes[start + 1]! * 256;
   call.sendFrom?.(sizeBytes, new Counting(sizeBytes, 100 * bytes[start + 2]! + 1));

@@ -1,4 +1,4 @@
-// Compares the table with a Map. Ids grow as clients choose them, and some streams stay for long.
+// Model-based test of StreamTable against a Map, with increasing IDs and some long-lived streams.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -39,7 +39,7 @@ for (const open of [1, 7, 10, 100, 1000]) {
         id += random.oneIn(50) ? 2 * (1 + random.below(1000)) : 2;
       } else {
         const ids = [...model.keys()];
-        // Usually an old one, so that a few of the oldest remain among many new ones.
+        // Usually close an old stream, so that a few of the oldest remain among many new streams.
         const gone = ids[random.oneIn(5) ? random.below(ids.length) : ids.length >> 1]!;
         table.delete(gone);
         model.delete(gone);

@@ -1,4 +1,4 @@
-// Requests to other members, over all kinds of URLs.
+// Tests `Network.request` over all URL schemes.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

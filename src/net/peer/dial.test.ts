@@ -13,7 +13,7 @@ test("a connection uses the configured local address", async () => {
       socket.destroy();
     });
   });
-  // Any address of 127/8 is this machine.
+  // Every address in 127.0.0.0/8 is loopback.
   const options = { tls: undefined, localAddress: "127.0.0.7" };
   const socket = dial(peerAddress(`http://127.0.0.1:${port}`), options, () => {});
   assert.equal(await seen, "127.0.0.7");

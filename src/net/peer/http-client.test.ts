@@ -1,4 +1,4 @@
-// What happens to a request when its connection, used before, is reset while the request is out.
+// Tests retries when a pooled connection is reset while a request is in flight.
 
 import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";

@@ -1,4 +1,4 @@
-// Members with certificates: which ones are accepted, and the errors for the others.
+// Tests which peer certificates are accepted, and the errors for those that are rejected.
 
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
@@ -90,7 +90,7 @@ async function start(id: bigint, tls: PeerTlsOptions, log = new RecordingLog()):
   return node;
 }
 
-/** Two members that know each other; the log is B's. */
+/** Starts two members that know each other. Returns them with B's log. */
 async function pair(a: PeerTlsOptions, b: PeerTlsOptions): Promise<[Node, Node, RecordingLog]> {
   const log = new RecordingLog();
   const found: [Node, Node] = [await start(A, a), await start(B, b, log)];
@@ -116,7 +116,7 @@ async function assertTalk(a: Node, b: Node): Promise<void> {
   await b.handlers.until(() => b.handlers.messages.length > 0);
 }
 
-/** Waits until the member has refused a connection. Ignores those that the other side has ended. */
+/** Waits until the member has rejected a connection, ignoring client disconnects. */
 async function rejection(log: RecordingLog): Promise<Record<string, unknown>> {
   const find = (): RecordingLog["lines"][number] | undefined =>
     log.lines.find(
@@ -147,7 +147,7 @@ test("with self-made certificates, connections are encrypted but not verified", 
   };
   const [a, b] = await pair(await made("one"), await made("two"));
   await assertTalk(a, b);
-  // A later start has the same.
+  // A restart reuses the same certificate.
   const again = await made("one");
   assert.deepEqual(read(again.certFile), read(join(directory, "one", "cert.pem")));
 });
@@ -304,7 +304,7 @@ test("a revocation list made by openssl is accepted", () => {
     return ["1001", "abcdef0123456789", "77", "10", "1"].filter((serial) => list.has(serial));
   };
   assert.deepEqual(found(made), ["1001", "abcdef0123456789"]);
-  // An authority and an intermediate one each have a list.
+  // The root CA and the intermediate CA each have a CRL.
   const pem = (list: Buffer): string =>
     `-----BEGIN X509 CRL-----\n${list.toString("base64")}\n-----END X509 CRL-----\n`;
   const other = revocationList(["77"]);

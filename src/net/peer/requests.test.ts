@@ -1,4 +1,4 @@
-// The responses of the peer port, status by status, as in etcd.
+// Tests that the peer port's response statuses match etcd's.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";

@@ -1,4 +1,4 @@
-// Databases sent to another member, and what happens when they do not arrive.
+// Tests snapshot transfers between members, including their failure modes.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";

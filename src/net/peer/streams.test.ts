@@ -1,4 +1,4 @@
-// Failures of the links between members.
+// Tests failures of the streams between members.
 
 import assert from "node:assert/strict";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
@@ -36,7 +36,7 @@ function message(from: Node, to: bigint, fields: Partial<Message> = {}): Message
   return { ...newMessage(), ...ids, term: 1, ...fields };
 }
 
-/** Starts a fake peer whose answers the test decides. */
+/** Starts a fake peer whose responses the test controls. */
 async function fakePeer(onSocket: (socket: Socket) => void): Promise<string> {
   const sockets = new Set<Socket>();
   const server = createServer((socket) => {
@@ -137,7 +137,7 @@ test("a peer of another cluster or version is not read from, and the log has the
 test("a sender that is not in the membership yet is answered by POST", async () => {
   const b = await start(B);
   const a = await start(A);
-  // B does not know A and refuses the streams, but it has learned A's address.
+  // B does not know A and rejects the streams, but it has learned A's address.
   a.transport.addPeer(B, [b.url]);
   a.transport.send([message(a, B)]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
@@ -282,10 +282,10 @@ test("a peer that does not read is disconnected, and the lost messages are repor
     const numbers = { type: MessageType.MsgApp, logTerm: 1, index: index - 1 };
     a.transport.send([message(a, B, { ...numbers, entries })]);
   }
-  // 64 MiB wait in memory; the transport refuses more at once …
+  // With 64 MiB queued, the transport drops further messages immediately.
   assert.ok(a.handlers.unreachableIds.length > 0);
   assert.ok(log.has("dropped internal Raft message since sending buffer is full"));
-  // … and then gives up the link.
+  // After the write timeout, it closes the stream.
   await log.until("lost TCP streaming connection with remote peer");
   socket.destroy();
 });

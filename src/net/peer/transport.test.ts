@@ -88,8 +88,8 @@ test("silent callers take no connection from members, and lose theirs above a li
 });
 
 test("only a refusal that names the removal ends a member", async () => {
-  // A member that was added again can have the URL of the old process, which still runs. Go members
-  // refuse a message for somebody else with the status that they use for removed members.
+  // A re-added member can have the URL of the old process, which is still running. etcd rejects a
+  // misaddressed message with the same status that it uses for removed members.
   let text = "cannot process message to mismatch member";
   const server = createServer((request, response) => {
     const status = request.method === "POST" ? 403 : 412;

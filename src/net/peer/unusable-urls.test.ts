@@ -1,5 +1,5 @@
-// Peer URLs come from the replicated membership. etcd lets some in that lead nowhere, and members
-// of other versions let in more; whatever they are, the transport must go on.
+// Peer URLs come from the replicated membership. etcd accepts some invalid URLs, and other versions
+// accept more. The transport must keep running with any of them.
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -57,7 +57,7 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
   await log.until("established TCP streaming connection with remote peer");
   a.transport.send([{ ...message, to: B }]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
-  // A member without any URL has not refused a connection: its process may be alive.
+  // A member without URLs has not refused a connection, so its process may still be alive.
   const withoutUrl = lost.find(({ urls }) => urls.length === 0)!;
   assert.ok(!a.handlers.refusedIds.includes(withoutUrl.id));
 });
@@ -94,7 +94,7 @@ test("a member whose own URLs are unusual still reaches the others", async () =>
   nodes.push(a, b);
   a.transport.addPeer(B, [b.url]);
   const message = { ...newMessage(), type: MessageType.MsgVote, from: A, to: B, term: 1 };
-  // By POST, as B does not dial A; then A fetches a stream from B.
+  // The message goes by POST, because B does not dial A. Then A opens a stream from B.
   a.transport.send([message]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
   b.transport.addPeer(A, [a.url]);

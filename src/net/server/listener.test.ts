@@ -46,12 +46,12 @@ for (const host of ["0.0.0.0", "[::]", ""]) {
     const port = await listen(t, `http://${host}:0`, seen);
     assert.equal(await isReachable("127.0.0.1", port), true);
     if (hasIpv6) assert.equal(await isReachable("::1", port), true);
-    // An IPv4 client of a socket for both families is shown as IPv4.
+    // An IPv4 client of a dual-stack socket is reported as IPv4.
     assert.deepEqual(seen, hasIpv6 ? ["127.0.0.1", "[::1]"] : ["127.0.0.1"]);
   });
 }
 
-/** Binds a port, and then never runs again. */
+/** A worker that binds a port and then blocks forever. */
 const BUSY = `
   const { parentPort, workerData } = require("node:worker_threads");
   // Node.js 20 does not apply --import to a worker that evaluates a string.

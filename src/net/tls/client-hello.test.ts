@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ClientHello } from "./client-hello.ts";
 
-/** A first message of `bytes`, cut into records of at most `recordBytes`. */
+/** Returns a ClientHello of `bytes`, split into records of at most `recordBytes`. */
 function hello(bytes: number, recordBytes: number): Buffer {
   const message = Buffer.alloc(bytes + 4);
   message.writeUInt32BE((1 << 24) + bytes);
@@ -43,7 +43,7 @@ test("bytes with which no TLS client begins are recognised", () => {
   assert.equal(inspectHello(Buffer.from("GET / HTTP/1.1\r\n")), "wrong");
   assert.equal(inspectHello(hello(40_000, 16_384)), "wrong");
   assert.equal(inspectHello(hello(10_000, 1)), "wrong", "mostly headers of records");
-  // A server's first message, and a record without content.
+  // A ServerHello, and an empty record.
   assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 4, 2, 0, 0, 0])), "wrong");
   assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 0, 0x16, 3, 1, 0, 0])), "wrong");
 });

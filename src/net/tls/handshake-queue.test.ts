@@ -6,7 +6,7 @@ import { type Handshake, HandshakeQueue } from "./handshake-queue.ts";
 
 const LIMITS = { waiting: 4, active: 2 };
 
-/** Notes what happens to the handshakes of a queue, by their names. */
+/** Records the events of a queue's handshakes by name. */
 class QueueBench {
   readonly clock: SteppedClock = new SteppedClock();
   readonly queue: HandshakeQueue = new HandshakeQueue(
@@ -15,7 +15,7 @@ class QueueBench {
     () => this.workedMs / 1000,
   );
   events: string[] = [];
-  /** Time that the thread has spent on other work than handshakes. */
+  /** Time that the thread has spent on work other than handshakes. */
   workedMs = 0;
   /** Time that OpenSSL needs for each handshake. */
   costMs = 0;
@@ -30,7 +30,7 @@ class QueueBench {
     });
   }
 
-  /** The events of one turn of the event loop. */
+  /** Returns the events of one event-loop iteration. */
   async turn(): Promise<string[]> {
     this.events = [];
     await new Promise((resolve) => setImmediate(resolve));
@@ -44,7 +44,7 @@ test("one handshake begins per turn, and addresses take turns", async () => {
   bench.queue.ready(bench.add("b1", "10.0.0.2"));
   const silent = bench.add("silent");
   assert.deepEqual([await bench.turn(), await bench.turn()], [["a2"], ["b1"]]);
-  // Two are under way, which is the limit: the address with the most loses its oldest one.
+  // The limit of two active handshakes is reached, so the busiest address loses its oldest.
   assert.deepEqual(await bench.turn(), ["a2: too many handshakes", "a1"]);
   assert.deepEqual(await bench.turn(), []);
   bench.queue.ready(silent);

@@ -81,7 +81,7 @@ class TestPort {
     return (this.#server.address() as AddressInfo).port;
   }
 
-  /** Resolves with the socket of a client that was let in, else undefined. */
+  /** Resolves with the socket if the client is accepted, or else with undefined. */
   connect(
     identity: Identity | undefined,
     more: ConnectionOptions = {},
@@ -92,7 +92,7 @@ class TestPort {
       const socket = connect({ ...where, ...own, ...more });
       socket.on("error", () => socket.destroy());
       socket.on("close", () => resolve(undefined));
-      // A new session comes before or after the server's first bytes.
+      // The session ticket may arrive before or after the server's first bytes.
       const session = new Promise<Buffer | undefined>((given) => socket.once("session", given));
       socket.once("data", async () => {
         resolve({ socket, session: socket.isSessionReused() ? undefined : await session });
@@ -120,7 +120,7 @@ test("a session is resumed, but not after a change of the trusted authorities", 
   const again = await testPort.connect(client, { session: first!.session });
   assert.equal(again?.socket.isSessionReused(), true);
 
-  // Connections stay; the session of a revoked client does not help it.
+  // Open connections survive, but a revoked client cannot resume its session.
   authority.revoke(client);
   assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
   assert.match(testPort.refusals.at(-1)!, /^transport: certificate serial [0-9a-f]+ revoked$/);
@@ -359,7 +359,7 @@ test("a client that connects and sends nothing is disconnected, and delays no ot
   const silent = dial(testPort.port, "127.0.0.1");
   silent.on("error", () => {});
   const isGone = new Promise((resolve) => silent.on("close", resolve));
-  // Half of a first message, which would be expensive with its last byte.
+  // Send half of a ClientHello, which would start the expensive work once complete.
   silent.write(Buffer.from([0x16, 3, 1, 2, 0, 1, 0]));
   assert.ok(await testPort.connect(undefined));
   testPort.clock.pass(12_000);
@@ -370,7 +370,7 @@ test("a client that connects and sends nothing is disconnected, and delays no ot
 test("a client that leaves while its handshake waits gives up its place in the queue", async (t) => {
   const testPort = await new TestPort().open();
   const { handshakes } = testPort;
-  // The handshake's turn never comes.
+  // The handshake is never scheduled.
   const ready = t.mock.method(handshakes, "ready", () => {});
   const client = connect({ port: testPort.port, host: "127.0.0.1", ca: authority.cert });
   client.on("error", () => {});

@@ -9,7 +9,7 @@ interface Port {
   readonly number: number;
 }
 
-/** `ca` is the server's authority; `identity` is the client's certificate, if it has one. */
+/** `ca` is the server's CA. `identity` is the optional client certificate. */
 export function isAdmitted(
   { kind, number }: Port,
   ca: string,

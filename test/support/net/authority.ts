@@ -1,4 +1,4 @@
-// Creates test certificates without openssl: an authority that issues and revokes them.
+// A test CA that issues and revokes certificates without openssl.
 
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
@@ -31,8 +31,7 @@ export class Authority {
   readonly #revoked: string[] = [];
 
   /**
-   * Writes its files to `<directory>/<name>.…`. `above` signs the certificate; without it, it is
-   * self-signed.
+   * Writes the CA's files to `<directory>/<name>.…`. It is signed by `above`, or else self-signed.
    */
   constructor(directory: string, name = "ca", above?: Authority, days = 300) {
     const { cert, key } = makeSelfCert({
@@ -71,7 +70,7 @@ export class Authority {
     return { ...pair, ...files };
   }
 
-  /** Revokes the certificates and writes the revocation list with all revoked ones so far. */
+  /** Revokes the certificates and rewrites the CRL with all revocations so far. */
   revoke(...identities: readonly Identity[]): void {
     for (const { cert } of identities) this.#revoked.push(new X509Certificate(cert).serialNumber);
     writeFileSync(this.crlFile, revocationList(this.#revoked));

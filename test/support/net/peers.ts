@@ -117,9 +117,9 @@ export function portOf({ url }: Node): number {
   return Number(new URL(url).port);
 }
 
-// A server side for tests of the transport: it records its calls, and tests can wait for them.
+// Fake `PeerHandlers` for transport tests. It records its calls, and tests can wait for them.
 
-/** After this time a test gives up waiting. */
+/** Timeout for waiting on a condition. */
 const WAIT_MS = 180_000;
 
 export class RecordingHandlers implements PeerHandlers {
@@ -271,7 +271,7 @@ export function peerHeaders(
   };
 }
 
-/** Resolves with the response, which must have an end. */
+/** Sends a request and resolves with the complete response. */
 export function raw(to: Node, path: string, options: RawRequest = {}): Promise<RawResponse> {
   const { method = "GET", headers = {}, body } = options;
   return new Promise((resolve, reject) => {
@@ -292,7 +292,7 @@ export function raw(to: Node, path: string, options: RawRequest = {}): Promise<R
   });
 }
 
-/** Sends bytes and cuts the connection, or leaves it open. */
+/** Sends raw bytes, then closes the connection or leaves it open. */
 export function sendBytes(
   to: Node,
   bytes: Uint8Array | string,

@@ -1,5 +1,5 @@
-// A client without an account, and its connection: a stream in place of a socket, so that a test
-// decides what arrives in which packet, and sees when the server stops reading.
+// A fake socket for an unauthenticated client. It lets a test control packet boundaries and observe
+// when the server stops reading.
 
 import { Duplex } from "node:stream";
 import {
@@ -8,7 +8,7 @@ import {
   type ListenerHooks,
 } from "../../../src/net/server/listener.ts";
 
-/** Turns of the event loop without a read after which the server has stopped reading. */
+/** The server is considered paused after this many event-loop iterations without a read. */
 const PATIENCE_TURNS = 50;
 
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
@@ -28,7 +28,7 @@ export class Stranger extends Duplex {
     this.on("error", () => {});
   }
 
-  /** Sends packets until the server stops reading. Returns how many it took. */
+  /** Sends packets until the server stops reading. Returns how many were read. */
   async send(packets: Iterable<Uint8Array>): Promise<number> {
     let count = 0;
     for (const packet of packets) {
@@ -52,7 +52,7 @@ export class Stranger extends Duplex {
     done();
   }
 
-  // What servers ask of a socket.
+  // The Socket methods that the servers call.
 
   setNoDelay(): this {
     return this;
@@ -71,7 +71,7 @@ export class Stranger extends Duplex {
   }
 }
 
-/** A port that strangers reach without a network. */
+/** A fake listener that hands fake sockets to a server. */
 export class OpenDoor {
   #hooks: ListenerHooks | undefined;
   readonly listener: Listener;

@@ -108,14 +108,14 @@ export class TestServer {
 
 const failure: RpcError = new RpcError(Code.NotFound, "etcdserver: nö 100%");
 
-/** Answers a unary call with a copy of its request. */
+/** Responds to a unary call with a copy of its request. */
 export function answer(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
   const at = call.reserve(end - start);
   call.buffer.set(bytes.subarray(start, end), at);
   call.send();
 }
 
-/** Answers with as many copies of the request as its first byte says, one piece at a time. */
+/** Responds with N copies of the request, one chunk each, where N is the request's first byte. */
 function pieces(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
   const all = Array.from({ length: bytes[start]! }, () => bytes.slice(start, end));
   call.sendChunks?.(all, all.length * (end - start));
@@ -127,7 +127,7 @@ export function sendBytes(call: StreamCall, bytes: Uint8Array): void {
   call.sendMessage();
 }
 
-/** Answers with as many KiB as the request's first byte says. */
+/** Responds with N KiB, where N is the request's first byte. */
 function big(call: UnaryCall, bytes: Uint8Array, start: number): void {
   const sizeBytes = bytes[start]! * 1024;
   const at = call.reserve(sizeBytes);

@@ -1,5 +1,5 @@
-// Counts the work of the product's code: how often V8 entered a function, a loop's body or a branch
-// of it, and how many bytes were copied. Unlike time, both are nearly the same on a busy machine.
+// Measures work deterministically, as V8 block coverage counts (functions, loop bodies and
+// branches) and bytes copied. Unlike time, both are nearly unaffected by load on the host.
 
 import { Session } from "node:inspector";
 import { setFlagsFromString } from "node:v8";
@@ -22,12 +22,12 @@ interface Coverage {
   }[];
 }
 
-/** Our code, and the package that reads frames of WebSockets for us. */
+/** Our source, and the `ws` package. */
 const OURS = ["src", "node_modules/ws"].map(
   (path) => new URL(`../../../${path}/`, import.meta.url),
 );
 
-/** V8 counts the steps only of functions that it compiles after this. */
+/** V8 counts blocks only in functions that it compiles after this call. */
 const session = new Session();
 session.connect();
 session.post("Profiler.enable");
@@ -94,7 +94,7 @@ class CopyCount {
 
 let collect: (() => void) | undefined;
 
-/** Returns the memory in use, in and outside of V8's heap, without garbage. */
+/** Returns the live memory inside and outside V8's heap, after a garbage collection. */
 export function heldBytes(): number {
   if (collect === undefined) {
     setFlagsFromString("--expose-gc");

@@ -1,4 +1,4 @@
-// The client's connection against node:http2, which checks every frame that it gets.
+// Tests ClientSession against node:http2, which validates every frame it receives.
 
 import assert from "node:assert/strict";
 import { createServer, type ServerHttp2Stream, type SessionOptions } from "node:http2";
@@ -46,7 +46,7 @@ async function join(handle: Handler, options: SessionOptions = {}): Promise<Clie
   return session!;
 }
 
-/** Gathers one response. */
+/** Collects one response. */
 class ReceivedResponse implements ResponseSink {
   status = "";
   message = "";
@@ -77,7 +77,7 @@ function call(session: ClientSession, path: string, message: Uint8Array, metadat
   return { response, stream };
 }
 
-/** Answers with the number of bytes received, as a status. */
+/** Responds with the number of bytes received as its status. */
 function count(stream: ServerHttp2Stream): void {
   let bytes = 0;
   stream.on("data", (part: Buffer) => {
@@ -135,7 +135,7 @@ for (const headerTableSize of [0, 100, 4096]) {
     );
     const wanted: string[] = [];
     for (let round = 0; round < 300; round++) {
-      // A few metadata objects come again, and the rest displace them from the table.
+      // A few metadata objects repeat, and the rest evict them from the table.
       const token = round % 3 === 0 ? "same" : `${round}`.padEnd(round % 7 === 0 ? 2000 : 50, "t");
       const path = `/p${round % 5}`;
       wanted.push(`${path} trailers ${token}`);
