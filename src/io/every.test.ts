@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { every } from "./every.ts";
 
-test("tasks of the same period run together, until they are cancelled", () => {
+test("tasks with the same period run together until they are canceled", () => {
   const clock = new ManualClock(0);
   const runs: string[] = [];
   const note = (name: string) => (): void => void runs.push(`${name} ${clock.monotonicMs()}`);
@@ -25,7 +25,7 @@ test("tasks of the same period run together, until they are cancelled", () => {
   ]);
 });
 
-test("a task that throws or cancels itself does not end the others", () => {
+test("a task that throws or cancels itself does not stop the others", () => {
   const clock = new ManualClock(0);
   let runs = 0;
   const once = every(clock, 100, () => once.cancel());

@@ -10,7 +10,7 @@ const path = join(root, "db");
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /** Runs `body` as if no external commands were installed. */
-function withoutPrograms<T>(body: () => T): T {
+function withoutCommands<T>(body: () => T): T {
   const environment: { PATH?: string | undefined } = process.env;
   const before = environment.PATH;
   environment.PATH = root;
@@ -21,9 +21,9 @@ function withoutPrograms<T>(body: () => T): T {
   }
 }
 
-test("a file is locked without a helper program", () => {
+test("a file can be locked without the flock command", () => {
   const [one, two] = [openSync(path, "a"), openSync(path, "a")];
-  withoutPrograms(() => {
+  withoutCommands(() => {
     assert.equal(lockWithCommand(path, one, "exclusive"), undefined);
     assert.equal(lockFile(path, one, "exclusive"), true);
     assert.equal(lockFile(path, two, "shared"), false);
@@ -33,7 +33,7 @@ test("a file is locked without a helper program", () => {
   closeSync(two);
 });
 
-test("the library's lock and the program's lock exclude each other", () => {
+test("libc locks and flock command locks exclude each other", () => {
   const pairs: readonly (readonly [Lock, Lock])[] = [
     [lockWithLibc, lockWithCommand],
     [lockWithCommand, lockWithLibc],

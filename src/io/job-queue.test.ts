@@ -5,7 +5,7 @@ import { JobQueue, SLICE_MS } from "./job-queue.ts";
 const STEP_MS = 0.5;
 
 /** A fake event loop. Time advances only through work, and the test ends each iteration. */
-class Bench {
+class Harness {
   nowMs = 1000;
   readonly ended: string[] = [];
   #tasks: (() => void)[] = [];
@@ -31,91 +31,91 @@ class Bench {
   }
 }
 
-test("a hundred long jobs get one slice together in each turn, and a short one does not wait long", () => {
-  const bench = new Bench();
-  const beganMs = bench.nowMs;
-  for (let at = 0; at < 100; at++) bench.begin(`job ${at}`, 50);
-  assert.equal(bench.nowMs - beganMs, SLICE_MS, "the first one had the thread for itself");
-  bench.begin("short", 2);
+test("100 long jobs share one slice per iteration, and a short job is not starved", () => {
+  const harness = new Harness();
+  const beganMs = harness.nowMs;
+  for (let at = 0; at < 100; at++) harness.begin(`job ${at}`, 50);
+  assert.equal(harness.nowMs - beganMs, SLICE_MS, "the first job ran a full slice inline");
+  harness.begin("short", 2);
   let turns = 0;
-  while (bench.ended.length === 0) {
-    assert.ok(bench.turn() <= SLICE_MS);
+  while (harness.ended.length === 0) {
+    assert.ok(harness.turn() <= SLICE_MS);
     turns++;
   }
-  assert.deepEqual(bench.ended, ["short"]);
+  assert.deepEqual(harness.ended, ["short"]);
   assert.ok(turns <= 101);
-  while (bench.ended.length < 101) assert.ok(bench.turn() <= SLICE_MS);
-  assert.equal(bench.turn(), 0);
+  while (harness.ended.length < 101) assert.ok(harness.turn() <= SLICE_MS);
+  assert.equal(harness.turn(), 0);
 });
 
-test("a job that must begin now makes one step before those that wait", () => {
-  const bench = new Bench();
-  bench.begin("long", 100);
+test("beginsNow runs a job's first step ahead of queued jobs", () => {
+  const harness = new Harness();
+  harness.begin("long", 100);
   let steps = 0;
-  bench.queue.run(
+  harness.queue.run(
     { step: () => ++steps === 3 },
     { operation: "urgent", peer: null },
     () => {},
     true,
   );
-  assert.deepEqual([steps, bench.queue.waitingCount], [1, 2]);
-  const tookMs = bench.turn() + bench.turn();
-  assert.deepEqual([steps, bench.queue.waitingCount, bench.queue.busyMs], [3, 1, tookMs]);
+  assert.deepEqual([steps, harness.queue.waitingCount], [1, 2]);
+  const tookMs = harness.turn() + harness.turn();
+  assert.deepEqual([steps, harness.queue.waitingCount, harness.queue.busyMs], [3, 1, tookMs]);
 });
 
 test("slices are short while clients connect", () => {
-  const bench = new Bench();
-  bench.begin("long", 100);
-  bench.queue.shortenSlices();
-  assert.deepEqual([bench.turn(), bench.turn()], [STEP_MS, STEP_MS]);
-  assert.equal(bench.turn(), SLICE_MS);
+  const harness = new Harness();
+  harness.begin("long", 100);
+  harness.queue.shortenSlices();
+  assert.deepEqual([harness.turn(), harness.turn()], [STEP_MS, STEP_MS]);
+  assert.equal(harness.turn(), SLICE_MS);
 });
 
-test("short work is done at once, until there is too much of it in one turn", () => {
-  const bench = new Bench();
-  const { queue } = bench;
+test("short work runs inline until it has used up the iteration's slice", () => {
+  const harness = new Harness();
+  const { queue } = harness;
   const done: number[] = [];
   const count = 100;
   const work = (one: number): void => {
-    bench.nowMs++;
+    harness.nowMs++;
     done.push(one);
   };
   for (let one = 0; one < count; one++) {
-    if (queue.canRunInline(bench.nowMs)) work(one);
+    if (queue.canRunInline(harness.nowMs)) work(one);
     else queue.enqueue(() => work(one));
   }
   assert.ok(done.length > 0 && done.length <= 2 * SLICE_MS + 1, `${done.length} at once`);
   while (done.length < count) {
     const before = done.length;
-    bench.turn();
+    harness.turn();
     const now = done.length - before;
     assert.ok(now > 0 && now <= SLICE_MS, `${now} in one turn`);
     if (done.length < count)
-      assert.ok(!queue.canRunInline(bench.nowMs), "new work does not overtake");
+      assert.ok(!queue.canRunInline(harness.nowMs), "new work must not overtake queued work");
   }
   assert.deepEqual(
     done,
     Array.from({ length: count }, (_, at) => at),
   );
-  assert.ok(queue.canRunInline(bench.nowMs));
+  assert.ok(queue.canRunInline(harness.nowMs));
 });
 
-test("short work that comes in many short turns never waits", () => {
-  const bench = new Bench();
+test("short work spread over many iterations is never queued", () => {
+  const harness = new Harness();
   for (let turn = 0; turn < 100; turn++) {
-    assert.ok(bench.queue.canRunInline(bench.nowMs));
-    bench.nowMs++;
-    bench.turn();
+    assert.ok(harness.queue.canRunInline(harness.nowMs));
+    harness.nowMs++;
+    harness.turn();
   }
 });
 
 test("work that throws does not stop the queue", () => {
-  const bench = new Bench();
-  bench.queue.enqueue(() => {
+  const harness = new Harness();
+  harness.queue.enqueue(() => {
     throw new Error("fault");
   });
-  bench.queue.enqueue(() => void bench.ended.push("next"));
-  assert.throws(() => bench.turn(), /fault/);
-  bench.turn();
-  assert.deepEqual(bench.ended, ["next"]);
+  harness.queue.enqueue(() => void harness.ended.push("next"));
+  assert.throws(() => harness.turn(), /fault/);
+  harness.turn();
+  assert.deepEqual(harness.ended, ["next"]);
 });

@@ -34,7 +34,7 @@ test("files can be listed, renamed and removed", () => {
   assert.deepEqual(disk.list("/a"), ["g"]);
 });
 
-test("a draft of another disk behaves like a copy, and leaves the original as it was", () => {
+test("an overlay behaves like a copy and leaves the base disk unchanged", () => {
   const original = new MemoryDisk();
   original.makeDirectory("/a/b");
   const content = Uint8Array.from({ length: 20_000 }, (_, at) => at % 251);
@@ -64,13 +64,13 @@ test("a draft of another disk behaves like a copy, and leaves the original as it
   assert.deepEqual(after, content);
 });
 
-test("a relative path begins in the current folder", () => {
+test("relative paths resolve against the current directory", () => {
   const disk = new MemoryDisk();
   disk.makeDirectory("a/b");
   assert.deepEqual(disk.list("a"), ["b"]);
 });
 
-test("a lock is held by one exclusive owner or by several shared ones", () => {
+test("a lock has either one exclusive holder or several shared holders", () => {
   const disk = new MemoryDisk();
   const one = disk.open("/f", { mode: "create" });
   const two = disk.open("/f", { mode: "write" });

@@ -8,7 +8,7 @@ import { until } from "../../test/support/until.ts";
 import { NodeDisk } from "./node-disk.ts";
 
 /** Exercises every disk operation, and returns the number of syncs. */
-async function waitsOf(t: TestContext, disk: NodeDisk): Promise<number> {
+async function countSyncs(t: TestContext, disk: NodeDisk): Promise<number> {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
   t.after(() => fs.rmSync(folder, { recursive: true }));
   const syncs = (["fsync", "fsyncSync", "fdatasync", "fdatasyncSync"] as const).map((name) =>
@@ -35,9 +35,9 @@ async function waitsOf(t: TestContext, disk: NodeDisk): Promise<number> {
   return waits;
 }
 
-test("only temporary files are written without waiting for the device", async (t) => {
-  assert.equal(await waitsOf(t, new NodeDisk()), 5);
-  assert.equal(await waitsOf(t, new NodeDisk({ isTemporary: true })), 0);
+test("syncs are skipped only on a temporary disk", async (t) => {
+  assert.equal(await countSyncs(t, new NodeDisk()), 5);
+  assert.equal(await countSyncs(t, new NodeDisk({ isTemporary: true })), 0);
 });
 
 const LARGE = Buffer.alloc(10 << 20, "large");
@@ -57,7 +57,7 @@ function largeFile(t: TestContext) {
   return { path, pieces: calls.pieces.mock, closes: calls.closes.mock };
 }
 
-test("the space of a large file is freed by other threads, in pieces", async (t) => {
+test("a large removed file is truncated in steps in the thread pool", async (t) => {
   const { path, pieces, closes } = largeFile(t);
   new NodeDisk().remove(path);
   assert.equal(fs.existsSync(path), false);
@@ -66,7 +66,7 @@ test("the space of a large file is freed by other threads, in pieces", async (t)
   assert.deepEqual(sizes, process.platform === "linux" ? [6 << 20, 2 << 20, 0] : []);
 });
 
-test("a removed file keeps its content while it has another name, or a reader", async (t) => {
+test("a removed file is not truncated while it has a hard link or a reader", async (t) => {
   const { path, pieces, closes } = largeFile(t);
   const disk = new NodeDisk();
   fs.linkSync(path, `${path}.backup`);
@@ -82,7 +82,7 @@ test("a removed file keeps its content while it has another name, or a reader", 
   await until(() => closes.callCount() === 2);
 });
 
-test("with spare descriptors, files can be opened when connections have taken all others", (t) => {
+test("spare descriptors let files be opened after descriptor exhaustion", (t) => {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
   let leftCount = 10;
   const { openSync, closeSync } = fs;

@@ -6,7 +6,7 @@ import { type Evictable, type MemoryAccount, SharedBudget } from "./shared-budge
 
 const LIMIT_BYTES = 1000;
 
-class Bench {
+class Harness {
   readonly clock = new ManualClock();
   readonly budget = new SharedBudget(this.clock, LIMIT_BYTES);
   /** Names of the evicted clients, in order. */
@@ -26,54 +26,54 @@ class Bench {
   }
 }
 
-test("a full budget takes from the largest holder, and never refuses a newcomer", () => {
-  const bench = new Bench();
-  bench.hold("small", "a", 100);
-  bench.hold("large", "b", 850);
-  const late = bench.hold("late", "c", 150);
-  assert.deepEqual(bench.ended, [], "nothing ends inside the call that exceeds the limit");
-  bench.clock.pass(1);
-  assert.deepEqual(bench.ended, ["large"]);
+test("a full budget evicts the largest account and never rejects a new one", () => {
+  const harness = new Harness();
+  harness.hold("small", "a", 100);
+  harness.hold("large", "b", 850);
+  const late = harness.hold("late", "c", 150);
+  assert.deepEqual(harness.ended, [], "eviction must be asynchronous");
+  harness.clock.pass(1);
+  assert.deepEqual(harness.ended, ["large"]);
   assert.equal(late.heldBytes, 150);
-  assert.equal(bench.budget.usedBytes, 250);
+  assert.equal(harness.budget.usedBytes, 250);
 });
 
-test("the operator learns who holds too much, once a minute", () => {
-  const bench = new Bench();
+test("onFull reports the highest-scoring network at most once a minute", () => {
+  const harness = new Harness();
   const networks: string[] = [];
-  bench.budget.onFull = (network) => networks.push(network);
+  harness.budget.onFull = (network) => networks.push(network);
   for (let at = 0; at < 90; at++) {
-    bench.hold("stranger", "b", 1001);
-    bench.clock.pass(1000);
+    harness.hold("stranger", "b", 1001);
+    harness.clock.pass(1000);
   }
   assert.deepEqual(networks, ["b", "b"]);
 });
 
-test("many small connections of one network count as one large caller", () => {
-  const bench = new Bench();
-  bench.hold("honest", "a", 200);
-  for (let at = 0; at < 90; at++) bench.hold("stranger", "b", 10);
-  bench.clock.pass(1);
-  assert.ok(!bench.ended.includes("honest"));
+test("the scores of a network's connections are summed", () => {
+  const harness = new Harness();
+  harness.hold("honest", "a", 200);
+  for (let at = 0; at < 90; at++) harness.hold("stranger", "b", 10);
+  harness.clock.pass(1);
+  assert.ok(!harness.ended.includes("honest"));
   // Eviction frees an eighth of the limit, so the next charge does not trigger another scan.
-  assert.equal(bench.budget.usedBytes, 870);
+  assert.equal(harness.budget.usedBytes, 870);
 });
 
-test("behind one address, the one that makes no progress gives way to a larger one that does", () => {
-  const bench = new Bench();
-  const busy = bench.hold("busy", "proxy", 500);
-  bench.hold("stuck", "proxy", 300);
+test("within a network, a stalled account is evicted before a larger active one", () => {
+  const harness = new Harness();
+  const busy = harness.hold("busy", "proxy", 500);
+  harness.hold("stuck", "proxy", 300);
   for (let at = 0; at < 30; at++) {
-    bench.clock.pass(1000);
+    harness.clock.pass(1000);
     busy.charge(-100);
     busy.charge(100);
   }
-  bench.hold("late", "proxy", 250);
-  bench.clock.pass(1);
-  assert.deepEqual(bench.ended, ["stuck"]);
+  harness.hold("late", "proxy", 250);
+  harness.clock.pass(1);
+  assert.deepEqual(harness.ended, ["stuck"]);
 });
 
-test("a caller that frees a part at a time is asked again, and the time of a turn is kept", () => {
+test("partial eviction is repeated and stays within a time slice", () => {
   const clock = new ManualClock();
   const budget = new SharedBudget(clock, LIMIT_BYTES);
   let calls = 0;
@@ -93,59 +93,59 @@ test("a caller that frees a part at a time is asked again, and the time of a tur
   assert.equal(calls, 4, "not above the limit");
 });
 
-test("memory is taken back before other long work goes on", () => {
-  const bench = new Bench();
+test("eviction runs before queued jobs", () => {
+  const harness = new Harness();
   let slices = 0;
   const queue = new JobQueue({
-    monotonicMs: () => bench.clock.monotonicMs() + slices / 2,
-    endOfTurn: (task) => bench.clock.endOfTurn(task),
+    monotonicMs: () => harness.clock.monotonicMs() + slices / 2,
+    endOfTurn: (task) => harness.clock.endOfTurn(task),
   });
   for (let at = 0; at < 100; at++) {
     queue.enqueue(() => {
       slices++;
       // Only the first jobs run before the budget is exceeded and the next iteration ends.
-      if (slices === 1) bench.hold("large", "a", 2 * LIMIT_BYTES);
-      if (slices > 20) assert.deepEqual(bench.ended, ["large"]);
+      if (slices === 1) harness.hold("large", "a", 2 * LIMIT_BYTES);
+      if (slices > 20) assert.deepEqual(harness.ended, ["large"]);
     });
   }
-  bench.clock.pass(1);
+  harness.clock.pass(1);
   assert.equal(slices, 100);
 });
 
-test("a closed account holds nothing, whatever is charged later", () => {
-  const bench = new Bench();
-  const account = bench.hold("one", "a", 300);
+test("a closed account ignores later charges", () => {
+  const harness = new Harness();
+  const account = harness.hold("one", "a", 300);
   account.charge(-100);
   account.close();
   account.charge(-200);
   account.charge(50);
   assert.equal(account.heldBytes, 0);
-  assert.equal(bench.budget.usedBytes, 0);
+  assert.equal(harness.budget.usedBytes, 0);
 });
 
-test("what is kept for long does not become dearer with time", () => {
-  const bench = new Bench();
-  bench.hold("watches", "a", 0).setLongLived(300);
-  bench.clock.pass(1_000_000);
-  const late = bench.hold("stranger", "b", 0);
+test("the score of long-lived memory does not grow with time", () => {
+  const harness = new Harness();
+  harness.hold("watches", "a", 0).setLongLived(300);
+  harness.clock.pass(1_000_000);
+  const late = harness.hold("stranger", "b", 0);
   late.setLongLived(800);
-  bench.clock.pass(1);
-  assert.deepEqual(bench.ended, ["stranger"]);
-  assert.equal(bench.budget.usedBytes, 300);
+  harness.clock.pass(1);
+  assert.deepEqual(harness.ended, ["stranger"]);
+  assert.equal(harness.budget.usedBytes, 300);
 });
 
-test("when memory is short, callers give back what they hold, but not what they keep", () => {
-  const bench = new Bench();
-  bench.hold("watch", "a", 0).setLongLived(100);
-  bench.hold("stranger", "b", 800);
-  assert.ok(!bench.budget.setHeadroom(100));
-  assert.ok(bench.budget.setHeadroom(-100));
-  bench.clock.pass(1);
-  assert.deepEqual(bench.ended, ["stranger"]);
-  assert.ok(!bench.budget.setHeadroom(-1000));
-  bench.hold("late", "b", 500);
-  bench.clock.pass(1);
-  assert.deepEqual(bench.ended, ["stranger", "late"]);
-  bench.budget.setHeadroom(1000);
-  assert.equal(bench.budget.limitBytes, LIMIT_BYTES);
+test("lowering the limit evicts charged memory but not long-lived memory", () => {
+  const harness = new Harness();
+  harness.hold("watch", "a", 0).setLongLived(100);
+  harness.hold("stranger", "b", 800);
+  assert.ok(!harness.budget.setHeadroom(100));
+  assert.ok(harness.budget.setHeadroom(-100));
+  harness.clock.pass(1);
+  assert.deepEqual(harness.ended, ["stranger"]);
+  assert.ok(!harness.budget.setHeadroom(-1000));
+  harness.hold("late", "b", 500);
+  harness.clock.pass(1);
+  assert.deepEqual(harness.ended, ["stranger", "late"]);
+  harness.budget.setHeadroom(1000);
+  assert.equal(harness.budget.limitBytes, LIMIT_BYTES);
 });

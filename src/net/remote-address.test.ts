@@ -3,7 +3,7 @@ import { PassThrough } from "node:stream";
 import { test } from "node:test";
 import { clientNameOf } from "./remote-address.ts";
 
-test("a client that has just disconnected has no name, and is no fault", () => {
+test("a client that has just disconnected has an empty name and causes no error", () => {
   // Mimics Node after a disconnect, when a request that was already read may still be served.
   const socket = Object.assign(new PassThrough(), {
     authorized: true,

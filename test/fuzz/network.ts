@@ -13,7 +13,7 @@ import { Paths } from "../../src/wire/generated/services.ts";
 import type { Method } from "../../src/wire/rpc.ts";
 import { SteppedClock } from "../support/manual-clock.ts";
 import { frame, grpcHeaders, headerBlock, message, uint32 } from "../support/net/raw-client.ts";
-import { OpenDoor } from "../support/net/stranger.ts";
+import { FakeListener } from "../support/net/stranger.ts";
 import { answer, sendBytes, TestServer } from "../support/net/test-server.ts";
 import { chunksOf, type FuzzTarget, tryParse, withSelector } from "./target.ts";
 
@@ -60,9 +60,9 @@ async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Pr
     budget: held,
     ...(gateway && { gateway, methods }),
   });
-  const door = new OpenDoor("http://127.0.0.1:0");
+  const door = new FakeListener("http://127.0.0.1:0");
   server.serve([door.listener]);
-  const socket = door.enter();
+  const socket = door.connect();
   for (const chunk of chunks) {
     if (socket.destroyed) break;
     socket.push(chunk);

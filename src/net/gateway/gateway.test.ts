@@ -319,7 +319,7 @@ test("every method has a route in gateway.ts, except those that etcd's gateway l
   assert.deepEqual(withoutRoute, [Paths.Health.Check, Paths.Health.Watch, Paths.KV.RangeStream]);
 });
 
-test("a unary answer has etcd's headers in etcd's order", async () => {
+test("a unary response has etcd's headers in etcd's order", async () => {
   const body = '{"key":"Zm9v", "value":"YmFy", "lease":"-5"}';
   const expected = `{"header":${HEADER_JSON}}`;
   assert.equal(
@@ -330,7 +330,7 @@ test("a unary answer has etcd's headers in etcd's order", async () => {
   assert.equal(lastPut!.lease, -5n);
 });
 
-test("a call may be answered in a later turn, use the old prefix, or have a query", async () => {
+test("asynchronous responses, the /v3beta prefix and query strings are supported", async () => {
   for (const path of [
     "/v3/kv/range",
     "/v3beta/kv/range",
@@ -372,7 +372,7 @@ test("an error has the HTTP status of its code, and a JSON body", async () => {
   );
 });
 
-test("a message that its method cannot decode fails alone", async () => {
+test("a message that the method cannot decode fails only its own call", async () => {
   const text = '{"code":13, "message":"grpc: error unmarshalling request: too deep"}';
   const expected = failure("500 Internal Server Error", text);
   assert.equal(await roundTrip("POST /v3/kv/deleterange", "{}"), expected);
@@ -423,7 +423,7 @@ test("bodies that are not messages get etcd's errors", async () => {
   assert.match(response, /^HTTP\/1.1 200 /);
 });
 
-test("requests above the size limit are refused", async () => {
+test("requests above the size limit are rejected", async () => {
   const long = (bytes: number): string => `{"key":"${"A".repeat(bytes)}"}`;
   assert.match(await roundTrip("POST /v3/kv/put", long(1320)), /^HTTP\/1.1 200 /);
   assert.equal(
@@ -455,7 +455,7 @@ test("request headers become metadata", async () => {
   assert.equal(gatewayMetadata({ "grpc-metadata-authorization": "x" }, "authorization"), "x");
 });
 
-test("a stream sends one answer for each value in the body", async () => {
+test("a stream sends one response for each value in the body", async () => {
   const result = (id: number): string =>
     `{"result":{"header":${HEADER_COMPACT},"ID":"${id}","TTL":"5"}}`;
   const expected = response(
@@ -483,7 +483,7 @@ test("after a stream has ended, the connection serves the next request", async (
   client.destroy();
 });
 
-test("a stream answers while its request still arrives, and ends when the client disconnects", async () => {
+test("a stream responds while its request is still open, and ends on disconnect", async () => {
   log.length = 0;
   const client = new RawClient();
   const chunk = (text: string): string => `${text.length.toString(16)}\r\n${text}\r\n`;
@@ -506,7 +506,7 @@ test("a stream answers while its request still arrives, and ends when the client
   await noted("watch cancelled true");
 });
 
-test("a stopping server reports its end to each stream, once", async () => {
+test("shutdown sends one error to each open stream", async () => {
   log.length = 0;
   const client = new RawClient();
   const body = '{"create_request":{"key":"AA"}}';
@@ -536,7 +536,10 @@ test("a stream's error is the HTTP status before the first response, and the las
     late,
     response("200 OK", [JSON_TYPE, METADATA, ...CHUNKED], chunks(created, canceled)),
   );
-  assert.ok(!log.some((line) => line.includes("cancelled")), "who ended the call needs no telling");
+  assert.ok(
+    !log.some((line) => line.includes("cancelled")),
+    "a method that ends its call is not canceled",
+  );
 });
 
 test("a stream with a single request sends all of its responses", async () => {
@@ -553,7 +556,7 @@ test("a stream with a single request sends all of its responses", async () => {
   assert.deepEqual(log, []);
 });
 
-test("a call ends with an error when its timeout has passed", async () => {
+test("a call fails when its timeout expires", async () => {
   assert.equal(parseGatewayTimeout("5S"), 5000);
   assert.equal(parseGatewayTimeout("-3m"), -3);
   assert.equal(parseGatewayTimeout("250u"), 0.25);
@@ -681,7 +684,7 @@ test("WebSocket: a unary call ends with its response, and the sub-protocol may c
   assert.equal(lastMetadata.authorization, "Bearer tok.1");
 });
 
-test("WebSocket: invalid JSON, broken frames and wrong handshakes are refused", async () => {
+test("WebSocket: invalid JSON, malformed frames and bad handshakes are rejected", async () => {
   const [client] = await openSocket("/v3/kv/put");
   client.send(clientFrame(1, "nonsense"));
   await client.untilClosed();
@@ -713,7 +716,7 @@ test("WebSocket: invalid JSON, broken frames and wrong handshakes are refused", 
   assert.match(refused, /^HTTP\/1.1 400 /);
 });
 
-test("WebSocket: of the messages in a packet, each is handled in a turn of its own", async () => {
+test("WebSocket: each message in a packet is handled in its own event-loop iteration", async () => {
   const [client] = await openSocket("/v3/lease/keepalive");
   const place = metrics.indexByPath.get(Paths.Lease.LeaseKeepAlive)!;
   const handled = (): number => metrics.messagesReceived[place]!;
@@ -732,7 +735,7 @@ test("WebSocket: of the messages in a packet, each is handled in a turn of its o
   client.socket.destroy();
 });
 
-test("WebSocket: a message that has arrived in part is charged, until it is read", async () => {
+test("WebSocket: a partial message is charged to the budget until it is parsed", async () => {
   await until(() => held.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
   const [client] = await openSocket("/v3/lease/keepalive");
   client.send(clientFrame(1, " ".repeat(1000), false));
@@ -745,7 +748,7 @@ test("WebSocket: a message that has arrived in part is charged, until it is read
   client.socket.destroy();
 });
 
-test("WebSocket: a message of many values is read in parts", async (t) => {
+test("WebSocket: a message with many values is parsed in time slices", async (t) => {
   limits.maxMessageBytes = 100_000;
   t.after(() => {
     limits.maxMessageBytes = 1000;
@@ -770,7 +773,7 @@ test("WebSocket: a message of many values is read in parts", async (t) => {
   client.socket.destroy();
 });
 
-test("WebSocket: a message in thousands of fragments ends the connection", async () => {
+test("WebSocket: a message with thousands of fragments closes the connection", async () => {
   const [client] = await openSocket("/v3/watch");
   client.send(clientFrame(1, "{", false));
   client.send(Buffer.concat(Array.from({ length: 5000 }, () => clientFrame(0, "", false))));

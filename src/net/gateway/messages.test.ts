@@ -79,7 +79,7 @@ class FakeOutput implements GatewayOutput {
 
 const MAX_HELD_BYTES = 10_000_000;
 
-class Bench {
+class Harness {
   readonly clock = new SteppedClock();
   readonly held = new SharedBudget(this.clock, MAX_HELD_BYTES);
   readonly responses: GatewayResponses = {
@@ -115,76 +115,76 @@ function reserveAndSend(call: GatewayCall, message: Uint8Array, isUnary = true):
   else call.sendMessage();
 }
 
-test("a large response is printed in parts, whether it is in memory or produced meanwhile", async () => {
-  const bench = new Bench();
+test("a large response is converted in chunks, whether buffered or streamed", async () => {
+  const harness = new Harness();
   const held = new FakeOutput();
-  reserveAndSend(bench.call(held), large);
-  assert.equal(bench.held.usedBytes, large.length);
+  reserveAndSend(harness.call(held), large);
+  assert.equal(harness.held.usedBytes, large.length);
   const pieces = new FakeOutput();
   const cut = 1_234_567;
-  bench.call(pieces).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
+  harness.call(pieces).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
   const made = new FakeOutput();
   const source = new Source(large);
-  bench.call(made).sendFrom(large.length, source);
+  harness.call(made).sendFrom(large.length, source);
   for (const output of [held, pieces, made]) {
     await until(() => output.ending !== undefined);
     assert.equal(output.text, largeText);
     assert.ok(output.parts.every(({ length }) => length < MAX_PART_TEXT));
   }
   assert.equal(source.closedCount, 1);
-  assert.equal(bench.held.usedBytes, 0);
+  assert.equal(harness.held.usedBytes, 0);
 });
 
-test("a client that stops reading gets no further parts, and is disconnected after a minute", async () => {
-  const bench = new Bench();
+test("a client that stops reading gets no more chunks and is disconnected after a minute", async () => {
+  const harness = new Harness();
   const output = new FakeOutput();
   output.isReading = false;
   const source = new Source(large);
-  bench.call(output).sendFrom(large.length, source);
+  harness.call(output).sendFrom(large.length, source);
   await until(() => output.queuedBytes > 500_000);
   const madeBytes = source.madeBytes;
   assert.ok(madeBytes < large.length / 2);
   output.readAll();
   await until(() => source.madeBytes > madeBytes);
-  bench.clock.pass(LARGE_RESPONSE_STALL_MS);
-  bench.clock.pass(LARGE_RESPONSE_STALL_MS);
+  harness.clock.pass(LARGE_RESPONSE_STALL_MS);
+  harness.clock.pass(LARGE_RESPONSE_STALL_MS);
   assert.equal(output.ending, "broken");
   assert.equal(source.closedCount, 1);
 });
 
 test("a response is no longer produced when its client has disconnected", async () => {
-  const bench = new Bench();
+  const harness = new Harness();
   const output = new FakeOutput();
   const source = new Source(large);
-  const call = bench.call(output);
+  const call = harness.call(output);
   call.sendFrom(large.length, source);
   await until(() => source.madeBytes > 0);
   call.drop();
   assert.equal(source.closedCount, 1);
 });
 
-test("a response that cannot be printed breaks only its own connection", async () => {
+test("a response that cannot be converted aborts only its own connection", async () => {
   const output = new FakeOutput();
   const tagOfNoField = 7;
   const source = new Source(new Uint8Array(1000).fill(tagOfNoField));
-  new Bench().call(output).sendFrom(1000, source);
+  new Harness().call(output).sendFrom(1000, source);
   await until(() => output.ending !== undefined);
   assert.equal(output.ending, "broken");
   assert.equal(source.closedCount, 1);
 });
 
-test("a response too large for one message is refused", () => {
+test("a response above the maximum message size is rejected", () => {
   const output = new FakeOutput();
   const source = new Source(small);
-  new Bench().call(output).sendFrom(2 ** 31, source);
+  new Harness().call(output).sendFrom(2 ** 31, source);
   assert.equal(output.ending, `error ${Code.ResourceExhausted}`);
   assert.equal(source.closedCount, 1);
 });
 
 test("a large message does not change the order of a stream's messages", async () => {
-  const bench = new Bench();
+  const harness = new Harness();
   const output = new FakeOutput();
-  const call = bench.call(output, false);
+  const call = harness.call(output, false);
   for (const message of [small, large, small]) reserveAndSend(call, message, false);
   assert.ok(call.queuedBytes > large.length);
   let isDrained = false;
@@ -195,25 +195,25 @@ test("a large message does not change the order of a stream's messages", async (
   assert.equal(output.ending, undefined);
   await until(() => output.ending !== undefined);
   assert.equal(output.text, `<{"count":"1"}><${largeText.replaceAll(", ", ",")}><{"count":"1"}>`);
-  assert.equal(output.parts.length, 3, "clients take each part for a message");
-  assert.equal(bench.held.usedBytes, 0);
+  assert.equal(output.parts.length, 3, "each message must be a single write");
+  assert.equal(harness.held.usedBytes, 0);
   await until(() => isDrained);
 });
 
-test("a stream whose client does not read is ended when others need the memory", async () => {
-  const bench = new Bench();
+test("a stream with a stalled client is evicted when the budget is full", async () => {
+  const harness = new Harness();
   const output = new FakeOutput();
   output.isReading = false;
-  const call = bench.call(output, false);
+  const call = harness.call(output, false);
   const message = encodeRangeResponse({ kvs: [{ value: new Uint8Array(200_000) }] });
   reserveAndSend(call, large, false);
-  while (bench.held.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
+  while (harness.held.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
   const other = new FakeOutput();
-  reserveAndSend(bench.call(other), large);
+  reserveAndSend(harness.call(other), large);
   await until(() => output.ending !== undefined && other.ending !== undefined);
   assert.deepEqual([output.ending, other.ending], ["broken", "end"]);
   assert.ok(call.isCanceled);
-  assert.equal(bench.held.usedBytes, 0);
+  assert.equal(harness.held.usedBytes, 0);
 });
 
 class Source implements ResponseSource {

@@ -34,7 +34,7 @@ test("certificates given as functions are read for each connection, and parsed o
   assert.throws(() => contextOf({ cert: "nothing" }));
 });
 
-test("the next connection resumes the session; another server's certificate is refused", async (t) => {
+test("a reconnect resumes the session, and another server's certificate is rejected", async (t) => {
   const authority = new Authority(root);
   const target = new TestServer({ tls: authority.issue("server", { hosts: ["127.0.0.1"] }) });
   t.after(() => target.close());

@@ -140,14 +140,14 @@ test("a status other than OK is thrown as an error with its decoded text", async
   assert.deepEqual([error.code, error.message], [Code.NotFound, "żółć 100%"]);
 });
 
-test("a status in the only block of headers is accepted as well", async () => {
+test("a trailers-only response is accepted", async () => {
   const channel = await ready((stream) => {
     stream.respond({ ...grpc, "grpc-status": "5", "grpc-message": "gone" }, { endStream: true });
   });
   assert.equal((await failure(channel.unary("/x", hello, {}))).message, "gone");
 });
 
-test("responses that are not gRPC get the errors of grpc-go", async () => {
+test("non-gRPC responses produce grpc-go's errors", async () => {
   const html = await ready((stream) => {
     stream.respond({ ":status": 200, "content-type": "text/html" });
     stream.end("hi");
@@ -161,7 +161,7 @@ test("responses that are not gRPC get the errors of grpc-go", async () => {
   assert.equal((await failure(proxy.unary("/x", hello, {}))).code, Code.Unavailable);
 });
 
-test("messages above the size limits are refused in both directions", async () => {
+test("messages above the size limits are rejected in both directions", async () => {
   const channel = await ready(answer([new Uint8Array(70)]), {
     maxSendBytes: 100,
     maxReceiveBytes: 20,
@@ -173,7 +173,7 @@ test("messages above the size limits are refused in both directions", async () =
   assert.equal(received.message, "grpc: received message larger than max (70 vs. 20)");
 });
 
-test("a call ends at its deadline or when it is cancelled", async () => {
+test("a call fails at its deadline or when it is canceled", async () => {
   const resets: number[] = [];
   const channel = await ready((stream) => {
     stream.on("close", () => resets.push(stream.rstCode));
@@ -224,7 +224,7 @@ test("messages arrive complete, however they are split into chunks", async () =>
   assert.equal(await stream.next(), undefined);
 });
 
-test("a refused stream was not processed, a reset one may have been", async () => {
+test("a refused stream is reported as unprocessed, but a reset stream is not", async () => {
   let reset = 7;
   const channel = await ready((stream) => stream.close(reset));
   await assert.rejects(channel.unary("/x", hello, {}), (error) => error instanceof Unprocessed);
@@ -244,7 +244,7 @@ test("a stream that the server resets at the deadline fails with DeadlineExceede
   assert.deepEqual([early.code, early === CONTEXT_DEADLINE_EXCEEDED], [Code.Canceled, false]);
 });
 
-test("a lost connection fails its calls with Unavailable, and is opened again", async () => {
+test("a lost connection fails its calls with Unavailable and is reestablished", async () => {
   const peer = await serve((stream, headers) => {
     if (headers[":path"] === "/lose") peer.sessions[0]?.destroy();
     else answer([hello])(stream, headers);
@@ -277,7 +277,7 @@ test("after GOAWAY, calls in progress finish, and new ones use a new connection"
   assert.deepEqual(Buffer.from(await call), hello);
 });
 
-test("a renewed channel connects again, and gives calls in progress some time", async () => {
+test("renew reconnects and gives calls in flight a grace period", async () => {
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
@@ -299,7 +299,7 @@ test("a renewed channel connects again, and gives calls in progress some time", 
   assert.equal((await failure(last)).code, Code.Unavailable);
 });
 
-test("the calls of a renewed connection go on if it was only slow", async () => {
+test("calls on a renewed connection continue if it was only slow", async () => {
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
@@ -317,7 +317,7 @@ test("the calls of a renewed connection go on if it was only slow", async () => 
   assert.deepEqual(Buffer.from(await slow), hello);
 });
 
-test("a call on a channel that is not ready was not processed", () => {
+test("a call on a channel that is not ready fails as unprocessed", () => {
   const channel = open(1);
   assert.throws(
     () => channel.stream("/x", {}),
@@ -325,7 +325,7 @@ test("a call on a channel that is not ready was not processed", () => {
   );
 });
 
-test("failed attempts to connect have the error texts of Go's dialer", async () => {
+test("dial errors use Go's wording", async () => {
   const port = await freePort();
   const refused = open(port);
   await reach(refused, "failed");
@@ -344,7 +344,7 @@ test("failed attempts to connect have the error texts of Go's dialer", async () 
   );
 });
 
-test("TLS errors have Go's texts", () => {
+test("TLS errors use Go's wording", () => {
   const address = { kind: "tcp", host: "10.0.0.1", port: 1 } as const;
   const textOf = (code: string, message = "openssl's words", isConnecting = true): string =>
     dialErrorText(Object.assign(new Error(message), { code }), address, isConnecting, tlsErrorText);

@@ -67,7 +67,7 @@ function status(response: Received): string {
   return `${fields["grpc-status"]} ${decodeURIComponent(String(fields["grpc-message"] ?? ""))}`;
 }
 
-test("a unary call is answered with headers, message and trailers", async () => {
+test("a unary response has headers, a message and trailers", async () => {
   const response = await call({ path: "/test.T/Echo", chunks: [message(Buffer.from("hello"))] });
   assert.equal(response.head[":status"], 200);
   assert.equal(response.head["content-type"], "application/grpc");
@@ -80,7 +80,7 @@ test("an empty message is delivered", async () => {
   assert.deepEqual(response.body, message(Buffer.alloc(0)));
 });
 
-test("a message may arrive in pieces of any size", async () => {
+test("a request message may arrive in chunks of any size", async () => {
   const body = Buffer.from("a message that is cut");
   const whole = message(body);
   for (let cut = 1; cut < whole.length; cut += 3) {
@@ -97,7 +97,7 @@ test("large messages pass in both directions", async () => {
   assert.ok(response.body.equals(message(body)));
 });
 
-test("a message sent in pieces arrives as one message", async () => {
+test("a response sent in chunks arrives as one message", async () => {
   for (const [count, sizeBytes] of [
     [1, 1],
     [3, 70],
@@ -155,7 +155,7 @@ test("a method other than POST gets status 405", async () => {
   assert.equal(status(response), text);
 });
 
-test("a message above the limit is refused as soon as its length is known", async () => {
+test("an oversized message is rejected as soon as its length prefix arrives", async () => {
   const prefix = message(Buffer.alloc(MAX_MESSAGE_BYTES + 1)).subarray(0, 100);
   const response = await call({ path: "/test.T/Echo", chunks: [prefix] });
   const text = "8 grpc: received message larger than max (100001 vs. 100000)";
@@ -209,7 +209,7 @@ test("a unary call that ends without a message fails", async () => {
   assert.equal(status(await call({ path: "/test.T/Echo", chunks: [half] })), "13 unexpected EOF");
 });
 
-test("malformed timeouts are refused, and calls end when their timeout has passed", async () => {
+test("malformed timeouts are rejected, and calls fail when their timeout expires", async () => {
   const path = "/test.T/Hold";
   const chunks = [message(Buffer.from("x"))];
   const malformed = await call({ path, headers: { "grpc-timeout": "5x" }, chunks });
@@ -264,7 +264,7 @@ test("a handler can read the call's metadata and addresses", async () => {
   assert.deepEqual((await pending).body, message(Buffer.from("y")));
 });
 
-test("answers in a later turn are sent without an explicit flush", async () => {
+test("asynchronous responses are sent without an explicit flush", async () => {
   const held = target.held.length;
   const pending = call({ path: "/test.T/Hold", chunks: [message(Buffer.from("x"))] });
   await target.until(() => target.held.length > held);
@@ -283,7 +283,7 @@ test("a server stream sends all its messages and then its status", async () => {
   assert.equal(status(none), "0 ");
 });
 
-test("a bidirectional stream opens, gets messages in any pieces, and ends", async () => {
+test("a bidirectional stream opens, reassembles fragmented messages, and ends", async () => {
   target.events.length = 0;
   const two = Buffer.concat([message(Buffer.from("one")), message(Buffer.from("three"))]);
   const chunks = [two, two.subarray(0, 6), two.subarray(6)];
@@ -325,7 +325,7 @@ test("a lost connection cancels its calls", async () => {
   await target.until(() => target.held.at(-1)!.isCanceled);
 });
 
-test("answers of one turn are sent in order with one write", async () => {
+test("responses from one iteration are sent in order in one write", async () => {
   const client = new RawClient(address).hello();
   const requests: Buffer[] = [];
   for (let id = 1; id < 20; id += 2) {
@@ -352,7 +352,7 @@ test("messages and status codes are counted by method", () => {
   assert.equal(metrics.methods[bidi]!.type, "bidi_stream");
   assert.equal(metrics.messagesReceived[bidi], 39);
   assert.equal(metrics.messagesSent[bidi], 39);
-  assert.equal(metrics.handled[bidi * CODE_COUNT + 1], 1, "one was cancelled");
+  assert.equal(metrics.handled[bidi * CODE_COUNT + 1], 1, "one call was canceled");
   assert.ok(metrics.receivedBytes.value > MAX_MESSAGE_BYTES);
   assert.ok(metrics.sentBytes.value > MAX_MESSAGE_BYTES);
 });

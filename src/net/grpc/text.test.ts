@@ -44,7 +44,7 @@ test("percent-encoding is reversible and gives printable ASCII", () => {
   assert.equal(percentEncode("x".repeat(10_000)).length, 4096);
 });
 
-test("the content types of gRPC are recognised", () => {
+test("gRPC content types are recognized", () => {
   for (const good of ["application/grpc", "application/grpc+proto", "application/grpc;v=1"]) {
     assert.ok(isGrpcContentType(good), good);
   }

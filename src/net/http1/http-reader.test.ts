@@ -45,7 +45,7 @@ const messages = [
     "3;x=y\r\nabc\r\n0A\r\n0123456789\r\n0\r\nt: u\r\n\r\n",
 ];
 
-test("messages are the same wherever their packets end", () => {
+test("parsing does not depend on packet boundaries", () => {
   const places = fc.array(fc.nat());
   fc.assert(
     fc.property(fc.array(fc.constantFrom(...messages)), places, (several, where) => {
@@ -57,7 +57,7 @@ test("messages are the same wherever their packets end", () => {
   assert.deepEqual(read([Buffer.from(messages[3]!)]).at(-1), "abc0123456789");
 });
 
-test("whatever arrives, the only error is one that has a status", () => {
+test("arbitrary input throws nothing but HttpParseError", () => {
   const pieces = fc.constantFrom(
     "GET / HTTP/1.1",
     "\r\n",

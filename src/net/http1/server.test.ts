@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
-import { OpenDoor, Stranger } from "../../../test/support/net/stranger.ts";
+import { FakeListener, FakeClientSocket } from "../../../test/support/net/stranger.ts";
 import { TextClient } from "../../../test/support/net/text-client.ts";
 import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
@@ -129,7 +129,7 @@ test("a WebSocket is accepted only on paths of the gateway", async (t) => {
   await client.until("HTTP/1.1 101 ");
 });
 
-test("a WebSocket with a foreign Host is refused like any request (DNS rebinding)", async (t) => {
+test("a WebSocket with an unknown Host is rejected like any request (DNS rebinding)", async (t) => {
   for (const head of ["GET /v3/watch", "POST /v3/kv/range", "GET /health"]) {
     const client = await connect(t, { hostWhitelist: ["good.example"] });
     const more = head.startsWith("GET /v3") ? WEBSOCKET : "";
@@ -159,7 +159,7 @@ const pages: readonly (readonly [string, boolean, boolean])[] = [
 ];
 
 for (const [at, [headers, byDefault, byList]] of pages.entries()) {
-  test(`only pages that --cors allows may ask: ${at + 1}`, async (t) => {
+  test(`only pages allowed by --cors are served: case ${at + 1}`, async (t) => {
     for (const cors of [[], ["https://good.example:443"], ["*"]]) {
       const isAllowed = cors[0] === "*" || (cors.length === 0 ? byDefault : byList);
       const socket = await connect(t, { cors });
@@ -244,7 +244,7 @@ test("a GET that a rebound page may have sent is served, but marked for redactio
   assert.equal(await isRedacted("etcd.example", `${language}Sec-Fetch-Mode: cors\r\n`), false);
 });
 
-test("a WebSocket request behind another request waits for its turn", async (t) => {
+test("a pipelined WebSocket upgrade waits for the previous request", async (t) => {
   const client = await connect(t);
   client.send("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n");
   client.send(`123456789GET /v3/watch HTTP/1.1\r\nHost: x\r\n${WEBSOCKET}\r\n`);
@@ -296,7 +296,7 @@ test("a client that does not read its response is disconnected, an idle watch is
   await quiet.until("news\r\n0\r\n\r\n");
 });
 
-test("a client that does not read is disconnected at once when others need the memory", async (t) => {
+test("a client that does not read is evicted when the budget is full", async (t) => {
   const stuck = await connect(t);
   const socket = accepted.at(-1)!;
   socket.cork();
@@ -313,7 +313,7 @@ test("a client that does not read is disconnected at once when others need the m
   await other.until("plain /health");
 });
 
-test("requests behind a watch are not read, and do not hide for long that the client has gone", async (t) => {
+test("requests pipelined after a watch are not parsed and cannot hide a disconnect", async (t) => {
   const client = await connect(t);
   const socket = accepted.at(-1)!;
   handled.length = 0;
@@ -329,7 +329,7 @@ test("requests behind a watch are not read, and do not hide for long that the cl
   assert.deepEqual(handled, []);
 });
 
-test("old health checks: lines that end with LF, and the whole URL", async (t) => {
+test("legacy health checks may use bare LF line endings and absolute URLs", async (t) => {
   const heads: Readonly<Record<string, string>> = {
     "GET /health HTTP/1.1\nHost: x\nConnection: close\n\n": "/health",
     "GET /health HTTP/1.0\n\n": "/health",
@@ -346,7 +346,7 @@ test("old health checks: lines that end with LF, and the whole URL", async (t) =
   assert.match(await listed.until("CVE-2018-5702"), /^HTTP\/1.1 421 /, "the URL's host counts");
 });
 
-test("what is no request, or could be read in two ways, is refused", async (t) => {
+test("malformed and ambiguous requests are rejected", async (t) => {
   const post = "POST /health HTTP/1.1\r\nHost: x\r\n";
   const statuses: Readonly<Record<string, number>> = {
     "GET /health\r\n\r\n": 400,
@@ -379,7 +379,7 @@ test("what is no request, or could be read in two ways, is refused", async (t) =
   }
 });
 
-test("a packet that needs long is read in parts, one in each turn of the event loop", async (t) => {
+test("expensive input is parsed one chunk per event-loop iteration", async (t) => {
   const client = await connect(t);
   client.send("POST /v3/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 64000\r\n\r\n");
   let before = 0;
@@ -395,7 +395,7 @@ test("a packet that needs long is read in parts, one in each turn of the event l
   assert.ok(mostInTurn < 40_000, `${mostInTurn} bytes in one turn`);
 });
 
-test("pipelined requests are handled in order, one in each turn of the event loop", async (t) => {
+test("pipelined requests are handled in order, one per event-loop iteration", async (t) => {
   const client = await connect(t);
   const paths = Array.from({ length: 200 }, (_, at) => `/${at}/`);
   handled.length = 0;
@@ -413,7 +413,7 @@ test("pipelined requests are handled in order, one in each turn of the event loo
   assert.ok(mostInTurn <= 2, `${mostInTurn} in one turn`);
 });
 
-test("a thousand requests of one network do not delay one of another", async () => {
+test("1,000 requests from one network do not delay a request from another", async () => {
   let nowMs = 0;
   const order: string[] = [];
   const endOfTurn = (task: () => void): void => void setImmediate(task);
@@ -438,9 +438,9 @@ test("a thousand requests of one network do not delay one of another", async () 
   assert.ok(order.length < 20, `${order.length} answers in one turn`);
 });
 
-test("when thousands of connections ask at once, the thread is free again after a slice", async (t) => {
+test("thousands of simultaneous requests block the thread for only one slice", async (t) => {
   const client = await connect(t);
-  const door = new OpenDoor("http://127.0.0.1:0");
+  const door = new FakeListener("http://127.0.0.1:0");
   door.listener.serve({
     onSocket: (socket) => client.server.accept(socket),
     onAcceptError() {},
@@ -449,8 +449,8 @@ test("when thousands of connections ask at once, the thread is free again after 
   const { monotonicMs } = clock;
   let nowMs = monotonicMs.call(clock);
   t.mock.method(clock, "monotonicMs", () => nowMs++);
-  const strangers = Array.from({ length: 1000 }, () => door.enter());
-  const isAnswered = ({ responseBytes }: Stranger): boolean => responseBytes > 0;
+  const strangers = Array.from({ length: 1000 }, () => door.connect());
+  const isAnswered = ({ responseBytes }: FakeClientSocket): boolean => responseBytes > 0;
   const body = Buffer.from("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx");
   for (const stranger of strangers) stranger.push(body);
   await new Promise((resolve) => setImmediate(resolve));
@@ -459,7 +459,7 @@ test("when thousands of connections ask at once, the thread is free again after 
   for (const stranger of strangers) stranger.destroy();
 });
 
-test("a paused body may be resumed after its client has gone", async () => {
+test("a paused body may be resumed after its client has disconnected", async () => {
   const server = new Http1Server(clock, held, (exchange) => {
     exchange.body = {
       onData: () => exchange.pause(),
@@ -467,7 +467,7 @@ test("a paused body may be resumed after its client has gone", async () => {
       onClosed: () => exchange.resume(),
     };
   });
-  const stranger = new Stranger();
+  const stranger = new FakeClientSocket();
   server.accept(stranger as unknown as Socket);
   await stranger.send([
     Buffer.from("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"),
@@ -477,14 +477,14 @@ test("a paused body may be resumed after its client has gone", async () => {
   await once(stranger, "close");
 });
 
-test("a body that is resumed, or a next request, lets nothing in while input waits", async () => {
+test("the socket stays paused while input is pending, even after resume or the next request", async () => {
   const post = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\n";
   const get = `GET / HTTP/1.1\r\nHost: x\r\nFiller: ${"x".repeat(4000)}\r\n\r\n`;
   for (const [first, repeated] of [
     [post, "x".repeat(4000)],
     [get, get],
   ] as const) {
-    const stranger = new Stranger();
+    const stranger = new FakeClientSocket();
     let readBytes = 0;
     let aheadBytes = 0;
     const read = (bytes: number): void => {

@@ -154,7 +154,7 @@ test("endless empty DATA frames (CVE-2019-9518) end the connection", async () =>
   assert.equal(await flood(client, times, () => many), ErrorCode.EnhanceYourCalm);
 });
 
-test("a client may send a ping for every answer", async () => {
+test("a client may send a ping for every response", async () => {
   const client = new RawClient(address).hello();
   client.send(client.windowUpdate(0, 1 << 24));
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
@@ -183,7 +183,7 @@ function initialWindow(bytes: number): Buffer {
   return Buffer.concat([Buffer.from([0, Setting.InitialWindowSize]), uint32(bytes)]);
 }
 
-test("SETTINGS that enlarge all windows again and again end the connection", async () => {
+test("repeated SETTINGS that enlarge all windows end the connection", async () => {
   const client = new RawClient(address).hello();
   const code = await flood(client, 10 * MAX_WINDOW_GROWTHS_PER_SECOND, (round) =>
     frame(FrameType.Settings, 0, 0, initialWindow(round % 2)),
@@ -237,7 +237,7 @@ function sendPart(client: RawClient, id: number, bytes: Buffer, isEnd: boolean):
   }
 }
 
-test("unread responses and half requests of strangers cannot turn off large responses and requests", async () => {
+test("one client's unread responses and partial requests cannot block large messages of others", async () => {
   const narrow = new TestServer({ limits: { maxHeldBytes: NARROW_BYTES } });
   const to = await narrow.listen();
   const begun = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
@@ -268,7 +268,7 @@ test("unread responses and half requests of strangers cannot turn off large resp
   await narrow.close();
 });
 
-test("idle streams of strangers are ended before they fill the memory, and old ones of others stay", async () => {
+test("an attacker's idle streams are evicted, and older streams of other clients survive", async () => {
   const narrow = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_BYTES } });
   const to = await narrow.listen();
   const open = (client: RawClient, count: number): void => {
@@ -305,7 +305,7 @@ test("streams above the announced limit are refused", async () => {
   assert.ok(await client.frame(FrameType.Data, 9));
   client.destroy();
   await few.close();
-  assert.equal(MAX_CONNECTION_STREAMS, 65_536, "what is announced without a limit");
+  assert.equal(MAX_CONNECTION_STREAMS, 65_536, "the advertised default limit");
 });
 
 test("a client that stops reading its socket is disconnected, and its queue stays bounded", async () => {
@@ -355,7 +355,7 @@ test("padding in DATA frames is counted against the window and refunded", async 
   client.destroy();
 });
 
-test("messages that stop in the middle are aborted after a while", async () => {
+test("a stalled partial message is aborted after a timeout", async () => {
   const client = new RawClient(address).hello();
   for (let id = 1; id < 20; id += 2) {
     const begun = message(Buffer.alloc(1_000_000)).subarray(0, 1000);
@@ -405,7 +405,7 @@ test("a client that stays after GOAWAY is disconnected", async () => {
   client.destroy();
 });
 
-test("connections above the limit are closed on arrival, but not those of another network", async () => {
+test("a connection above the limit is closed, unless it comes from another network", async () => {
   const clients = Array.from({ length: MAX_CONNECTIONS }, () => new RawClient(address).hello());
   await Promise.all(clients.map((client) => client.frame(FrameType.Settings, 0)));
   const refused = new RawClient(address).hello();

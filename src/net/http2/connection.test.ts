@@ -73,7 +73,7 @@ const methods = new Map<string, Method>([
   ],
 ]);
 
-class Bench {
+class Harness {
   readonly socket = new FakeSocket();
   readonly clock = new SteppedClock();
   readonly context: Http2Context;
@@ -152,17 +152,17 @@ const anything = fc.oneof(
 test("no sequence of frames causes an exception or a leak", () => {
   fc.assert(
     fc.property(fc.array(anything, { maxLength: 40 }), fc.boolean(), (frames, isSlow) => {
-      const bench = new Bench();
-      bench.socket.writableLength = isSlow ? 2 << 20 : 0;
-      bench.connection.receive(hello);
-      for (const one of frames) bench.connection.receive(one);
-      bench.socket.writableLength = 0;
-      bench.socket.emit("drain");
+      const harness = new Harness();
+      harness.socket.writableLength = isSlow ? 2 << 20 : 0;
+      harness.connection.receive(hello);
+      for (const one of frames) harness.connection.receive(one);
+      harness.socket.writableLength = 0;
+      harness.socket.emit("drain");
       for (let at = 0; at < 30; at++) {
-        bench.clock.pass(100);
-        bench.connection.tick(bench.clock.monotonicMs(), at % 10 === 0);
+        harness.clock.pass(100);
+        harness.connection.tick(harness.clock.monotonicMs(), at % 10 === 0);
       }
-      bench.close();
+      harness.close();
     }),
     { numRuns: 1000 },
   );
@@ -171,10 +171,10 @@ test("no sequence of frames causes an exception or a leak", () => {
 test("no sequence of bytes causes an exception", () => {
   fc.assert(
     fc.property(fc.array(fc.uint8Array({ maxLength: 100 }), { maxLength: 10 }), (chunks) => {
-      const bench = new Bench();
-      bench.connection.receive(hello);
-      for (const chunk of chunks) bench.connection.receive(chunk);
-      bench.close();
+      const harness = new Harness();
+      harness.connection.receive(hello);
+      for (const chunk of chunks) harness.connection.receive(chunk);
+      harness.close();
     }),
     { numRuns: 500 },
   );
@@ -199,8 +199,8 @@ function session(): Buffer {
   ]);
 }
 
-test("answers do not depend on how the input is split", () => {
-  const whole = new Bench();
+test("responses do not depend on how the input is split", () => {
+  const whole = new Harness();
   whole.connection.receive(session());
   assert.equal(
     whole.context.goAwayCounts.reduce((sum, count) => sum + count),
@@ -209,130 +209,130 @@ test("answers do not depend on how the input is split", () => {
   assert.equal(whole.connection.streamCount, 0, "all calls are answered");
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 400 }), { maxLength: 50 }), (sizes) => {
-      const bench = new Bench();
+      const harness = new Harness();
       const bytes = session();
       let at = 0;
       for (const size of sizes) {
-        bench.connection.receive(bytes.subarray(at, at + size));
+        harness.connection.receive(bytes.subarray(at, at + size));
         at += size;
       }
-      if (at < bytes.length) bench.connection.receive(bytes.subarray(at));
-      assert.ok(bench.output.equals(whole.output));
-      bench.close();
+      if (at < bytes.length) harness.connection.receive(bytes.subarray(at));
+      assert.ok(harness.output.equals(whole.output));
+      harness.close();
     }),
   );
 });
 
-test("a thousand requests in one read are handled in several turns, in order", () => {
-  const bench = new Bench();
+test("1,000 requests in one read are handled in order over several iterations", () => {
+  const harness = new Harness();
   const tasks: (() => void)[] = [];
   let nowMs = 0;
-  bench.clock.monotonicMs = () => (nowMs += 0.5);
-  bench.clock.endOfTurn = (task) => tasks.push(task);
-  bench.connection.receive(hello);
+  harness.clock.monotonicMs = () => (nowMs += 0.5);
+  harness.clock.endOfTurn = (task) => tasks.push(task);
+  harness.connection.receive(hello);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const calls = Array.from({ length: 1000 }, (_, at) => [
     frame(FrameType.Headers, Flag.EndHeaders, 2 * at + 1, block),
     frame(FrameType.Data, 1, 2 * at + 1, message(Buffer.from(`answer ${at}.`))),
   ]);
-  bench.connection.receive(Buffer.concat(calls.slice(0, 999).flat()));
-  assert.equal(bench.output.includes("answer 998."), false);
-  assert.equal(bench.socket.isPaused, true);
-  bench.socket.emit("drain");
-  assert.equal(bench.socket.isPaused, true, "room for output is no room for input");
+  harness.connection.receive(Buffer.concat(calls.slice(0, 999).flat()));
+  assert.equal(harness.output.includes("answer 998."), false);
+  assert.equal(harness.socket.isPaused, true);
+  harness.socket.emit("drain");
+  assert.equal(harness.socket.isPaused, true, "a drain must not resume deferred input");
   // TLS may deliver more although the socket is paused.
-  bench.connection.receive(Buffer.concat(calls[999]!));
+  harness.connection.receive(Buffer.concat(calls[999]!));
   while (tasks.length > 0) tasks.shift()!();
-  const responses = bench.output.toString("latin1").match(/answer \d+\./g);
+  const responses = harness.output.toString("latin1").match(/answer \d+\./g);
   assert.deepEqual(
     responses,
     calls.map((_, at) => `answer ${at}.`),
   );
-  assert.equal(bench.socket.isPaused, false);
-  bench.close();
+  assert.equal(harness.socket.isPaused, false);
+  harness.close();
 });
 
-test("above the socket's backlog limit, answers are queued and reading stops", () => {
-  const bench = new Bench();
-  bench.connection.receive(hello);
+test("above the socket's backlog limit, responses are queued and reading stops", () => {
+  const harness = new Harness();
+  harness.connection.receive(hello);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const call = (id: number): Buffer =>
     Buffer.concat([
       frame(FrameType.Headers, Flag.EndHeaders, id, block),
       frame(FrameType.Data, 1, id, message(Buffer.from(`answer ${id}`))),
     ]);
-  bench.socket.writableLength = 2 << 20;
-  bench.connection.receive(call(1));
-  assert.ok(bench.output.includes("answer 1"), "known only after the write");
-  assert.equal(bench.socket.isPaused, true);
+  harness.socket.writableLength = 2 << 20;
+  harness.connection.receive(call(1));
+  assert.ok(harness.output.includes("answer 1"), "the backlog is detected only after a write");
+  assert.equal(harness.socket.isPaused, true);
   // These frames had already been read.
-  bench.connection.receive(call(3));
-  assert.equal(bench.output.includes("answer 3"), false);
-  assert.ok(bench.context.budget.usedBytes > 0);
-  bench.socket.writableLength = 0;
-  bench.socket.emit("drain");
-  assert.ok(bench.output.includes("answer 3"));
-  assert.equal(bench.context.budget.usedBytes, 0);
-  assert.equal(bench.socket.isPaused, false);
-  bench.close();
+  harness.connection.receive(call(3));
+  assert.equal(harness.output.includes("answer 3"), false);
+  assert.ok(harness.context.budget.usedBytes > 0);
+  harness.socket.writableLength = 0;
+  harness.socket.emit("drain");
+  assert.ok(harness.output.includes("answer 3"));
+  assert.equal(harness.context.budget.usedBytes, 0);
+  assert.equal(harness.socket.isPaused, false);
+  harness.close();
 });
 
 test("after the last response of a drain, further frames get no response", () => {
-  const bench = new Bench();
+  const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
-  bench.connection.receive(Buffer.concat([hello, frame(FrameType.Headers, 4, 1, block)]));
-  bench.connection.drain();
+  harness.connection.receive(Buffer.concat([hello, frame(FrameType.Headers, 4, 1, block)]));
+  harness.connection.drain();
   for (let at = 0; at < 30; at++) {
-    bench.clock.pass(100);
-    bench.connection.tick(bench.clock.monotonicMs(), false);
+    harness.clock.pass(100);
+    harness.connection.tick(harness.clock.monotonicMs(), false);
   }
-  assert.equal(bench.socket.isEnded, false);
+  assert.equal(harness.socket.isEnded, false);
   // The end of stream 1 ends the connection; later frames in the same bytes get no response.
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
   const late = frame(FrameType.Headers, 4, 3, block);
-  bench.connection.receive(Buffer.concat([frame(FrameType.Data, 1, 1), late, ping]));
-  assert.equal(bench.socket.isEnded, true);
-  bench.close();
+  harness.connection.receive(Buffer.concat([frame(FrameType.Data, 1, 1), late, ping]));
+  assert.equal(harness.socket.isEnded, true);
+  harness.close();
 });
 
-test("responses to one input leave with one write, later responses once per turn", async () => {
-  const bench = new Bench();
-  bench.connection.receive(hello);
-  const before = bench.socket.written.length;
+test("synchronous responses share one write, and later responses one write per iteration", async () => {
+  const harness = new Harness();
+  harness.connection.receive(hello);
+  const before = harness.socket.written.length;
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const requests = [1, 3, 5].flatMap((id) => [
     frame(FrameType.Headers, Flag.EndHeaders, id, block),
     frame(FrameType.Data, 1, id, message(Buffer.from("x"))),
   ]);
-  bench.connection.receive(Buffer.concat(requests));
-  assert.equal(bench.socket.written.length, before + 1);
-  bench.connection.drain();
-  assert.equal(bench.socket.written.length, before + 1, "waits for the end of the turn");
+  harness.connection.receive(Buffer.concat(requests));
+  assert.equal(harness.socket.written.length, before + 1);
+  harness.connection.drain();
+  assert.equal(harness.socket.written.length, before + 1, "the flush waits for the iteration to end");
   await new Promise((resolve) => setImmediate(resolve));
-  assert.equal(bench.socket.written.length, before + 2);
-  bench.close();
+  assert.equal(harness.socket.written.length, before + 2);
+  harness.close();
 });
 
-test("answers to several TLS records leave in one write, at the end of the turn", async () => {
-  const bench = new Bench(true);
+test("responses to several TLS records are coalesced into one write", async () => {
+  const harness = new Harness(true);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
-  bench.connection.receive(hello);
+  harness.connection.receive(hello);
   await new Promise((resolve) => setImmediate(resolve));
-  const before = bench.socket.written.length;
+  const before = harness.socket.written.length;
   for (const id of [1, 3, 5]) {
     const body = frame(FrameType.Data, 1, id, message(Buffer.from("x")));
-    bench.connection.receive(
+    harness.connection.receive(
       Buffer.concat([frame(FrameType.Headers, Flag.EndHeaders, id, block), body]),
     );
   }
-  assert.equal(bench.socket.written.length, before);
+  assert.equal(harness.socket.written.length, before);
   await new Promise((resolve) => setImmediate(resolve));
-  assert.equal(bench.socket.written.length, before + 1);
-  bench.close();
+  assert.equal(harness.socket.written.length, before + 1);
+  harness.close();
 });
 
 /** Tracks a client's flow control: what it allows, and what it was sent. */
-class Ledger {
+class WindowTracker {
   connectionBytes = 65_535;
   initialBytes = 65_535;
   readonly streamBytes = new Map<number, number>();
@@ -379,13 +379,13 @@ const step: fc.Arbitrary<Step> = fc.oneof(
 test("data stays within the windows, in order, and is sent completely in the end", () => {
   fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
-      const bench = new Bench();
-      const ledger = new Ledger();
+      const harness = new Harness();
+      const ledger = new WindowTracker();
       const expected = new Map<number, Buffer[]>();
       const receive = (bytes: Buffer): void => {
-        bench.socket.written.length = 0;
-        bench.connection.receive(bytes);
-        ledger.read(bench.output);
+        harness.socket.written.length = 0;
+        harness.connection.receive(bytes);
+        ledger.read(harness.output);
       };
       receive(hello);
       for (const id of [1, 3, 5]) {
@@ -422,49 +422,49 @@ test("data stays within the windows, in order, and is sent completely in the end
         assert.ok(Buffer.concat(ledger.bodies.get(id)!).equals(Buffer.concat(bodies)));
       }
       assert.equal(
-        bench.context.goAwayCounts.reduce((sum, count) => sum + count),
+        harness.context.goAwayCounts.reduce((sum, count) => sum + count),
         0,
       );
-      bench.close();
+      harness.close();
     }),
     { numRuns: 300 },
   );
 });
 
-test("frames that cross an early answer on the wire are ignored", () => {
-  const bench = new Bench();
-  bench.connection.receive(hello);
+test("frames that cross an early response on the wire are ignored", () => {
+  const harness = new Harness();
+  harness.connection.receive(hello);
   const block = headerBlock(grpcHeaders("/no/such"));
-  bench.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
+  harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
   const resets = (): number => {
     let count = 0;
-    for (let at = 0; at < bench.output.length; at += 9 + bench.output.readUIntBE(at, 3)) {
-      if (bench.output[at + 3] === FrameType.RstStream) count++;
+    for (let at = 0; at < harness.output.length; at += 9 + harness.output.readUIntBE(at, 3)) {
+      if (harness.output[at + 3] === FrameType.RstStream) count++;
     }
     return count;
   };
   assert.equal(resets(), 1, "the response, and NO_ERROR for what the client still wants to send");
-  bench.connection.receive(frame(FrameType.Data, 0, 1, message(Buffer.alloc(100))));
-  bench.connection.receive(frame(FrameType.WindowUpdate, 0, 1, uint32(100)));
-  bench.connection.receive(frame(FrameType.Headers, 5, 1, headerBlock([["a", "b"]])));
+  harness.connection.receive(frame(FrameType.Data, 0, 1, message(Buffer.alloc(100))));
+  harness.connection.receive(frame(FrameType.WindowUpdate, 0, 1, uint32(100)));
+  harness.connection.receive(frame(FrameType.Headers, 5, 1, headerBlock([["a", "b"]])));
   assert.equal(resets(), 1);
-  bench.close();
+  harness.close();
 });
 
-test("a stream that the client resets at once gets no response", () => {
-  const bench = new Bench();
+test("a stream that the client resets immediately gets no response", () => {
+  const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
   const open = [1, 3].map((id) => frame(FrameType.Headers, Flag.EndHeaders, id, block));
-  bench.connection.receive(Buffer.concat([hello, ...open]));
-  const before = bench.output.length;
+  harness.connection.receive(Buffer.concat([hello, ...open]));
+  const before = harness.output.length;
   const end = (id: number): Buffer => frame(FrameType.Data, Flag.EndStream, id);
   const reset = frame(FrameType.RstStream, 0, 1, uint32(ErrorCode.Cancel));
-  bench.connection.receive(Buffer.concat([end(1), reset, end(3)]));
-  const said = bench.output.subarray(before);
+  harness.connection.receive(Buffer.concat([end(1), reset, end(3)]));
+  const said = harness.output.subarray(before);
   assert.equal(said.readUInt32BE(5), 3);
   assert.equal(said.length, 9 + said.readUIntBE(0, 3), "one frame");
-  assert.equal(bench.connection.streamCount, 0);
-  bench.close();
+  assert.equal(harness.connection.streamCount, 0);
+  harness.close();
 });
 
 function pings(count: number): Buffer {
@@ -473,8 +473,8 @@ function pings(count: number): Buffer {
 }
 
 /** Returns the types of the written frames, one list for each write. */
-function writes(bench: Bench): number[][] {
-  return bench.socket.written.map((bytes) => {
+function writes(harness: Harness): number[][] {
+  return harness.socket.written.map((bytes) => {
     const types: number[] = [];
     for (let at = 0; at < bytes.length; at += 9 + bytes.readUIntBE(at, 3))
       types.push(bytes[at + 3]!);
@@ -482,56 +482,56 @@ function writes(bench: Bench): number[][] {
   });
 }
 
-test("an acknowledged ping leaves at once when no response is due, also while a stream is open", () => {
-  const bench = new Bench();
-  bench.connection.receive(hello);
+test("a ping is acknowledged immediately when no response is due, even with an open stream", () => {
+  const harness = new Harness();
+  harness.connection.receive(hello);
   for (const isOpen of [false, true]) {
     const block = headerBlock(grpcHeaders("/test.T/Bidi"));
-    if (isOpen) bench.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
-    bench.socket.written.length = 0;
-    bench.connection.receive(pings(1));
-    assert.deepEqual(writes(bench), [[FrameType.Ping]]);
+    if (isOpen) harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
+    harness.socket.written.length = 0;
+    harness.connection.receive(pings(1));
+    assert.deepEqual(writes(harness), [[FrameType.Ping]]);
   }
-  bench.close();
+  harness.close();
 });
 
-test("ping acknowledgements leave with the expected answer, in one write", () => {
-  const bench = new Bench();
+test("ping acknowledgments are coalesced with a pending response", () => {
+  const harness = new Harness();
   const call = (id: number, name: string): Buffer =>
     frame(FrameType.Headers, Flag.EndHeaders, id, headerBlock(grpcHeaders(name)));
   const hold = frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x")));
-  bench.connection.receive(hello);
-  bench.connection.receive(Buffer.concat([call(1, "/test.T/Hold"), call(3, "/test.T/Echo"), hold]));
-  bench.socket.written.length = 0;
-  bench.connection.receive(pings(1));
-  bench.connection.receive(pings(2));
-  assert.deepEqual(writes(bench), []);
-  bench.connection.receive(frame(FrameType.Data, 1, 3, message(Buffer.from("x"))));
+  harness.connection.receive(hello);
+  harness.connection.receive(Buffer.concat([call(1, "/test.T/Hold"), call(3, "/test.T/Echo"), hold]));
+  harness.socket.written.length = 0;
+  harness.connection.receive(pings(1));
+  harness.connection.receive(pings(2));
+  assert.deepEqual(writes(harness), []);
+  harness.connection.receive(frame(FrameType.Data, 1, 3, message(Buffer.from("x"))));
   const { Ping, Headers, Data } = FrameType;
-  assert.deepEqual(writes(bench)[0]!.slice(0, 6), [Ping, Ping, Ping, Headers, Data, Headers]);
-  assert.equal(writes(bench).length, 1);
-  bench.close();
+  assert.deepEqual(writes(harness)[0]!.slice(0, 6), [Ping, Ping, Ping, Headers, Data, Headers]);
+  assert.equal(writes(harness).length, 1);
+  harness.close();
 });
 
-test("ping acknowledgements do not wait long for a response that does not come", () => {
-  const bench = new Bench().neverLetInputWait();
-  bench.connection.receive(hello);
+test("ping acknowledgments are flushed soon if the pending response is late", () => {
+  const harness = new Harness().neverLetInputWait();
+  harness.connection.receive(hello);
   const block = headerBlock(grpcHeaders("/test.T/Hold"));
-  bench.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
-  bench.connection.receive(frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x"))));
-  bench.socket.written.length = 0;
+  harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
+  harness.connection.receive(frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x"))));
+  harness.socket.written.length = 0;
   for (let round = 1; round <= 3; round++) {
-    bench.connection.receive(pings(1));
-    assert.equal(bench.socket.written.length, round - 1);
-    bench.clock.pass(10);
-    assert.equal(bench.socket.written.length, round);
+    harness.connection.receive(pings(1));
+    assert.equal(harness.socket.written.length, round - 1);
+    harness.clock.pass(10);
+    assert.equal(harness.socket.written.length, round);
   }
-  bench.close();
+  harness.close();
 });
 
 /** Returns a connection that has completed one call, with its output discarded. */
-function answered(): { bench: Bench; call: (id: number, bytes?: number) => void } {
-  const bench = new Bench().neverLetInputWait();
+function answered(): { harness: Harness; call: (id: number, bytes?: number) => void } {
+  const harness = new Harness().neverLetInputWait();
   const call = (id: number, bytes = 1): void => {
     const head = frame(
       FrameType.Headers,
@@ -539,122 +539,122 @@ function answered(): { bench: Bench; call: (id: number, bytes?: number) => void 
       id,
       headerBlock(grpcHeaders("/test.T/Echo")),
     );
-    bench.connection.receive(head);
+    harness.connection.receive(head);
     const body = message(Buffer.alloc(bytes, 1));
     for (let at = 0; at < body.length; at += 16_000) {
       const isLast = at + 16_000 >= body.length;
-      bench.connection.receive(
+      harness.connection.receive(
         frame(FrameType.Data, isLast ? 1 : 0, id, body.subarray(at, at + 16_000)),
       );
     }
   };
-  bench.connection.receive(hello);
-  bench.connection.receive(pings(1));
+  harness.connection.receive(hello);
+  harness.connection.receive(pings(1));
   call(1);
-  bench.socket.written.length = 0;
-  return { bench, call };
+  harness.socket.written.length = 0;
+  return { harness, call };
 }
 
-const acks = (bench: Bench): number =>
-  writes(bench)
+const acks = (harness: Harness): number =>
+  writes(harness)
     .flat()
     .filter((type) => type === FrameType.Ping).length;
 
-test("the acknowledgement of a ping after a small response is delayed, but sent in the end", () => {
-  const { bench, call } = answered();
-  bench.connection.receive(pings(1));
-  bench.clock.pass(15);
-  assert.equal(acks(bench), 0);
-  bench.clock.pass(10);
-  assert.deepEqual(writes(bench), [[FrameType.Ping]], "alone, when there is no response");
+test("the acknowledgment of a ping after a small response is delayed but eventually sent", () => {
+  const { harness, call } = answered();
+  harness.connection.receive(pings(1));
+  harness.clock.pass(15);
+  assert.equal(acks(harness), 0);
+  harness.clock.pass(10);
+  assert.deepEqual(writes(harness), [[FrameType.Ping]], "alone, when there is no response");
   call(3);
-  bench.connection.receive(pings(1));
-  assert.equal(acks(bench), 2, "at once if the last ping was long ago");
-  bench.clock.pass(10);
+  harness.connection.receive(pings(1));
+  assert.equal(acks(harness), 2, "immediate if the last ping was long ago");
+  harness.clock.pass(10);
   call(5);
-  bench.connection.receive(pings(1));
-  assert.equal(acks(bench), 2, "the next one is delayed again");
-  bench.clock.pass(25);
-  assert.equal(acks(bench), 3);
-  bench.close();
+  harness.connection.receive(pings(1));
+  assert.equal(acks(harness), 2, "the next one is delayed again");
+  harness.clock.pass(25);
+  assert.equal(acks(harness), 3);
+  harness.close();
 });
 
-test("a delayed ping acknowledgement leaves with the next answer", () => {
-  const { bench } = answered();
-  bench.connection.receive(pings(1));
-  bench.clock.pass(20);
-  assert.equal(acks(bench), 0);
+test("a delayed ping acknowledgment is sent with the next response", () => {
+  const { harness } = answered();
+  harness.connection.receive(pings(1));
+  harness.clock.pass(20);
+  assert.equal(acks(harness), 0);
   const head = frame(FrameType.Headers, 4, 3, headerBlock(grpcHeaders("/test.T/Echo")));
   const body = frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("x")));
-  bench.connection.receive(Buffer.concat([head, body]));
+  harness.connection.receive(Buffer.concat([head, body]));
   const { Ping, Headers, Data } = FrameType;
-  assert.deepEqual(writes(bench), [[Ping, Headers, Data, Headers]]);
-  bench.close();
+  assert.deepEqual(writes(harness), [[Ping, Headers, Data, Headers]]);
+  harness.close();
 });
 
-test("ping acknowledgements are not delayed after large responses or while data waits for windows", () => {
+test("ping acknowledgments are not delayed after large responses or while data is blocked", () => {
   const much = answered();
   much.call(3, 30_000);
-  much.bench.connection.receive(pings(1));
-  assert.equal(acks(much.bench), 1);
-  much.bench.close();
-  const { bench, call } = answered();
-  bench.connection.receive(pings(1));
-  assert.equal(acks(bench), 0);
+  much.harness.connection.receive(pings(1));
+  assert.equal(acks(much.harness), 1);
+  much.harness.close();
+  const { harness, call } = answered();
+  harness.connection.receive(pings(1));
+  assert.equal(acks(harness), 0);
   call(3, 90_000);
-  bench.socket.written.length = 0;
+  harness.socket.written.length = 0;
   call(5, 1);
-  bench.connection.receive(pings(1));
-  assert.equal(acks(bench), 1, "the connection's window is used up");
-  bench.close();
+  harness.connection.receive(pings(1));
+  assert.equal(acks(harness), 1, "the connection's window is used up");
+  harness.close();
 });
 
-test("data that must wait for a window releases delayed ping acknowledgements", () => {
-  const { bench } = answered();
-  bench.connection.receive(pings(1));
+test("data blocked by flow control releases delayed ping acknowledgments", () => {
+  const { harness } = answered();
+  harness.connection.receive(pings(1));
   const head = frame(FrameType.Headers, 4, 3, headerBlock(grpcHeaders("/test.T/Echo")));
   const body = message(Buffer.alloc(90_000, 1));
   const parts = Array.from({ length: 6 }, (_, at) =>
     frame(FrameType.Data, at === 5 ? 1 : 0, 3, body.subarray(at * 16_000, (at + 1) * 16_000)),
   );
-  bench.connection.receive(Buffer.concat([head, ...parts]));
-  assert.equal(acks(bench), 1);
-  bench.close();
+  harness.connection.receive(Buffer.concat([head, ...parts]));
+  assert.equal(acks(harness), 1);
+  harness.close();
 });
 
-test("only a few ping acknowledgements are delayed, and all leave in order", () => {
-  const { bench, call } = answered();
+test("only a few ping acknowledgments are delayed, and all are sent in order", () => {
+  const { harness, call } = answered();
   const payloads: number[] = [];
   const collect = (): void => {
-    for (const bytes of bench.socket.written) {
+    for (const bytes of harness.socket.written) {
       for (let at = 0; at < bytes.length; at += 9 + bytes.readUIntBE(at, 3))
         if (bytes[at + 3] === FrameType.Ping) payloads.push(bytes[at + 9]!);
     }
-    bench.socket.written.length = 0;
+    harness.socket.written.length = 0;
   };
   for (let id = 3; id <= 21; id += 2) {
-    bench.connection.receive(frame(FrameType.Ping, 0, 0, Buffer.alloc(8, id)));
+    harness.connection.receive(frame(FrameType.Ping, 0, 0, Buffer.alloc(8, id)));
     if (id <= 9) assert.deepEqual(payloads, []);
     collect();
     call(id, 1);
   }
   assert.ok(payloads.length > 0, "of many, not all can rest");
-  bench.clock.pass(30);
+  harness.clock.pass(30);
   collect();
   assert.deepEqual(payloads, [3, 5, 7, 9, 11, 13, 15, 17, 19, 21]);
-  bench.close();
+  harness.close();
 });
 
 const limits = { ...defaultLimits, keepaliveIntervalMs: 1000, keepaliveTimeoutMs: 200 };
 const minTimeMs = limits.keepaliveMinTimeMs;
 
-test("the third early ping in a row is too many", () => {
+test("the third consecutive early ping exceeds the strike limit", () => {
   const keepalive = new Keepalive(limits, 0);
   const pings = [0, 10, 20, 30].map((nowMs) => keepalive.onPing(nowMs, true, 7));
   assert.deepEqual(pings, [true, true, true, false]);
 });
 
-test("pings in time are no strikes, and do not clear earlier strikes", () => {
+test("well-spaced pings neither add nor clear strikes", () => {
   const keepalive = new Keepalive(limits, 0);
   let nowMs = 0;
   for (let round = 0; round < 10; round++) {
@@ -683,7 +683,7 @@ test("anything sent in between clears the strikes", () => {
   assert.deepEqual(again, [true, true, true, false]);
 });
 
-test("after a silence the server pings, and after a second one it closes the connection", () => {
+test("the server pings an idle client and closes the connection if it stays silent", () => {
   const keepalive = new Keepalive(limits, 0);
   const actions: string[] = [];
   for (let nowMs = 100; nowMs <= 1300; nowMs += 100) actions.push(keepalive.onTick(nowMs, false));

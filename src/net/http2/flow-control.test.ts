@@ -113,7 +113,7 @@ test("new settings are acknowledged before the data that they allow", async () =
   client.destroy();
 });
 
-test("streams take turns in the connection's window", async () => {
+test("streams share the connection window round-robin", async () => {
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1 << 20]]);
   client.call(1, "/test.T/Big", Buffer.from([100]));
   client.call(3, "/test.T/Big", Buffer.from([100]));
@@ -121,7 +121,7 @@ test("streams take turns in the connection's window", async () => {
   await settle(client);
   client.send(client.windowUpdate(0, 16_384 * 4));
   await settle(client);
-  assert.equal(receivedBytes(client, 5), 10, "the small one is not behind the large ones");
+  assert.equal(receivedBytes(client, 5), 10, "the small response is not blocked");
   const large = receivedBytes(client, 3);
   assert.ok(large >= 16_384 && large <= 3 * 16_384, `stream 3 has got ${large}`);
   client.send(client.windowUpdate(0, 1 << 20));
@@ -154,7 +154,7 @@ test("a handler is called when its stream has drained", async () => {
   const call = target.streams.at(-1)!;
   let drained = 0;
   call.whenDrained(0, () => drained++);
-  assert.equal(drained, 0, "never inside the caller");
+  assert.equal(drained, 0, "the callback must be asynchronous");
   await target.until(() => drained === 1);
   sendBytes(call, Buffer.alloc(80_000));
   sendBytes(call, Buffer.alloc(80_000));
@@ -178,11 +178,11 @@ test("a handler is called when its stream has drained", async () => {
   for (let at = 0; at < body.length; at += 5 + body.readUInt32BE(at + 1)) {
     lengths.push(body.readUInt32BE(at + 1));
   }
-  assert.deepEqual(lengths, [80_000, 80_000, 10], "never inside another message");
+  assert.deepEqual(lengths, [80_000, 80_000, 10], "messages must not interleave");
   client.destroy();
 });
 
-test("a cancelled stream leaves no queued data behind", async () => {
+test("a canceled stream leaves no queued data behind", async () => {
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
   client.call(1, "/test.T/Big", Buffer.from([200]));
   client.call(3, "/test.T/Big", Buffer.from([200]));
@@ -195,7 +195,7 @@ test("a cancelled stream leaves no queued data behind", async () => {
   await target.until(() => target.server.budget.usedBytes === 0);
 });
 
-test("a blocked answer is dropped at its deadline", async () => {
+test("a blocked response is dropped at its deadline", async () => {
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
   client.send(client.headers(1, grpcHeaders("/test.T/Echo", ["grpc-timeout", "1S"])));
   client.send(client.data(1, message(Buffer.from("x")), true));
@@ -228,7 +228,7 @@ test("a large request gets the window that it needs", async () => {
   }
   const response = await client.answer(1);
   assert.ok(response.body.equals(body));
-  assert.equal(updates, 1, "all that is missing at once");
+  assert.equal(updates, 1, "one update grants the whole remainder");
   assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
 });
@@ -245,7 +245,7 @@ test("DATA beyond a stream's window ends the stream", async () => {
   client.destroy();
 });
 
-test("the connection's window is refunded as it is used", async () => {
+test("the connection window is replenished as it is used", async () => {
   const client = new RawClient(address).hello();
   const data = Buffer.alloc(16_384);
   const frames: Buffer[] = [];
@@ -257,11 +257,11 @@ test("the connection's window is refunded as it is used", async () => {
   const updates = client.of(FrameType.WindowUpdate, 0);
   const granted = updates.reduce((sum, one) => sum + readUint32(one.payload, 0), 65_535);
   assert.ok(granted > 600 * 16_384);
-  assert.ok(updates.length < 5, "in large pieces");
+  assert.ok(updates.length < 5, "window updates are batched");
   client.destroy();
 });
 
-test("a response in pieces stops at the window, frees sent pieces, and can be cancelled", async () => {
+test("a chunked response stops at the window, frees sent chunks, and can be canceled", async () => {
   const client = new RawClient(address).hello();
   const body = Buffer.alloc(10_000, 0x64);
   body[0] = 50;

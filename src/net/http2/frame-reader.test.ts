@@ -43,7 +43,7 @@ test("frames are the same wherever the input is split in two", () => {
   }
 });
 
-test("frames are the same if the input is split into single bytes or random pieces", () => {
+test("frames are the same if the input is split into single bytes or random chunks", () => {
   const expected = readWhole();
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 40 }), { maxLength: 60 }), (sizes) => {
@@ -67,7 +67,7 @@ test("the reserved bit of the stream id is ignored", () => {
   assert.deepEqual(seen, ["6 0 5 00"]);
 });
 
-test("a frame above 16 KiB is refused at its header", () => {
+test("a frame above 16 KiB is rejected as soon as its header arrives", () => {
   for (const cut of [9, 4]) {
     const { reader: one } = reader();
     const header = frame(0, 0, 1, Buffer.alloc(16_385)).subarray(0, 9);

@@ -108,7 +108,7 @@ test("malformed blocks are connection errors", () => {
   }
 });
 
-test("a header list above the limit is cut off, and the table stays correct", () => {
+test("a header list above the limit is truncated, and the table stays correct", () => {
   const decoder = new HpackDecoder(100);
   const sink: string[] = [];
   const block = Buffer.from("4001610162" + "4001630164" + "4001650166", "hex");
@@ -204,7 +204,7 @@ function answerBlocks(encoder: HpackEncoder): Buffer[] {
 
 const HEAD = [":status: 200", "content-type: application/grpc"];
 
-test("from the second answer on, the headers take three bytes", () => {
+test("from the second response on, the headers take three bytes", () => {
   const encoder = new HpackEncoder();
   const decoder = new HpackDecoder(MAX_LIST_BYTES);
   for (let round = 0; round < 3; round++) {

@@ -37,7 +37,7 @@ test("all output between two flushes is one write", () => {
   assert.equal(output.writtenBytes, 12);
 });
 
-test("a full buffer is written at once, and a large message gets its own buffer", () => {
+test("a full buffer is flushed immediately, and a large message gets its own buffer", () => {
   const socket = new FakeSocket();
   const output = new OutputBuffer(socket, new BufferPool());
   put(output, "a".repeat(40_000));
@@ -59,7 +59,7 @@ test("pooled buffers are returned when they are empty, and never while being wri
   output.flush();
   assert.equal(output.bytes.length, 0);
   put(output, "y");
-  assert.equal(output.bytes, first, "taken by the kernel at once: free again");
+  assert.equal(output.bytes, first, "reused after a synchronous write");
   socket.isSlow = true;
   output.flush();
   put(output, "z");
@@ -90,7 +90,7 @@ function outboxWith(turns: Pick<Clock, "endOfTurn" | "monotonicMs">): Outbox {
   return new Outbox({ ...turns, jobs, wallMs: () => 0, after: () => ({ cancel() {} }) });
 }
 
-test("the outbox flushes each connection once, at the end of the turn at the latest", () => {
+test("the outbox flushes each connection once, by the end of the iteration", () => {
   const tasks: (() => void)[] = [];
   const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: (task) => tasks.push(task) });
   let flushes = 0;
@@ -101,14 +101,14 @@ test("the outbox flushes each connection once, at the end of the turn at the lat
   outbox.flush();
   assert.equal(flushes, 1);
   outbox.add(connection);
-  assert.equal(tasks.length, 1, "one safety net is enough");
+  assert.equal(tasks.length, 1, "only one fallback flush is scheduled");
   tasks[0]!();
   assert.equal(flushes, 2);
   outbox.add(connection);
   assert.equal(tasks.length, 2);
 });
 
-test("watch events leave before the response to the change that caused them", () => {
+test("watch events are flushed before the response to the write that caused them", () => {
   const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: () => {} });
   const order: string[] = [];
   const connection = (name: string) => ({
@@ -124,7 +124,7 @@ test("watch events leave before the response to the change that caused them", ()
   assert.deepEqual(order.slice(-2), ["watching", "second"]);
 });
 
-test("the outbox flushes thousands of connections in several turns", () => {
+test("the outbox flushes thousands of connections over several iterations", () => {
   const tasks: (() => void)[] = [];
   let nowMs = 0;
   const outbox = outboxWith({ monotonicMs: () => nowMs, endOfTurn: (task) => tasks.push(task) });

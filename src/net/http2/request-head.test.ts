@@ -21,7 +21,7 @@ function head(lines: Lines): RequestHead {
   return result;
 }
 
-test("a request has its fields", () => {
+test("a request head exposes its parsed fields", () => {
   const one = head([
     ...good,
     ["content-type", "application/grpc"],
@@ -40,7 +40,7 @@ test("a request has its fields", () => {
   assert.equal(one.fields[3]!.value, "abc");
 });
 
-test("malformed requests are recognised", () => {
+test("malformed requests are detected", () => {
   const wrong: Record<string, Lines> = {
     "no method": good.slice(1),
     "no scheme": [good[0]!, good[2]!],

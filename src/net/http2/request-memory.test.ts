@@ -24,7 +24,7 @@ class Message implements PartialMessage {
 
 const MIB = 1024 * 1024;
 
-test("large messages above the limit wait for their turn, in order; small ones do not", () => {
+test("large messages above the limit are admitted in FIFO order, and small ones bypass it", () => {
   const memory = new RequestMemory();
   const messages = Array.from({ length: 100 }, () => new Message(MIB));
   for (const one of messages) memory.begin(one, 0);
@@ -56,7 +56,7 @@ test("a message that is aborted while it waits leaves the queue", () => {
   assert.equal(memory.count, 0);
 });
 
-test("a message above the limit has its turn alone", () => {
+test("a message larger than the limit is admitted alone", () => {
   const memory = new RequestMemory();
   const small = new Message(MIB);
   const huge = new Message(2 * MAX_LARGE_REQUEST_BYTES);
@@ -66,7 +66,7 @@ test("a message above the limit has its turn alone", () => {
   assert.equal(huge.isAdmitted, true);
 });
 
-test("a message that stops growing is aborted; one that waits or grows is not", () => {
+test("a stalled message is aborted, but a queued or progressing message is not", () => {
   const memory = new RequestMemory();
   const stuck = new Message(1000);
   const growing = new Message(1000);

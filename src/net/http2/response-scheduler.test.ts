@@ -109,7 +109,7 @@ test("large responses of all connections arrive complete for any windows", async
   await server.close();
 });
 
-test("clients that do not read hold one small part each, and delay nobody", async () => {
+test("clients that do not read hold one small chunk each and delay no other client", async () => {
   // The first two clients reach the limit.
   const limitBytes = LARGE_RESPONSE_CHUNK_BYTES * 2;
   const server = serverWith(limitBytes);
@@ -158,7 +158,7 @@ test("a response whose window stays closed is aborted after a minute", async () 
   await server.close();
 });
 
-test("a response above the maximum message size is refused before any part is produced", async () => {
+test("a response above the maximum message size is rejected before any chunk is produced", async () => {
   const huge = (call: UnaryCall): void => {
     call.sendFrom?.(2 ** 31, new Counting(2 ** 31, 1));
   };

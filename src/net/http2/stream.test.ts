@@ -61,7 +61,7 @@ test("the largest possible ids are accepted", () => {
   );
 });
 
-test("streams that follow each other, or were chosen to collide, are found and removed fast", () => {
+test("lookups and removals stay fast for sequential and deliberately colliding IDs", () => {
   const count = 60_000;
   const choices = [
     (at: number) => 2 * at + 1,

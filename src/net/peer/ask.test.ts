@@ -31,7 +31,7 @@ async function start(): Promise<Node> {
 }
 
 /** Makes a transport that does not know its own id yet, like a joining member. */
-function newcomer(): PeerTransport {
+function joiningTransport(): PeerTransport {
   const parts = { clock: new NodeClock(), log: silentLogger, listeners: [] };
   const transport = new PeerTransport(parts);
   closing.push(() => transport.close());
@@ -53,7 +53,7 @@ test("a response has its status, headers and body", async () => {
     headers: { "x-etcd-cluster-id": "7b" },
     body: Buffer.from("short and stout"),
   };
-  const response = await ask(newcomer(), node.url, { method: "GET", path: "/members" });
+  const response = await ask(joiningTransport(), node.url, { method: "GET", path: "/members" });
   assert.ok(!(response instanceof Error));
   assert.equal(response.status, 418);
   assert.equal(response.headers["x-etcd-cluster-id"], "7b");
@@ -64,15 +64,15 @@ test("a GET may have a body", async () => {
   const node = await start();
   const body = Buffer.from('{"revision":5}');
   const request = { method: "GET", path: "/members/hashkv", body } as const;
-  await ask(newcomer(), node.url, request);
+  await ask(joiningTransport(), node.url, request);
   const asked = node.handlers.requests[0]!;
   assert.equal(asked.method, "GET");
   assert.equal(Buffer.from(asked.body!).toString(), '{"revision":5}');
 });
 
-test("requests can follow each other or run at the same time", async () => {
+test("requests work sequentially and concurrently", async () => {
   const node = await start();
-  const from = newcomer();
+  const from = joiningTransport();
   for (let at = 0; at < 5; at++) {
     const response = await ask(from, node.url, { method: "GET", path: `/one/${at}` });
     assert.ok(!(response instanceof Error));
@@ -85,29 +85,29 @@ test("requests can follow each other or run at the same time", async () => {
 });
 
 test("if no server listens, the error has Go's text", async () => {
-  const response = await ask(newcomer(), "http://127.0.0.1:1", { method: "GET", path: "/version" });
+  const response = await ask(joiningTransport(), "http://127.0.0.1:1", { method: "GET", path: "/version" });
   assert.ok(response instanceof Error);
   assert.equal(response.message, "dial tcp 127.0.0.1:1: connect: connection refused");
 });
 
-test("a member without a URL is an error", async () => {
-  const response = await ask(newcomer(), "ftp://x", { method: "GET", path: "/version" });
+test("an invalid peer URL produces an error", async () => {
+  const response = await ask(joiningTransport(), "ftp://x", { method: "GET", path: "/version" });
   assert.ok(response instanceof Error);
 });
 
-test("a peer that does not answer in time causes one error", async () => {
+test("a request to an unresponsive peer fails exactly once", async () => {
   const server: Server = createServer((socket) => socket.on("error", () => {}));
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   closing.push(() => server.close());
   const request = { method: "GET", path: "/version", timeoutMs: 20 } as const;
   const { port } = server.address() as AddressInfo;
-  const response = await ask(newcomer(), `http://127.0.0.1:${port}`, request);
+  const response = await ask(joiningTransport(), `http://127.0.0.1:${port}`, request);
   assert.ok(response instanceof Error);
   assert.equal(response.message, "i/o timeout");
 });
 
 test("a server may restart between two requests", async () => {
-  const from = newcomer();
+  const from = joiningTransport();
   const first = await startNode(0x1n, {}, await freePort());
   assert.ok(!((await ask(from, first.url, { method: "GET", path: "/" })) instanceof Error));
   first.transport.close();
@@ -116,7 +116,7 @@ test("a server may restart between two requests", async () => {
   assert.ok(!((await ask(from, second.url, { method: "GET", path: "/" })) instanceof Error));
 });
 
-test("requests can use a socket file", async () => {
+test("requests work over a Unix socket", async () => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-ask-"));
   closing.push(() => rmSync(folder, { recursive: true }));
   const url = `unix://${join(folder, "peer")}`;
@@ -126,7 +126,7 @@ test("requests can use a socket file", async () => {
   const handlers = new RecordingHandlers(0x1n, 0x2n);
   handlers.response = { status: 200, headers: {}, body: Buffer.from("hello") };
   transport.listen(handlers);
-  const response = await ask(newcomer(), url, { method: "GET", path: "/version" });
+  const response = await ask(joiningTransport(), url, { method: "GET", path: "/version" });
   assert.ok(!(response instanceof Error));
   assert.equal(Buffer.from(response.body).toString(), "hello");
 });

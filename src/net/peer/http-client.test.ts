@@ -49,7 +49,7 @@ function call(
   });
 }
 
-test("a POST is sent once: the peer may have processed it before the reset", async () => {
+test("a POST is not retried, because the peer may have processed it", async () => {
   const { url, received } = await startResetting();
   const client = newClient();
   assert.ok(!((await call(client, url, "POST", "/first")) instanceof Error));
@@ -58,7 +58,7 @@ test("a POST is sent once: the peer may have processed it before the reset", asy
   assert.deepEqual(received, ["POST /first HTTP/1.1", "POST /second HTTP/1.1"]);
 });
 
-test("a GET is sent again on a new connection", async () => {
+test("a GET is retried on a new connection", async () => {
   const { url, received } = await startResetting();
   const client = newClient();
   assert.ok(!((await call(client, url, "GET", "/first")) instanceof Error));

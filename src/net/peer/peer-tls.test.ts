@@ -102,7 +102,7 @@ function message(from: Node, to: Node): Message {
   return { ...newMessage(), type: MessageType.MsgHeartbeat, from: from.id, to: to.id, term: 1 };
 }
 
-async function assertTalk(a: Node, b: Node): Promise<void> {
+async function assertConnected(a: Node, b: Node): Promise<void> {
   // Messages go by POST until the stream is established. Some may be lost with a connection.
   const haveHeard = (): boolean => [a, b].every(({ handlers }) => handlers.messages.length > 0);
   const send = (): void => {
@@ -127,7 +127,7 @@ async function rejection(log: RecordingLog): Promise<Record<string, unknown>> {
   return find()!.fields;
 }
 
-test("members with certificates of the same authorities can connect", async () => {
+test("members with certificates from trusted CAs can connect", async () => {
   const [one, two] = [identity({}), identity({})];
   const trustedCaFile = bundle(one, two);
   const clientCertAuth = true;
@@ -135,10 +135,10 @@ test("members with certificates of the same authorities can connect", async () =
     options(one, { trustedCaFile, clientCertAuth }),
     options(two, { trustedCaFile, clientCertAuth }),
   );
-  await assertTalk(a, b);
+  await assertConnected(a, b);
 });
 
-test("with self-made certificates, connections are encrypted but not verified", async () => {
+test("with self-signed certificates, connections are encrypted but not verified", async () => {
   const made = async (name: string): Promise<PeerTlsOptions> => {
     const hosts = ["127.0.0.1:2380"];
     const parts = { directory: join(directory, name), hosts, validityYears: 1 };
@@ -146,7 +146,7 @@ test("with self-made certificates, connections are encrypted but not verified", 
     return options(files, { isSelfSigned: true });
   };
   const [a, b] = await pair(await made("one"), await made("two"));
-  await assertTalk(a, b);
+  await assertConnected(a, b);
   // A restart reuses the same certificate.
   const again = await made("one");
   assert.deepEqual(read(again.certFile), read(join(directory, "one", "cert.pem")));
@@ -159,10 +159,10 @@ test("outgoing connections can use a separate client certificate", async () => {
   const both = { trustedCaFile, clientCertAuth: true };
   const own = { clientCertFile: client.certFile, clientKeyFile: client.keyFile };
   const [a, b] = await pair(options(one, { ...both, ...own }), options(two, both));
-  await assertTalk(a, b);
+  await assertConnected(a, b);
 });
 
-test("a client without a certificate is refused, with Go's text", async () => {
+test("a client without a certificate is rejected with Go's error", async () => {
   const [one, two] = [identity({}), identity({})];
   const trustedCaFile = bundle(one, two);
   const b = new RecordingLog();
@@ -174,7 +174,7 @@ test("a client without a certificate is refused, with Go's text", async () => {
   assert.equal(error, "tls: client didn't provide a certificate");
 });
 
-test("a certificate of an untrusted authority is refused", async () => {
+test("a certificate from an untrusted CA is rejected", async () => {
   const [one, two] = [identity({}), identity({})];
   const [a, b, log] = await pair(
     options(one, { trustedCaFile: bundle(one, two), clientCertAuth: true }),
@@ -186,7 +186,7 @@ test("a certificate of an untrusted authority is refused", async () => {
   assert.deepEqual([a.handlers.messages, b.handlers.messages], [[], []]);
 });
 
-test("an expired certificate is refused", async () => {
+test("an expired certificate is rejected", async () => {
   const [one, two] = [identity({ isOver: true }), identity({})];
   const both = { trustedCaFile: bundle(one, two), clientCertAuth: true };
   const [, , log] = await pair(options(one, both), options(two, both));
@@ -194,7 +194,7 @@ test("an expired certificate is refused", async () => {
   assert.match(String(error), /x509: certificate has expired or is not yet valid$/);
 });
 
-test("a server's certificate for another host is refused", async () => {
+test("a server certificate for another host is rejected", async () => {
   const [one, two] = [identity({}), identity({ hosts: ["127.0.0.9"] })];
   const trustedCaFile = bundle(one, two);
   const a = await start(A, options(one, { trustedCaFile }));
@@ -222,7 +222,7 @@ test("a server's certificate may be for the discovery domain", async () => {
   assert.match(String(await ask("other.example")), /valid for cluster.example, not other.example$/);
 });
 
-test("a client's certificate for another address is refused, unless the check is disabled", async () => {
+test("a client certificate for another address is rejected unless the check is disabled", async () => {
   const [one, two] = [identity({}), identity({})];
   const away = identity({ hosts: ["10.1.2.3"] });
   const both = { trustedCaFile: bundle(one, two, away), clientCertAuth: true };
@@ -236,7 +236,7 @@ test("a client's certificate for another address is refused, unless the check is
   );
   const lax = { ...both, skipClientSanVerification: true };
   const [a, b] = await pair(options(one, { ...lax, ...client }), options(two, lax));
-  await assertTalk(a, b);
+  await assertConnected(a, b);
 });
 
 test("only allowed common names and host names are accepted", async () => {
@@ -247,19 +247,19 @@ test("only allowed common names and host names are accepted", async () => {
     options(one, { ...both, allowedCns }),
     options(two, { ...both, allowedHostnames: ["x", "127.0.0.1"] }),
   );
-  await assertTalk(a, b);
+  await assertConnected(a, b);
   const [, , log] = await pair(options(one, both), options(two, { ...both, allowedCns: ["m2"] }));
   const { error } = await rejection(log);
   assert.equal(error, "client certificate authentication failed");
 });
 
-test("a revoked certificate is refused as soon as it is in the list", async () => {
+test("a certificate is rejected as soon as it is added to the CRL", async () => {
   const [one, two] = [identity({}), identity({})];
   const crlFile = join(directory, "revoked.crl");
   writeFileSync(crlFile, revocationList([]));
   const both = { trustedCaFile: bundle(one, two), clientCertAuth: true };
   const [a, b, log] = await pair(options(one, both), options(two, { ...both, crlFile }));
-  await assertTalk(a, b);
+  await assertConnected(a, b);
   const { serialNumber } = new X509Certificate(read(one.certFile));
   writeFileSync(crlFile, revocationList([serialNumber]));
   a.transport.removePeer(B);
@@ -268,7 +268,7 @@ test("a revoked certificate is refused as soon as it is in the list", async () =
   assert.equal(error, `transport: certificate serial ${serialNumber.toLowerCase()} revoked`);
 });
 
-test("a certificate that other members will refuse causes a warning", () => {
+test("a certificate that other members will reject causes a warning", () => {
   const log = new RecordingLog();
   const path = join(directory, "server-only");
   const validity = { notBeforeMs: Date.now(), notAfterMs: Date.now() + DAY_MS };
@@ -339,7 +339,7 @@ test("members verify each other's certificates over unixs://", async () => {
   const b = await startNode(B, { tls, url: `unixs://${join(directory, "b")}` });
   nodes.push(a, b);
   introduce(a, b);
-  await assertTalk(a, b);
+  await assertConnected(a, b);
 });
 
 test("a member dials only peers with an allowed name", () => {

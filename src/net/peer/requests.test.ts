@@ -53,7 +53,7 @@ test("a message from a removed member gets 403, one for another member 412", asy
   assert.deepEqual([mismatch.status, mismatch.body], [412, "to field mismatch\n"]);
 });
 
-test("a web page gets nothing from the peer port", async () => {
+test("the peer port rejects browser requests", async () => {
   const headers = { Origin: "http://evil.example" };
   for (const path of ["/members", "/members/promote/f1", "/raft", "/version"]) {
     assert.equal((await raw(node, path, { method: "POST", headers })).status, 403);
@@ -65,7 +65,7 @@ test("a body that is not a message gets 400", async () => {
   assert.deepEqual([response.status, response.body], [400, "error unmarshalling raft message\n"]);
 });
 
-test("a wrong HTTP method gets 405 and the allowed one", async () => {
+test("a wrong HTTP method gets 405 with an Allow header", async () => {
   const get = await raw(node, "/raft", { headers: peerHeaders(OTHER) });
   assert.deepEqual(
     [get.status, get.headers.allow, get.body],
@@ -163,7 +163,7 @@ test("other paths are passed to the server with body and headers", async () => {
   assert.equal(asked.headers?.["authorization"], "t");
 });
 
-test("unknown paths below /raft get 404", async () => {
+test("unknown paths under /raft get 404", async () => {
   const response = await raw(node, "/raft/else");
   assert.deepEqual([response.status, response.body], [404, "404 page not found\n"]);
 });

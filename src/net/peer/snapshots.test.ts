@@ -103,7 +103,7 @@ function body(message: Message, database: Uint8Array): Uint8Array {
 const post = (to: Node, bytes: Uint8Array) =>
   raw(to, "/raft/snapshot", { method: "POST", headers: peerHeaders(A), body: bytes });
 
-test("a database is read and sent in pieces, and arrives complete", async () => {
+test("a database is streamed in chunks and arrives intact", async () => {
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
   const database = new Database(5_000_003);
@@ -129,7 +129,7 @@ test("an empty database arrives", async () => {
   assert.deepEqual([b.handlers.sink.bytes, b.handlers.sink.hasEnded], [0, true]);
 });
 
-test("if the database cannot be read, the receiver discards what it has", async () => {
+test("the receiver discards a partial snapshot if the sender's read fails", async () => {
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
   const database = new Database(2_000_000, 1_000_000);
@@ -159,7 +159,7 @@ for (const [name, change] of [
   });
 }
 
-test("if the sender is disconnected, the receiver discards what it has", async () => {
+test("the receiver discards a partial snapshot if the sender disconnects", async () => {
   const b = await start(B);
   const bytes = body(snapshot(A, B), new Uint8Array(100_000));
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
@@ -170,7 +170,7 @@ test("if the sender is disconnected, the receiver discards what it has", async (
   assert.equal(b.handlers.sink.hasEnded, false);
 });
 
-test("if the sender stops without an end, the receiver discards what it has", async () => {
+test("the receiver discards a partial snapshot if the sender stalls", async () => {
   const b = await start(B, { timeouts: { readMs: 50 } });
   const bytes = body(snapshot(A, B), new Uint8Array(1000));
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
@@ -197,7 +197,7 @@ test("a snapshot without a message, or with one of another type, gets 400", asyn
   assert.equal(response.body, "failed to decode raft message (rafthttp: error limit exceeded)\n");
 });
 
-test("a snapshot from a removed member, or for another one, is refused and not kept", async () => {
+test("a snapshot from a removed member or addressed to another member is rejected", async () => {
   const b = await start(B, { change: ({ removedIds }) => removedIds.add(0xcn) });
   const database = new Uint8Array(300_000);
   const removed = await post(b, body(snapshot(0xcn, B), database));

@@ -221,7 +221,7 @@ test("excessive lengths, unknown kinds and malformed messages are errors", () =>
   assert.throws(() => broken.next(), /proto/);
 });
 
-test("a frame of a megabyte in small pieces is assembled without copying it each time", () => {
+test("a 1 MB frame arriving in small chunks is assembled without quadratic copying", () => {
   const encoder = new MessageEncoder();
   const output = new Collected();
   const big: Entry = { type: 0, term: 1, index: 1, data: new Uint8Array(1 << 20).fill(7) };

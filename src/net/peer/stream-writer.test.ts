@@ -18,7 +18,7 @@ function unchunked(body: Buffer): Buffer {
   return Buffer.concat(chunks);
 }
 
-test("large entries are sent without a copy, and arrive in their place", () => {
+test("large entries are sent without a copy and arrive in order", () => {
   const writes: Uint8Array[] = [];
   const sink = { write: (bytes: Uint8Array) => writes.push(bytes) > 0, writableLength: 1 };
   const output = new ChunkedOutput(sink, new BufferPool());

@@ -102,7 +102,7 @@ test("the request for a stream has etcd's headers", async () => {
   ]);
 });
 
-test("status 410 tells this member once that it was removed", async () => {
+test("status 410 notifies this member once of its removal", async () => {
   const b = await start(B, { change: ({ removedIds }) => removedIds.add(A) });
   const a = await start(A);
   a.transport.addPeer(B, [b.url]);
@@ -110,7 +110,7 @@ test("status 410 tells this member once that it was removed", async () => {
   assert.equal(a.handlers.removedCount, 1);
 });
 
-test("status 403 for a POST has the same meaning", async () => {
+test("status 403 for a POST notifies this member of its removal", async () => {
   const b = await start(B, { change: ({ removedIds }) => removedIds.add(A) });
   const a = await start(A);
   a.transport.addRemote(B, [b.url]);
@@ -119,7 +119,7 @@ test("status 403 for a POST has the same meaning", async () => {
   assert.deepEqual(b.handlers.messages, []);
 });
 
-test("a peer of another cluster or version is not read from, and the log has the reason", async () => {
+test("a stream from an incompatible cluster or version is not read, and the reason is logged", async () => {
   const log = new RecordingLog();
   const a = await start(A, { log });
   const b = await start(B, { clusterId: 1n });
@@ -145,7 +145,7 @@ test("a sender that is not in the membership yet is answered by POST", async () 
   await a.handlers.until(() => a.handlers.messages.length > 0);
 });
 
-test("a peer that restarts is dialled again", async () => {
+test("a peer that restarts is redialed", async () => {
   const log = new RecordingLog();
   const a = await start(A, { log });
   const first = await startNode(B, {}, await freePort());
@@ -160,7 +160,7 @@ test("a peer that restarts is dialled again", async () => {
   await a.handlers.until(() => a.handlers.messages.length > 0);
 });
 
-test("a peer whose process has ended is reported as refusing connections", async () => {
+test("a peer whose process has exited is reported as refusing connections", async () => {
   const log = new RecordingLog();
   const a = await start(A, { log });
   const b = await startNode(B);
@@ -184,7 +184,7 @@ test("a peer that still listens at one of its URLs is not reported as refusing c
   assert.deepEqual(a.handlers.refusedIds, []);
 });
 
-test("URLs that do not answer are skipped", async () => {
+test("unreachable URLs are skipped", async () => {
   const b = await start(B);
   const a = await start(A);
   b.transport.addPeer(A, [a.url]);
@@ -201,7 +201,7 @@ test("URLs that do not answer are skipped", async () => {
   await a.handlers.until(() => a.handlers.messages.length > 0);
 });
 
-test("a peer that accepts a connection but sends nothing is dialled again", async () => {
+test("a peer that accepts a connection but sends nothing is redialed", async () => {
   const again = times(6);
   const url = await fakePeer((socket) => onHead(socket, again.hit));
   const a = await start(A, { timeouts: { readMs: 30, redialMs: 1 } });
@@ -301,7 +301,7 @@ test("a new stream replaces the previous one", async () => {
   await log.until("closed TCP streaming connection with remote peer");
 });
 
-test("the links of a removed peer end, and it can be added again", async () => {
+test("a removed peer's connections are closed, and it can be added again", async () => {
   const a = await start(A);
   const b = await start(B);
   introduce(a, b);

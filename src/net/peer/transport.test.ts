@@ -59,7 +59,7 @@ test("each direction has its own streams", async () => {
   assert.notEqual(a.transport.activeSinceMs(B), undefined);
 });
 
-test("silent callers take no connection from members, and lose theirs above a limit", async () => {
+test("idle connections are evicted above the limit without affecting member streams", async () => {
   const [a, b] = await pair();
   a.transport.send([message(MessageType.MsgVote, a, b)]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
@@ -77,7 +77,7 @@ test("silent callers take no connection from members, and lose theirs above a li
     return socket;
   });
   await until(() => callers.every(({ connecting }) => !connecting) && openCount <= 64);
-  assert.equal(callers.at(-1)!.destroyed, false, "the newest caller is served");
+  assert.equal(callers.at(-1)!.destroyed, false, "the newest connection is kept");
   const response = await raw(b, "/raft/probing");
   assert.equal(response.status, 200);
   const { length } = b.handlers.messages;
@@ -87,7 +87,7 @@ test("silent callers take no connection from members, and lose theirs above a li
   for (const socket of callers) socket.destroy();
 });
 
-test("only a refusal that names the removal ends a member", async () => {
+test("only a 403 that mentions the removal shuts a member down", async () => {
   // A re-added member can have the URL of the old process, which is still running. etcd rejects a
   // misaddressed message with the same status that it uses for removed members.
   let text = "cannot process message to mismatch member";

@@ -62,7 +62,7 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
   assert.ok(!a.handlers.refusedIds.includes(withoutUrl.id));
 });
 
-test("a URL leads to the address that Go's dialer would use", () => {
+test("a URL resolves to the address that Go's dialer would use", () => {
   const parts = (url: string): unknown[] => {
     const { host, port, text, isSecure, invalidReason } = peerAddress(url);
     return [host, port, text, isSecure, invalidReason];

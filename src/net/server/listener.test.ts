@@ -41,7 +41,7 @@ async function isReachable(host: string, port: number): Promise<boolean> {
 }
 
 for (const host of ["0.0.0.0", "[::]", ""]) {
-  test(`the address ${host || "without a host"} means all addresses of both families`, async (t) => {
+  test(`the address ${host || "without a host"} listens on all IPv4 and IPv6 addresses`, async (t) => {
     const seen: string[] = [];
     const port = await listen(t, `http://${host}:0`, seen);
     assert.equal(await isReachable("127.0.0.1", port), true);

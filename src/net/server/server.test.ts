@@ -239,7 +239,7 @@ test("a page cannot hide its Origin behind the limit of a header list", async (t
   assert.equal(await ask(3, `/health?${"x".repeat(half)}`, "*".repeat(half)), "431");
 });
 
-test("requests that wait on one connection keep out nobody", async (t) => {
+test("pending requests on one connection do not block other clients", async (t) => {
   const waiting: HttpExchange[] = [];
   const gateway = {
     handle(exchange: HttpExchange): boolean {
@@ -308,7 +308,7 @@ test("the preface may arrive byte by byte", async (t) => {
   assert.deepEqual((await client.answer(1)).body, message(Buffer.from("x")));
 });
 
-test("TLS works with ALPN and without; plain text is refused with Go's text", async (t) => {
+test("TLS works with and without ALPN, and plaintext is rejected with Go's error", async (t) => {
   const target = serve(t, { tls: writeCert(first) });
   const address = await target.listen("https://127.0.0.1:0");
   const reply = await get2(`https://${address}`, "/health", first.cert);
@@ -432,7 +432,7 @@ test("the versions and cipher suites of TLS can be limited", async (t) => {
   );
 });
 
-test("a socket file is served, and replaced if a crash has left it", async (t) => {
+test("a Unix socket is served, and a stale socket file is replaced", async (t) => {
   const path = join(directory, "etcd.sock");
   writeFileSync(path, "");
   const target = serve(t);
@@ -446,7 +446,7 @@ test("a socket file is served, and replaced if a crash has left it", async (t) =
   assert.equal(body, '{"health":"true"}');
 });
 
-test("unixs: clients of a socket file show certificates", async (t) => {
+test("unixs: Unix socket clients present certificates", async (t) => {
   const authority = new Authority(directory);
   const tls = { ...authority.issue("server"), trustedCaFile: authority.certFile };
   const target = serve(t, { tls });
@@ -495,7 +495,7 @@ test("a port can serve only gRPC or only HTTP", async (t) => {
   const client = new RawClient(await http.listen()).hello();
   client.call(1, "/test.T/Echo", Buffer.from("x"));
   const { fields } = await client.answer(1);
-  assert.equal(fields.get("grpc-status"), "14", "a client may find gRPC elsewhere");
+  assert.equal(fields.get("grpc-status"), "14", "Unavailable lets the client try another endpoint");
   assert.match(fields.get("grpc-message")!, /^this address serves HTTP only/);
 });
 
@@ -548,7 +548,7 @@ test("closing does not wait longer than the grace period", async (t) => {
   for (let at = 0; at < DRAIN_PING_TIMEOUT_MS + 2 * TICK_MS; at += TICK_MS)
     target.clock.pass(TICK_MS);
   await client.until(() => lastStreamIds(client).length === 2);
-  assert.deepEqual(lastStreamIds(client), [0x7fff_ffff, 1], "without a response to the PING too");
+  assert.deepEqual(lastStreamIds(client), [0x7fff_ffff, 1], "sent even if the PING is unanswered");
   target.clock.pass(3000);
   assert.equal(isClosed, false);
   await target.until(() => {
@@ -561,7 +561,7 @@ test("closing does not wait longer than the grace period", async (t) => {
   idle.destroy();
 });
 
-test("the server pings after a silence, and closes the connection without a response", async (t) => {
+test("the server pings an idle client and closes the connection if it stays silent", async (t) => {
   const target = serve(t, {
     limits: { keepaliveIntervalMs: 10_000, keepaliveTimeoutMs: 3000 },
   });

@@ -11,7 +11,7 @@ function error(code: string, message: string): Error & { code: string } {
   return Object.assign(new Error(message), { code });
 }
 
-test("alerts and errors of OpenSSL get Go's texts", () => {
+test("OpenSSL alerts and errors are translated into Go's wording", () => {
   const alert = (number: number): string | undefined =>
     tlsErrorText(
       error("ERR_SSL_X", `1234:error:0A:SSL routines:x:y:z.c:918:SSL alert number ${number}\n`),
@@ -35,7 +35,7 @@ test("Go's cipher names are translated to OpenSSL's, in order", () => {
   assert.throws(() => openSslCiphers(["TLS_X"]), /unexpected TLS cipher suite "TLS_X"/);
 });
 
-test("a self-made certificate is valid", () => {
+test("a self-signed certificate is valid", () => {
   const notBeforeMs = Date.UTC(2026, 0, 2, 3, 4, 5);
   const notAfterMs = Date.UTC(2066, 11, 31);
   const hosts = ["127.0.0.1", "::1", "2001:db8::ff00:42:8329", "etcd.example", "*.nodes.local"];

@@ -29,7 +29,7 @@ AIa3jdGaXa3LohvVr/HX8GmsbOtkfoxn5ZtAbN4nY5+/AiAoOKBQRTCUW23/vq5v
 He2enqxHvW0O11xugVid3RmNkg==
 -----END CERTIFICATE-----`;
 
-test("a certificate with two common names is that of the last one, as in Go", () => {
+test("the last of two common names wins, as in Go", () => {
   const certificate = new X509Certificate(TWO_NAMES);
   assert.equal(commonNameOf(certificate), "root");
   const tls = { certFile: "", keyFile: "" };
@@ -37,7 +37,7 @@ test("a certificate with two common names is that of the last one, as in Go", ()
   assert.notEqual(allowlistError(certificate, { ...tls, allowedCns: ["ann"] }), null);
 });
 
-test("node:tls is whole after the common name of a certificate was read first", () => {
+test("node:tls is fully initialized even if a common name is read first", () => {
   const program = `
     const { commonNameOf } = await import("${new URL("certificate-checks.ts", import.meta.url)}");
     commonNameOf(new (process.getBuiltinModule("node:crypto").X509Certificate)(\`${TWO_NAMES}\`));
@@ -72,7 +72,7 @@ function read(name: string): X509Certificate {
   );
 }
 
-test("a certificate for servers only is recognised", () => {
+test("a server-only certificate is detected", () => {
   assert.deepEqual(
     ["any", "encrypts", "serves"].map((name) => allowsClientAuth(read(name))),
     [false, true, false],

@@ -25,7 +25,7 @@ function inspectHello(...packets: Buffer[]): string {
   return state;
 }
 
-test("the first message is complete with its last byte, in one record or in several", () => {
+test("a ClientHello is complete at its last byte, in one record or several", () => {
   for (const recordBytes of [16_384, 100, 3]) {
     const bytes = hello(500, recordBytes);
     for (const end of [0, 1, 5, 8, 300, bytes.length - 1]) {
@@ -39,10 +39,10 @@ test("the first message is complete with its last byte, in one record or in seve
   }
 });
 
-test("bytes with which no TLS client begins are recognised", () => {
+test("input that is not a ClientHello is rejected", () => {
   assert.equal(inspectHello(Buffer.from("GET / HTTP/1.1\r\n")), "wrong");
   assert.equal(inspectHello(hello(40_000, 16_384)), "wrong");
-  assert.equal(inspectHello(hello(10_000, 1)), "wrong", "mostly headers of records");
+  assert.equal(inspectHello(hello(10_000, 1)), "wrong", "record headers exceed the size limit");
   // A ServerHello, and an empty record.
   assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 4, 2, 0, 0, 0])), "wrong");
   assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 0, 0x16, 3, 1, 0, 0])), "wrong");

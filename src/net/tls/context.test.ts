@@ -9,7 +9,7 @@ import { checkTlsFiles } from "./context.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-context-"));
 after(() => rmSync(root, { recursive: true }));
 
-test("files that do not fit together are refused with Go's words", () => {
+test("a mismatched certificate and key are rejected with Go's error", () => {
   const authority = new Authority(root, "ca");
   const one = authority.issue("one");
   const other = authority.issue("other");
@@ -20,7 +20,7 @@ test("files that do not fit together are refused with Go's words", () => {
   );
 });
 
-test("a file of authorities without a certificate is refused", () => {
+test("a CA bundle without certificates is rejected", () => {
   const authority = new Authority(root, "ca2");
   const one = authority.issue("one2");
   assert.throws(

@@ -7,7 +7,7 @@ import { type Handshake, HandshakeQueue } from "./handshake-queue.ts";
 const LIMITS = { waiting: 4, active: 2 };
 
 /** Records the events of a queue's handshakes by name. */
-class QueueBench {
+class QueueHarness {
   readonly clock: SteppedClock = new SteppedClock();
   readonly queue: HandshakeQueue = new HandshakeQueue(
     this.clock,
@@ -38,65 +38,65 @@ class QueueBench {
   }
 }
 
-test("one handshake begins per turn, and addresses take turns", async () => {
-  const bench = new QueueBench();
-  for (const name of ["a1", "a2"]) bench.queue.ready(bench.add(name));
-  bench.queue.ready(bench.add("b1", "10.0.0.2"));
-  const silent = bench.add("silent");
-  assert.deepEqual([await bench.turn(), await bench.turn()], [["a2"], ["b1"]]);
+test("one handshake starts per iteration, round-robin by address", async () => {
+  const harness = new QueueHarness();
+  for (const name of ["a1", "a2"]) harness.queue.ready(harness.add(name));
+  harness.queue.ready(harness.add("b1", "10.0.0.2"));
+  const silent = harness.add("silent");
+  assert.deepEqual([await harness.turn(), await harness.turn()], [["a2"], ["b1"]]);
   // The limit of two active handshakes is reached, so the busiest address loses its oldest.
-  assert.deepEqual(await bench.turn(), ["a2: too many handshakes", "a1"]);
-  assert.deepEqual(await bench.turn(), []);
-  bench.queue.ready(silent);
-  bench.queue.done(silent);
-  assert.deepEqual(await bench.turn(), []);
+  assert.deepEqual(await harness.turn(), ["a2: too many handshakes", "a1"]);
+  assert.deepEqual(await harness.turn(), []);
+  harness.queue.ready(silent);
+  harness.queue.done(silent);
+  assert.deepEqual(await harness.turn(), []);
 });
 
-test("when too many handshakes wait, the address with the most of them loses its oldest", () => {
-  const bench = new QueueBench();
-  bench.add("other", "10.0.0.2");
-  for (const name of ["a1", "a2", "a3", "a4"]) bench.add(name);
-  assert.deepEqual(bench.events, ["a1: too many handshakes"]);
-  assert.deepEqual([bench.queue.size, bench.queue.evicted.value], [4, 1]);
+test("a full queue evicts the oldest handshake of the busiest address", () => {
+  const harness = new QueueHarness();
+  harness.add("other", "10.0.0.2");
+  for (const name of ["a1", "a2", "a3", "a4"]) harness.add(name);
+  assert.deepEqual(harness.events, ["a1: too many handshakes"]);
+  assert.deepEqual([harness.queue.size, harness.queue.evicted.value], [4, 1]);
 });
 
 test("an IPv6 network counts as one address", () => {
-  const bench = new QueueBench();
-  bench.add("other", "2001:db8:1:2::5");
-  for (const host of ["0:0:1::1", ":5:6:7:8", ":9"]) bench.add(host, `2001:db8:${host}`);
-  bench.events = [];
-  bench.add("last", "2001:db8::77");
-  assert.equal(bench.events.length, 1);
-  assert.doesNotMatch(bench.events[0]!, /other/);
+  const harness = new QueueHarness();
+  harness.add("other", "2001:db8:1:2::5");
+  for (const host of ["0:0:1::1", ":5:6:7:8", ":9"]) harness.add(host, `2001:db8:${host}`);
+  harness.events = [];
+  harness.add("last", "2001:db8::77");
+  assert.equal(harness.events.length, 1);
+  assert.doesNotMatch(harness.events[0]!, /other/);
 });
 
-test("a client whose first message does not arrive in time is refused", () => {
-  const bench = new QueueBench();
-  bench.add("silent");
-  bench.clock.pass(9000);
-  bench.add("later");
-  assert.deepEqual(bench.events, []);
-  bench.clock.pass(2000);
-  assert.deepEqual(bench.events, ["silent: i/o timeout"]);
-  bench.clock.pass(9000);
-  assert.equal(bench.queue.size, 0);
+test("a client whose ClientHello times out is rejected", () => {
+  const harness = new QueueHarness();
+  harness.add("silent");
+  harness.clock.pass(9000);
+  harness.add("later");
+  assert.deepEqual(harness.events, []);
+  harness.clock.pass(2000);
+  assert.deepEqual(harness.events, ["silent: i/o timeout"]);
+  harness.clock.pass(9000);
+  assert.equal(harness.queue.size, 0);
 });
 
 test("while the thread has other work, handshakes get a quarter of it", async () => {
-  const bench = new QueueBench();
-  bench.costMs = 2;
-  const first = [bench.add("a"), bench.add("b")];
-  for (const handshake of first) bench.queue.ready(handshake);
-  bench.workedMs = 5;
-  assert.deepEqual(await bench.turn(), ["b"]);
-  assert.deepEqual(await bench.turn(), []);
-  bench.clock.pass(5);
-  assert.deepEqual(await bench.turn(), []);
-  bench.clock.pass(1);
-  assert.deepEqual(await bench.turn(), ["a"]);
+  const harness = new QueueHarness();
+  harness.costMs = 2;
+  const first = [harness.add("a"), harness.add("b")];
+  for (const handshake of first) harness.queue.ready(handshake);
+  harness.workedMs = 5;
+  assert.deepEqual(await harness.turn(), ["b"]);
+  assert.deepEqual(await harness.turn(), []);
+  harness.clock.pass(5);
+  assert.deepEqual(await harness.turn(), []);
+  harness.clock.pass(1);
+  assert.deepEqual(await harness.turn(), ["a"]);
   // There was no other work since, so the queue does not pause.
-  for (const handshake of first) bench.queue.done(handshake);
-  bench.clock.pass(100);
-  for (const name of ["c", "d"]) bench.queue.ready(bench.add(name));
-  assert.deepEqual([await bench.turn(), await bench.turn()], [["d"], ["c"]]);
+  for (const handshake of first) harness.queue.done(handshake);
+  harness.clock.pass(100);
+  for (const name of ["c", "d"]) harness.queue.ready(harness.add(name));
+  assert.deepEqual([await harness.turn(), await harness.turn()], [["d"], ["c"]]);
 });

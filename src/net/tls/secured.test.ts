@@ -111,7 +111,7 @@ interface Admitted {
   readonly session: Buffer | undefined;
 }
 
-test("a session is resumed, but not after a change of the trusted authorities", async () => {
+test("a session is resumed, but not after the trusted CAs change", async () => {
   const trustedCaFile = join(root, "trusted.crt");
   writeFileSync(trustedCaFile, authority.cert);
   authority.revoke();
@@ -149,7 +149,7 @@ test("a client whose certificate has expired cannot resume its session", async (
   );
 });
 
-test("without a file of authorities, those of the system are added in turns", async (t) => {
+test("without a CA file, the system CAs are loaded in time slices", async (t) => {
   const certFile = join(root, "replaced.crt");
   const bundle = join(root, "system.crt");
   const others = ["one", "two", "three"].map((name) => new Authority(root, name));
@@ -186,7 +186,7 @@ test("an error in one new connection ends only that connection", async () => {
   assert.ok(await testPort.connect(undefined));
 });
 
-test("an incomplete file is not used, and the previous one stays in force", async () => {
+test("a partially written file is ignored, and the previous version stays in use", async () => {
   const trustedCaFile = join(root, "half.crt");
   const crlFile = join(root, "half.crl");
   writeFileSync(trustedCaFile, authority.cert);
@@ -204,7 +204,7 @@ test("an incomplete file is not used, and the previous one stays in force", asyn
   }
 });
 
-test("a certificate is not used before its key is there, even if the key's type changes", async () => {
+test("a new certificate is not used until its key is written, even if the key type changes", async () => {
   const certFile = join(root, "pair.crt");
   const keyFile = join(root, "pair.key");
   const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
@@ -219,7 +219,7 @@ test("a certificate is not used before its key is there, even if the key's type 
   );
 });
 
-test("an authority in the bundle is trusted even if another one has signed it", async () => {
+test("an intermediate CA in the bundle is a trust anchor", async () => {
   const middle = new Authority(root, "middle", authority);
   const member = middle.issue("member", { hosts: [] });
   const testPort = await new TestPort({ trustedCaFile: middle.certFile }).open();
@@ -227,7 +227,7 @@ test("an authority in the bundle is trusted even if another one has signed it", 
   assert.equal(await testPort.connect(authority.issue("other", { hosts: [] })), undefined);
 });
 
-test("OpenSSL's verdict on a certificate's usage is final", async () => {
+test("a certificate that fails OpenSSL's key usage check is rejected", async () => {
   const certificates = join(findRoot(), "test/integration/security/certificates");
   const testPort = await new TestPort({ trustedCaFile: join(certificates, "trusted.pem") }).open();
   for (const name of ["encrypts", "any", "serves"]) {
@@ -263,7 +263,7 @@ test("a client certificate cannot act as a CA", async () => {
   assert.equal(await testPort.connect({ ...client, cert: cert + client.cert, key }), undefined);
 });
 
-test("a port that demands certificates admits only the allowed names, and reports them", async () => {
+test("a port that requires certificates accepts only the allowed names, and reports them", async () => {
   const trustedCaFile = authority.certFile;
   const named = authority.issue("named", { hosts: ["app.example"] });
   for (const rule of [{ allowedCns: ["named"] }, { allowedHostnames: ["app.example"] }]) {
@@ -278,7 +278,7 @@ test("a port that demands certificates admits only the allowed names, and report
   }
 });
 
-test("a caller's address must match an IP address or a DNS name of its certificate", async (t) => {
+test("a client's source address must match an IP address or DNS name in its certificate", async (t) => {
   let pointer = "";
   t.mock.method(dns, "reverse", async () => [pointer]);
   t.mock.method(dns, "lookup", async (name: string) => [
@@ -345,7 +345,7 @@ test("a replaced server certificate is used for the next connection", async () =
   assert.equal(admitted?.socket.getPeerX509Certificate()?.toString().trim(), next.cert.trim());
 });
 
-test("a client cannot negotiate a second time", async () => {
+test("TLS renegotiation is rejected", async () => {
   const testPort = await new TestPort().open();
   const admitted = await testPort.connect(undefined, { maxVersion: "TLSv1.2" });
   const { socket } = admitted!;
@@ -367,7 +367,7 @@ test("a client that connects and sends nothing is disconnected, and delays no ot
   assert.deepEqual(testPort.refusals, ["i/o timeout"]);
 });
 
-test("a client that leaves while its handshake waits gives up its place in the queue", async (t) => {
+test("a queued handshake is removed when its client disconnects", async (t) => {
   const testPort = await new TestPort().open();
   const { handshakes } = testPort;
   // The handshake is never scheduled.

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { WatchedFiles } from "./watched-files.ts";
 
-test("a file that becomes a loop of links is reported once, and the old value stays", (t) => {
+test("a symlink loop is reported once, and the previous value is kept", (t) => {
   const root = mkdtempSync(join(tmpdir(), "quorate-watched-"));
   t.after(() => rmSync(root, { recursive: true }));
   const file = join(root, "certificate");

@@ -21,7 +21,7 @@ import { SteppedClock } from "../../support/manual-clock.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { RecordingHandlers } from "../../support/net/peers.ts";
 import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
-import { OpenDoor, type Stranger } from "../../support/net/stranger.ts";
+import { FakeListener, type FakeClientSocket } from "../../support/net/stranger.ts";
 import { TestServer } from "../../support/net/test-server.ts";
 import { heldBytes, workOf } from "../../support/net/work-meter.ts";
 
@@ -38,7 +38,7 @@ const CONNECTION_STEPS = 5000;
 const CONNECTION_BYTES = 512 * 1024;
 
 interface Attack {
-  readonly port: OpenDoor;
+  readonly port: FakeListener;
   /** Sent before the measurement. */
   readonly begin?: readonly Uint8Array[];
   readonly packets: readonly Uint8Array[];
@@ -52,7 +52,7 @@ interface Costs {
   readonly copies: number;
 }
 
-async function costsOf(client: Stranger, { begin = [], packets }: Attack): Promise<Costs> {
+async function costsOf(client: FakeClientSocket, { begin = [], packets }: Attack): Promise<Costs> {
   await client.send(begin);
   const setupBytes = client.takenBytes;
   let packetCount = 0;
@@ -85,9 +85,9 @@ const gateway: Gateway = {
   },
 };
 
-function clientPort(url = "http://127.0.0.1:0"): OpenDoor {
+function clientPort(url = "http://127.0.0.1:0"): FakeListener {
   const tls = url.startsWith("https") ? new Authority(root).issue("server") : undefined;
-  const port = new OpenDoor(url);
+  const port = new FakeListener(url);
   new TestServer({ tls, gateway }).server.serve([port.listener]);
   return port;
 }
@@ -204,7 +204,7 @@ const socketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
 };
 
 /** A port whose gateway serves a watch that never responds. */
-function webSocketPort(): OpenDoor {
+function webSocketPort(): FakeListener {
   const silent = { onMessage() {}, onEnd() {}, onCancel() {} };
   const watch: Method = { kind: "bidi-stream", open: () => silent };
   const methods = new Map([[Paths.Watch.Watch, watch]]);
@@ -217,7 +217,7 @@ function webSocketPort(): OpenDoor {
     limits: { maxMessageBytes: 100_000 },
     budget: new SharedBudget(clock, 1 << 30),
   });
-  const port = new OpenDoor("http://127.0.0.1:0");
+  const port = new FakeListener("http://127.0.0.1:0");
   new TestServer({ gateway, methods }).server.serve([port.listener]);
   return port;
 }
@@ -232,8 +232,8 @@ function fragmentedHello(count: number): Buffer[] {
 }
 
 /** The peer port of a member without peers. */
-function peerPort(): OpenDoor {
-  const port = new OpenDoor("http://127.0.0.1:0");
+function peerPort(): FakeListener {
+  const port = new FakeListener("http://127.0.0.1:0");
   const transport = new PeerTransport({
     clock: new NodeClock(),
     log: silentLogger,
@@ -257,7 +257,7 @@ test("unauthenticated input causes constant work and retains constant memory per
       attacks[name] = { port: plain, begin: [hello, ...begin], packets };
     }
   };
-  const http1 = (label: string, port: OpenDoor, path: string, silent: string): void => {
+  const http1 = (label: string, port: FakeListener, path: string, silent: string): void => {
     for (const [name, attack] of Object.entries(http1Attacks(path, silent))) {
       attacks[`${label}: ${name}`] = { port, ...attack };
     }
@@ -274,10 +274,10 @@ test("unauthenticated input causes constant work and retains constant memory per
   http2([open(1)], http2Attacks);
   http2(openMany(STREAMS), manyStreamAttacks);
   const table: Record<string, Costs> = {};
-  const clients: Stranger[] = [];
+  const clients: FakeClientSocket[] = [];
   const heldBefore = heldBytes();
   for (const [name, attack] of Object.entries(attacks)) {
-    const client = attack.port.enter();
+    const client = attack.port.connect();
     clients.push(client);
     table[name] = await costsOf(client, attack);
   }

@@ -19,13 +19,13 @@ export function isAdmitted(
   return kind === "grpc" ? isServed(number, { ca, ...own }) : isAnswered(number, { ca, ...own });
 }
 
-interface Shown {
+interface ClientCredentials {
   readonly ca: string;
   readonly cert?: string;
   readonly key?: string;
 }
 
-function isServed(port: number, tls: Shown): Promise<boolean> {
+function isServed(port: number, tls: ClientCredentials): Promise<boolean> {
   return new Promise((resolve) => {
     const client = new Client({
       endpoints: [`https://127.0.0.1:${port}`],
@@ -46,7 +46,7 @@ function isServed(port: number, tls: Shown): Promise<boolean> {
 }
 
 /** Reports whether the server responds at all, with any status. */
-function isAnswered(port: number, tls: Shown): Promise<boolean> {
+function isAnswered(port: number, tls: ClientCredentials): Promise<boolean> {
   return new Promise((resolve) => {
     const asked = request(
       { port, host: "127.0.0.1", path: "/metrics", agent: false, ...tls },

@@ -9,11 +9,11 @@ import {
 } from "../../../src/net/server/listener.ts";
 
 /** The server is considered paused after this many event-loop iterations without a read. */
-const PATIENCE_TURNS = 50;
+const MAX_IDLE_ITERATIONS = 50;
 
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-export class Stranger extends Duplex {
+export class FakeClientSocket extends Duplex {
   readonly remoteAddress: string = "192.0.2.1";
   readonly remotePort: number = 4711;
   readonly remoteFamily: string = "IPv4";
@@ -32,14 +32,14 @@ export class Stranger extends Duplex {
   async send(packets: Iterable<Uint8Array>): Promise<number> {
     let count = 0;
     for (const packet of packets) {
-      for (let turn = 0; !this.#isWanted && turn < PATIENCE_TURNS; turn++) await nextTurn();
+      for (let turn = 0; !this.#isWanted && turn < MAX_IDLE_ITERATIONS; turn++) await nextTurn();
       if (!this.#isWanted || this.destroyed) break;
       this.#isWanted = false;
       this.takenBytes += packet.length;
       this.push(packet);
       count++;
     }
-    for (let turn = 0; turn < PATIENCE_TURNS; turn++) await nextTurn();
+    for (let turn = 0; turn < MAX_IDLE_ITERATIONS; turn++) await nextTurn();
     return count;
   }
 
@@ -72,7 +72,7 @@ export class Stranger extends Duplex {
 }
 
 /** A fake listener that hands fake sockets to a server. */
-export class OpenDoor {
+export class FakeListener {
   #hooks: ListenerHooks | undefined;
   readonly listener: Listener;
 
@@ -87,9 +87,9 @@ export class OpenDoor {
     } as unknown as Listener;
   }
 
-  enter(): Stranger {
-    const stranger = new Stranger();
-    this.#hooks!.onSocket(stranger as unknown as Parameters<ListenerHooks["onSocket"]>[0]);
-    return stranger;
+  connect(): FakeClientSocket {
+    const client = new FakeClientSocket();
+    this.#hooks!.onSocket(client as unknown as Parameters<ListenerHooks["onSocket"]>[0]);
+    return client;
   }
 }

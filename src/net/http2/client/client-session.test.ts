@@ -88,7 +88,7 @@ function count(stream: ServerHttp2Stream): void {
   });
 }
 
-test("a message larger than all windows arrives complete, beside others", async () => {
+test("a message larger than all windows arrives intact alongside other requests", async () => {
   const session = await join(count, { settings: { initialWindowSize: 1000 } });
   const sizes = [300_000, 0, 5_000, 200_000];
   const calls = sizes.map((size) => call(session, "/x", new Uint8Array(size)).response);
@@ -99,7 +99,7 @@ test("a message larger than all windows arrives complete, beside others", async 
   );
 });
 
-test("requests above the server's limit of streams wait for their turn", async () => {
+test("requests above the server's concurrent stream limit are queued", async () => {
   let open = 0;
   let most = 0;
   const session = await join(
