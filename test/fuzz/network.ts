@@ -12,8 +12,8 @@ import { HpackDecoder } from "../../src/net/http2/hpack-decoder.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { Method } from "../../src/wire/rpc.ts";
 import { SteppedClock } from "../support/manual-clock.ts";
+import { FakeListener } from "../support/net/fake-socket.ts";
 import { frame, grpcHeaders, headerBlock, message, uint32 } from "../support/net/raw-client.ts";
-import { FakeListener } from "../support/net/stranger.ts";
 import { answer, sendBytes, TestServer } from "../support/net/test-server.ts";
 import { chunksOf, type FuzzTarget, tryParse, withSelector } from "./target.ts";
 

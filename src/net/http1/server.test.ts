@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
-import { FakeListener, FakeClientSocket } from "../../../test/support/net/stranger.ts";
+import { FakeClientSocket, FakeListener } from "../../../test/support/net/fake-socket.ts";
 import { TextClient } from "../../../test/support/net/text-client.ts";
 import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";

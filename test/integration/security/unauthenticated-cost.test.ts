@@ -19,9 +19,9 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import type { Method } from "../../../src/wire/rpc.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
 import { Authority } from "../../support/net/authority.ts";
+import { type FakeClientSocket, FakeListener } from "../../support/net/fake-socket.ts";
 import { RecordingHandlers } from "../../support/net/peers.ts";
 import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
-import { FakeListener, type FakeClientSocket } from "../../support/net/stranger.ts";
 import { TestServer } from "../../support/net/test-server.ts";
 import { heldBytes, workOf } from "../../support/net/work-meter.ts";
 
