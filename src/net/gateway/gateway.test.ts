@@ -216,7 +216,9 @@ const gateway = new JsonGateway({
 });
 const requests = new WebRequests({
   clock,
-  ...{ log: silentLogger, gateway, access: { cors: null, hostWhitelist: [] } },
+  log: silentLogger,
+  gateway,
+  access: { cors: null, hostWhitelist: [] },
   handler: () => ({ status: 418, headers: [], body: "" }),
 });
 const http = new Http1Server(clock, held, (exchange) => requests.handle(exchange));

@@ -29,7 +29,7 @@ let isMeasured = false;
 const clock = new SteppedClock();
 const held = new SharedBudget(clock, 64 << 20);
 
-/** Connects a client to a server whose gateway answers with the request's body. */
+/** Connects a client to a server whose gateway responds with the request's body. */
 async function connect(
   t: TestContext,
   access: Partial<AccessRules> = {},
@@ -56,7 +56,8 @@ async function connect(
               slowBytes += bytes.length;
               clock.pass(SLICE_MS);
             },
-            ...{ onEnd: () => exchange.end(), onClosed() {} },
+            onEnd: () => exchange.end(),
+            onClosed() {},
           };
           return true;
         }
@@ -420,7 +421,9 @@ test("1,000 requests from one network do not delay a request from another", asyn
   const turns = { monotonicMs: () => nowMs++, endOfTurn };
   const requests = new WebRequests({
     clock: { ...turns, jobs: createJobQueues(turns) },
-    ...{ log: silentLogger, gateway: undefined, access: { cors: null, hostWhitelist: [] } },
+    log: silentLogger,
+    gateway: undefined,
+    access: { cors: null, hostWhitelist: [] },
     handler: () => ({ status: 200, headers: [], body: "" }),
   });
   const ask = (network: string): void => {

@@ -307,7 +307,11 @@ test("synchronous responses share one write, and later responses one write per i
   harness.connection.receive(Buffer.concat(requests));
   assert.equal(harness.socket.written.length, before + 1);
   harness.connection.drain();
-  assert.equal(harness.socket.written.length, before + 1, "the flush waits for the iteration to end");
+  assert.equal(
+    harness.socket.written.length,
+    before + 1,
+    "the flush waits for the iteration to end",
+  );
   await new Promise((resolve) => setImmediate(resolve));
   assert.equal(harness.socket.written.length, before + 2);
   harness.close();
@@ -501,7 +505,9 @@ test("ping acknowledgments are coalesced with a pending response", () => {
     frame(FrameType.Headers, Flag.EndHeaders, id, headerBlock(grpcHeaders(name)));
   const hold = frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x")));
   harness.connection.receive(hello);
-  harness.connection.receive(Buffer.concat([call(1, "/test.T/Hold"), call(3, "/test.T/Echo"), hold]));
+  harness.connection.receive(
+    Buffer.concat([call(1, "/test.T/Hold"), call(3, "/test.T/Echo"), hold]),
+  );
   harness.socket.written.length = 0;
   harness.connection.receive(pings(1));
   harness.connection.receive(pings(2));

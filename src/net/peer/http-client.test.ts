@@ -13,7 +13,7 @@ after(() => {
 
 const RESPONSE = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-/** Answers the first request of each connection, and resets the connection on the second. */
+/** Responds to the first request on each connection, and resets the connection on the second. */
 async function startResetting(): Promise<{ url: string; received: string[] }> {
   const received: string[] = [];
   const server = createServer((socket: Socket) => {

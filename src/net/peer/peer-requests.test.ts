@@ -85,7 +85,10 @@ test("requests work sequentially and concurrently", async () => {
 });
 
 test("if no server listens, the error has Go's text", async () => {
-  const response = await ask(joiningTransport(), "http://127.0.0.1:1", { method: "GET", path: "/version" });
+  const response = await ask(joiningTransport(), "http://127.0.0.1:1", {
+    method: "GET",
+    path: "/version",
+  });
   assert.ok(response instanceof Error);
   assert.equal(response.message, "dial tcp 127.0.0.1:1: connect: connection refused");
 });

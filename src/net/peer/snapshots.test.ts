@@ -51,7 +51,10 @@ function snapshot(from: bigint, to: bigint): Message {
   const data = Buffer.from('{"version":2}');
   return {
     ...newMessage(),
-    ...{ type: MessageType.MsgSnap, from, to, term: 3 },
+    type: MessageType.MsgSnap,
+    from,
+    to,
+    term: 3,
     snapshot: { ...newSnapshot(), data, metadata },
   };
 }

@@ -54,7 +54,9 @@ class TestPort {
     const acceptor = new TlsAcceptor({
       clock: this.clock,
       log: {
-        ...{ ...silentLogger, debug: refuse, warn: refuse },
+        ...silentLogger,
+        debug: refuse,
+        warn: refuse,
         error: (_, fields) => void this.errors.push(String(fields?.["error"])),
       },
       tls,
