@@ -322,7 +322,7 @@ function crossOriginError(origin: string | undefined): string {
   if (from === undefined) return "cross-origin request rejected; see --cors";
   const port = from.port || (from.protocol === "https:" ? 443 : 80);
   const flag = `--cors=${from.protocol}//${from.hostname}:${port}`;
-  return `cross-origin request from ${from.origin} rejected; to allow it, start the member with ${flag}`;
+  return `cross-origin request from ${from.origin} rejected; start the member with ${flag} to allow it`;
 }
 
 function allows(list: readonly string[], value: string): boolean {
