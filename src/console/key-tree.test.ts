@@ -1,73 +1,73 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  endOf,
-  isPlaceInQueue,
-  LISTING_MAX,
+  isLockKey,
   type Listing,
   listKeys,
-  parentsOf,
+  MAX_PAGE_ENTRIES,
+  parentPrefixes,
+  planSearch,
+  prefixEnd,
   searchKeys,
-  searchOf,
 } from "./key-tree.ts";
 
-/** Answers as a store with these keys would, and counts the reads. */
-function storeOf(names: readonly string[]) {
+/** A fake store with these keys that counts its reads. */
+function fakeStore(names: readonly string[]) {
   const sorted = [...names].sort();
   const store = {
     reads: 0,
     read: async (from: string, end: string, limit: number) => {
       store.reads++;
-      const isIn = (name: string): boolean => name >= from && (end === "\0" || name < end);
-      return sorted
-        .filter(isIn)
-        .slice(0, limit)
-        .map((name) => ({ name }));
+      const isInRange = (name: string): boolean => name >= from && (end === "\0" || name < end);
+      return sorted.filter(isInRange).slice(0, limit);
     },
   };
   return store;
 }
 
-const range = (count: number, name: (at: number) => string): string[] =>
-  Array.from({ length: count }, (_, at) => name(at));
+const range = (count: number, name: (i: number) => string): string[] =>
+  Array.from({ length: count }, (_, i) => name(i));
 
-test("a listing has keys and directories, and jumps over what is in them", async () => {
-  const store = storeOf([
-    ...range(5000, (at) => `a/many/${at}`),
-    ...range(5000, (at) => `a/more/deep/${at}`),
-    ...["a/key", "a/zero", "b", "a0"],
+test("a listing returns keys and directories, and skips the contents of directories", async () => {
+  const store = fakeStore([
+    ...range(5000, (i) => `a/many/${i}`),
+    ...range(5000, (i) => `a/more/deep/${i}`),
+    "a/key",
+    "a/zero",
+    "b",
+    "a0",
   ]);
   const { entries, next } = await listKeys("a/", "", store.read);
-  const names = entries.map(({ name, found }) => `${name}${found === undefined ? " …" : ""}`);
+  const names = entries.map(({ name, isDirectory }) => `${name}${isDirectory ? " …" : ""}`);
   assert.deepEqual(names, ["a/key", "a/many/ …", "a/more/ …", "a/zero"]);
   assert.equal(next, undefined);
   assert.ok(store.reads <= 4, `${store.reads} reads`);
 });
 
-test("a long directory is listed in parts, each key once", async () => {
-  const names = range(1234, (at) => `k${String(at).padStart(5, "0")}`);
-  const store = storeOf(names);
+test("a long directory is paginated without duplicates or gaps", async () => {
+  const names = range(1234, (i) => `k${String(i).padStart(5, "0")}`);
+  const store = fakeStore(names);
   const seen: string[] = [];
   let from: string | undefined = "";
   while (from !== undefined) {
-    const listing: Listing<unknown> = await listKeys("", from, store.read);
-    assert.ok(listing.entries.length <= LISTING_MAX);
+    const listing: Listing = await listKeys("", from, store.read);
+    assert.ok(listing.entries.length <= MAX_PAGE_ENTRIES);
     for (const { name } of listing.entries) seen.push(name);
     from = listing.next;
   }
   assert.deepEqual(seen, names);
 });
 
-test("many small directories cost few reads", async () => {
-  const store = storeOf(range(5000, (at) => `n${String(at >> 3).padStart(3, "0")}/${at}`));
+test("many small directories need only a few reads", async () => {
+  const store = fakeStore(range(5000, (i) => `n${String(i >> 3).padStart(3, "0")}/${i}`));
   const first = await listKeys("", "", store.read);
-  assert.deepEqual([first.entries.length, first.next, store.reads], [LISTING_MAX, "n200/", 3]);
+  assert.deepEqual([first.entries.length, first.next, store.reads], [MAX_PAGE_ENTRIES, "n200/", 3]);
   const second = await listKeys("", first.next!, store.read);
   assert.equal(second.entries[0]!.name, "n200/");
 });
 
 test("a prefix may end inside a name", async () => {
-  const { read } = storeOf(["config/api", "config/app/1", "config/app/2", "config/b"]);
+  const { read } = fakeStore(["config/api", "config/app/1", "config/app/2", "config/b"]);
   const { entries } = await listKeys("config/ap", "", read);
   assert.deepEqual(
     entries.map(({ name }) => name),
@@ -75,45 +75,45 @@ test("a prefix may end inside a name", async () => {
   );
 });
 
-test("the end of a prefix is the first key behind it", () => {
-  assert.equal(endOf("a/"), "a0");
-  assert.equal(endOf("a\xff\xff"), "b");
-  assert.equal(endOf(""), "\0");
-  assert.equal(endOf("\xff"), "\0");
+test("the range end of a prefix is the first key after it", () => {
+  assert.equal(prefixEnd("a/"), "a0");
+  assert.equal(prefixEnd("a\xff\xff"), "b");
+  assert.equal(prefixEnd(""), "\0");
+  assert.equal(prefixEnd("\xff"), "\0");
 });
 
-test("the directories above a key begin with the outermost one", () => {
-  assert.deepEqual(parentsOf("/registry/pods/a"), ["/", "/registry/", "/registry/pods/"]);
-  assert.deepEqual(parentsOf("/registry/"), ["/"]);
-  assert.deepEqual(parentsOf("a"), []);
+test("parent prefixes are returned outermost first", () => {
+  assert.deepEqual(parentPrefixes("/registry/pods/a"), ["/", "/registry/", "/registry/pods/"]);
+  assert.deepEqual(parentPrefixes("/registry/"), ["/"]);
+  assert.deepEqual(parentPrefixes("a"), []);
 });
 
-test("the name of a place in a queue ends with its lease", () => {
-  assert.ok(isPlaceInQueue("lock/694d5765fc71500b", "7587817042727751691"));
-  assert.ok(!isPlaceInQueue("lock/1", "7587817042727751691"));
-  assert.ok(isPlaceInQueue("lock/694d5765fc71500b"));
-  assert.ok(!isPlaceInQueue("lock/1"));
+test("a lock key ends with its lease ID", () => {
+  assert.ok(isLockKey("lock/694d5765fc71500b", "7587817042727751691"));
+  assert.ok(!isLockKey("lock/1", "7587817042727751691"));
+  assert.ok(isLockKey("lock/694d5765fc71500b"));
+  assert.ok(!isLockKey("lock/1"));
 });
 
-test("a search finds each key with the text once, in parts of a limited size", async () => {
-  const names = range(12_000, (at) => `web/${at % 20 === 0 ? "Web" : "db"}-${at}`);
-  const store = storeOf([...names, "other/web"]);
+test("a search returns each match once, in bounded pages", async () => {
+  const names = range(12_000, (i) => `web/${i % 20 === 0 ? "Web" : "db"}-${i}`);
+  const store = fakeStore([...names, "other/web"]);
   const found: string[] = [];
   let total = 0;
   for (let from: string | undefined = "web/"; from !== undefined; ) {
-    const part = await searchKeys({ prefix: "web/", text: "wEb" }, from, store.read);
-    assert.ok(part.names.length <= LISTING_MAX && part.count <= 5000);
-    for (const name of part.names) found.push(name);
-    total += part.count;
-    from = part.next;
+    const page = await searchKeys({ prefix: "web/", text: "wEb" }, from, store.read);
+    assert.ok(page.matches.length <= MAX_PAGE_ENTRIES && page.scanned <= 5000);
+    for (const name of page.matches) found.push(name);
+    total += page.scanned;
+    from = page.next;
   }
   assert.deepEqual(found, names.filter((name) => name.includes("Web")).sort());
   assert.equal(total, names.length);
 });
 
-test("a search stays in the deepest directory of the typed text that exists", async () => {
-  const { read } = storeOf(["/pods/shop/web-1"]);
-  assert.deepEqual(await searchOf("/pods/web", read), { prefix: "/pods/", text: "web" });
-  assert.deepEqual(await searchOf("/shop/web", read), { prefix: "/", text: "shop/web" });
-  assert.deepEqual(await searchOf("shop/", read), { prefix: "", text: "shop/" });
+test("a search is limited to the deepest existing directory in the input", async () => {
+  const { read } = fakeStore(["/pods/shop/web-1"]);
+  assert.deepEqual(await planSearch("/pods/web", read), { prefix: "/pods/", text: "web" });
+  assert.deepEqual(await planSearch("/shop/web", read), { prefix: "/", text: "shop/web" });
+  assert.deepEqual(await planSearch("shop/", read), { prefix: "", text: "shop/" });
 });

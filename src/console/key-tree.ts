@@ -1,141 +1,131 @@
-// The tree of keys, read one directory at a time. etcd has no directories: a key belongs to those
-// that its slashes name. So a listing reads the first keys below a prefix and jumps over each
-// directory that it meets, whatever it contains:
+// Presents etcd's flat keyspace as a tree of slash-separated directories.
 //
-//   /registry/pods/a/1    ─► pods/       next read from  /registry/pods0   ("0" follows "/")
+// A listing is a skip scan: it reads the first keys under a prefix, and if a batch ends inside
+// a directory, it seeks past that directory. Its cost therefore does not depend on how many keys
+// the directories contain.
+//
+//   /registry/pods/a/1    ─► pods/       next read from /registry/pods0   ("0" follows "/")
 //   /registry/services/…  ─► services/
 //
-// Keys are strings with one character per byte, because their order is then that of the store.
+// Keys are strings with one character per byte, so that they compare in the store's order.
 
-export interface KeyEntry<Found> {
-  /** The key, or the directory with its slash. */
+export interface KeyEntry {
+  /** A full key, or a directory including its trailing slash. */
   readonly name: string;
-  /** Undefined for a directory. */
-  readonly found: Found | undefined;
+  readonly isDirectory: boolean;
 }
 
-export interface Listing<Found> {
-  readonly entries: readonly KeyEntry<Found>[];
-  /** Where the next part of the listing begins; undefined after the last one. */
+export interface Listing {
+  readonly entries: readonly KeyEntry[];
+  /** The key at which the next page starts; undefined on the last page. */
   readonly next: string | undefined;
 }
 
-/** Returns up to `limit` keys from `from` on and before `end`. */
-type ReadKeys<Found> = (from: string, end: string, limit: number) => Promise<readonly Found[]>;
+/** Returns up to `limit` keys in `[from, end)`. */
+type ReadKeys = (from: string, end: string, limit: number) => Promise<readonly string[]>;
 
-/** How many entries a listing has at most: a few screens. */
-export const LISTING_MAX = 200;
-/** Keys per read. */
-const READ_KEYS = 100;
-/** Keys per read among directories: a read ends in one, and those before it cost nothing. */
-const DEEP_KEYS = 1000;
-/** Limits the reads of a listing, so that each part of it comes soon. */
-const READS_MAX = 4;
+/** The page size of listings and search results: a few screens. */
+export const MAX_PAGE_ENTRIES = 200;
+const KEYS_PER_READ = 100;
+/** Used after a directory, because one large read can cover many small directories. */
+const KEYS_PER_DIRECTORY_READ = 1000;
+/** Bounds the latency of one page. */
+const MAX_READS_PER_PAGE = 4;
 
-/** Lists what lies directly below a prefix, which need not end with a slash. */
-export async function listKeys<Found extends { readonly name: string }>(
-  prefix: string,
-  from: string,
-  read: ReadKeys<Found>,
-): Promise<Listing<Found>> {
-  const entries: KeyEntry<Found>[] = [];
-  const end = endOf(prefix);
+/** Lists one page of the direct children of `prefix`, which need not end with a slash. */
+export async function listKeys(prefix: string, from: string, read: ReadKeys): Promise<Listing> {
+  const entries: KeyEntry[] = [];
+  const end = prefixEnd(prefix);
   let next: string | undefined = from < prefix ? prefix : from;
-  for (let reads = 0; next !== undefined && reads < READS_MAX; reads++) {
-    const isDeep = entries.length > 0 && entries.at(-1)!.found === undefined;
-    const limit = isDeep ? DEEP_KEYS : READ_KEYS;
+  for (let reads = 0; next !== undefined && reads < MAX_READS_PER_PAGE; reads++) {
+    const limit = entries.at(-1)?.isDirectory ? KEYS_PER_DIRECTORY_READ : KEYS_PER_READ;
     const keys = await read(next, end, limit);
-    for (const found of keys) {
-      const slash = found.name.indexOf("/", prefix.length);
-      if (slash < 0) entries.push({ name: found.name, found });
-      else {
-        const name = found.name.slice(0, slash + 1);
-        if (entries.at(-1)?.name !== name) entries.push({ name, found: undefined });
-      }
+    for (const key of keys) {
+      const slash = key.indexOf("/", prefix.length);
+      const name = slash < 0 ? key : key.slice(0, slash + 1);
+      if (entries.at(-1)?.name !== name) entries.push({ name, isDirectory: slash >= 0 });
     }
     const last = entries.at(-1);
     if (keys.length < limit || last === undefined) next = undefined;
-    else next = last.found === undefined ? endOf(last.name) : `${last.name}\0`;
-    const surplus = entries.splice(LISTING_MAX);
+    else next = last.isDirectory ? prefixEnd(last.name) : `${last.name}\0`;
+    const surplus = entries.splice(MAX_PAGE_ENTRIES);
     if (surplus.length > 0) return { entries, next: surplus[0]!.name };
   }
   return { entries, next };
 }
 
-/** Keys per read of a search: the member needs a few milliseconds for them. */
-const SEARCH_KEYS = 5000;
+/** The member reads this many keys in a few milliseconds. */
+const KEYS_PER_SEARCH_READ = 5000;
 
-interface Searched {
-  readonly names: readonly string[];
-  /** How many keys were read. */
-  readonly count: number;
-  /** Where the search goes on; undefined at the end. */
+interface SearchPlan {
+  readonly prefix: string;
+  readonly text: string;
+}
+
+interface SearchPage {
+  readonly matches: readonly string[];
+  /** The number of keys examined. */
+  readonly scanned: number;
+  /** The key at which to continue; undefined at the end. */
   readonly next: string | undefined;
 }
 
 /**
- * Reads some keys below a prefix, and returns at most `LISTING_MAX` that contain a text behind the
- * prefix, in upper or lower case. The store has no index for that, so a search reads all names.
+ * Scans one batch of keys under `prefix` and returns up to `MAX_PAGE_ENTRIES` that contain `text`
+ * after the prefix, ignoring ASCII case. The store has no substring index, so this is a full scan.
  */
 export async function searchKeys(
-  { prefix, text }: { readonly prefix: string; readonly text: string },
+  { prefix, text }: SearchPlan,
   from: string,
-  read: ReadKeys<{ readonly name: string }>,
-): Promise<Searched> {
-  // Other bytes are parts of UTF-8, and have no case of their own.
-  const lower = (name: string): string => name.replace(/[A-Z]+/g, (run) => run.toLowerCase());
-  const wanted = lower(text);
-  const keys = await read(from, endOf(prefix), SEARCH_KEYS);
-  const names: string[] = [];
-  for (const [count, { name }] of keys.entries()) {
-    if (!lower(name).includes(wanted, prefix.length)) continue;
-    if (names.length === LISTING_MAX) return { names, count, next: name };
-    names.push(name);
+  read: ReadKeys,
+): Promise<SearchPage> {
+  // Bytes above 127 are parts of UTF-8 sequences, so they must not be case-folded.
+  const fold = (key: string): string => key.replace(/[A-Z]+/g, (run) => run.toLowerCase());
+  const needle = fold(text);
+  const keys = await read(from, prefixEnd(prefix), KEYS_PER_SEARCH_READ);
+  const matches: string[] = [];
+  for (const [scanned, key] of keys.entries()) {
+    if (!fold(key).includes(needle, prefix.length)) continue;
+    if (matches.length === MAX_PAGE_ENTRIES) return { matches, scanned, next: key };
+    matches.push(key);
   }
-  const next = keys.length < SEARCH_KEYS ? undefined : `${keys.at(-1)!.name}\0`;
-  return { names, count: keys.length, next };
+  const next = keys.length < KEYS_PER_SEARCH_READ ? undefined : `${keys.at(-1)!}\0`;
+  return { matches, scanned: keys.length, next };
 }
 
-/**
- * Returns where to search for what the user has typed, and for what: in the deepest directory of it
- * that exists, for the rest.
- */
-export async function searchOf(
-  typed: string,
-  read: ReadKeys<{ readonly name: string }>,
-): Promise<{ prefix: string; text: string }> {
-  for (const prefix of parentsOf(typed).reverse()) {
-    const keys = await read(prefix, endOf(prefix), 1);
-    if (keys.length > 0) return { prefix, text: typed.slice(prefix.length) };
+/** Splits search input into its deepest existing directory and the text to search for in it. */
+export async function planSearch(input: string, read: ReadKeys): Promise<SearchPlan> {
+  for (const prefix of parentPrefixes(input).reverse()) {
+    const keys = await read(prefix, prefixEnd(prefix), 1);
+    if (keys.length > 0) return { prefix, text: input.slice(prefix.length) };
   }
-  return { prefix: "", text: typed };
+  return { prefix: "", text: input };
 }
 
-/** Returns the first key behind all keys with a prefix. "\0" stands for the end of the store. */
-export function endOf(prefix: string): string {
-  const own = prefix.replace(/\xff+$/, "");
-  if (own === "") return "\0";
-  return own.slice(0, -1) + String.fromCharCode(own.charCodeAt(own.length - 1) + 1);
+/** Returns the range end that selects all keys with a prefix. "\0" means no upper bound. */
+export function prefixEnd(prefix: string): string {
+  const trimmed = prefix.replace(/\xff+$/, "");
+  if (trimmed === "") return "\0";
+  return trimmed.slice(0, -1) + String.fromCharCode(trimmed.charCodeAt(trimmed.length - 1) + 1);
 }
 
-/** Returns the directories above a key or directory, the outermost first. */
-export function parentsOf(key: string): string[] {
+/** Returns the directories that contain a key or directory, outermost first. */
+export function parentPrefixes(key: string): string[] {
   const parents: string[] = [];
-  for (let at = key.indexOf("/"); at >= 0 && at < key.length - 1; at = key.indexOf("/", at + 1)) {
-    parents.push(key.slice(0, at + 1));
+  for (let i = key.indexOf("/"); i >= 0 && i < key.length - 1; i = key.indexOf("/", i + 1)) {
+    parents.push(key.slice(0, i + 1));
   }
   return parents;
 }
 
-/** Ids of leases in hexadecimal: they have 63 bits, and the highest are hardly ever zero. */
-const LEASE_ID = /\/[0-9a-f]{12,16}$/;
+/** Lease IDs have 63 bits, so they almost always have at least 12 hexadecimal digits. */
+const LEASE_ID_SUFFIX = /\/[0-9a-f]{12,16}$/;
 
 /**
- * Reports whether a key is a place in the queue of a lock or an election: its name ends with the
- * lease that it belongs to. The oldest such key holds the lock. Without a lease, reports whether
- * the key looks like one.
+ * Reports whether a key belongs to a lock or an election, whose keys end with their lease ID in
+ * hexadecimal. Without `lease` (in decimal), reports whether the name has that shape.
  */
-export function isPlaceInQueue(name: string, lease?: string): boolean {
-  if (lease === undefined) return LEASE_ID.test(name);
-  return name.endsWith(`/${BigInt(lease).toString(16)}`);
+export function isLockKey(key: string, lease?: string): boolean {
+  if (lease === undefined) return LEASE_ID_SUFFIX.test(key);
+  return key.endsWith(`/${BigInt(lease).toString(16)}`);
 }

@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { kubernetesValue } from "../../test/support/kubernetes-value.ts";
-import { kubernetesObject } from "./kubernetes-object.ts";
+import { decodeKubernetesObject } from "./kubernetes-object.ts";
 
 const pod = kubernetesValue({
-  ...{ apiVersion: "v1", kind: "Pod", name: "web-1", namespace: "shop", labels: { app: "web" } },
+  apiVersion: "v1",
+  kind: "Pod",
+  name: "web-1",
+  namespace: "shop",
+  labels: { app: "web" },
   fields: {
     2: {
       2: [{ 1: "main", 2: "nginx:1.27", 8: { 1: [{ 1: "cpu", 2: { 1: "10m" } }] } }],
@@ -16,8 +20,8 @@ const pod = kubernetesValue({
   },
 });
 
-test("the fields of a pod have their names, and those of a later release their numbers", () => {
-  assert.deepEqual(kubernetesObject(pod), {
+test("known pod fields are decoded by name, and unknown fields by number", () => {
+  assert.deepEqual(decodeKubernetesObject(pod), {
     apiVersion: "v1",
     kind: "Pod",
     metadata: {
@@ -37,14 +41,16 @@ test("the fields of a pod have their names, and those of a later release their n
   });
 });
 
-test("the data of a config map are a map, also if some are bytes", () => {
+test("ConfigMap data is decoded as a map, even with binary values", () => {
   const value = kubernetesValue({
-    ...{ apiVersion: "v1", kind: "ConfigMap", name: "c" },
+    apiVersion: "v1",
+    kind: "ConfigMap",
+    name: "c",
     fields: {
       2: [{ 1: "a", 2: "\n{}" }, { 1: "b", 2: Uint8Array.of(0, 255) }, { 1: "__proto__" }],
     },
   });
-  const { data } = kubernetesObject(value) as { data: Record<string, string> };
+  const { data } = decodeKubernetesObject(value) as { data: Record<string, string> };
   assert.deepEqual(Object.entries(data), [
     ["a", "\n{}"],
     ["b", "00 ff"],
@@ -52,13 +58,14 @@ test("the data of a config map are a map, also if some are bytes", () => {
   ]);
 });
 
-test("other values are no objects of Kubernetes, and damaged ones do not throw", () => {
-  assert.equal(kubernetesObject(Buffer.from("k8s")), undefined);
-  assert.equal(kubernetesObject(Buffer.from('{"kind":"Pod"}')), undefined);
-  for (let length = 0; length < pod.length; length++) kubernetesObject(pod.subarray(0, length));
-  for (let at = 4; at < pod.length; at++) {
-    const damaged = Uint8Array.from(pod);
-    damaged[at]! ^= 0x55;
-    kubernetesObject(damaged);
+test("other values are rejected, and truncated or corrupted objects do not throw", () => {
+  assert.equal(decodeKubernetesObject(Buffer.from("k8s")), undefined);
+  assert.equal(decodeKubernetesObject(Buffer.from('{"kind":"Pod"}')), undefined);
+  for (let length = 0; length < pod.length; length++)
+    decodeKubernetesObject(pod.subarray(0, length));
+  for (let i = 4; i < pod.length; i++) {
+    const corrupted = Uint8Array.from(pod);
+    corrupted[i]! ^= 0x55;
+    decodeKubernetesObject(corrupted);
   }
 });

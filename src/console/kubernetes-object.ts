@@ -1,6 +1,8 @@
-// Kubernetes stores most objects as protobuf behind the four bytes "k8s\0". Its envelope names the
-// version and kind. The fields of the usual kinds have their names here, and so have the metadata
-// of all others. What a later release adds is shown by its number.
+// Decodes the protobuf objects that kube-apiserver stores, without the Kubernetes schemas.
+//
+// A value is the magic bytes "k8s\0" followed by an envelope with the version and kind. A generated
+// table has the field names of common kinds and of every object's metadata. Fields that are not in
+// the table, such as those from a newer release, are shown by their field number.
 //
 //   k8s\0 { 1: { 1: apiVersion, 2: kind }, 2: { 1: metadata, 2: spec, 3: status, … } }
 
@@ -9,28 +11,29 @@ import { decodeUtf8, Reader } from "../wire/protobuf/reader.ts";
 
 const MAGIC = [0x6b, 0x38, 0x73, 0];
 
-const ANY_OBJECT = "1metadata:meta.ObjectMeta";
+const METADATA_ONLY_FIELDS = "1metadata:meta.ObjectMeta";
 
-type Plain = string | number | boolean | Plain[] | { [name: string]: Plain };
+type JsonValue = string | number | boolean | JsonValue[] | { [name: string]: JsonValue };
 
-/** Returns the object in a value that Kubernetes has stored, or undefined. */
-export function kubernetesObject(value: Uint8Array): Plain | undefined {
+/** Returns undefined if the value is not a well-formed Kubernetes protobuf object. */
+export function decodeKubernetesObject(value: Uint8Array): JsonValue | undefined {
   if (MAGIC.some((byte, at) => value[at] !== byte)) return undefined;
   try {
-    const { type, raw } = envelopeOf(new Reader(value, MAGIC.length, value.length));
-    const fields = KUBERNETES_FIELDS.get(`${type["apiVersion"]} ${type["kind"]}`) ?? ANY_OBJECT;
-    return { ...type, ...messageOf(raw, fields) };
+    const { type, raw } = decodeEnvelope(new Reader(value, MAGIC.length, value.length));
+    const fields =
+      KUBERNETES_FIELDS.get(`${type["apiVersion"]} ${type["kind"]}`) ?? METADATA_ONLY_FIELDS;
+    return { ...type, ...decodeMessage(raw, fields) };
   } catch {
     return undefined;
   }
 }
 
-function envelopeOf(reader: Reader): { type: Record<string, Plain>; raw: Uint8Array } {
-  let type: Record<string, Plain> = {};
+function decodeEnvelope(reader: Reader): { type: Record<string, JsonValue>; raw: Uint8Array } {
+  let type: Record<string, JsonValue> = {};
   let raw = new Uint8Array(0);
   while (reader.at < reader.end) {
     const tag = reader.tag();
-    if (tag === TYPE_TAG) type = messageOf(reader.view(), "1apiVersion: 2kind:");
+    if (tag === TYPE_TAG) type = decodeMessage(reader.view(), "1apiVersion: 2kind:");
     else if (tag === RAW_TAG) raw = reader.view() as Uint8Array<ArrayBuffer>;
     else reader.skip(tag);
   }
@@ -40,34 +43,34 @@ function envelopeOf(reader: Reader): { type: Record<string, Plain>; raw: Uint8Ar
 const TYPE_TAG = (1 << 3) | 2;
 const RAW_TAG = (2 << 3) | 2;
 
-/** `fields` is like a row of KUBERNETES_FIELDS. @throws ProtoError if the bytes are no message */
-function messageOf(bytes: Uint8Array, fields: string): Record<string, Plain> {
+/** `fields` has the format of a KUBERNETES_FIELDS entry. @throws ProtoError for malformed input */
+function decodeMessage(bytes: Uint8Array, fields: string): Record<string, JsonValue> {
   const reader = new Reader(bytes, 0, bytes.length);
   const known = [...fields.matchAll(/(\d+)(\w+)([:*=])(\S*)/g)];
-  const object: Record<string, Plain> = {};
+  const object: Record<string, JsonValue> = {};
   while (reader.at < reader.end) {
     const tag = reader.tag();
     const number = String(tag >>> 3);
     const [, , name = number, shape, type] = known.find((field) => field[1] === number) ?? [];
-    const before = object[name];
+    const existing = object[name];
     if (shape === "=") {
-      const { key = "", value = "" } = messageOf(reader.view(), `1key: 2value:${type}`);
-      object[name] = { ...(before as object), [String(key)]: value };
+      const { key = "", value = "" } = decodeMessage(reader.view(), `1key: 2value:${type}`);
+      object[name] = { ...(existing as object), [String(key)]: value };
       continue;
     }
-    const value = fieldOf(reader, tag, type);
-    // Kubernetes stores the texts that are not set as well.
+    const value = decodeField(reader, tag, type);
+    // Kubernetes also encodes unset strings. Omit them, as kubectl does.
     if (shape === ":" && value === "") continue;
     if (type === "count")
-      object[name] = `${Number.parseInt(String(before ?? 0), 10) + 1} not shown`;
-    else if (before === undefined) object[name] = shape === "*" ? [value] : value;
-    else if (Array.isArray(before)) before.push(value);
-    else object[name] = [before, value];
+      object[name] = `${Number.parseInt(String(existing ?? 0), 10) + 1} not shown`;
+    else if (existing === undefined) object[name] = shape === "*" ? [value] : value;
+    else if (Array.isArray(existing)) existing.push(value);
+    else object[name] = [existing, value];
   }
   return object;
 }
 
-function fieldOf(reader: Reader, tag: number, type: string | undefined): Plain {
+function decodeField(reader: Reader, tag: number, type: string | undefined): JsonValue {
   switch (tag & 7) {
     case 0: {
       const value = reader.bigInt64();
@@ -75,58 +78,58 @@ function fieldOf(reader: Reader, tag: number, type: string | undefined): Plain {
       return Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
     }
     case 2:
-      return contentOf(reader.view(), type);
+      return decodeLengthDelimited(reader.view(), type);
     default: {
       const from = reader.at;
       reader.skip(tag);
-      return hexOf(reader.bytes.subarray(from, reader.at));
+      return toHex(reader.bytes.subarray(from, reader.at));
     }
   }
 }
 
-function contentOf(bytes: Uint8Array, type: string | undefined): Plain {
+function decodeLengthDelimited(bytes: Uint8Array, type: string | undefined): JsonValue {
   switch (type) {
     case undefined:
-      return guess(bytes);
+      return decodeUnknown(bytes);
     case "":
-      return textOf(bytes) ?? hexOf(bytes);
+      return printableText(bytes) ?? toHex(bytes);
     case "count":
       return "";
     case "time": {
-      const { seconds } = messageOf(bytes, "1seconds:");
+      const { seconds } = decodeMessage(bytes, "1seconds:");
       if (seconds === undefined) return "";
       return new Date(Number(seconds) * 1000).toISOString().replace(".000Z", "Z");
     }
     case "quantity":
-      return messageOf(bytes, "1text:")["text"] ?? "";
+      return decodeMessage(bytes, "1text:")["text"] ?? "";
     case "either": {
-      const { number = 0, text = number } = messageOf(bytes, "2number: 3text:");
+      const { number = 0, text = number } = decodeMessage(bytes, "2number: 3text:");
       return text;
     }
     default:
-      return messageOf(bytes, KUBERNETES_FIELDS.get(type) ?? "");
+      return decodeMessage(bytes, KUBERNETES_FIELDS.get(type) ?? "");
   }
 }
 
 /**
- * A field without a name may be a text, a message or bytes. Printable characters are a text, unless
- * they begin like a message whose first field is another one, and are one.
+ * Decodes an unknown length-delimited field, which may be a string, a message or bytes. Printable
+ * data is a string, unless it starts with the tag of a length-delimited field 1 and parses.
  */
-function guess(bytes: Uint8Array): Plain {
-  const text = textOf(bytes);
+function decodeUnknown(bytes: Uint8Array): JsonValue {
+  const text = printableText(bytes);
   const mayBeMessage = bytes.length > 1 && (text === undefined || bytes[0] === TYPE_TAG);
   if (mayBeMessage) {
     try {
-      return messageOf(bytes, "");
+      return decodeMessage(bytes, "");
     } catch {
-      // It is no message.
+      // Not a message, so fall back to text or hex.
     }
   }
-  return text ?? hexOf(bytes);
+  return text ?? toHex(bytes);
 }
 
 /** Returns undefined for bytes that are not UTF-8, or that contain control characters. */
-function textOf(bytes: Uint8Array): string | undefined {
+function printableText(bytes: Uint8Array): string | undefined {
   if (bytes.some((byte) => byte < 32 && byte !== 9 && byte !== 10 && byte !== 13)) return undefined;
   try {
     return decodeUtf8(bytes, 0, bytes.length);
@@ -135,6 +138,6 @@ function textOf(bytes: Uint8Array): string | undefined {
   }
 }
 
-function hexOf(bytes: Uint8Array): string {
+function toHex(bytes: Uint8Array): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 }

@@ -2,26 +2,28 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { kubernetesValue } from "../../test/support/kubernetes-value.ts";
-import { differences } from "./differences.ts";
-import { dayText, momentText } from "./figures.ts";
+import { diffWithContext } from "./diff.ts";
+import { formatDate, formatTimestamp } from "./format.ts";
 import {
-  formsOf,
+  availableFormats,
+  editableText,
+  formatKey,
+  formatRange,
+  formatValue,
   indentJson,
   isKubernetesSecret,
-  keyText,
-  showValue,
-  typedKey,
+  parseKey,
 } from "./value-text.ts";
 
-test("each kind of value begins with its most readable form", () => {
-  const formsOfText = (text: string) => formsOf(Buffer.from(text));
-  assert.deepEqual(formsOfText("plain: text"), ["Text", "Hex"]);
-  assert.deepEqual(formsOfText(' {"a": 1}'), ["JSON", "YAML", "Text", "Hex"]);
-  assert.deepEqual(formsOfText('{"a": '), ["Text", "Hex"]);
-  assert.deepEqual(formsOf(Uint8Array.of(255, 0, 1)), ["Hex"]);
+test("the most readable format of each kind of value comes first", () => {
+  const formatsOfText = (text: string) => availableFormats(Buffer.from(text));
+  assert.deepEqual(formatsOfText("plain: text"), ["Text", "Hex"]);
+  assert.deepEqual(formatsOfText(' {"a": 1}'), ["JSON", "YAML", "Text", "Hex"]);
+  assert.deepEqual(formatsOfText('{"a": '), ["Text", "Hex"]);
+  assert.deepEqual(availableFormats(Uint8Array.of(255, 0, 1)), ["Hex"]);
   const pod = kubernetesValue({ apiVersion: "v1", kind: "Pod", name: "a", fields: {} });
-  assert.deepEqual(formsOf(pod), ["YAML", "JSON", "Hex"]);
-  assert.match(showValue(pod, "YAML"), /^apiVersion: v1\nkind: Pod\nmetadata:\n {2}name: a\n/);
+  assert.deepEqual(availableFormats(pod), ["YAML", "JSON", "Hex"]);
+  assert.match(formatValue(pod, "YAML"), /^apiVersion: v1\nkind: Pod\nmetadata:\n {2}name: a\n/);
 });
 
 test("Kubernetes Secrets are recognized in both storage formats", () => {
@@ -33,7 +35,7 @@ test("Kubernetes Secrets are recognized in both storage formats", () => {
   for (const text of ["", "null", "Secret"]) assert.ok(!isKubernetesSecret(Buffer.from(text)));
 });
 
-test("JSON is broken into lines, and nothing else changes", () => {
+test("indenting JSON changes only whitespace", () => {
   const text = '{"id":12345678901234567890,"a":[ ],"b":{"x":"{,}\\"","x":1.0},"c":[1,[]]}';
   assert.equal(
     indentJson(text),
@@ -58,8 +60,8 @@ test("JSON is broken into lines, and nothing else changes", () => {
   );
 });
 
-test("a dump of bytes has offsets and characters", () => {
-  const dump = showValue(Buffer.from("0123456789abcdef\x00<b>"), "Hex");
+test("a hex dump shows offsets, bytes and printable characters", () => {
+  const dump = formatValue(Buffer.from("0123456789abcdef\x00<b>"), "Hex");
   assert.equal(
     dump,
     "000000  30 31 32 33 34 35 36 37 38 39 61 62 63 64 65 66  0123456789abcdef\n" +
@@ -67,33 +69,56 @@ test("a dump of bytes has offsets and characters", () => {
   );
 });
 
-test("a key is shown so that it can be read and typed again", () => {
-  assert.equal(keyText("a\x00\\\xff"), "a\\x00\\\\\\xff".replace("\\\\", "\\x5c"));
-  assert.equal(keyText("\xc3\xbc/\xe2\x80\xae"), "ü/\\u{202e}");
-  assert.equal(keyText("<script>"), "<script>");
+test("formatted keys are escaped and parse back to the same bytes", () => {
+  assert.equal(formatKey("a\x00\\\xff"), "a\\x00\\\\\\xff".replace("\\\\", "\\x5c"));
+  assert.equal(formatKey("\xc3\xbc/\xe2\x80\xae"), "ü/\\u{202e}");
+  assert.equal(formatKey("<script>"), "<script>");
   const bytes = fc.uint8Array({ maxLength: 12 }).map((key) => Buffer.from(key).toString("latin1"));
   const texts = fc.string().map((key) => Buffer.from(key).toString("latin1"));
   fc.assert(
-    fc.property(fc.oneof(bytes, texts), (key) => assert.equal(typedKey(keyText(key)), key)),
+    fc.property(fc.oneof(bytes, texts), (key) => assert.equal(parseKey(formatKey(key)), key)),
   );
 });
 
-test("differences have the changed lines and some around them", () => {
-  const lines = Array.from({ length: 20 }, (_, at) => `line ${at}`);
+test("a diff shows the changed lines with three lines of context", () => {
+  const lines = Array.from({ length: 20 }, (_, i) => `line ${i}`);
   const after = lines.with(10, "other");
-  const shown = differences(lines.join("\n"), after.join("\n"))!;
+  const shown = diffWithContext(lines.join("\n"), after.join("\n"))!;
   assert.deepEqual(
     shown.map(({ sign, text }) => `${sign} ${text}`),
     [
-      ...["… 7 equal lines", "  line 7", "  line 8", "  line 9", "- line 10", "+ other"],
-      ...["  line 11", "  line 12", "  line 13", "… 6 equal lines"],
+      "… 7 unchanged lines",
+      "  line 7",
+      "  line 8",
+      "  line 9",
+      "- line 10",
+      "+ other",
+      "  line 11",
+      "  line 12",
+      "  line 13",
+      "… 6 unchanged lines",
     ],
   );
 });
 
-test("moments have only what is needed", () => {
+test("timestamps omit the current date, and dates the current year", () => {
   const now = new Date(2026, 11, 23, 12, 0).getTime();
-  assert.equal(momentText(new Date(2026, 11, 23, 9, 5).getTime(), now), "09:05");
-  assert.equal(momentText(new Date(2026, 11, 22, 9, 5).getTime(), now), "Dec 22, 09:05");
-  assert.equal(dayText(new Date(2027, 0, 15).getTime(), now), "Jan 15, 2027");
+  assert.equal(formatTimestamp(new Date(2026, 11, 23, 9, 5).getTime(), now), "09:05:00");
+  assert.equal(formatTimestamp(new Date(2026, 11, 22, 9, 5).getTime(), now), "Dec 22, 09:05:00");
+  assert.equal(formatDate(new Date(2027, 0, 15).getTime(), now), "Jan 15, 2027");
+});
+
+test("only values that survive a round trip through a textarea are editable", () => {
+  for (const text of ["", "a\nü"]) assert.equal(editableText(Buffer.from(text)), text);
+  for (const value of [Buffer.from("a\r\n"), Buffer.from("a\0"), Uint8Array.of(255)]) {
+    assert.equal(editableText(value), undefined);
+  }
+});
+
+test("a range is formatted as a key, a prefix or an interval", () => {
+  assert.equal(formatRange("a", ""), "a");
+  assert.equal(formatRange("a/", "a0"), "a/*");
+  assert.equal(formatRange("a", "c"), "[a, c)");
+  assert.equal(formatRange("a", "\0"), "[a, end)");
+  assert.equal(formatRange("\0", "\0"), "all keys");
 });

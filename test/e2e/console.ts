@@ -1,13 +1,13 @@
-// Opens /console in a real browser, on an empty store and on one like that of Kubernetes, and uses
-// it as an operator would: reads keys of every kind, restores an old version, logs in, and goes on
-// while the member is away. Needs `chromium` in PATH, npm and its registry.
+// Tests /console in Chromium against a three-member cluster with Kubernetes-like data, and against
+// clusters with authentication, without a quorum and out of space. Runs axe-core on every page.
+// Requires `chromium` in PATH and access to the npm registry.
 //
-//   npm run test:e2e -- console [FOLDER]      FOLDER: where to save pictures of all pages
-//   npm run test:e2e -- console --million     measures with a million keys; needs an idle machine
+//   npm run test:e2e -- console [DIR]       also saves screenshots of all pages in DIR
+//   npm run test:e2e -- console --million   benchmarks a million keys; needs an idle machine
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
@@ -25,13 +25,21 @@ import { freePorts } from "../support/ports.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const PLAYWRIGHT = "playwright-core@1.66.1";
-const BUSY_MACHINE_MS = 300_000;
+const AXE = "axe-core@4.14.1";
+/** Generous, because CI machines can be overloaded. */
+const TIMEOUT_MS = 300_000;
 const BROWSER_FLAGS = [
-  ...["--no-sandbox", "--headless", "--disable-gpu", "--disable-quic", "--no-first-run"],
-  ...["--disable-background-networking", "--disable-component-update", "--disable-sync"],
+  "--no-sandbox",
+  "--headless",
+  "--disable-gpu",
+  "--disable-quic",
+  "--no-first-run",
+  "--disable-background-networking",
+  "--disable-component-update",
+  "--disable-sync",
 ];
 
-/** What the story uses of playwright. */
+/** The subset of Playwright's API that this test uses. */
 interface Browser {
   newPage(options: object): Promise<Page>;
   close(): Promise<void>;
@@ -54,7 +62,7 @@ interface Page {
   reload(): Promise<unknown>;
   waitForLoadState(state: string): Promise<void>;
   setDefaultTimeout(ms: number): void;
-  on(event: "console" | "pageerror" | "request", listener: (about: Said) => void): void;
+  on(event: "console" | "pageerror" | "request", listener: (event: BrowserEvent) => void): void;
   locator(selector: string, options?: object): Locator;
   getByText(text: string | RegExp, options?: object): Locator;
   getByRole(role: string, options?: object): Locator;
@@ -67,7 +75,7 @@ interface Page {
   close(): Promise<void>;
 }
 
-interface Said {
+interface BrowserEvent {
   type?(): string;
   text?(): string;
   url?(): string;
@@ -77,11 +85,11 @@ interface Said {
 
 const folder = mkdtempSync(join(tmpdir(), "quorate-console-"));
 const isMillion = process.argv[3] === "--million";
-const pictures = isMillion ? undefined : process.argv[3];
+const screenshotDir = isMillion ? undefined : process.argv[3];
 
 async function openBrowser(): Promise<Browser> {
   writeFileSync(join(folder, "package.json"), "{}");
-  execFileSync("npm", ["install", "--silent", "--no-save", PLAYWRIGHT], { cwd: folder });
+  execFileSync("npm", ["install", "--silent", "--no-save", PLAYWRIGHT, AXE], { cwd: folder });
   const { chromium } = createRequire(join(folder, "package.json"))("playwright-core");
   const executablePath = execFileSync("which", ["chromium"]).toString().trim();
   return chromium.launch({ executablePath, args: BROWSER_FLAGS });
@@ -94,7 +102,7 @@ async function isResponding(endpoint: string): Promise<boolean> {
   );
 }
 
-// A store like that of a small Kubernetes cluster.
+// Test data: the objects of a small Kubernetes cluster, and some unusual keys.
 
 function objects(): [key: string, object: KubernetesObject][] {
   const list: [string, KubernetesObject][] = [];
@@ -128,11 +136,11 @@ function podFields(name: string, at: number): Message {
   return { 2: { 2: [container], 3: "Always", 10: `node-${at % 5}` }, 3: { 1: "Running", 6: name } };
 }
 
-async function fill({ kv, lease }: Client): Promise<void> {
+async function loadTestData({ kv, lease }: Client): Promise<void> {
   const bytes = (text: string): Buffer => Buffer.from(text);
-  for (const [key, object] of objects()) {
-    await kv.put({ key: bytes(key), value: kubernetesValue(object) });
-  }
+  await Promise.all(
+    objects().map(([key, object]) => kv.put({ key: bytes(key), value: kubernetesValue(object) })),
+  );
   const crd = { apiVersion: "example.com/v1", kind: "Backup", metadata: { name: "nightly" } };
   for (const [revision, keep] of [3, 5, 7].entries()) {
     const value = JSON.stringify({ ...crd, spec: { keep, hours: [2, 14], revision } });
@@ -156,71 +164,104 @@ async function fill({ kv, lease }: Client): Promise<void> {
   }
 }
 
-// What an operator does.
+// Browser helpers and scenarios.
 
-/** Collects what the browser complains about: errors of the page, and refusals of its policy. */
-const complaints: string[] = [];
+/** Page errors, CSP violations, failed requests, and requests to any other origin. */
+const browserErrors: string[] = [];
 
 async function openPage(browser: Browser, endpoint: string, width = 1280): Promise<Page> {
   const page = await browser.newPage({ viewport: { width, height: 900 } });
-  page.setDefaultTimeout(BUSY_MACHINE_MS);
-  page.on("pageerror", ({ message = "" }) => complaints.push(message));
-  page.on("console", (said) => {
-    if (said.type!() === "error") complaints.push(said.text!());
+  page.setDefaultTimeout(TIMEOUT_MS);
+  page.on("pageerror", ({ message = "" }) => browserErrors.push(message));
+  page.on("console", (message) => {
+    if (message.type!() === "error") browserErrors.push(message.text!());
   });
   page.on("request", (request) => {
     const url = request.url!();
-    if (!url.startsWith(`http://${endpoint}/`) && !url.startsWith("data:")) complaints.push(url);
+    if (!url.startsWith(`http://${endpoint}/`) && !url.startsWith("data:")) browserErrors.push(url);
   });
   await page.goto(`http://${endpoint}/console`);
   return page;
 }
 
-const VIEWS = ["", "space", "clients", "keys"];
+/** The name of each page, its route, and a text that appears once it has loaded. */
+const PAGES = [
+  ["overview", "", "Saved a backup|Compacted to|became the leader"],
+  ["metrics", "metrics", "Client connections"],
+  ["events", "events", "became the leader"],
+  ["clients", "clients", "Busiest leases"],
+  ["requests", "requests", "Max keys"],
+  ["storage", "storage/%2Fregistry%2F", "Largest keys"],
+  ["keys", `keys/at/${encodeURIComponent("/registry/pods/shop/web-xxxx0")}`, "kind: Pod"],
+] as const;
+const VIEWS = PAGES.map(([, route]) => route);
 
-/** Saves pictures of each view in two widths, light and dark. */
-async function takePictures(browser: Browser, store: string, endpoint: string): Promise<void> {
-  if (pictures === undefined) return;
-  mkdirSync(pictures, { recursive: true });
-  const keys = store === "empty" ? [] : SHOWN_KEYS;
+async function checkAccessibility(page: Page): Promise<void> {
+  if (await page.evaluate("typeof axe === 'undefined'")) {
+    await page.evaluate(readFileSync(join(folder, "node_modules/axe-core/axe.min.js"), "utf8"));
+  }
+  const violations = await page.evaluate(`axe.run({ preload: false }).then((result) =>
+    result.violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => id + ": " + html)))`);
+  assert.deepEqual(violations, [], await page.evaluate<string>("location.hash"));
+}
+
+/** Calls `visit` on each page after it has loaded. */
+async function visitPages(page: Page, visit: (name: string) => Promise<void>): Promise<void> {
+  for (const [name, route, text] of PAGES) {
+    await show(page, route);
+    await page.locator(`header a[aria-current][href="#/${route.split("/")[0]}"]`).waitFor();
+    await page.getByText(new RegExp(text)).first().waitFor();
+    await page.getByText("Loading…").first().waitFor({ state: "detached" });
+    await visit(name);
+  }
+}
+
+/** Covers both themes and both layouts in two passes. */
+async function checkAllPages(page: Page): Promise<void> {
+  for (const [width, colorScheme] of [
+    [390, "dark"],
+    [1280, "light"],
+  ] as const) {
+    await page.setViewportSize({ width, height: 900 });
+    await page.emulateMedia({ colorScheme });
+    await visitPages(page, async (name) => {
+      await checkAccessibility(page);
+      const overflowPx = await page.evaluate("document.documentElement.scrollWidth - innerWidth");
+      assert.equal(overflowPx, 0, `${name} scrolls horizontally at ${width} px`);
+    });
+  }
+}
+
+/** Saves each page at desktop and phone width, in both themes. */
+async function screenshotAllPages(browser: Browser, endpoint: string): Promise<void> {
   for (const width of [1280, 390]) {
     const page = await openPage(browser, endpoint, width);
-    for (const [name, address] of [...VIEWS.map((view) => [view || "overview", view]), ...keys]) {
-      await page.evaluate(`location.hash = ${JSON.stringify(`#/${address}`)}`);
-      await page.waitForTimeout(800);
+    await visitPages(page, async (name) => {
       for (const colorScheme of ["light", "dark"]) {
         await page.emulateMedia({ colorScheme });
-        const path = join(pictures, `${store}-${name}-${width}-${colorScheme}.png`);
-        await page.screenshot({ path, fullPage: true });
+        await page.evaluate("new Promise(requestAnimationFrame)");
+        await screenshot(page, `${name}-${width}-${colorScheme}`);
       }
-    }
+    });
     await page.close();
   }
 }
 
 const at = (key: string): string => `keys/at/${encodeURIComponent(key)}`;
-const SHOWN_KEYS = [
-  ["pods", `keys/${encodeURIComponent("/registry/pods/shop/")}`],
-  ["search", `keys/${encodeURIComponent("/registry/xxxx0")}`],
-  ["pod", at("/registry/pods/shop/web-xxxx0")],
-  ["object", at("/registry/example.com/backups/nightly")],
-  ["large", at("/odd/large")],
-  ["election", `keys/${encodeURIComponent("/elections/scheduler/")}`],
-];
 
-/** Shows a view without loading the page again. */
+/** Navigates without reloading the page. */
 async function show(page: Page, address: string): Promise<void> {
   await page.evaluate(`location.hash = ${JSON.stringify(`#/${address}`)}`);
 }
 
 async function step(what: string, run: () => Promise<void>): Promise<void> {
   await run();
-  assert.deepEqual(complaints.splice(0), [], what);
+  assert.deepEqual(browserErrors.splice(0), [], what);
   console.log(`✔ ${what}`);
 }
 
 async function readKeys(page: Page): Promise<void> {
-  await page.getByRole("link", { name: "Keys" }).click();
+  await page.getByRole("link", { name: "Keys", exact: true }).click();
   await page.getByText("registry/").click();
   await page.getByText("pods/").click();
   await page.getByText("shop/").click();
@@ -229,11 +270,11 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByLabel("Search keys").fill("NIGHT");
   await page.getByText("/registry/example.com/backups/nightly").waitFor();
   await page.getByLabel("Search keys").fill("/registry/se");
-  await page.getByRole("button", { name: "Search inside names, too" }).click();
+  await page.getByRole("button", { name: "Search anywhere in key names" }).click();
   await page.getByText("configmaps/shop/settings").waitFor();
   await show(page, at("/registry/secrets/shop/token"));
   for (const tab of ["Value", "History"]) {
-    await page.getByRole("tab", { name: tab }).click();
+    await page.getByRole("button", { name: tab, exact: true }).click();
     if (tab === "History") await page.locator("summary", { hasText: "Revision" }).click();
     await page.getByText("This Kubernetes Secret is hidden.").waitFor();
     assert.doesNotMatch(await page.evaluate("document.body.innerHTML"), /retries/);
@@ -250,46 +291,150 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByText("Show all").click();
 }
 
-async function restoreVersions(page: Page, { kv }: Client): Promise<void> {
-  const name = "/registry/example.com/backups/nightly";
-  const key = Buffer.from(name);
-  const keep = async (): Promise<number> =>
-    JSON.parse(Buffer.from((await kv.range({ key })).kvs[0]!.value).toString()).spec.keep;
-  const restore = async (): Promise<void> => {
+async function confirm(page: Page, name: string): Promise<void> {
+  const button = { name, exact: true };
+  await page.getByRole("button", button).first().click();
+  await page.getByRole("alertdialog").getByRole("button", button).click();
+}
+
+async function readValue({ kv }: Client, key: string): Promise<string | undefined> {
+  const [found] = (await kv.range({ key: Buffer.from(key) })).kvs;
+  return found && Buffer.from(found.value).toString();
+}
+
+async function restoreVersions(page: Page, client: Client): Promise<void> {
+  const prefix = "/registry/example.com/backups/";
+  const key = `${prefix}nightly`;
+  const restoreOldest = async (): Promise<void> => {
     await page.locator("summary").last().click();
-    await page.getByRole("button", { name: "Restore this one" }).click();
-    await page.getByRole("button", { name: "Restore this one" }).click();
+    await confirm(page, "Restore");
+    await until(async () => /"keep":3/.test((await readValue(client, key)) ?? ""), atIntervals);
   };
-  await show(page, at(name));
-  await page.getByRole("tab", { name: "History" }).click();
-  await restore();
-  await until(async () => (await keep()) === 3, atIntervals);
-  await kv.deleteRange({ key });
+  await show(page, at(key));
+  await page.getByText("Create revision").waitFor();
+  await page.getByText('"keep": 7').waitFor();
+  await page.getByRole("button", { name: "History" }).click();
+  await restoreOldest();
+  await client.kv.deleteRange({ key: Buffer.from(key) });
+  const recreated = Buffer.from(`${prefix}recreated`);
+  await client.kv.put({ key: recreated });
+  await client.kv.deleteRange({ key: recreated });
+  await client.kv.put({ key: recreated });
+  await show(page, `keys/${encodeURIComponent(prefix)}`);
+  await page.getByRole("button", { name: "Deleted", exact: true }).click();
+  await page.getByText("1 deleted key still in history").waitFor();
+  await page.getByRole("link", { name: "nightly" }).click();
+  await page.locator("summary").first().waitFor();
+  await screenshot(page, "deleted-key");
+  await checkAccessibility(page);
+  await restoreOldest();
+  await page.getByRole("button", { name: "Live" }).click();
+}
+
+async function editKey(page: Page, client: Client): Promise<void> {
+  const key = "/config/greeting";
+  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
+  const putElsewhere = (text: string) =>
+    client.kv.put({ key: Buffer.from(key), value: Buffer.from(text) });
+  await click("New key");
+  await page.getByLabel("Key name").fill("/odd/empty");
+  await click("Create");
+  await page.getByText("the key already exists").waitFor();
+  await page.getByLabel("Key name").fill(key);
+  await page.getByLabel("New value").fill("grüß dich");
+  await click("Create");
+  await page.locator("pre", { hasText: "grüß dich" }).waitFor();
+  assert.equal(await readValue(client, key), "grüß dich");
+
+  await click("Edit");
+  await putElsewhere("concurrent");
+  await page.getByLabel("New value").fill("stale");
+  await click("Save");
+  await page.getByText("the key has changed since revision").waitFor();
+  assert.equal(await readValue(client, key), "concurrent");
+  await screenshot(page, "edit-conflict");
+  await checkAccessibility(page);
+
   await page.reload();
-  await page.getByRole("tab", { name: "History" }).click();
-  await page.getByRole("button", { name: "Look for deleted versions" }).click();
-  await restore();
-  await until(async () => (await kv.range({ key })).kvs.length === 1, atIntervals);
+  await click("Edit");
+  await page.getByLabel("New value").fill("edited");
+  await click("Save");
+  await page.locator("pre", { hasText: "edited" }).waitFor();
+
+  await click("Delete");
+  await putElsewhere("changed again");
+  await click("Delete");
+  await page.getByText("the key has changed since revision").waitFor();
+  await page.reload();
+  await page.locator("pre", { hasText: "changed again" }).waitFor();
+  await confirm(page, "Delete");
+  await page.getByText("This key does not exist.").waitFor();
+  assert.equal(await readValue(client, key), undefined);
 }
 
 async function throttleClient(page: Page): Promise<void> {
-  const confirm = async (name: string): Promise<void> => {
-    const button = { name, exact: true };
-    await page.getByRole("button", button).first().click();
-    await page.getByRole("alertdialog").getByRole("button", button).click();
-  };
+  const limit = page.getByRole("cell", { name: "10 writes per second", exact: true });
   await show(page, "clients");
-  await confirm("Throttle");
-  await page.getByText(/10 writes per second, expires in/).waitFor();
-  await confirm("Remove");
-  await page.getByText(/10 writes per second, expires in/).waitFor({ state: "detached" });
+  await confirm(page, "Throttle");
+  await limit.waitFor();
+  await confirm(page, "Remove");
+  await limit.waitFor({ state: "detached" });
 }
 
-/** A member with a user whose token ends before the page asks again. */
-async function logInTwice(browser: Browser): Promise<void> {
+const EXPENSIVE_RANGE_ROW = { name: /Range \/odd\/\* .* m2 1 / };
+
+/** The page is connected to m1, and the requests go to m2. */
+async function inspectOtherMember(page: Page, { kv }: Client): Promise<void> {
+  await kv.range({ key: Buffer.from("/odd/"), rangeEnd: Buffer.from("/odd0") });
+  await show(page, "requests");
+  await page.getByRole("row", EXPENSIVE_RANGE_ROW).waitFor();
+  await show(page, "events");
+  await page.getByRole("row", { name: /m3 Member started/ }).waitFor();
+  await page
+    .getByText(/^Saved a backup of revision/)
+    .first()
+    .waitFor();
+  await show(page, "");
+  const chart = page.locator("figure", { hasText: "Database size" });
+  await chart.getByRole("listitem").last().waitFor();
+  assert.match((await chart.textContent())!, /m1 \d.*m2 \d.*m3 \d/);
+}
+
+/** Runs last, because it enables authentication on the shared cluster. */
+async function keepLogin(browser: Browser, { client, endpoint }: MemberProcess): Promise<void> {
+  for (const name of ["root", "guest"]) await client.auth.userAdd({ name, password: "words" });
+  await client.auth.userGrantRole({ user: "root", role: "root" });
+  await client.auth.authEnable();
+  const page = await openPage(browser, endpoint);
+  await show(page, "requests");
+  await logIn(page, "root", "words");
+  await page.getByText("Log out root").waitFor();
+  await page.reload();
+  // This row comes from m2, which has checked the forwarded token.
+  await page.getByRole("row", EXPENSIVE_RANGE_ROW).waitFor();
+  assert.equal(await page.evaluate("localStorage.length + document.cookie.length"), 0);
+  await page.getByText("Log out root").click();
+  await page.reload();
+  await logIn(page, "guest", "words");
+  await page.getByText("Permission denied for user guest.").waitFor();
+  await page.close();
+  assert.ok(browserErrors.splice(0).every((text) => /status of 40[03]/.test(text)));
+}
+
+async function logIn(page: Page, name: string, password: string): Promise<void> {
+  await page.getByLabel("User").fill(name);
+  await page.getByLabel("Password").fill(password);
+  await page.getByRole("button", { name: "Log in" }).click();
+}
+
+/** The token's TTL is shorter than the polling interval, so the session expires. */
+async function renewSession(browser: Browser): Promise<void> {
   const flags = ["--auth-token-ttl=2"];
   const member = await MemberProcess.start(
-    ...([OUR_ETCD, join(folder, "guarded"), await freePorts(), flags] as const),
+    OUR_ETCD,
+    join(folder, "guarded"),
+    await freePorts(),
+    flags,
   );
   const { auth, kv } = member.client;
   const secret = Buffer.from("secret");
@@ -299,26 +444,22 @@ async function logInTwice(browser: Browser): Promise<void> {
   await auth.authEnable();
   const page = await openPage(browser, member.endpoint);
   await show(page, at("secret"));
-  const logIn = async (password: string): Promise<void> => {
-    await page.getByLabel("User").fill("root");
-    await page.getByLabel("Password").fill(password);
-    await page.getByRole("button", { name: "Log in" }).click();
-  };
-  await logIn("wrong");
+  await logIn(page, "root", "wrong");
   await page.getByText("Authentication failed").waitFor();
-  await logIn("words");
+  await checkAccessibility(page);
+  await logIn(page, "root", "words");
   await page.getByText("Log out root").waitFor();
   await page.locator("pre", { hasText: "secret" }).waitFor();
-  await page.getByText("Your session has ended").waitFor();
-  await logIn("words");
+  await page.getByText("Your session has expired").waitFor();
+  await logIn(page, "root", "words");
   await page.getByText("Log out root").waitFor();
-  // The browser reports each refused request.
-  assert.ok(complaints.splice(0).every((text) => /status of 40[01]/.test(text)));
+  // The browser logs every rejected request.
+  assert.ok(browserErrors.splice(0).every((text) => /status of 40[01]/.test(text)));
   await page.close();
   await member.stop();
 }
 
-/** What the last of three members knows is still shown. */
+/** The last of three members still serves its health report and its keys. */
 async function withoutQuorum(browser: Browser): Promise<void> {
   const cluster = await startEtcd({ members: 3, memory: true });
   const [last, ...others] = cluster.members;
@@ -327,8 +468,9 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   client.close();
   const page = await openPage(browser, last!.endpoint.slice("http://".length));
   await Promise.all(others.map((member) => member.stop()));
-  await page.getByText("no quorum").waitFor();
-  await takePicture(page, "no-quorum");
+  await page.getByText(/^Connected to .*; no quorum$/).waitFor();
+  await screenshot(page, "no-quorum");
+  await checkAccessibility(page);
   await show(page, at("known"));
   await page.getByText("by all").waitFor();
   await page.close();
@@ -336,16 +478,16 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   const started = last!.start();
   await until(() => isResponding(last!.endpoint), atIntervals);
   const alone = await openPage(browser, last!.endpoint.slice("http://".length));
-  await alone.getByText("no quorum").waitFor();
-  await takePicture(alone, "started-alone");
+  await alone.getByText(/^Connected to .*; no quorum$/).waitFor();
+  await screenshot(alone, "started-alone");
   await alone.close();
-  // The browser reports each refused request.
-  assert.ok(complaints.splice(0).every((text) => text.includes("status of 503")));
+  // The browser logs every rejected request.
+  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 503")));
   await Promise.all([started, others[0]!.start()]);
   await cluster.stop();
 }
 
-/** Nobody can log in without a quorum, so the page shows the status without a login. */
+/** Logging in requires a quorum, so the health report is shown without a login. */
 async function lockedOut(browser: Browser): Promise<void> {
   const cluster = await startEtcd({ members: 2, memory: true });
   const [last, other] = cluster.members;
@@ -356,17 +498,17 @@ async function lockedOut(browser: Browser): Promise<void> {
   client.close();
   await other!.stop();
   const page = await openPage(browser, last!.endpoint.slice("http://".length));
-  await page.getByText("The rest needs a login").waitFor();
-  await takePicture(page, "locked-out");
+  await page.getByText("Other pages require a login").waitFor();
+  await screenshot(page, "locked-out");
   await other!.start();
   await page.getByLabel("Password").waitFor();
-  assert.ok(complaints.splice(0).every((text) => text.includes("status of 400")));
+  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 400")));
   await page.close();
   await cluster.stop();
 }
 
-/** The page waits for its member, and goes on by itself. */
-async function memberAway(browser: Browser): Promise<void> {
+/** The page reconnects after its member restarts. */
+async function reconnect(browser: Browser): Promise<void> {
   const place = [OUR_ETCD, join(folder, "away"), await freePorts()] as const;
   const member = await MemberProcess.start(...place);
   const page = await openPage(browser, member.endpoint);
@@ -375,17 +517,18 @@ async function memberAway(browser: Browser): Promise<void> {
   await page.getByText(/^No response from this member/).waitFor();
   const again = await MemberProcess.start(...place);
   await page.getByText(/^Connected to m1/).waitFor();
-  assert.ok(complaints.splice(0).every((text) => text.includes("ERR_CONNECTION")));
+  assert.ok(browserErrors.splice(0).every((text) => text.includes("ERR_CONNECTION")));
   await page.close();
   await again.stop();
 }
 
-async function takePicture(page: Page, name: string): Promise<void> {
-  if (pictures === undefined) return;
-  await page.screenshot({ path: join(pictures, `${name}.png`), fullPage: true });
+async function screenshot(page: Page, name: string): Promise<void> {
+  if (screenshotDir === undefined) return;
+  mkdirSync(screenshotDir, { recursive: true });
+  await page.screenshot({ path: join(screenshotDir, `${name}.png`), fullPage: true });
 }
 
-/** A member whose quota is full only reads. The page says what to do, and still shows keys. */
+/** Under a NOSPACE alarm, the page shows the fix and can still read keys. */
 async function outOfSpace(browser: Browser): Promise<void> {
   const flags = ["--quota-backend-bytes=6000000"];
   const member = await MemberProcess.start(
@@ -405,7 +548,8 @@ async function outOfSpace(browser: Browser): Promise<void> {
     .first()
     .waitFor();
   await page.getByText(/^CRITICAL: the backend quota is exhausted/).waitFor();
-  await takePicture(page, "no-space");
+  await screenshot(page, "no-space");
+  await checkAccessibility(page);
   await show(page, at("/logs/0"));
   await page.getByText("Show all").waitFor();
   await page.close();
@@ -414,12 +558,12 @@ async function outOfSpace(browser: Browser): Promise<void> {
 
 const ROUNDS = 18;
 const ROUND_MS = 5000;
-/** All views have asked again after this time. */
+/** The longest polling interval of any page. */
 const CYCLE_MS = 30_000;
 const PAGE_AFTER_MS = 1450;
 const PUT_EVERY_MS = 5;
 
-/** Puts at a steady rate without waiting, so that a stall counts for each put that it delays. */
+/** Sends puts in an open loop, to avoid coordinated omission. */
 async function timePuts({ kv }: Client, timesMs: number[]): Promise<void> {
   const puts: Promise<unknown>[] = [];
   for (const end = performance.now() + ROUND_MS; performance.now() < end; ) {
@@ -456,8 +600,8 @@ async function record(browser: Browser, endpoint: string, view: string): Promise
 }
 
 /**
- * Prints what twenty pages cost other clients. Rounds with and without them alternate. Browsers
- * here would take the processors from the member, so plain sockets repeat their requests.
+ * Prints the effect of 20 open pages on put latency, alternating rounds with and without them.
+ * Browsers would compete with the member for CPU, so plain sockets replay their requests.
  */
 async function twentyPages(browser: Browser, member: MemberProcess): Promise<void> {
   const views = await Promise.all(VIEWS.map((view) => record(browser, member.endpoint, view)));
@@ -473,7 +617,7 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
     await timePuts(member.client, idleMs);
     for (const [n, page] of pages.entries()) {
       for (const { atMs, request } of views[n % views.length]!) {
-        // Pages of different people ask at different moments.
+        // Stagger the pages, as independent browsers would be.
         const dueMs = (atMs + n * PAGE_AFTER_MS + round * ROUND_MS) % CYCLE_MS;
         if (dueMs >= ROUND_MS) continue;
         sent++;
@@ -496,7 +640,7 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
   }
 }
 
-/** Prints how long the page takes on a million keys, and what twenty pages cost other clients. */
+/** Prints the time to list and search a million keys, and the cost of 20 open pages. */
 async function millionKeys(browser: Browser): Promise<void> {
   const flags = ["--max-txn-ops=1000"];
   const member = await MemberProcess.start(
@@ -520,42 +664,79 @@ async function millionKeys(browser: Browser): Promise<void> {
   await page.getByText("key-987654").waitFor();
   const searchBegan = performance.now();
   await page.getByLabel("Search keys").fill("-99999");
-  await page.getByText(/^11 found in all/).waitFor();
+  await page.getByText(/^11 matches in all/).waitFor();
   console.log(`  all names searched in ${Math.round(performance.now() - searchBegan)} ms`);
-  await takePicture(page, "million");
+  await screenshot(page, "million");
   await page.close();
   await twentyPages(browser, member);
   await member.stop();
 }
 
-async function useEverything(browser: Browser): Promise<void> {
-  const empty = await MemberProcess.start(OUR_ETCD, join(folder, "empty"), await freePorts());
-  const flags = ["--console=write"];
-  const full = await MemberProcess.start(OUR_ETCD, join(folder, "full"), await freePorts(), flags);
+async function startCluster(): Promise<MemberProcess[]> {
+  const ports = [await freePorts(), await freePorts(), await freePorts()];
+  const peers = ports.map(({ peer }, i) => `m${i + 1}=http://127.0.0.1:${peer}`);
+  return Promise.all(
+    ports.map((memberPorts, i) => {
+      const name = `m${i + 1}`;
+      const flags = [`--name=${name}`, `--initial-cluster=${peers.join()}`, "--console=write"];
+      if (i === 0) flags.push(`--backup-dir=${join(folder, "backups")}`, "--backup-interval=1m");
+      return MemberProcess.start(OUR_ETCD, join(folder, name), memberPorts, flags, true);
+    }),
+  );
+}
+
+/** Sends lease renewals and reads to all members until `signal` fires, to fill the charts. */
+async function runWorkload(members: readonly MemberProcess[], signal: AbortSignal): Promise<void> {
+  const pods = { key: Buffer.from("/registry/pods/"), rangeEnd: Buffer.from("/registry/pods0") };
+  for (let round = 0; !signal.aborted; round++) {
+    const name = `node-${round % 5}`;
+    const key = Buffer.from(`/registry/leases/kube-node-lease/${name}`);
+    const lease = { apiVersion: "coordination.k8s.io/v1", kind: "Lease", name, fields: {} };
+    for (const [i, { client }] of members.entries()) {
+      await client.kv.put({ key, value: kubernetesValue(lease) });
+      for (let n = i; n < 3; n++) await client.kv.range({ key });
+      if (round % 5 === i) await client.kv.range(pods);
+    }
+    await sleep(1000);
+  }
+}
+
+async function runScenarios(browser: Browser): Promise<void> {
+  const members = await startCluster();
+  const [m1, m2] = members as [MemberProcess, MemberProcess];
+  const stopWorkload = new AbortController();
+  let workload: Promise<void> | undefined;
   try {
-    await fill(full.client);
-    await takePictures(browser, "empty", empty.endpoint);
-    await takePictures(browser, "kubernetes", full.endpoint);
-    const page = await openPage(browser, full.endpoint);
+    await loadTestData(m1.client);
+    if (screenshotDir !== undefined) workload = runWorkload(members, stopWorkload.signal);
+    const page = await openPage(browser, m1.endpoint);
     await step("keys and values of every kind are shown as text", () => readKeys(page));
-    await step("old and deleted versions come back", () => restoreVersions(page, full.client));
+    await step("old and deleted versions are restored", () => restoreVersions(page, m1.client));
+    await step("create, edit and delete are guarded by revision", () => editKey(page, m1.client));
+    await step("another member's data is shown", () => inspectOtherMember(page, m2.client));
+    await step("axe-core finds no violations on any page", () => checkAllPages(page));
+    await step("an expired session can be renewed", () => renewSession(browser));
+    await step("a member without a quorum shows its own view", () => withoutQuorum(browser));
+    await step("without a quorum, the status needs no login", () => lockedOut(browser));
+    await step("the page reconnects after a restart", () => reconnect(browser));
+    await step("a member that is out of space shows the fix", () => outOfSpace(browser));
+    if (screenshotDir !== undefined) await screenshotAllPages(browser, m1.endpoint);
+    stopWorkload.abort();
+    await workload;
     await step("a throttle is added and removed", () => throttleClient(page));
     await page.close();
-    await step("a session that ends can be renewed", () => logInTwice(browser));
-    await step("a member without a quorum shows what it knows", () => withoutQuorum(browser));
-    await step("without a quorum, the status needs no login", () => lockedOut(browser));
-    await step("the page goes on when its member is back", () => memberAway(browser));
-    await step("a member that is out of space says what to do", () => outOfSpace(browser));
+    await step("a reload keeps the login, and a logout ends it", () => keepLogin(browser, m1));
   } finally {
-    await empty.stop();
-    await full.stop();
+    stopWorkload.abort();
+    await workload;
+    await Promise.all(members.map((member) => member.stop("SIGKILL")));
   }
 }
 
 const browser = await openBrowser();
 try {
   if (isMillion) await step("a key is found among a million", () => millionKeys(browser));
-  else await useEverything(browser);
+  else await runScenarios(browser);
 } finally {
   await browser.close();
   rmSync(folder, { recursive: true });

@@ -1,34 +1,38 @@
-// The clients that write most, and the throttles that limit them.
+// The clients page: reads, writes and watchers per client, the active throttles, and leases.
 
 import { spanText } from "../../base/duration-text.ts";
-import { countText } from "../figures.ts";
-import { ask, type Int64, int, mayChange, useLive } from "./member.ts";
-import { ConfirmButton, Empty, Loaded, Section, Size } from "./parts.tsx";
+import { countOf } from "../../base/english.ts";
+import { humanSize } from "../../base/human-size.ts";
+import { type ClientTotals, clientId, mergeClients } from "../cluster-stats.ts";
+import { formatCount } from "../format.ts";
+import {
+  type ActivityResponse,
+  type ClientSelector,
+  type HealthReport,
+  hexId,
+  type Int64,
+  int,
+} from "../messages.ts";
+import { call, canWrite } from "./api.ts";
+import {
+  Card,
+  ClientName,
+  type Column,
+  ConfirmButton,
+  MissingMembers,
+  numberColumn,
+  PageHeader,
+  Placeholder,
+  QueryResult,
+  Table,
+} from "./components.tsx";
+import { useMemberQuery, useQuery } from "./queries.ts";
 
-interface Writers {
-  readonly uptime_ms?: Int64;
-  readonly writers?: readonly Writer[];
-  readonly leases?: readonly LeaseUsage[];
-  readonly lease_count?: Int64;
-  readonly empty_lease_count?: Int64;
-}
-
-/** Names a client, or all clients with an equal certificate, address or program. */
-interface Identity {
-  readonly user?: string;
-  readonly certificate_name?: string;
-  readonly address?: string;
-  readonly agent?: string;
-}
-
-interface Writer extends Identity {
-  readonly puts?: Int64;
-  readonly txns?: Int64;
-  readonly deletes?: Int64;
-  readonly leases?: Int64;
-  readonly bytes?: Int64;
+interface Throttle {
+  readonly selector: ClientSelector;
+  readonly writes_per_second?: Int64;
+  readonly expires_in_ms?: Int64;
   readonly rejected?: Int64;
-  readonly idle_ms?: Int64;
 }
 
 interface LeaseUsage {
@@ -39,222 +43,174 @@ interface LeaseUsage {
   readonly bytes?: Int64;
 }
 
-interface Throttle {
-  readonly selector: Identity;
-  readonly writes_per_second?: Int64;
-  readonly expires_in_ms?: Int64;
-  readonly rejected?: Int64;
+interface WritersResponse {
+  readonly leases?: readonly LeaseUsage[];
+  readonly lease_count?: Int64;
+  readonly empty_lease_count?: Int64;
 }
 
-const EVERY_MS = 5000;
-const WRITERS_MAX = 50;
-/** Leases that write less are of no interest. */
-const LEASES_MAX = 10;
+const POLL_MS = 5000;
+export const ACTIVITY_QUERY = { method: "admin/activity", intervalMs: POLL_MS };
+const MAX_LEASES = 10;
+/** Low enough to relieve the cluster, but high enough for a client to keep its locks. */
+const THROTTLED_WRITES_PER_SECOND = 10;
 
-export function Clients() {
-  const writers = useLive<Writers>("admin/writers", { limit: WRITERS_MAX }, EVERY_MS);
-  const throttles = useLive<{ throttles?: readonly Throttle[] }>(
-    "admin/throttle/list",
-    {},
-    EVERY_MS,
-  );
-  const change: ChangeThrottle = async (action, body) => {
-    await ask(`admin/throttle/${action}`, body);
+type UpdateThrottle = (action: "add" | "remove", body: object) => Promise<void>;
+
+export function ClientsPage({ health }: { readonly health: HealthReport }) {
+  const activity = useMemberQuery<ActivityResponse>(health, ACTIVITY_QUERY);
+  const throttles = useQuery<{ throttles?: Throttle[] }>("admin/throttle/list", {}, POLL_MS);
+  const update: UpdateThrottle = async (action, body) => {
+    await call(`admin/throttle/${action}`, body);
     throttles.refresh();
-    return "Done.";
   };
   return (
-    <Loaded live={writers}>
-      {(data) => (
-        <>
-          <Section
-            title="Clients that write"
-            note={`Writes of the last ${spanText(int(data.uptime_ms))}`}
-          >
-            {data.writers === undefined ? (
-              <Empty>Nobody has written since this member started.</Empty>
-            ) : (
-              <WriterTable writers={data.writers} change={change} />
+    <>
+      <PageHeader title="Clients" />
+      <QueryResult query={activity}>
+        {(results) => (
+          <>
+            {throttles.data?.throttles !== undefined && (
+              <Throttles throttles={throttles.data.throttles} update={update} />
             )}
-            <p class="note">
-              Each member counts the requests that it receives. The other members may have more.
-            </p>
-          </Section>
-          {throttles.data?.throttles !== undefined && (
-            <ThrottleList throttles={throttles.data.throttles} change={change} />
-          )}
-          <Leases data={data} />
-        </>
-      )}
-    </Loaded>
-  );
-}
-
-type ChangeThrottle = (action: "add" | "remove", body: object) => Promise<string>;
-
-function WriterTable(props: {
-  readonly writers: readonly Writer[];
-  readonly change: ChangeThrottle;
-}) {
-  return (
-    <div class="wide">
-      <table>
-        <thead>
-          <tr>
-            <th>Client</th>
-            <th class="number">Writes</th>
-            <th class="number">Sent</th>
-            <th class="number">Refused</th>
-            <th class="number extra">Last write</th>
-          </tr>
-        </thead>
-        <tbody>
-          {props.writers.map((writer) => (
-            <WriterRow key={nameOf(writer).join("\n")} writer={writer} change={props.change} />
-          ))}
-        </tbody>
-      </table>
-    </div>
-  );
-}
-
-/** Returns what people know a client by, and the rest. */
-function nameOf({
-  user = "",
-  certificate_name = "",
-  address = "",
-  agent = "",
-}: Identity): [string, string] {
-  const [name = "unknown", ...rest] = [user, certificate_name, address, agent].filter(
-    (one) => one !== "",
-  );
-  return [name, rest.join(", ")];
-}
-
-function identityOf({ user, certificate_name, address, agent }: Identity): Identity {
-  return { user, certificate_name, address, agent } as Identity;
-}
-
-/** Slow enough to relieve a cluster, and enough for a client that keeps its leases. */
-const LIMITED_WRITES = 10;
-
-function WriterRow({
-  writer,
-  change,
-}: {
-  readonly writer: Writer;
-  readonly change: ChangeThrottle;
-}) {
-  const [name, rest] = nameOf(writer);
-  const writes = int(writer.puts) + int(writer.txns) + int(writer.deletes) + int(writer.leases);
-  const rejected = int(writer.rejected);
-  const selector = identityOf(writer);
-  return (
-    <tr>
-      <th scope="row">
-        {name} <div class="note">{rest}</div>
-        {mayChange.value && (
-          <div class="deeds">
-            <ConfirmButton
-              label="Throttle"
-              question={`Allow ${LIMITED_WRITES} writes per second on each member, for one hour?`}
-              onConfirm={() => change("add", { selector, writes_per_second: LIMITED_WRITES })}
-            />
-            <ConfirmButton
-              label="Block"
-              question="Reject its writes on all members, for one hour?"
-              onConfirm={() => change("add", { selector, block: true })}
-            />
-          </div>
+            <Card title="Readers, writers and watchers" aside="Totals since each member started">
+              <MissingMembers results={results} />
+              <ClientTable clients={mergeClients(results)} update={update} />
+            </Card>
+            <Leases />
+          </>
         )}
-      </th>
-      <td class="number">{countText(writes)}</td>
-      <td class="number">
-        <Size bytes={int(writer.bytes)} />
-      </td>
-      <td class={`number ${rejected > 0 ? "bad" : ""}`}>
-        {rejected === 0 ? "–" : countText(rejected)}
-      </td>
-      <td class="number extra">{spanText(int(writer.idle_ms))} ago</td>
-    </tr>
+      </QueryResult>
+    </>
   );
 }
 
-function ThrottleList(props: {
-  readonly throttles: readonly Throttle[];
-  readonly change: ChangeThrottle;
+const SIZE = { format: humanSize, isOptional: true };
+
+const CLIENT_COLUMNS: readonly Column<ClientTotals>[] = [
+  { title: "Client", render: ({ client }) => <ClientName client={client} /> },
+  numberColumn("Reads", (row) => row.reads),
+  numberColumn("Data read", (row) => row.readBytes, SIZE),
+  numberColumn("Writes", (row) => row.writes),
+  numberColumn("Data written", (row) => row.writtenBytes, SIZE),
+  numberColumn("Rejected", (row) => row.rejected, { isOptional: true }),
+  {
+    ...numberColumn("Watchers", (row) => row.watchers),
+    render: ({ watchers, unsyncedWatchers }) => (
+      <>
+        {watchers === 0 ? "–" : formatCount(watchers)}
+        {unsyncedWatchers > 0 && <div class="note">{formatCount(unsyncedWatchers)} unsynced</div>}
+      </>
+    ),
+  },
+];
+
+function ClientTable(props: {
+  readonly clients: readonly ClientTotals[];
+  readonly update: UpdateThrottle;
 }) {
+  const { clients, update } = props;
+  if (clients.length === 0) return <Placeholder>No client requests yet.</Placeholder>;
+  const actions: Column<ClientTotals> = {
+    title: "Actions",
+    class: "number",
+    render: ({ client: selector, writes }) =>
+      writes > 0 && (
+        <div class="actions">
+          <ConfirmButton
+            label="Throttle"
+            question={`Allow ${THROTTLED_WRITES_PER_SECOND} writes per second on each member for one hour?`}
+            onConfirm={() =>
+              update("add", { selector, writes_per_second: THROTTLED_WRITES_PER_SECOND })
+            }
+          />
+          <ConfirmButton
+            label="Block"
+            question="Reject this client’s writes on all members for one hour?"
+            onConfirm={() => update("add", { selector, block: true })}
+          />
+        </div>
+      ),
+  };
   return (
-    <Section title="Throttles" note="Active on all members">
-      <ul class="actions">
-        {props.throttles.map((throttle) => {
-          const { selector } = throttle;
-          const [name, rest] = nameOf(selector);
-          const rate = int(throttle.writes_per_second);
-          const expiresInMs = int(throttle.expires_in_ms);
-          return (
-            <li key={JSON.stringify(selector)}>
-              <div>
-                <strong>{name}</strong> <span class="note">{rest}</span>
-                <p>
-                  {rate === 0 ? "Blocked" : `${countText(rate)} writes per second`},{" "}
-                  {expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`},{" "}
-                  {countText(int(throttle.rejected))} rejected by this member{" "}
-                  {mayChange.value && (
-                    <ConfirmButton
-                      label="Remove"
-                      question="Remove this throttle from all members?"
-                      onConfirm={() => props.change("remove", { selector })}
-                    />
-                  )}
-                </p>
-              </div>
-            </li>
-          );
-        })}
-      </ul>
-    </Section>
+    <Table
+      label="Clients"
+      columns={canWrite.value ? [...CLIENT_COLUMNS, actions] : CLIENT_COLUMNS}
+      rows={clients}
+      rowKey={({ client }) => clientId(client)}
+      sortBy="Writes"
+    />
   );
 }
 
-function Leases({ data }: { readonly data: Writers }) {
-  const { leases = [] } = data;
-  const empty = int(data.empty_lease_count);
-  const note = `${countText(int(data.lease_count))} in all, ${countText(empty)} without a key`;
+const THROTTLE_COLUMNS: readonly Column<Throttle>[] = [
+  { title: "Client", render: ({ selector }) => <ClientName client={selector} /> },
+  {
+    title: "Limit",
+    render: ({ writes_per_second: rate }) =>
+      int(rate) === 0 ? "Blocked" : `${countOf(int(rate), "write")} per second`,
+  },
+  {
+    title: "Expires",
+    render: ({ expires_in_ms: ms }) => (int(ms) < 0 ? "never" : `in ${spanText(int(ms))}`),
+  },
+  numberColumn("Rejected by this member", (row) => int(row.rejected), { isOptional: true }),
+];
+
+function Throttles(props: {
+  readonly throttles: readonly Throttle[];
+  readonly update: UpdateThrottle;
+}) {
+  const actions: Column<Throttle> = {
+    title: "Actions",
+    class: "number",
+    render: ({ selector }) => (
+      <div class="actions">
+        <ConfirmButton
+          label="Remove"
+          question="Remove this throttle from all members?"
+          onConfirm={() => props.update("remove", { selector })}
+        />
+      </div>
+    ),
+  };
   return (
-    <Section title="Busiest leases" note={note}>
-      {leases.length === 0 ? (
-        <Empty>No key was written with a lease.</Empty>
+    <Card title="Active throttles">
+      <Table
+        label="Throttles"
+        columns={canWrite.value ? [...THROTTLE_COLUMNS, actions] : THROTTLE_COLUMNS}
+        rows={props.throttles}
+        rowKey={({ selector }) => clientId(selector)}
+      />
+    </Card>
+  );
+}
+
+const LEASE_COLUMNS: readonly Column<LeaseUsage>[] = [
+  { title: "Lease", class: "code", render: ({ lease }) => hexId(lease) },
+  numberColumn("TTL", (row) => int(row.ttl), { format: (seconds) => `${seconds}s` }),
+  numberColumn("Keys", (row) => int(row.keys)),
+  numberColumn("Writes", (row) => int(row.writes)),
+  numberColumn("Data written", (row) => int(row.bytes), SIZE),
+];
+
+function Leases() {
+  const { data } = useQuery<WritersResponse>("admin/writers", { limit: 1 }, POLL_MS);
+  if (data === undefined) return null;
+  const total = countOf(int(data.lease_count), "lease");
+  const aside = `${total}, ${formatCount(int(data.empty_lease_count))} without keys`;
+  return (
+    <Card title="Busiest leases" aside={aside}>
+      {data.leases === undefined ? (
+        <Placeholder>No keys have been written with a lease.</Placeholder>
       ) : (
-        <div class="wide">
-          <table>
-            <thead>
-              <tr>
-                <th>Lease</th>
-                <th class="number">Time to live</th>
-                <th class="number">Keys</th>
-                <th class="number">Writes</th>
-                <th class="number">Sent</th>
-              </tr>
-            </thead>
-            <tbody>
-              {leases.slice(0, LEASES_MAX).map((one) => (
-                <tr key={one.lease}>
-                  <th scope="row" class="code">
-                    {BigInt(one.lease).toString(16)}
-                  </th>
-                  <td class="number">{int(one.ttl)} s</td>
-                  <td class="number">{countText(int(one.keys))}</td>
-                  <td class="number">{countText(int(one.writes))}</td>
-                  <td class="number">
-                    <Size bytes={int(one.bytes)} />
-                  </td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </div>
+        <Table
+          label="Leases"
+          columns={LEASE_COLUMNS}
+          rows={data.leases.slice(0, MAX_LEASES)}
+          rowKey={({ lease }) => lease}
+        />
       )}
-    </Section>
+    </Card>
   );
 }

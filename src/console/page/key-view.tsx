@@ -1,140 +1,173 @@
-// One key: what the store knows of it, and its value in readable forms.
+// The detail pane of the key browser: one key's metadata, value and history.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { countText } from "../figures.ts";
-import { type Form, formsOf, keyText, showValue } from "../value-text.ts";
-import { KeyHistory, readVersion } from "./key-history.tsx";
+import { formatCount } from "../format.ts";
+import { decodeBytes, hexId, int, type KeyValue, type RangeResponse } from "../messages.ts";
 import {
-  bytesOf,
-  type Failure,
-  int,
-  type KeyValue,
-  type RangeResponse,
-  useLive,
-} from "./member.ts";
-import { CopyButton, Empty, Loaded, Problem, Size } from "./parts.tsx";
+  availableFormats,
+  editableText,
+  formatKey,
+  formatValue,
+  type ValueFormat,
+} from "../value-text.ts";
+import { type ApiError, canWrite } from "./api.ts";
+import {
+  Choice,
+  ConfirmButton,
+  CopyButton,
+  Placeholder,
+  QueryResult,
+  Size,
+} from "./components.tsx";
+import { KeyEditor } from "./key-editor.tsx";
+import { KeyHistory } from "./key-history.tsx";
+import { deleteKey, readKey } from "./kv.ts";
+import { useQuery } from "./queries.ts";
 import { SecretMask } from "./secret-mask.tsx";
 
-const EVERY_MS = 5000;
-/** Browsers need long to break more text into lines. */
-const SHOWN_CHARACTERS = 100_000;
+const POLL_MS = 5000;
+/** Longer values are truncated at first, because browsers are slow to wrap that much text. */
+const MAX_PREVIEW_CHARACTERS = 100_000;
 
-export function KeyView({ name }: { readonly name: string }) {
-  const key = btoa(name);
-  // The value may be large, so only its revision is read again and again.
-  const live = useLive<RangeResponse>(
-    "kv/range",
-    { key, keys_only: true, serializable: true },
-    EVERY_MS,
-  );
-  const current = live.data?.kvs?.[0];
-  const [newest, setNewest] = useState<KeyValue>();
-  const [failure, setFailure] = useState<Failure>();
-  const [view, setView] = useState<"value" | "history">("value");
+const TABS = [
+  ["value", "Value"],
+  ["history", "History"],
+] as const;
+
+export function KeyView(props: { readonly name: string; readonly onWrite: () => void }) {
+  const { name } = props;
+  // The value may be large, so poll only the metadata and fetch the value when the key changes.
+  const request = { key: btoa(name), keys_only: true, serializable: true };
+  const query = useQuery<RangeResponse>("kv/range", request, POLL_MS);
+  const current = query.data?.kvs?.[0];
+  const [loaded, setLoaded] = useState<KeyValue>();
+  const [error, setError] = useState<ApiError>();
+  const [tab, setTab] = useState<"value" | "history">("value");
+  const [editing, setEditing] = useState<KeyValue>();
   useEffect(() => {
-    if (current !== undefined) readVersion(key).then(setNewest, setFailure);
-  }, [key, current?.mod_revision]);
-  const tab = (one: "value" | "history", label: string) => (
-    <button type="button" role="tab" aria-selected={view === one} onClick={() => setView(one)}>
-      {label}
-    </button>
-  );
-  return (
-    <article class="detail">
-      <h1 class="code">
-        {keyText(name)} <CopyButton text={keyText(name)} />
-      </h1>
-      <Loaded live={live}>
-        {() => (
-          <>
-            {current === undefined ? (
-              <Empty>This key does not exist. Its history may have it.</Empty>
-            ) : (
-              <Facts kv={newest ?? current} />
-            )}
-            <div class="tabs" role="tablist">
-              {tab("value", "Value")}
-              {tab("history", "History")}
-            </div>
-            {view === "history" && (
-              <KeyHistory
-                name={name}
-                current={current}
-                revision={int(live.data?.header.revision)}
-                refresh={live.refresh}
+    setError(undefined);
+    if (current !== undefined) readKey(name).then(setLoaded, setError);
+  }, [name, current?.mod_revision]);
+  const onWrite = (): void => {
+    setEditing(undefined);
+    query.refresh();
+    props.onWrite();
+  };
+  const content = (revision: number) => {
+    if (editing !== undefined) {
+      const cancel = (): void => setEditing(undefined);
+      return <KeyEditor name={name} base={editing} onSaved={onWrite} onCancel={cancel} />;
+    }
+    const history = (
+      <KeyHistory name={name} current={current} revision={revision} onWrite={onWrite} />
+    );
+    if (current === undefined) {
+      return (
+        <>
+          <Placeholder>This key does not exist.</Placeholder>
+          {history}
+        </>
+      );
+    }
+    return (
+      <>
+        <Metadata kv={current} />
+        <div class="toolbar">
+          <Choice label="View" options={TABS} value={tab} onChange={setTab} />
+          {canWrite.value && (
+            <div class="actions">
+              <ConfirmButton
+                label="Delete"
+                question={`Delete this key at revision ${current.mod_revision}?`}
+                onConfirm={() => deleteKey(name, current).then(onWrite)}
               />
-            )}
-            {view === "value" && failure !== undefined && <Problem failure={failure} />}
-            {view === "value" && current !== undefined && newest !== undefined && (
-              <SecretMask values={[newest.value]}>
-                <Value base64={newest.value} />
-              </SecretMask>
-            )}
-          </>
+            </div>
+          )}
+        </div>
+        {tab === "history" && history}
+        {tab === "value" && error !== undefined && <Placeholder>{error.message}</Placeholder>}
+        {tab === "value" && loaded !== undefined && (
+          <SecretMask values={[loaded.value]}>
+            <Value base64={loaded.value} onEdit={() => setEditing(loaded)} />
+          </SecretMask>
         )}
-      </Loaded>
-    </article>
+      </>
+    );
+  };
+  return (
+    <>
+      <div class="toolbar">
+        <h2 class="code">{formatKey(name)}</h2>
+        <CopyButton text={formatKey(name)} />
+      </div>
+      <QueryResult query={query}>{({ header }) => content(int(header.revision))}</QueryResult>
+    </>
   );
 }
 
-function Facts({ kv }: { readonly kv: KeyValue }) {
+function Metadata({ kv }: { readonly kv: KeyValue }) {
+  const fields = {
+    "Mod revision": kv.mod_revision,
+    "Create revision": kv.create_revision,
+    Version: kv.version,
+    Lease: kv.lease === undefined ? "none" : hexId(kv.lease),
+  };
   return (
-    <dl class="facts">
-      <div>
-        <dt>Revision</dt>
-        <dd>{kv.mod_revision}</dd>
-      </div>
-      <div>
-        <dt>Created at</dt>
-        <dd>{kv.create_revision}</dd>
-      </div>
-      <div>
-        <dt>Written</dt>
-        <dd>{countText(int(kv.version))} ×</dd>
-      </div>
-      {kv.lease !== undefined && (
-        <div>
-          <dt>Lease</dt>
-          <dd class="code">{BigInt(kv.lease).toString(16)}</dd>
+    <dl class="metadata">
+      {Object.entries(fields).map(([label, value]) => (
+        <div key={label}>
+          <dt>{label}</dt>
+          <dd>{value}</dd>
         </div>
-      )}
+      ))}
     </dl>
   );
 }
 
-function Value({ base64 }: { readonly base64: string | undefined }) {
-  const [chosen, setChosen] = useState<Form>();
-  const [isWhole, setWhole] = useState(false);
-  const value = useMemo(() => bytesOf(base64), [base64]);
-  const forms = useMemo(() => formsOf(value), [value]);
-  const form = chosen !== undefined && forms.includes(chosen) ? chosen : forms[0]!;
-  const text = useMemo(() => showValue(value, form), [value, form]);
-  if (value.length === 0) return <Empty>The value is empty.</Empty>;
-  const isCut = !isWhole && text.length > SHOWN_CHARACTERS;
+function Value(props: { readonly base64: string | undefined; readonly onEdit: () => void }) {
+  const [preferred, setPreferred] = useState<ValueFormat>();
+  const [isExpanded, setExpanded] = useState(false);
+  const value = useMemo(() => decodeBytes(props.base64), [props.base64]);
+  const formats = useMemo(() => availableFormats(value), [value]);
+  const isEditable = useMemo(() => editableText(value) !== undefined, [value]);
+  const format = preferred !== undefined && formats.includes(preferred) ? preferred : formats[0]!;
+  const text = useMemo(() => formatValue(value, format), [value, format]);
+  const isTruncated = !isExpanded && text.length > MAX_PREVIEW_CHARACTERS;
   return (
     <>
-      <div class="value-head">
-        <div class="choices">
-          {forms.map((one) => (
+      <div class="toolbar">
+        <Choice
+          label="Format"
+          options={formats.map((name) => [name, name] as const)}
+          value={format}
+          onChange={setPreferred}
+        />
+        <div class="actions">
+          <span class="note">
+            <Size bytes={value.length} />
+          </span>
+          <CopyButton text={text} />
+          {canWrite.value && (
             <button
-              key={one}
               type="button"
-              class="quiet"
-              aria-pressed={one === form}
-              onClick={() => setChosen(one)}
+              disabled={!isEditable}
+              title={isEditable ? undefined : "Only UTF-8 text with LF line endings can be edited."}
+              onClick={props.onEdit}
             >
-              {one}
+              Edit
             </button>
-          ))}
+          )}
         </div>
-        <span class="note">
-          <Size bytes={value.length} /> <CopyButton text={text} />
-        </span>
       </div>
-      <pre>{isCut ? text.slice(0, SHOWN_CHARACTERS) : text}</pre>
-      {isCut && (
-        <button type="button" class="quiet" onClick={() => setWhole(true)}>
-          Show all {countText(text.length)} characters
+      {value.length === 0 ? (
+        <Placeholder>The value is empty.</Placeholder>
+      ) : (
+        // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it
+        <pre tabIndex={0}>{isTruncated ? text.slice(0, MAX_PREVIEW_CHARACTERS) : text}</pre>
+      )}
+      {isTruncated && (
+        <button type="button" class="link" onClick={() => setExpanded(true)}>
+          Show all {formatCount(text.length)} characters
         </button>
       )}
     </>

@@ -1,87 +1,125 @@
-// The keys as a tree. It reads one directory at a time, so its size does not matter.
+// The key browser. It loads one level of the key hierarchy at a time, so it stays fast on a store
+// of any size.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { countText } from "../figures.ts";
+import { countOf } from "../../base/english.ts";
+import { formatCount } from "../format.ts";
 import {
-  isPlaceInQueue,
+  isLockKey,
   type KeyEntry,
-  LISTING_MAX,
   type Listing,
   listKeys,
-  parentsOf,
+  MAX_PAGE_ENTRIES,
+  parentPrefixes,
+  planSearch,
   searchKeys,
-  searchOf,
 } from "../key-tree.ts";
-import { keyText, typedKey } from "../value-text.ts";
+import { decodeKey, int } from "../messages.ts";
+import { formatKey, parseKey } from "../value-text.ts";
+import { type ApiError, call, canWrite, PERMISSION_DENIED, user } from "./api.ts";
+import { Breadcrumbs, Choice, PageHeader, Placeholder, pageUrl, Size } from "./components.tsx";
+import { DeletedKeys } from "./deleted-keys.tsx";
+import { KeyEditor } from "./key-editor.tsx";
 import { KeyView } from "./key-view.tsx";
-import {
-  ask,
-  characters,
-  type Failure,
-  int,
-  PERMISSION_DENIED,
-  type RangeResponse,
-  user,
-} from "./member.ts";
-import { addressOf, Empty, Path, Problem, Size } from "./parts.tsx";
-import { Queue } from "./queue.tsx";
+import { readKeys } from "./kv.ts";
+import { LockQueue } from "./lock-queue.tsx";
+import type { UsageResponse } from "./storage.tsx";
 
-interface Found {
-  readonly name: string;
-}
+const SEARCH_DEBOUNCE_MS = 250;
 
-const TYPING_MS = 250;
+const LIST_MODES = [
+  ["live", "Live"],
+  ["deleted", "Deleted"],
+] as const;
 
-/** `place` is an encoded prefix, or "at/" and an encoded key. */
-export function Keys({ place }: { readonly place: string }) {
-  const isKey = place.startsWith("at/");
-  const name = decodeURIComponent(isKey ? place.slice("at/".length) : place);
-  const directory = isKey ? (parentsOf(name).at(-1) ?? "") : name;
+/** `subpath` is a percent-encoded prefix, or "at/" followed by a percent-encoded key. */
+export function KeysPage({ subpath }: { readonly subpath: string }) {
+  const isKey = subpath.startsWith("at/");
+  const name = decodeURIComponent(isKey ? subpath.slice("at/".length) : subpath);
+  const prefix = isKey ? (parentPrefixes(name).at(-1) ?? "") : name;
+  const selected = isKey ? name : undefined;
+  const [mode, setMode] = useState<"live" | "deleted">("live");
+  const [isCreating, setCreating] = useState(false);
+  const [writeCount, setWriteCount] = useState(0);
+  useEffect(() => setCreating(false), [subpath]);
+  const onWrite = (): void => setWriteCount((count) => count + 1);
+  const onCreated = (key: string): void => {
+    setCreating(false);
+    onWrite();
+    location.hash = pageUrl("keys/at", key);
+  };
   return (
     <>
-      <Search name={name} />
-      <Path name={name} view="keys" />
-      <div class={`split ${isKey ? "has-key" : ""}`}>
-        <Directory prefix={directory} current={isKey ? name : undefined} />
-        {isKey ? (
-          <KeyView key={name} name={name} />
-        ) : (
-          <div class="detail none">
-            <Empty>Choose a key to see its value and history.</Empty>
-          </div>
+      <PageHeader title="Keys">
+        <SearchBox name={name} />
+        {canWrite.value && (
+          <button type="button" class="primary" onClick={() => setCreating(true)}>
+            New key
+          </button>
         )}
+      </PageHeader>
+      <Breadcrumbs name={name} page="keys" />
+      <div class={`split ${isKey || isCreating ? "has-detail" : ""}`}>
+        <div class="card key-list">
+          <Choice label="Keys to list" options={LIST_MODES} value={mode} onChange={setMode} />
+          {mode === "live" ? (
+            <Directory key={writeCount} prefix={prefix} selected={selected} />
+          ) : (
+            <DeletedKeys key={`${writeCount} ${prefix}`} prefix={prefix} selected={selected} />
+          )}
+        </div>
+        <div class="card key-detail">
+          {isCreating ? (
+            <>
+              <h2>New key</h2>
+              <KeyEditor
+                name={prefix}
+                base={undefined}
+                onSaved={onCreated}
+                onCancel={() => setCreating(false)}
+              />
+            </>
+          ) : isKey ? (
+            <KeyView key={name} name={name} onWrite={onWrite} />
+          ) : (
+            <Placeholder>Select a key to see its value and history.</Placeholder>
+          )}
+        </div>
       </div>
     </>
   );
 }
 
-function Search({ name }: { readonly name: string }) {
+function SearchBox({ name }: { readonly name: string }) {
   const input = useRef<HTMLInputElement>(null);
   const timer = useRef(0);
   useEffect(() => {
-    if (document.activeElement !== input.current) input.current!.value = keyText(name);
+    if (document.activeElement !== input.current) input.current!.value = formatKey(name);
   }, [name]);
   useEffect(() => {
-    const focus = (event: KeyboardEvent): void => {
-      if (event.key !== "/" || event.target instanceof HTMLInputElement) return;
+    const focusOnSlash = (event: KeyboardEvent): void => {
+      if (event.key !== "/" || (event.target as Element).matches("input, textarea")) return;
       event.preventDefault();
       input.current!.select();
     };
-    addEventListener("keydown", focus);
-    return () => removeEventListener("keydown", focus);
+    addEventListener("keydown", focusOnSlash);
+    return () => {
+      removeEventListener("keydown", focusOnSlash);
+      clearTimeout(timer.current);
+    };
   }, []);
   const search = (): void => {
     clearTimeout(timer.current);
     timer.current = window.setTimeout(() => {
-      location.replace(addressOf("keys", typedKey(input.current!.value)));
-    }, TYPING_MS);
+      location.replace(pageUrl("keys", parseKey(input.current!.value)));
+    }, SEARCH_DEBOUNCE_MS);
   };
   return (
     <input
       ref={input}
       class="search code"
       type="search"
-      placeholder="A key, or a part of its name"
+      placeholder="Prefix or part of a key name"
       aria-label="Search keys"
       title="Press / to search"
       spellcheck={false}
@@ -92,191 +130,205 @@ function Search({ name }: { readonly name: string }) {
   );
 }
 
-interface Listed {
-  readonly prefix: string;
-  readonly entries: readonly KeyEntry<Found>[];
-  readonly next: string | undefined;
-}
-
-/** Reports whether a directory contains only another one, which is not worth a click. */
-function isPassage(prefix: string, entries: readonly KeyEntry<Found>[]): boolean {
+function hasOnlyOneSubdirectory(prefix: string, entries: readonly KeyEntry[]): boolean {
   const isDirectory = prefix === "" || prefix.endsWith("/");
-  return isDirectory && entries.length === 1 && entries[0]!.found === undefined;
+  return isDirectory && entries.length === 1 && entries[0]!.isDirectory;
 }
 
-function Directory(props: { readonly prefix: string; readonly current: string | undefined }) {
-  const { prefix, current } = props;
-  const [listed, setListed] = useState<Listed>();
-  const [failure, setFailure] = useState<Failure>();
-  const [searched, setSearched] = useState<string>();
-  const sizes = useSizes(prefix);
-  const latest = useRef(prefix);
-  latest.current = prefix;
-  const load = async (from: string, before: readonly KeyEntry<Found>[]): Promise<void> => {
-    let [entries, next]: [readonly KeyEntry<Found>[], string | undefined] = [before, from];
+function Directory(props: { readonly prefix: string; readonly selected: string | undefined }) {
+  const { prefix, selected } = props;
+  const [listing, setListing] = useState<Listing & { readonly prefix: string }>();
+  const [error, setError] = useState<ApiError>();
+  const [searchText, setSearchText] = useState<string>();
+  const sizes = useDirectorySizes(prefix);
+  // Undefined after unmounting. A load for any other prefix is stale and must not navigate.
+  const current = useRef<{ prefix: string; selected: string | undefined }>(undefined);
+  current.current = props;
+  useEffect(
+    () => () => {
+      current.current = undefined;
+    },
+    [],
+  );
+  const load = async (from: string, loaded: readonly KeyEntry[]): Promise<void> => {
+    let { entries, next }: Listing = { entries: loaded, next: from };
     try {
-      // Shows each part as soon as it is there.
-      while (next !== undefined && entries.length < before.length + LISTING_MAX) {
-        const part: Listing<Found> = await listKeys(prefix, next, readKeys);
-        if (latest.current !== prefix) return;
-        entries = [...entries, ...part.entries];
-        next = part.next;
-        if (next === undefined && isPassage(prefix, entries)) {
-          location.replace(addressOf("keys", entries[0]!.name));
+      while (next !== undefined && entries.length < loaded.length + MAX_PAGE_ENTRIES) {
+        const page: Listing = await listKeys(prefix, next, readKeys);
+        if (current.current?.prefix !== prefix) return;
+        entries = [...entries, ...page.entries];
+        next = page.next;
+        const canSkipLevel = next === undefined && current.current.selected === undefined;
+        if (canSkipLevel && hasOnlyOneSubdirectory(prefix, entries)) {
+          location.replace(pageUrl("keys", entries[0]!.name));
           return;
         }
-        setListed({ prefix, entries, next });
+        setListing({ prefix, entries, next });
       }
-      setFailure(undefined);
+      setError(undefined);
     } catch (error) {
-      if (latest.current === prefix) setFailure(error as Failure);
+      if (current.current?.prefix === prefix) setError(error as ApiError);
     }
   };
   useEffect(() => void load(prefix, []), [prefix]);
-  if (failure !== undefined) {
+  if (error !== undefined) {
     return (
-      <div>
-        <Problem failure={failure} />
-        {failure.code === PERMISSION_DENIED && <ReadableRanges />}
-      </div>
+      <>
+        <Placeholder>{error.message}</Placeholder>
+        {error.code === PERMISSION_DENIED && <ReadableRanges />}
+      </>
     );
   }
-  if (listed === undefined) return <Empty>Loading …</Empty>;
-  const { entries, next } = listed;
-  const shared = listed.prefix.lastIndexOf("/") + 1;
-  if (searched === listed.prefix) return <Matches key={searched} typed={searched} />;
-  if (entries.length === 0) {
-    if (listed.prefix === "") return <Empty>The store is empty.</Empty>;
-    return <Matches key={listed.prefix} typed={listed.prefix} />;
+  if (listing === undefined) return <Placeholder>Loading…</Placeholder>;
+  const { entries, next } = listing;
+  const directoryLength = listing.prefix.lastIndexOf("/") + 1;
+  if (entries.length === 0 && (listing.prefix === "" || selected !== undefined)) {
+    return <Placeholder>No keys.</Placeholder>;
   }
-  // Of many small directories the member only knows the sum.
-  const hasSizes = entries.every(({ name, found }) => found !== undefined || sizes?.has(name));
-  const isQueue = entries.every(({ name, found }) => found !== undefined && isPlaceInQueue(name));
+  if (entries.length === 0 || searchText === listing.prefix) {
+    return <SearchResults key={listing.prefix} text={listing.prefix} />;
+  }
+  // The member does not track every small directory, and a partial column would be misleading.
+  const hasSizes = entries.every(({ name, isDirectory }) => !isDirectory || sizes?.has(name));
   return (
-    <div class="directory">
-      {isQueue && <Queue prefix={listed.prefix} />}
+    <>
+      {entries.every(({ name }) => isLockKey(name)) && <LockQueue prefix={listing.prefix} />}
       <ul class="entries" onKeyDown={moveFocus}>
-        {entries.map(({ name, found }) => (
-          <li key={name}>
-            <a
-              href={addressOf(found === undefined ? "keys" : "keys/at", name)}
-              aria-current={name === current ? "true" : undefined}
-            >
-              <span class="code">{keyText(name.slice(shared)) || "(this key)"}</span>
-              {found === undefined && hasSizes && <DirectorySize size={sizes!.get(name)!} />}
-            </a>
-          </li>
-        ))}
+        {entries.map(({ name, isDirectory }) => {
+          const size = isDirectory && hasSizes ? sizes?.get(name) : undefined;
+          return (
+            <li key={name}>
+              <a
+                href={pageUrl(isDirectory ? "keys" : "keys/at", name)}
+                aria-current={name === selected ? "true" : undefined}
+              >
+                <span class="code">{formatKey(name.slice(directoryLength)) || "(this key)"}</span>
+                {size !== undefined && (
+                  <span class="note number">
+                    {countOf(size.keys, "key")} <Size bytes={size.bytes} />
+                  </span>
+                )}
+              </a>
+            </li>
+          );
+        })}
       </ul>
       {next !== undefined && (
-        <button type="button" class="quiet" onClick={() => load(next, entries)}>
+        <button type="button" class="link" onClick={() => load(next, entries)}>
           Show more
         </button>
       )}
-      {shared < listed.prefix.length && (
-        <button type="button" class="quiet" onClick={() => setSearched(listed.prefix)}>
-          Search inside names, too
+      {directoryLength < listing.prefix.length && (
+        <button type="button" class="link" onClick={() => setSearchText(listing.prefix)}>
+          Search anywhere in key names
         </button>
       )}
-    </div>
+    </>
   );
 }
 
-/** A search pauses after this many keys, so that a typing error does not read a huge store. */
-const SEARCHED_KEYS_MAX = 1_000_000;
+/** A search pauses after this many keys, so that a typo does not scan a huge store. */
+const MAX_SCANNED_KEYS = 1_000_000;
 
-interface Matched {
-  readonly names: readonly string[];
-  readonly count: number;
+interface SearchProgress {
+  readonly matches: readonly string[];
+  readonly scanned: number;
   readonly state: "running" | "paused" | "done";
   readonly prefix?: string;
   readonly next?: string | undefined;
 }
 
-/** Searches for a part of a name, as long as the user stays here. */
-function Matches({ typed }: { readonly typed: string }) {
-  const [matched, setMatched] = useState<Matched>({ names: [], count: 0, state: "running" });
-  const [failure, setFailure] = useState<Failure>();
-  const isShown = useRef(true);
-  const search = async (before: Matched): Promise<void> => {
-    const wanted = await searchOf(typed, readKeys);
-    let now: Matched = { next: wanted.prefix, ...before, state: "running" };
-    setMatched(now);
-    while (now.state === "running" && isShown.current) {
-      const { names, count, next } = await searchKeys(wanted, now.next!, readKeys);
-      const sums = { names: [...now.names, ...names], count: now.count + count };
-      const isEnough =
-        sums.names.length >= before.names.length + LISTING_MAX ||
-        sums.count > before.count + SEARCHED_KEYS_MAX;
-      const state = next === undefined ? "done" : isEnough ? "paused" : "running";
-      now = { ...sums, state, prefix: wanted.prefix, next };
-      setMatched(now);
+/** Runs a substring search over key names for as long as it is mounted. */
+function SearchResults({ text }: { readonly text: string }) {
+  const [progress, setProgress] = useState<SearchProgress>({
+    matches: [],
+    scanned: 0,
+    state: "running",
+  });
+  const [error, setError] = useState<ApiError>();
+  const isMounted = useRef(true);
+  const resume = async (start: SearchProgress): Promise<void> => {
+    const plan = await planSearch(text, readKeys);
+    let current: SearchProgress = { next: plan.prefix, ...start, state: "running" };
+    setProgress(current);
+    while (current.state === "running" && isMounted.current) {
+      const page = await searchKeys(plan, current.next!, readKeys);
+      const matches = [...current.matches, ...page.matches];
+      const scanned = current.scanned + page.scanned;
+      const shouldPause =
+        matches.length >= start.matches.length + MAX_PAGE_ENTRIES ||
+        scanned > start.scanned + MAX_SCANNED_KEYS;
+      const state = page.next === undefined ? "done" : shouldPause ? "paused" : "running";
+      current = { matches, scanned, state, prefix: plan.prefix, next: page.next };
+      setProgress(current);
     }
   };
   useEffect(() => {
-    search(matched).catch(setFailure);
+    resume(progress).catch(setError);
     return () => {
-      isShown.current = false;
+      isMounted.current = false;
     };
   }, []);
-  if (failure !== undefined) return <Problem failure={failure} />;
-  const { names, count, state, prefix = "" } = matched;
+  if (error !== undefined) return <Placeholder>{error.message}</Placeholder>;
+  const { matches, scanned, state, prefix = "" } = progress;
   return (
-    <div class="directory">
+    <>
       <p class="note" role="status">
-        {countText(names.length)} found in {state === "done" ? "all" : "the first"}{" "}
-        {countText(count)} names{prefix === "" ? "" : ` below ${keyText(prefix)}`}
-        {state === "running" ? " …" : "."}
+        {countOf(matches.length, "match", "matches")} in {state === "done" ? "all" : "the first"}{" "}
+        {formatCount(scanned)} keys{prefix !== "" && ` under ${formatKey(prefix)}`}
+        {state === "running" && "…"}
       </p>
       <ul class="entries" onKeyDown={moveFocus}>
-        {names.map((name) => (
+        {matches.map((name) => (
           <li key={name}>
-            <a class="code" href={addressOf("keys/at", name)}>
-              {keyText(name.slice(prefix.length))}
+            <a class="code" href={pageUrl("keys/at", name)}>
+              {formatKey(name.slice(prefix.length))}
             </a>
           </li>
         ))}
       </ul>
       {state === "paused" && (
-        <button type="button" class="quiet" onClick={() => search(matched).catch(setFailure)}>
-          Search on
+        <button type="button" class="link" onClick={() => resume(progress).catch(setError)}>
+          Continue search
         </button>
       )}
-    </div>
+    </>
   );
 }
 
 interface Permission {
   readonly permType?: string;
   readonly key?: string;
-  readonly range_end?: string;
 }
 
-/** Links to the keys that the user may read. */
+/** Links to the start of each key range that the user may read. */
 function ReadableRanges() {
   const [ranges, setRanges] = useState<readonly string[]>([]);
   const name = user.value;
   useEffect(() => {
     if (name === undefined) return;
-    const find = async (): Promise<void> => {
-      const { roles = [] } = await ask<{ roles?: string[] }>("auth/user/get", { name });
-      const found = roles.map((role) => ask<{ perm?: Permission[] }>("auth/role/get", { role }));
-      const permissions = (await Promise.all(found)).flatMap(({ perm = [] }) => perm);
-      const readable = permissions.filter(({ permType }) => permType !== "WRITE");
-      setRanges([...new Set(readable.map(({ key }) => characters(key)))]);
+    const load = async (): Promise<void> => {
+      const { roles = [] } = await call<{ roles?: string[] }>("auth/user/get", { name });
+      const responses = await Promise.all(
+        roles.map((role) => call<{ perm?: Permission[] }>("auth/role/get", { role })),
+      );
+      const readable = responses
+        .flatMap(({ perm = [] }) => perm)
+        .filter(({ permType }) => permType !== "WRITE");
+      setRanges([...new Set(readable.map(({ key }) => decodeKey(key)))]);
     };
-    // The problem above says enough if this fails.
-    find().catch(() => {});
+    // The list is only a hint next to the permission error, so ignore failures.
+    load().catch(() => {});
   }, [name]);
   if (ranges.length === 0) return null;
   return (
     <>
-      <p>These keys are open to {name}:</p>
+      <p>User {name} can read:</p>
       <ul class="entries">
         {ranges.map((range) => (
           <li key={range}>
-            <a class="code" href={addressOf("keys", range)}>
-              {keyText(range)}
+            <a class="code" href={pageUrl("keys", range)}>
+              {formatKey(range)}
             </a>
           </li>
         ))}
@@ -285,65 +337,35 @@ function ReadableRanges() {
   );
 }
 
-/** Reads keys without their values from this member, which also works without a quorum. */
-async function readKeys(from: string, end: string, limit: number): Promise<Found[]> {
-  const { kvs = [] } = await ask<RangeResponse>("kv/range", {
-    key: btoa(from === "" ? "\0" : from),
-    range_end: btoa(end),
-    limit,
-    keys_only: true,
-    serializable: true,
-  });
-  return kvs.map(({ key }) => ({ name: characters(key) }));
-}
-
-/** Moves between the entries with the arrow keys. */
+/** Moves the focus between list entries with the arrow keys. */
 function moveFocus(event: KeyboardEvent): void {
   const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
   if (step === undefined) return;
   const links = [...(event.currentTarget as Element).querySelectorAll("a")];
-  const at = links.indexOf(document.activeElement as HTMLAnchorElement);
-  links[at + step]?.focus();
+  links[links.indexOf(document.activeElement as HTMLAnchorElement) + step]?.focus();
   event.preventDefault();
 }
 
-interface DirectorySizeFigures {
-  readonly keys: number;
-  readonly bytes: number;
-}
+type DirectorySizes = ReadonlyMap<string, { readonly keys: number; readonly bytes: number }>;
 
-function DirectorySize({ size }: { readonly size: DirectorySizeFigures }) {
-  return (
-    <span class="note number">
-      {countText(size.keys)} <span class="extra">{size.keys === 1 ? "key" : "keys"}</span>
-      <Size bytes={size.bytes} />
-    </span>
-  );
-}
-
-interface UsageRow {
-  readonly prefix?: string;
-  readonly keys?: string;
-  readonly live_bytes?: string;
-}
-
-/** Returns how much is in the directories below a prefix, as far as the user may know. */
-function useSizes(prefix: string): ReadonlyMap<string, DirectorySizeFigures> | undefined {
-  const [sizes, setSizes] = useState<Map<string, DirectorySizeFigures>>();
+/** Returns the size of each directory under a prefix. Only administrators get a result. */
+function useDirectorySizes(prefix: string): DirectorySizes | undefined {
+  const [sizes, setSizes] = useState<DirectorySizes>();
+  const directory = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   useEffect(() => {
-    const stop = new AbortController();
+    const controller = new AbortController();
     setSizes(undefined);
-    const above = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-    ask<{ prefixes?: UsageRow[] }>("admin/usage", { prefix: btoa(above), depth: 1 }, stop.signal)
+    call<UsageResponse>("admin/usage", { prefix: btoa(directory), depth: 1 }, controller.signal)
       .then(({ prefixes = [] }) => {
-        const entries = prefixes.map((row): [string, DirectorySizeFigures] => {
-          return [characters(row.prefix), { keys: int(row.keys), bytes: int(row.live_bytes) }];
-        });
+        const entries = prefixes.map(
+          (row) =>
+            [decodeKey(row.prefix), { keys: int(row.keys), bytes: int(row.live_bytes) }] as const,
+        );
         setSizes(new Map(entries));
       })
-      // The listing says so if something is wrong.
+      // Sizes are optional, and the listing reports connection errors.
       .catch(() => {});
-    return () => stop.abort();
-  }, [prefix]);
+    return () => controller.abort();
+  }, [directory]);
   return sizes;
 }

@@ -1,118 +1,143 @@
-// The console: one page with four views. The part of the address behind "#" chooses the view, so
-// that links and the browser's buttons work.
+// The console's entry point: the header, the login form and the router. Routes are in the URL
+// fragment, so links and the back button work without any routes on the server.
 
 import { signal } from "@preact/signals";
-import { type ComponentChildren, render } from "preact";
+import { type ComponentType, render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { spanText } from "../../base/duration-text.ts";
-import { Clients } from "./clients.tsx";
-import { Keys } from "./keys.tsx";
-import {
-  contact,
-  type Live,
-  logIn,
-  logins,
-  logOut,
-  mayChange,
-  now,
-  useLive,
-  user,
-  wantsLogin,
-} from "./member.ts";
-import { ClusterStatus, Overview, type Status } from "./overview.tsx";
-import { Empty } from "./parts.tsx";
-import { Space } from "./space.tsx";
+import { type HealthReport, hexId, memberName } from "../messages.ts";
+import { canWrite, connection, logIn, loginCount, loginPrompt, logOut, now, user } from "./api.ts";
+import { ClientsPage } from "./clients.tsx";
+import { Badge, ErrorMessage, Placeholder, QueryResult, severityOf } from "./components.tsx";
+import { EventsPage } from "./events.tsx";
+import { KeysPage } from "./keys.tsx";
+import { MetricsPage } from "./metrics.tsx";
+import { HealthOnlyPage, OverviewPage } from "./overview.tsx";
+import { useQuery } from "./queries.ts";
+import { SlowRequestsPage } from "./slow-requests.tsx";
+import { StoragePage } from "./storage.tsx";
 
-interface View {
-  readonly name: string;
+interface Route {
+  readonly title: string;
   readonly path: string;
-  readonly show: (rest: string, status: Live<Status>) => ComponentChildren;
+  /** `subpath` is the rest of the URL fragment, still percent-encoded. */
+  readonly Page: ComponentType<{ health: HealthReport; subpath: string }>;
 }
 
-const VIEWS: readonly View[] = [
-  { name: "Overview", path: "", show: (_, status) => <Overview status={status} /> },
-  { name: "Space", path: "space", show: (rest) => <Space place={rest} /> },
-  { name: "Clients", path: "clients", show: () => <Clients /> },
-  { name: "Keys", path: "keys", show: (rest) => <Keys place={rest} /> },
+const ROUTES: readonly Route[] = [
+  { title: "Overview", path: "", Page: OverviewPage },
+  { title: "Metrics", path: "metrics", Page: MetricsPage },
+  { title: "Events", path: "events", Page: EventsPage },
+  { title: "Clients", path: "clients", Page: ClientsPage },
+  { title: "Slow requests", path: "requests", Page: SlowRequestsPage },
+  { title: "Storage", path: "storage", Page: StoragePage },
+  { title: "Keys", path: "keys", Page: KeysPage },
 ];
 
-const place = signal(location.hash);
+const HEALTH_POLL_MS = 5000;
+
+const fragment = signal(location.hash);
 addEventListener("hashchange", () => {
-  place.value = location.hash;
+  fragment.value = location.hash;
 });
 
-const STATUS_MS = 5000;
-
 function App() {
-  const status = useLive<Status>("admin/status", {}, STATUS_MS);
-  const [, path = "", rest = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(place.value) ?? [];
-  const view = VIEWS.find((one) => one.path === path) ?? VIEWS[0]!;
+  const health = useQuery<HealthReport>("admin/status", {}, HEALTH_POLL_MS);
+  const [, path = "", subpath = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(fragment.value) ?? [];
+  const route = ROUTES.find((candidate) => candidate.path === path) ?? ROUTES[0]!;
   useEffect(() => {
-    document.title = `${view.name} – Quorate`;
-  }, [view]);
-  // A login needs a leader.
-  const isLockedOut =
-    wantsLogin.value !== false &&
-    status.failure === undefined &&
-    status.data?.fault_tolerance === -1;
+    document.title = `${route.title} – Quorate`;
+  }, [route]);
+  const prompt = loginPrompt.value;
+  const isLoginUnavailable =
+    prompt !== "none" && health.error === undefined && health.data?.fault_tolerance === -1;
+  const isPageVisible = prompt === "none" || (prompt === "expired" && health.data !== undefined);
   return (
     <>
-      <header class="top">
-        <nav aria-label="Views">
-          {VIEWS.map((one) => (
-            <a
-              key={one.name}
-              href={`#/${one.path}`}
-              aria-current={one === view ? "page" : undefined}
-            >
-              {one.name}
-            </a>
-          ))}
-        </nav>
-        <Connection status={status.data} />
-      </header>
-      {isLockedOut ? (
+      <Header health={health.data} route={route} />
+      {isLoginUnavailable ? (
         <main>
-          <ClusterStatus status={status.data!} />
-          <Empty>The rest needs a login, which is possible again when there is a leader.</Empty>
+          <HealthOnlyPage health={health.data!} />
+          <Placeholder>Other pages require a login, and logging in requires a quorum.</Placeholder>
         </main>
       ) : (
-        <>
-          {wantsLogin.value !== false && <LoginForm />}
-          {wantsLogin.value !== "new" && <main key={logins.value}>{view.show(rest, status)}</main>}
-        </>
+        <main key={loginCount.value}>
+          {prompt !== "none" && <LoginForm />}
+          {isPageVisible && (
+            <QueryResult query={health}>
+              {(data) => <route.Page health={data} subpath={subpath} />}
+            </QueryResult>
+          )}
+        </main>
       )}
     </>
   );
 }
 
-/** Shows the health status, the age of the data, and who is logged in. */
-function Connection({ status }: { readonly status: Status | undefined }) {
-  const { atMs, isLost } = contact.value;
-  const age = spanText(now.value - atMs);
-  const own = status?.members?.find(({ id }) => id === status.reporter_id);
+function Header(props: { readonly health: HealthReport | undefined; readonly route: Route }) {
+  const { health, route } = props;
+  return (
+    <header>
+      <div class="masthead">
+        <a class="brand" href="#/">
+          <svg viewBox="0 0 24 24" aria-hidden="true">
+            <path d="M12 5 5 18h14z" />
+            <circle cx="12" cy="5" r="3.5" />
+            <circle cx="5" cy="18" r="3.5" />
+            <circle cx="19" cy="18" r="3.5" />
+          </svg>
+          Quorate
+        </a>
+        {health !== undefined && (
+          <div class="cluster">
+            <span>
+              Cluster <span class="code">{hexId(health.header?.cluster_id)}</span>
+            </span>
+            <Badge severity={connection.value.isLost ? "neutral" : severityOf(health.status)}>
+              {connection.value.isLost ? "UNKNOWN" : health.status}
+            </Badge>
+          </div>
+        )}
+        <ConnectionStatus health={health} />
+      </div>
+      <nav aria-label="Pages">
+        {ROUTES.map(({ title, path }) => (
+          <a key={path} href={`#/${path}`} aria-current={path === route.path ? "page" : undefined}>
+            {title}
+          </a>
+        ))}
+      </nav>
+    </header>
+  );
+}
+
+function ConnectionStatus({ health }: { readonly health: HealthReport | undefined }) {
+  const { lastResponseMs, isLost } = connection.value;
+  const age = spanText(now.value - lastResponseMs);
+  const member = health?.members?.find(({ id }) => id === health.reporter_id);
   return (
     <div class="connection">
-      {isLost ? (
-        <span class="bad" role="status">
-          No response from this member{atMs === 0 ? "" : ` for ${age}`}
+      {isLost && (
+        <span class="error" role="status">
+          No response from this member{lastResponseMs > 0 && ` for ${age}`}
         </span>
-      ) : (
-        atMs > 0 && (
-          <a href="#/" title={status?.summary}>
-            {status !== undefined && <span class={`mark ${status.status.toLowerCase()}`} />}
-            Connected to {own?.name || "this member"}, updated {age} ago
-            {status?.fault_tolerance === -1 && "; no quorum"}
-          </a>
-        )
       )}
-      {atMs > 0 && !mayChange.value && wantsLogin.value === false && (
-        <span title="Changes need users, or --console=write and a browser on the member’s machine">
+      {!isLost && health !== undefined && (
+        <span>
+          Connected to <strong>{member ? memberName(member) : "this member"}</strong>, updated {age}{" "}
+          ago{health.fault_tolerance === -1 && "; no quorum"}
+        </span>
+      )}
+      {health !== undefined && !canWrite.value && loginPrompt.value === "none" && (
+        <span
+          class="badge neutral"
+          title="To make changes, enable authentication, or use --console=write and a browser on the member’s host."
+        >
           Read-only
         </span>
       )}
       {user.value !== undefined && (
-        <button type="button" class="quiet" onClick={logOut}>
+        <button type="button" onClick={logOut}>
           Log out {user.value}
         </button>
       )}
@@ -121,46 +146,43 @@ function Connection({ status }: { readonly status: Status | undefined }) {
 }
 
 function LoginForm() {
-  const [fault, setFault] = useState("");
+  const [error, setError] = useState<string>();
   const [isBusy, setBusy] = useState(false);
-  const first = useRef<HTMLInputElement>(null);
-  useEffect(() => first.current?.focus(), []);
+  const nameInput = useRef<HTMLInputElement>(null);
+  useEffect(() => nameInput.current?.focus(), []);
   const submit = async (event: SubmitEvent): Promise<void> => {
     event.preventDefault();
-    const data = new FormData(event.currentTarget as HTMLFormElement);
+    const form = new FormData(event.currentTarget as HTMLFormElement);
     setBusy(true);
-    setFault("");
-    try {
-      await logIn(String(data.get("name")), String(data.get("password")));
-    } catch (error) {
-      setFault((error as Error).message);
-    }
+    setError(undefined);
+    await logIn(String(form.get("name")), String(form.get("password"))).catch(
+      ({ message }: Error) => setError(message),
+    );
     setBusy(false);
   };
+  const isExpired = loginPrompt.value === "expired";
   return (
-    <form class="login" onSubmit={submit}>
-      <h1>{wantsLogin.value === "expired" ? "Your session has ended" : "Log in"}</h1>
+    <form class="card login" onSubmit={submit}>
+      <h1>{isExpired ? "Your session has expired" : "Log in"}</h1>
       <p class="note">
-        {wantsLogin.value === "expired"
-          ? "What you see below is not renewed until you log in again."
-          : "Authentication is enabled. The login ends when you close this page."}
+        {isExpired
+          ? "Log in again to resume updates."
+          : "Authentication is enabled. The login applies to this tab only."}
       </p>
       <label>
         User
-        <input name="name" autocomplete="username" required ref={first} />
+        <input name="name" autocomplete="username" required ref={nameInput} />
       </label>
       <label>
         Password
         <input name="password" type="password" autocomplete="current-password" required />
       </label>
-      <button type="submit" class="main" disabled={isBusy}>
-        Log in
-      </button>
-      {fault !== "" && (
-        <p class="bad" role="alert">
-          {fault}
-        </p>
-      )}
+      <div class="actions">
+        <button type="submit" class="primary" disabled={isBusy}>
+          Log in
+        </button>
+        <ErrorMessage message={error} />
+      </div>
     </form>
   );
 }

@@ -4,9 +4,9 @@
 
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
+import { decodeBytes } from "../messages.ts";
 import { isKubernetesSecret } from "../value-text.ts";
-import { bytesOf } from "./member.ts";
-import { Empty } from "./parts.tsx";
+import { Placeholder } from "./components.tsx";
 
 /** Renders `children` unless one of `values` (base64) is a Secret that has not been revealed. */
 export function SecretMask(props: {
@@ -15,14 +15,17 @@ export function SecretMask(props: {
 }) {
   const { values, children } = props;
   const [isRevealed, setRevealed] = useState(false);
-  const isSecret = useMemo(() => values.some((one) => isKubernetesSecret(bytesOf(one))), values);
+  const isSecret = useMemo(
+    () => values.some((value) => isKubernetesSecret(decodeBytes(value))),
+    values,
+  );
   if (!isSecret || isRevealed) return <>{children}</>;
   return (
-    <Empty>
+    <Placeholder>
       This Kubernetes Secret is hidden.{" "}
-      <button type="button" class="quiet" onClick={() => setRevealed(true)}>
+      <button type="button" class="link" onClick={() => setRevealed(true)}>
         Reveal
       </button>
-    </Empty>
+    </Placeholder>
   );
 }

@@ -1,0 +1,139 @@
+// Merges the reports of individual members into cluster-wide charts, event logs and client tables.
+
+import {
+  type ActivityResponse,
+  type ClientSelector,
+  type ClusterEvent,
+  type EventsResponse,
+  int,
+  type TimeSeriesResponse,
+} from "./messages.ts";
+
+/** One member's response. `data` is undefined if the member could not be queried. */
+export interface MemberResult<T> {
+  readonly member: string;
+  readonly data: T | undefined;
+  readonly error?: string;
+}
+
+export interface AlignedSeries {
+  readonly stepMs: number;
+  readonly unixMs: readonly number[];
+  /** One line per member, with one value per timestamp. null marks a missing sample. */
+  readonly lines: readonly (readonly (number | null)[])[];
+}
+
+/** A chart of a member that has just started still spans this many sampling intervals. */
+const MIN_SAMPLES = 12;
+
+/**
+ * Puts one series of every member on a common time axis. Members sample on their own schedules, so
+ * each sample moves to the nearest multiple of the sampling interval.
+ */
+export function alignSeries(
+  results: readonly MemberResult<TimeSeriesResponse>[],
+  name: string,
+): AlignedSeries {
+  const stepMs = int(results.find(({ data }) => data !== undefined)?.data?.step_ms) || 1;
+  const members = results.map(({ data }) => ({
+    lastSlot: Math.round(int(data?.end_unix_ms) / stepMs),
+    values: data?.series?.find((series) => series.name === name)?.values ?? [],
+  }));
+  const lastSlot = members.reduce((max, member) => Math.max(max, member.lastSlot), 0);
+  const length = members.reduce((max, { values }) => Math.max(max, values.length), MIN_SAMPLES);
+  const slots = Array.from({ length }, (_, i) => lastSlot - length + 1 + i);
+  const lines = members.map((member) =>
+    slots.map((slot) => {
+      const value = int(member.values[member.values.length - 1 - (member.lastSlot - slot)] ?? -1);
+      return value < 0 ? null : value;
+    }),
+  );
+  return { stepMs, unixMs: slots.map((slot) => slot * stepMs), lines };
+}
+
+/** Returns the samples that are present among the last `count` of a line. */
+export function recentSamples(line: readonly (number | null)[], count: number): number[] {
+  return line.slice(-count).filter((value) => value !== null);
+}
+
+export interface MergedEvent extends ClusterEvent {
+  /** Undefined for an event that concerns the whole cluster. */
+  readonly member: string | undefined;
+}
+
+/**
+ * Returns the events of all members, newest first. An event that every member observes is listed
+ * once, with its earliest timestamp, because a member that is catching up observes it late.
+ */
+export function mergeEvents(results: readonly MemberResult<EventsResponse>[]): MergedEvent[] {
+  const seen = new Set<string>();
+  return results
+    .flatMap(({ member, data }) =>
+      (data?.events ?? []).map((event) => ({
+        ...event,
+        member: event.sequence === undefined ? member : undefined,
+      })),
+    )
+    .sort((a, b) => int(a.unix_ms) - int(b.unix_ms))
+    .filter(({ kind, sequence }) => {
+      const id = `${kind} ${sequence}`;
+      const isDuplicate = sequence !== undefined && seen.has(id);
+      seen.add(id);
+      return !isDuplicate;
+    })
+    .reverse();
+}
+
+export interface ClientTotals {
+  /** Undefined for the sum of the clients that a member does not track individually. */
+  readonly client: ClientSelector | undefined;
+  reads: number;
+  readBytes: number;
+  writes: number;
+  writtenBytes: number;
+  rejected: number;
+  watchers: number;
+  unsyncedWatchers: number;
+}
+
+export function clientId(client: ClientSelector | undefined): string {
+  return [client?.user, client?.certificate_name, client?.address, client?.agent].join("\n");
+}
+
+/** Adds up each client's reads, writes and watchers over all members. */
+export function mergeClients(results: readonly MemberResult<ActivityResponse>[]): ClientTotals[] {
+  const rows = new Map<string, ClientTotals>();
+  const rowFor = (client: ClientSelector | undefined): ClientTotals => {
+    const row = rows.get(clientId(client)) ?? {
+      client,
+      reads: 0,
+      readBytes: 0,
+      writes: 0,
+      writtenBytes: 0,
+      rejected: 0,
+      watchers: 0,
+      unsyncedWatchers: 0,
+    };
+    rows.set(clientId(client), row);
+    return row;
+  };
+  for (const { data } of results) {
+    for (const { client, reads, bytes } of data?.readers ?? []) {
+      const row = rowFor(client);
+      row.reads += int(reads);
+      row.readBytes += int(bytes);
+    }
+    for (const { client, writes, bytes, rejected } of data?.writers ?? []) {
+      const row = rowFor(client);
+      row.writes += int(writes);
+      row.writtenBytes += int(bytes);
+      row.rejected += int(rejected);
+    }
+    for (const { client, watchers, unsynced_watchers } of data?.watchers ?? []) {
+      const row = rowFor(client);
+      row.watchers += int(watchers);
+      row.unsyncedWatchers += int(unsynced_watchers);
+    }
+  }
+  return [...rows.values()];
+}

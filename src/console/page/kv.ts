@@ -1,0 +1,103 @@
+// The KV and Watch requests of the key browser. Keys are strings with one character per byte.
+//
+// Reads are serializable so that they work without a quorum. Writes are guarded by a mod revision,
+// so the console never overwrites a change that the operator has not seen.
+
+import { prefixEnd } from "../key-tree.ts";
+import { decodeKey, type Int64, int, type KeyValue, type RangeResponse } from "../messages.ts";
+import { call, stream } from "./api.ts";
+
+/** Reads up to `limit` key names in `[from, end)`. */
+export async function readKeys(from: string, end: string, limit: number): Promise<string[]> {
+  const { kvs = [] } = await call<RangeResponse>("kv/range", {
+    key: btoa(from || "\0"),
+    range_end: btoa(end),
+    limit,
+    keys_only: true,
+    serializable: true,
+  });
+  return kvs.map(({ key }) => decodeKey(key));
+}
+
+/** Reads a key at a revision, by default the latest. Returns undefined if it does not exist. */
+export async function readKey(key: string, revision = 0): Promise<KeyValue | undefined> {
+  const request = { key: btoa(key), revision, serializable: true };
+  return (await call<RangeResponse>("kv/range", request)).kvs?.[0];
+}
+
+async function guardedWrite(
+  key: string,
+  expected: KeyValue | undefined,
+  op: object,
+): Promise<void> {
+  const { succeeded } = await call<{ succeeded?: boolean }>("kv/txn", {
+    compare: [{ key: btoa(key), target: "MOD", mod_revision: expected?.mod_revision ?? "0" }],
+    success: [op],
+  });
+  if (succeeded) return;
+  throw new Error(
+    expected === undefined
+      ? "Nothing was written because the key already exists."
+      : `Nothing was written because the key has changed since revision ${expected.mod_revision}.`,
+  );
+}
+
+/**
+ * Writes `value` (base64) and keeps the key's lease.
+ *
+ * @throws Error unless the key is still at `expected`, or still absent if that is undefined
+ */
+export function putKey(key: string, value: string, expected: KeyValue | undefined): Promise<void> {
+  const put = { key: btoa(key), value, ignore_lease: expected !== undefined };
+  return guardedWrite(key, expected, { request_put: put });
+}
+
+/** @throws Error unless the key is still at `expected` */
+export function deleteKey(key: string, expected: KeyValue): Promise<void> {
+  return guardedWrite(key, expected, { request_delete_range: { key: btoa(key) } });
+}
+
+export interface Deletion {
+  readonly key: string;
+  readonly revision: number;
+}
+
+interface WatchResponse {
+  readonly header?: { readonly revision?: Int64 };
+  readonly events?: readonly { readonly kv: KeyValue }[];
+  readonly compact_revision?: Int64;
+  readonly cancel_reason?: string;
+}
+
+/** A watch does not signal the end of its replay, so treat a pause this long as the end. */
+const REPLAY_IDLE_MS = 3000;
+
+/**
+ * Yields the deletions of a key or under a prefix that have not been compacted, oldest first. The
+ * API has no other way to find tombstones than to replay the history with a watch.
+ */
+export async function* replayDeletions(
+  target: { readonly key: string } | { readonly prefix: string },
+  abort: AbortSignal,
+  startRevision = 1,
+): AsyncGenerator<Deletion> {
+  const range =
+    "key" in target
+      ? { key: btoa(target.key) }
+      : { key: btoa(target.prefix || "\0"), range_end: btoa(prefixEnd(target.prefix)) };
+  const body = { create_request: { ...range, start_revision: startRevision, filters: ["NOPUT"] } };
+  const options = { idleTimeoutMs: REPLAY_IDLE_MS, abort };
+  let endRevision: number | undefined;
+  let compactRevision = 0;
+  for await (const { result = {} } of stream<{ result?: WatchResponse }>("watch", body, options)) {
+    compactRevision = int(result.compact_revision);
+    if (compactRevision > startRevision) break;
+    if (result.cancel_reason !== undefined) throw new Error(result.cancel_reason);
+    endRevision ??= int(result.header?.revision);
+    for (const { kv } of result.events ?? []) {
+      if (int(kv.mod_revision) > endRevision) return;
+      yield { key: decodeKey(kv.key), revision: int(kv.mod_revision) };
+    }
+  }
+  if (compactRevision > startRevision) yield* replayDeletions(target, abort, compactRevision);
+}

@@ -1,0 +1,93 @@
+// Hooks that poll the API. Polling pauses while the tab is hidden or a login is pending, and backs
+// off exponentially after errors. The last good response stays on screen while requests fail.
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import type { MemberResult } from "../cluster-stats.ts";
+import { type HealthReport, memberName } from "../messages.ts";
+import { type ApiError, call, loginPrompt } from "./api.ts";
+
+const MAX_BACKOFF_MS = 30_000;
+
+export interface Query<T> {
+  readonly data: T | undefined;
+  readonly error: ApiError | undefined;
+  readonly refresh: () => void;
+}
+
+/** Polls a method on the connected member. */
+export function useQuery<T>(method: string, body: object, intervalMs: number): Query<T> {
+  // A member without a leader cannot process logins, so it reports its status without one.
+  const isPaused = loginPrompt.value !== "none" && method !== "admin/status";
+  const id = JSON.stringify([method, body]);
+  return usePolling((abort) => call<T>(method, body, abort), { id, intervalMs, isPaused });
+}
+
+/**
+ * Polls an Admin method once per member, through the connected member. The results are in the order
+ * of `health.members`. The query as a whole fails only if the connected member's own request fails.
+ */
+export function useMemberQuery<T>(
+  health: HealthReport,
+  { method, body, intervalMs }: { method: string; body?: object; intervalMs: number },
+): Query<MemberResult<T>[]> {
+  const load = (abort: AbortSignal): Promise<MemberResult<T>[]> =>
+    Promise.all(
+      (health.members ?? []).map(async (target): Promise<MemberResult<T>> => {
+        const member = memberName(target);
+        if (!target.reachable) return { member, data: undefined, error: "It is unreachable." };
+        try {
+          return { member, data: await call<T>(method, { ...body, member_id: target.id }, abort) };
+        } catch (error) {
+          if (target.id === health.reporter_id) throw error;
+          return { member, data: undefined, error: (error as ApiError).message };
+        }
+      }),
+    );
+  const id = JSON.stringify([method, body]);
+  return usePolling(load, { id, intervalMs, isPaused: loginPrompt.value !== "none" });
+}
+
+/** `id` identifies the request. When it changes, the previous data is discarded. */
+function usePolling<T>(
+  load: (abort: AbortSignal) => Promise<T>,
+  { id, intervalMs, isPaused }: { id: string; intervalMs: number; isPaused: boolean },
+): Query<T> {
+  const [state, setState] = useState<{ id: string; data?: T | undefined; error?: ApiError }>({
+    id,
+  });
+  const [refreshCount, setRefreshCount] = useState(0);
+  const latestLoad = useRef(load);
+  latestLoad.current = load;
+  useEffect(() => {
+    if (isPaused) return undefined;
+    const controller = new AbortController();
+    let timer = 0;
+    let delayMs = intervalMs;
+    let isLoading = false;
+    const poll = async (): Promise<void> => {
+      window.clearTimeout(timer);
+      if (isLoading || document.hidden) return;
+      isLoading = true;
+      try {
+        const data = await latestLoad.current(controller.signal);
+        if (controller.signal.aborted) return;
+        setState({ id, data });
+        delayMs = intervalMs;
+      } catch (error) {
+        if (controller.signal.aborted) return;
+        setState((old) => ({ ...(old.id === id ? old : { id }), error: error as ApiError }));
+        delayMs = Math.min(delayMs * 2, MAX_BACKOFF_MS);
+      }
+      isLoading = false;
+      timer = window.setTimeout(poll, delayMs);
+    };
+    document.addEventListener("visibilitychange", poll, { signal: controller.signal });
+    void poll();
+    return () => {
+      controller.abort();
+      window.clearTimeout(timer);
+    };
+  }, [id, intervalMs, isPaused, refreshCount, loginPrompt.value]);
+  const { data, error } = state.id === id ? state : {};
+  return { data, error, refresh: () => setRefreshCount((count) => count + 1) };
+}
