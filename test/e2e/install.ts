@@ -1,4 +1,4 @@
-// Installs the output of `npm run release` by following docs/operate/install.md on clean Debian
+// Installs the output of `npm run release` by following docs/guides/install.md on clean Debian
 // systems, each running systemd in a container. Covers a fresh install, replacing Debian's etcd and
 // keeping its data, an upgrade under write load, and removal. Also runs the OCI image with a
 // read-only root, as kubeadm's static pod does.

@@ -48,9 +48,9 @@ function flagsPage(): string[] {
       `## ${title}`,
       table(
         ["Flag", "Default", "Description"],
-        flags.map(({ name, kind, defaultValue: initial, help }) => [
+        flags.map(({ name, kind, defaultValue, help }) => [
           code(`--${name}`),
-          code(kind.format(initial)),
+          code(kind.format(defaultValue)),
           prose(help) + (etcdFlags.has(name) ? "" : " **Quorate only.**"),
         ]),
       ),

@@ -1,4 +1,4 @@
-// Simulated hosts on which the commands of docs/operate and docs/runbooks run as written. A host is
+// Simulated hosts on which the commands of docs/guides and docs/runbooks run as written. A host is
 // a directory and a loopback address, so every member can use etcd's standard ports. Paths and
 // addresses in the commands are rewritten accordingly, and the scripts in bin/ stand in for
 // systemctl, scp and similar tools.
@@ -177,7 +177,7 @@ export class Hosts {
     });
   }
 
-  /** Runs all blocks of a guide in docs/operate and returns their output. */
+  /** Runs all blocks of a guide in docs/guides and returns their output. */
   runGuide(name: string): Promise<string> {
     return this.#runBlocks(readDocument("guides", name), (host, block) => this.run(host, block));
   }
@@ -257,7 +257,7 @@ function sectionOf(name: string, heading: string): string {
   return rest.split(new RegExp(`^#{2,${match[1]!.length}} `, "m"))[0]!;
 }
 
-/** Returns a member's settings as in docs/operate/cluster.md, without TLS. */
+/** Returns a member's settings as in docs/guides/cluster.md, without TLS. */
 function clusterSettings(host: MemberHost): Record<string, string> {
   const peer = (name: MemberHost): string => `http://${addressOf(name)}:2380`;
   return {

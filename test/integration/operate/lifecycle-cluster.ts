@@ -10,7 +10,7 @@ import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { until } from "../../support/until.ts";
 import { HOST_NAMES, Hosts, type MemberHost } from "./hosts.ts";
 
-/** Settings in addition to the ones in docs/operate/cluster.md. */
+/** Settings in addition to the ones in docs/guides/cluster.md. */
 const SETTINGS = `ETCD_HEARTBEAT_INTERVAL=50 ETCD_ELECTION_TIMEOUT=500 ETCD_BACKUP_INTERVAL=5s
   ETCD_QUOTA_BACKEND_BYTES=8000000 ETCD_BCRYPT_COST=4`;
 /** Keys that only the accidental-delete steps touch. */

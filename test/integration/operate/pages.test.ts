@@ -1,4 +1,4 @@
-// Runs the commands of the guides in docs/operate.
+// Runs the commands of the guides in docs/guides.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

@@ -1,5 +1,5 @@
-// Runs the README's cluster and adds a fourth member with the commands that the README shows. Only
-// the ports differ.
+// Runs the cluster of docs/getting-started.md and adds a fourth member with that page's commands.
+// Only the ports differ.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
@@ -14,7 +14,7 @@ import { consecutivePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 import { until } from "../../support/until.ts";
 
-/** The ports of the README's members. */
+/** The ports of the tutorial's members. */
 const FIRST_PORT = 2379;
 const LAST_PORT = 2390;
 const RETRY_MS = 500;
@@ -30,7 +30,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-test("the README's commands add a fourth member to its cluster", async () => {
+test("the tutorial's commands add a fourth member to its cluster", async () => {
   const port = await consecutivePorts(LAST_PORT - FIRST_PORT + 1);
   const options = ["--port", `${port}`, "--data-dir", join(root, "cluster")];
   start(process.execPath, [
@@ -51,7 +51,7 @@ test("the README's commands add a fourth member to its cluster", async () => {
   assert.match(await retry(promoteWithId, env), /promoted/);
 });
 
-/** Returns the README's commands as argument lists, with the ports shifted to start at `port`. */
+/** Returns the tutorial's commands as argument lists, with the ports shifted to start at `port`. */
 function readCommands(port: number): string[][] {
   const page = readFileSync(join(repository, "docs/getting-started.md"), "utf8");
   const [, text] = /```sh\n([^`]*member add.*?)```/s.exec(page)!;

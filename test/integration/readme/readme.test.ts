@@ -1,4 +1,4 @@
-// Runs the README's client example against a test member, with the package installed.
+// Runs the client example of docs/getting-started.md against a test member.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -20,7 +20,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-test("the example in the README runs", () => {
+test("the tutorial's client example runs", () => {
   const page = readFileSync(join(findRoot(), "docs/getting-started.md"), "utf8");
   const [, example] = /```js\n(.*?)```/s.exec(page)!;
   mkdirSync(join(root, "node_modules"));
