@@ -1,6 +1,6 @@
 // Waits until this member has applied everything that was committed at the time of the call (etcd:
-// waitAppliedIndex). Used before a learner's progress is checked, and before a lease is renewed for
-// another member. This usually takes one turn.
+// waitAppliedIndex). Used before checking a learner's progress and before renewing a lease for
+// another member. The wait usually lasts one event-loop iteration.
 
 import type { Clock, Timer } from "../../io/io.ts";
 
@@ -17,7 +17,7 @@ export class AppliedWait {
   readonly #clock: Clock;
   readonly #commitIndex: () => number;
   readonly #appliedIndex: () => number;
-  /** In ascending order of index, because the commit index never falls. */
+  /** Sorted by index, because the commit index never decreases. */
   #waiting: Waiting[] = [];
 
   constructor(clock: Clock, commitIndex: () => number, appliedIndex: () => number) {
@@ -47,7 +47,7 @@ export class AppliedWait {
     this.#waiting.push(waiting);
   }
 
-  /** Continues what waited for entries that are applied now. */
+  /** Releases the waiters whose entries have been applied. */
   answerApplied(): void {
     const appliedIndex = this.#appliedIndex();
     while (this.#waiting.length > 0 && this.#waiting[0]!.index <= appliedIndex) {

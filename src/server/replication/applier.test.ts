@@ -21,7 +21,7 @@ const NO_MEMBERS: ConfState = {
 /** An applier with a fake raft whose role and term the test sets. */
 class SmallApplier {
   readonly raft = { isLeader: false, term: 1, applyConfChange: () => NO_MEMBERS };
-  /** Errors of the membership changes that were refused. */
+  /** Errors of the rejected membership changes. */
   readonly refusals: string[] = [];
   promotions = 0;
   readonly fatal: string[] = [];
@@ -71,7 +71,7 @@ test("a leader is promoted by the first empty entry of its term, and by no other
   assert.equal(applier.apply(1), 0, "an entry of the leader before");
   assert.equal(applier.apply(2), 1, "its first");
   assert.equal(applier.apply(2), 0, "a refused change");
-  // The member lost leadership and regained it without the applier hearing of it in between.
+  // The member lost and regained leadership without applying an entry in between.
   applier.raft.term = 4;
   assert.equal(applier.apply(2), 0, "a refused change of its earlier term");
   assert.equal(applier.apply(4), 1, "its first again");

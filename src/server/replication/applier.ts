@@ -1,9 +1,9 @@
-// Applies committed entries to the state and triggers what follows from them: answers the waiting
-// client, starts the lease clock of a new leader, wakes the compactor, updates the peers.
+// Applies committed entries to the state machine and triggers their side effects: responding to the
+// client, starting lease expiry on a new leader, waking the compactor and updating the peers.
 //
-//   entry ─┬ normal, empty   the first of a leader's term, or a change that the leader refused
+//   entry ─┬ normal, empty   the first of a term, or a conf change that the leader rejected
 //          ├ normal          apply ─► outcome ─► proposals.settle
-//          └ conf change     validated ─► raft ─► members ─► peers
+//          └ conf change     validate ─► Raft ─► members ─► peers
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -22,7 +22,7 @@ import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { Proposals } from "./proposals.ts";
 import type { Reads } from "./reads.ts";
 
-/** The monotonic clock as last read, for code that runs too often to read it again. */
+/** The latest reading of the monotonic clock, for hot paths that cannot afford to read it again. */
 export interface CachedTime {
   nowMs: number;
 }
@@ -148,15 +148,15 @@ export class Applier {
     this.#parts.proposals.settle(outcome, nowMs);
   }
 
-  /** Stops the member before an entry that this version cannot apply. */
+  /** Stops the member at an entry that this version cannot apply. Rethrows any other error. */
   #stopBefore(error: unknown): void {
     if (!(error instanceof UnsupportedEntry)) throw error;
     this.#parts.fatal(error);
   }
 
   /**
-   * Handles an empty entry. Only the first one of a term starts the term; a later one stands in for
-   * a change that the leader refused.
+   * Handles an empty entry. The first one marks the start of a term. Raft substitutes later ones
+   * for conf changes that the leader rejected.
    */
   #applyEmpty({ term }: Entry): void {
     const { raft, proposals, reads, listener } = this.#parts;
@@ -164,7 +164,7 @@ export class Applier {
       this.#leadsInTerm = term;
       listener.becameLeader();
     }
-    // Calling these more than once per term does no harm.
+    // These are idempotent within a term.
     proposals.firstCommitInTerm(term);
     reads.firstCommitInTerm();
     listener.termStarted();

@@ -5,7 +5,7 @@ import { createJobQueues, type JobQueues } from "../../io/job-queue.ts";
 import { type Entry, EntryType } from "../../raft/ready.ts";
 import { ApplyQueue } from "./apply-queue.ts";
 
-/** A clock that advances when the bench applies a slice, and ends turns when the test says so. */
+/** A clock that advances with each applied slice. The test runs its event-loop iterations. */
 class TurnClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   nowMs = 0;
@@ -36,7 +36,7 @@ class TurnClock implements Clock {
 class Bench {
   readonly clock = new TurnClock();
   readonly applied: number[] = [];
-  /** The applied indexes, with " | " between turns: "3 4 | 5". */
+  /** The applied indexes, with " | " between event-loop iterations: "3 4 | 5". */
   turns = "";
   drained = 0;
   readonly queue: ApplyQueue;
@@ -68,7 +68,7 @@ class Bench {
     this.queue = new ApplyQueue(this.clock, hooks, () => this.drained++);
   }
 
-  /** Adds entries with the given numbers of slices to the queue, all in one turn. */
+  /** Adds entries with the given numbers of slices, all in one iteration. */
   add(first: number, ...slices: number[]): void {
     slices.forEach((count, at) => {
       const data = Uint8Array.of(count);

@@ -1,14 +1,13 @@
-// Applies committed entries in slices. Usually an entry is applied in the same turn in which it is
-// known to be committed and durable. But an entry may delete a million keys, and after a disk stall
-// thousands of entries may be ready at once. The queue then applies one slice per turn, so that the
-// log, the peers and all readers are served in between.
+// Applies committed entries in time slices. Usually an entry is applied in the event-loop iteration
+// in which it becomes committed and durable. But one entry can delete a million keys, and thousands
+// of entries can become ready together after a disk stall. The queue then applies one slice per
+// iteration, so that the WAL, peers and readers are served in between.
 //
-//   loop ─add─► applied at once ──────────────────────────────► applied()
-//           └─► waiting ─┐ more than a slice, or one half done
-//                        └─ slice ─ endOfTurn ─ slice … ──────► applied() after each, drained
+//   add ─► fits in the current slice ─► applied immediately ─► applied()
+//     └──► queued ─► slice ─ yield ─ slice … ────────────────► applied() after each, then onDrained
 //
-// Entries are always applied in log order. They also wait while the backend is overloaded: the log
-// may be faster than the database, and the difference would fill the memory.
+// Entries are always applied in log order. They also wait while the backend is overloaded, because
+// the WAL can be faster than the database, and the backlog would otherwise exhaust memory.
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
@@ -17,12 +16,12 @@ import type { Entry } from "../../raft/ready.ts";
 import { fitMemory, type MemberOptions } from "../options.ts";
 
 /**
- * Maximum number of queued entries. Beyond it the loop takes no more from raft, which slows the
- * peers down.
+ * Maximum number of queued entries. At this limit the loop stops taking entries from Raft, which
+ * applies backpressure to the peers.
  */
 const WAITING_MAX = 5000;
 const WAITING_BYTES_MAX = 64 << 20;
-/** Drop the applied entries from the front of the list once there are this many. */
+/** Applied entries are removed from the front of the array in batches of this size. */
 const FORGOTTEN_AT = 1000;
 
 export interface ApplyHooks {
@@ -35,11 +34,11 @@ export interface ApplyHooks {
    * waiting reads.
    */
   applied(): void;
-  /** True while the backend has too many changes that are not committed. */
+  /** True while the backend has too many uncommitted changes. */
   readonly isOverloaded: boolean;
   /**
-   * Calls `task` when the records that the last slice missed are in memory; at once if none.
-   * Between two entries it also waits until the backend is not overloaded.
+   * Calls `task` once the records that the last slice needed have been prefetched, or immediately
+   * if it needed none. Between entries, it also waits until the backend is no longer overloaded.
    */
   whenReady(task: () => void): void;
   /** The monotonic clock as read after the last entry. */
@@ -58,7 +57,7 @@ export class ApplyQueue {
   /** True while the last entry is only partly applied. */
   #isHalfDone = false;
   #isBehind = false;
-  /** Number of entries added in this turn, and the time at which its slice ends. */
+  /** The number of entries added in this iteration, and the time at which its slice ends. */
   #added = 0;
   #untilMs = 0;
   #whenStopped: (() => void) | undefined;
@@ -87,8 +86,8 @@ export class ApplyQueue {
   }
 
   /**
-   * Applies the entry now, or queues it behind those that wait. The caller must call `flush` in the
-   * same turn.
+   * Applies the entry now, or queues it if earlier entries are waiting. The caller must call
+   * `flush` in the same event-loop iteration.
    */
   add(entry: Entry): void {
     if (this.#whenStopped !== undefined) return;
@@ -109,7 +108,7 @@ export class ApplyQueue {
     this.#continueLater();
   }
 
-  /** Ends the batch of this turn and reports it as applied. */
+  /** Ends the current batch and reports it as applied. */
   flush(): void {
     if (this.#added === 0) return;
     this.#added = 0;
@@ -117,8 +116,8 @@ export class ApplyQueue {
   }
 
   /**
-   * Stops applying. An entry that is partly applied is finished first; then `done` is called. Later
-   * ones are dropped: they are in the log, and the next start applies them.
+   * Stops applying, and calls `done` once any partially applied entry is finished. Queued entries
+   * are dropped, because they are in the WAL and are replayed at the next startup.
    */
   stop(done: () => void): void {
     assert(this.#whenStopped === undefined, "the apply queue was stopped twice");

@@ -1,12 +1,12 @@
-// Responses that have become due together: a round of ReadIndex, a change of leader or the end of
-// an election may concern a hundred thousand requests. They are sent in order, some in each turn of
-// the event loop.
+// Sends a large batch of responses without blocking the event loop. One ReadIndex round, leader
+// change or election can complete 100,000 requests together, so the responses are sent in order, in
+// time slices.
 
 import type { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 
-/** Takes up to half a millisecond. */
+/** One step takes up to 0.5 ms. */
 export const RESPONSES_PER_STEP = 256;
 
 interface Group<One> {
@@ -24,7 +24,7 @@ export class DueResponses<One> implements Job {
     this.#jobs = new JobQueue(clock);
   }
 
-  /** Calls `respond` for each of `all`, after those added before: usually before this returns. */
+  /** Calls `respond` for each item, after all earlier items. This usually happens synchronously. */
   add(all: readonly One[], respond: (one: One) => void): void {
     if (all.length === 0) return;
     this.#groups.push({ all, respond, next: 0 });
@@ -35,7 +35,7 @@ export class DueResponses<One> implements Job {
     });
   }
 
-  /** Removes and returns those that have no response yet. */
+  /** Removes and returns the items that have not been responded to. */
   takeRest(): One[] {
     return this.#groups.splice(0).flatMap(({ all, next }) => all.slice(next));
   }

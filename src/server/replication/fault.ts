@@ -1,14 +1,14 @@
-// Contains bugs that a single request triggers: the client gets an error, the log gets the stack,
-// and the member keeps serving the others. This is safe because requests only read the state and
-// propose changes; the state changes only through the log, so nothing is left half done. A broken
-// invariant still ends the process.
+// Contains the damage from a bug that a single request triggers. The client gets an error, the
+// stack trace is logged, and the member keeps serving other clients. This is safe because request
+// handlers only read the state and submit proposals, so they cannot leave it inconsistent. A broken
+// invariant still terminates the process.
 
 import { InvariantError } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Fields, Logger } from "../../base/log.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** A code with which clients do not retry: the request may or may not have taken effect. */
+/** Clients do not retry on this code, which matters because the request may have taken effect. */
 const faulty: RpcError = new RpcError(
   Code.Internal,
   "etcdserver: the request failed because of a fault in this member; see its log",
@@ -21,8 +21,9 @@ export const quarantined: RpcError = new RpcError(
 );
 
 /**
- * Logs the fault and returns the error for the client. @throws InvariantError if that is what
- * `error` is
+ * Logs an unexpected error and returns the error to send to the client.
+ *
+ * @throws InvariantError if `error` is one
  */
 export function faultOf(log: Logger, error: unknown, fields: Fields = {}): RpcError {
   if (error instanceof InvariantError) throw error;

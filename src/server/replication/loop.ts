@@ -1,29 +1,28 @@
-// The main loop, the only place where raft, disk, peers and state meet. One turn takes raft's Ready
-// through these steps:
+// The Raft Ready loop, the only place where Raft, the WAL, the peers and the state machine meet.
+// Each Ready cycle runs these steps:
 //
-//   raft.ready() ─► (leader) send ─► WAL: one write for all that came in ─► (follower) send
-//        ▲                               │ meanwhile: apply what is already durable and committed
+//   raft.ready() ─► (leader) send ─► WAL: one write for all new entries ─► (follower) send
+//        ▲                               │ concurrently: apply what is already durable and committed
 //        └── advance ◄───────────────────┘
 //
-// This gives group commit for free: proposals that arrive during a write share the next write, and
-// during that one the first group is applied and answered.
+// This yields group commit: proposals that arrive during a write share the next write, and the
+// previous group is applied and acknowledged while that write is in progress.
 //
-// In a cluster, messages from peers that arrive during a write need not wait for it:
-// acknowledgements that commit the previous group, heartbeats, and forwarded requests. They are
-// handled early (`Raft.early`). So a leader stays on a slow disk as long as the others' disks are
-// no better. If one of them is, the leader hands over to that member.
+// Some peer messages need not wait for the write in progress: acknowledgments that commit the
+// previous group, heartbeats and forwarded requests. They are handled early (`Raft.earlyReady`). A
+// leader therefore survives a slow disk. It transfers leadership only if a follower's is faster.
 //
-// Entries that take long to apply wait in a queue (apply-queue.ts) while the turns go on. The loop
-// waits for the queue only after a configuration change, because raft counts votes by it, and
-// before it records a snapshot from the leader.
+// Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
+// loop waits for that queue to drain when it is full, after a conf change (because Raft counts
+// votes by the applied configuration), and before it records a snapshot from the leader.
 //
-// Such a snapshot may take minutes to replace the state, but the log continues behind it as soon as
-// it is recorded. So the turns go on: this member stores and acknowledges entries, answers the
-// leader, and votes. Raft keeps back what is committed until the state is the new one.
+// Installing such a snapshot can take minutes, but the WAL can continue after it as soon as it is
+// recorded. In the meantime this member stores and acknowledges entries, responds to heartbeats and
+// votes. Raft withholds committed entries until the new state is in place.
 //
-// Two rules are asserted: a follower's messages leave only after its entries are durable, and an
-// entry is applied only if it is durable on this member (etcd #14370 lost an acknowledged write
-// without this rule).
+// Two invariants hold: a follower sends its messages only after its entries are durable, and an
+// entry is applied only once it is durable on this member. etcd lost an acknowledged write for lack
+// of the second (etcd #14370).
 
 import { assert } from "../../base/assert.ts";
 import type { Clock, Done } from "../../io/io.ts";
@@ -37,30 +36,34 @@ import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 
 /** Callbacks of the loop; `LoopCallbacks` implements them. */
 export interface LoopHooks extends ApplyHooks {
-  /** Called before the loop takes a Ready: hands collected reads to raft. */
+  /** Called before the loop takes a Ready, to submit the batched reads to Raft. */
   begin(): void;
   send(ready: Pick<Ready, "messages">): void;
-  /** Lets the log start over behind a snapshot from the leader, whose database was received. */
+  /**
+   * Resets the WAL so that it continues after the leader's snapshot, whose database has arrived.
+   */
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void;
-  /** Replaces the state by that of the recorded snapshot. */
+  /** Replaces the state machine with the recorded snapshot. */
   replaceState(index: number, done: Done): void;
   /** Called when the leader has changed or reads were confirmed. */
   news(ready: Pick<Ready, "softState" | "readStates">): void;
-  /** False while log and database must be written in strict order, as during a downgrade. */
+  /**
+   * False while the WAL and the database must be written in strict order, as during a downgrade.
+   */
   readonly canApplyEarly: boolean;
-  /** Called when raft has advanced past the turn's entries: the log may be trimmed. */
+  /** Called when Raft has advanced past a Ready, so that the log can be truncated. */
   advanced(): void;
   fatal(error: Error): void;
 }
 
 /**
- * For this many election timeouts a leader waits for its disk although a follower has stored the
- * same entries. An election on slow disks takes about as long.
+ * A leader transfers leadership if a follower's disk has been ahead of its own for this many
+ * election timeouts. An election on slow disks takes about as long.
  */
 const OUTPACED_TIMEOUTS = 2;
 /**
- * Maximum size of the entries that are stored while a snapshot replaces the state. Beyond it this
- * member acknowledges no more until it can apply them.
+ * Maximum size of the entries stored while a snapshot is being installed. At this limit, the member
+ * stops acknowledging entries until it can apply them.
  */
 const KEPT_BACK_BYTES_MAX = 256 << 20;
 
@@ -79,15 +82,17 @@ export class Loop {
   #durableIndex: number;
   #handedCommit = 0;
   #isLeader = false;
-  /** True if this member is the only voter and leads, so there are no messages to handle early. */
+  /**
+   * True if this member is the leader and the only voter, so there are no messages to handle early.
+   */
   #isAlone = false;
   #written = true;
   #isBeginning = false;
-  /** When a follower was first seen to have stored what this leader is still writing. */
+  /** When a follower was first seen to have stored entries that this leader is still writing. */
   #outpacedMs = 0;
-  /** True while a recorded snapshot replaces the state. */
+  /** True while a recorded snapshot is being installed. */
   #isReplacing = false;
-  /** The size of the entries stored since then. */
+  /** The size of the entries stored since the installation began. */
   #keptBackBytes = 0;
   #scheduled = false;
   #stopped = false;
@@ -113,7 +118,9 @@ export class Loop {
     this.#queue = new ApplyQueue(parts.clock, parts.hooks, this.#onDrained, parts.options);
   }
 
-  /** Schedules a turn: a tick, a message or a proposal may have given raft work. */
+  /**
+   * Schedules a Ready cycle, after a tick, a message or a proposal that may have given Raft work.
+   */
   readonly wake = (): void => {
     if (this.#scheduled || this.#stopped) return;
     if (this.#current !== undefined && this.#isAlone) return;
@@ -121,17 +128,17 @@ export class Loop {
     this.#clock.endOfTurn(this.#turn);
   };
 
-  /** Called on every tick. Most of them give raft nothing to do. */
+  /** Called on every tick. Most ticks produce no Ready. */
   ticked(): void {
     if (this.#current !== undefined || this.#raft.hasReady()) this.wake();
   }
 
-  /** The commit index last written to the log. A snapshot record must not be ahead of it. */
+  /** The commit index last passed to the WAL. A snapshot record must not be ahead of it. */
   get handedCommit(): number {
     return this.#handedCommit;
   }
 
-  /** Starts no further turn. Calls `done` when the current one has ended. */
+  /** Stops the loop. Calls `done` when the current Ready cycle has ended. */
   stop(done: () => void): void {
     this.#stopped = true;
     this.#queue.stop(() => {
@@ -140,9 +147,9 @@ export class Loop {
     });
   }
 
-  /** Tells the caller of `stop` when nothing is going on any more. */
+  /** Calls the callback of `stop` if no work is in progress. */
   #checkIdle(): void {
-    // A turn that waits for the queue will not continue, so do not wait for it.
+    // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#current === undefined || this.#whenDrained !== undefined;
     if (!isIdle || this.#isReplacing) return;
     const done = this.#whenIdle;
@@ -157,12 +164,12 @@ export class Loop {
     if (this.#current === undefined) this.#hooks.advanced();
   };
 
-  /** True while something that was committed is not in the state yet. */
+  /** True while committed entries or a snapshot have yet to be applied. */
   get #isBehind(): boolean {
     return this.#queue.isBehind || this.#isReplacing;
   }
 
-  /** Calls `next` when everything handed out is applied, usually at once. */
+  /** Calls `next` when all committed entries have been applied, which is usually immediately. */
   #afterApply(next: () => void): void {
     if (this.#isBehind) this.#whenDrained = next;
     else next();
@@ -194,7 +201,7 @@ export class Loop {
     this.#queue.flush();
   }
 
-  /** Hands the leadership over if this member's disk hangs and another's does not. */
+  /** Transfers leadership if this member's disk is stalled and a follower's is not. */
   #judgeDisk(): void {
     const nowMs = this.#clock.monotonicMs();
     const { writeStartMs } = this.#wal;
@@ -208,15 +215,15 @@ export class Loop {
     }
   }
 
-  /** Handles Readies until one has to wait for the disk. */
+  /** Processes Readys until one has to wait for the disk. */
   #begin(): void {
     this.#hooks.begin();
     while (this.#raft.hasReady() && !this.#stopped) {
       this.#hold.begin();
       const ready = this.#raft.ready();
       this.#current = ready;
-      // Read the role once per turn. If it changed during the write, the messages could be sent
-      // twice or never.
+      // Read the role once per cycle. If it changed during the write, messages could otherwise be
+      // sent twice or not at all.
       this.#isLeader = this.#raft.isLeader;
       this.#isAlone = this.#raft.isOnlyVoterAndLeader;
       this.#appliedCount = 0;
@@ -266,8 +273,8 @@ export class Loop {
   };
 
   /**
-   * Lets the log start over behind the snapshot, and appends the entries that follow it. Meanwhile
-   * the state begins to be replaced.
+   * Resets the WAL to the snapshot, starts installing the snapshot, and concurrently appends the
+   * entries that follow it.
    */
   #record(ready: Ready, snapshot: Snapshot): void {
     const { hardState, entries } = ready;
@@ -305,11 +312,11 @@ export class Loop {
   }
 
   /**
-   * Finishes a durable Ready: sends a follower's messages, applies the rest, advances raft. Returns
-   * false if it must wait for the apply queue.
+   * Finishes a durable Ready: sends a follower's messages, applies the remaining entries and
+   * advances Raft. Returns false if it must wait for the apply queue.
    */
   #finish(ready: Ready): boolean {
-    // A follower votes and counts by the configuration it has applied, so apply changes first.
+    // Apply conf changes first, because elections use the applied configuration.
     const hasConfChange = ready.committed.some(isConfChange);
     if (hasConfChange) this.#applyDurable(ready);
     const isFull = this.#queue.isFull || this.#keptBackBytes > this.#keptBackBytesMax;
@@ -360,17 +367,17 @@ function isConfChange(entry: Entry): boolean {
   return entry.type !== EntryType.Normal;
 }
 
-// Delays messages that only carry a new commit index. A leader under load sends its next entries a
-// moment later, and they carry the commit index anyway. A separate message costs every member a
-// turn, a response and a write; with one client, these were a third of all messages. A member whose
-// client waits for the index gets it at once (raft/replication.ts). Watchers on the other members
-// see a change a few milliseconds later.
+// Defers messages that only carry a new commit index, so that it can be piggybacked on the next
+// entries, which a leader under load sends a moment later. A separate message costs every member a
+// Ready cycle, a response and a write. With a single client, they were a third of all messages. A
+// member whose client is waiting for the index still gets it immediately (raft/replication.ts). The
+// cost is that watchers on other members see a change a few milliseconds later.
 //
 //   entries ─► entries ─► committed … entries ─► committed … … … … send the commit index
-//      └─ ≤ HOLD_MS ─┘       └ sent with them       └── HOLD_MS ──┘
+//      └─ ≤ 5 ms apart ─┘    └ piggybacked          └──── 5 ms ────┘
 
 /**
- * Maximum delay of a commit index. Entries that follow each other within this time count as load.
+ * Maximum delay of a commit index. The leader is under load if entries are at most this far apart.
  */
 const HOLD_MS = 5;
 
@@ -380,7 +387,7 @@ class CommitHold {
   readonly #wake: () => void;
   /** When the last new entries were sent. */
   #lastMs = Number.NEGATIVE_INFINITY;
-  /** True if the last entries were sent within HOLD_MS of those before. */
+  /** True if the last two batches of entries were at most MAX_COMMIT_DELAY_MS apart. */
   #isLoad = false;
   #isArmed = false;
   #owedSinceMs: number | undefined;
@@ -391,18 +398,12 @@ class CommitHold {
     this.#wake = parts.wake;
   }
 
-  /**
-   * Called before the loop takes raft's messages: decides whether raft may hold back commit
-   * indexes.
-   */
+  /** Decides whether Raft may defer commit indexes. Called before the loop takes its messages. */
   begin(): void {
     this.#raft.defersCommits = this.#isLoad && this.#clock.monotonicMs() - this.#lastMs <= HOLD_MS;
   }
 
-  /**
-   * Called after the loop took a leader's messages. `hadEntries` tells whether there were new
-   * entries.
-   */
+  /** Called after the loop has taken a leader's messages. */
   taken(hadEntries: boolean): void {
     if (hadEntries) {
       const nowMs = this.#clock.monotonicMs();

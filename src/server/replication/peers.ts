@@ -1,9 +1,9 @@
-// Connects raft with the other members: passes their messages to raft, sends raft's messages to
-// them, and updates the transport's list of members as changes are applied.
+// Connects Raft to the peer transport: passes incoming messages to Raft, sends Raft's outgoing
+// messages, and updates the transport's list of peers as membership changes are applied.
 //
-//   network ─ message ─► to us? not removed? ─► raft.step        raft ─ Ready ─► send ─► network
-//           ─ snapshot ─► sink (snapshots/receiver.ts)                       └► MsgSnap: the sender
-//           ─ request ──► peer-requests.ts
+//   network ─ message ─► check sender and recipient ─► raft.step     Ready ─► send ─► network
+//           ─ snapshot ─► sink (snapshots/receiver.ts)                          └► MsgSnap: sender.ts
+//           ─ request ──► member/peer-requests.ts
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -37,14 +37,14 @@ export interface PeersParts {
   readonly electionMs: number;
   /** This member's peer URLs as configured, used until its own addition is applied. */
   readonly ownUrls: readonly string[];
-  /** Tells the loop that raft has work. */
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
   readonly receiver: SnapshotReceiver;
   readonly sender: SnapshotSender;
   /** True if this member is quarantined, and so accepts snapshots that bypass raft. */
   readonly isRepairing?: boolean;
   readonly answer: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
-  /** Called when this member was removed from the cluster and must stop for good. */
+  /** Called when this member has been removed from the cluster and must stop permanently. */
   readonly onRemoved: () => void;
 }
 
@@ -53,7 +53,7 @@ export class Peers implements PeerHandlers {
   readonly clusterId: bigint;
   readonly version: string = ETCD_VERSION;
   readonly minClusterVersion: string = MIN_CLUSTER_VERSION;
-  /** False while this member only answers requests and takes no part in consensus. */
+  /** False while this member only serves peer requests and does not participate in Raft. */
   isHearing = true;
   readonly #parts: PeersParts;
   readonly #raft: Raft;
@@ -75,8 +75,8 @@ export class Peers implements PeerHandlers {
   }
 
   /**
-   * Starts the transport with the members known so far. A joining member accepts the streams of the
-   * members that it joins at once, though it has none of them in its state yet.
+   * Starts the transport. A joining member accepts streams from `initialPeers` immediately, even
+   * though they are not in its state machine yet.
    */
   start(initialPeers: readonly MemberRecord[]): void {
     const { network } = this.#parts;
@@ -86,8 +86,7 @@ export class Peers implements PeerHandlers {
   }
 
   /**
-   * Called when a snapshot has replaced the state and with it the list of members. Connections to
-   * members that are the same in both lists stay.
+   * Called when a snapshot has replaced the membership. Connections to unchanged members are kept.
    */
   replaced(): void {
     this.#parts.log.info("removing old peers from network");
@@ -174,7 +173,8 @@ export class Peers implements PeerHandlers {
       "removed-remote-peer-urls": urls,
     });
     if (id === this.memberId) this.#parts.onRemoved();
-    // It may have led, and the other members ignore it now.
+    // If it was the leader, do not wait for an election timeout, because its messages are now
+    // ignored.
     else this.#raft.reportGone(id);
   }
 
@@ -186,7 +186,9 @@ export class Peers implements PeerHandlers {
     });
   }
 
-  /** Sends raft's messages in order: a follower cannot use an append before the previous one. */
+  /**
+   * Sends Raft's messages in order, because a follower rejects appends that arrive out of order.
+   */
   send(messages: readonly Message[]): void {
     if (this.#isStopped) return;
     let best: Message | undefined;
@@ -209,7 +211,7 @@ export class Peers implements PeerHandlers {
     }
     network.send(
       messages.filter((message) => {
-        // Send only the furthest acknowledgement of a turn; it covers the others.
+        // Send only the highest acknowledgment, because it implies the others.
         if (isAcknowledgement(message)) return message === best || message.to !== best?.to;
         return message.type !== MessageType.MsgSnap;
       }),
@@ -242,14 +244,14 @@ export class Peers implements PeerHandlers {
     metrics.heartbeatSendFailures.add();
   }
 
-  /** Called when the leader changes: forgets the times of earlier heartbeats. */
+  /** Called when the leader changes, to reset the heartbeat times. */
   leaderChanged(): void {
     this.#heartbeatMs.clear();
     this.tick();
     this.#parts.wake();
   }
 
-  /** Passes on the proposals that had to wait for a leader. */
+  /** Releases the proposals that were waiting for a leader. */
   tick(): void {
     this.#proposals.release(this.#parts.clock.monotonicMs());
   }
@@ -261,7 +263,7 @@ export class Peers implements PeerHandlers {
     this.#parts.network.close();
   }
 
-  // --- called by the network
+  // Called by the transport.
 
   peerUrls(): readonly string[] {
     return this.#members.find(this.memberId)?.peerUrls ?? this.#parts.ownUrls;
@@ -331,14 +333,14 @@ function isAcknowledgement({ type, reject }: Message): boolean {
   return type === MessageType.MsgAppResp && !reject;
 }
 
-// Proposals that other members have forwarded to this one while it cannot take them: it transfers
-// its leadership, or has just lost it and does not know the next leader. Raft would drop them
-// without notice, and their clients would wait for a timeout. So every planned restart of a leader
-// would fail some writes.
+// Holds proposals that followers have forwarded while this member cannot accept them, because it is
+// transferring leadership or has just lost it and does not know the new leader. Raft would drop
+// them silently and their clients would time out, so every planned leader restart would fail some
+// writes.
 //
-// No other member repeats a forwarded proposal, so it is never made twice.
+// Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
-/** More than followers forward during an election: each sends one message per turn. */
+/** More than followers forward during an election, at one message per Ready cycle each. */
 const MESSAGES_MAX = 1000;
 
 interface Held {
@@ -349,8 +351,8 @@ interface Held {
 export class HeldProposals {
   readonly #raft: Pick<Raft, "acceptsProposals" | "step">;
   /**
-   * Drop a proposal after this time: its client has got a timeout, and must not see the write
-   * happen long after that.
+   * Proposals are dropped after this time, because the client has already timed out and must not
+   * see the write take effect much later.
    */
   readonly #holdMs: number;
   #held: Held[] = [];
@@ -367,7 +369,7 @@ export class HeldProposals {
     else if (this.#held.length < MESSAGES_MAX) this.#held.push({ message, sinceMs: nowMs });
   }
 
-  /** Passes on what is held, in order, if raft takes it now. */
+  /** Passes the held proposals to Raft in order, if it accepts proposals now. */
   release(nowMs: number): void {
     if (this.#held.length === 0) return;
     const held = this.#held.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);

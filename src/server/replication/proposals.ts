@@ -1,12 +1,11 @@
-// Proposes client requests and returns their results. `propose` wraps the request bytes into an
-// InternalRaftRequest, gives it an id and passes it to raft. When the entry is applied, `settle`
-// finds the waiting caller by that id.
+// Submits client requests to Raft and returns their results. `propose` wraps the request bytes in
+// an InternalRaftRequest with a unique ID and passes it to Raft. When the entry is applied,
+// `settle` finds the waiting caller by that ID.
 //
-//   api ──propose──► slab: bytes of the entry ──► raft        raft ──► state.apply ──settle──► api
-//                                     │   ▲
-//                                     └───┘ held while there is no leader or it transfers its
-//                                           leadership, and while a put has no room until
-//                                           history is compacted
+//   api ─ propose ─► entry bytes (slab) ─► Raft ─► state.apply ─ settle ─► api
+//
+// A proposal is held back before it reaches Raft in two cases: while there is no leader or
+// leadership is being transferred, and while a write is waiting for compaction to free space.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -25,23 +24,23 @@ import { faultOf } from "./fault.ts";
 import { RequestIds } from "./request-ids.ts";
 import type { Timeouts } from "./timeouts.ts";
 
-/** Waits for an entry to be applied. Either `settle` or `fail` is called, once. */
+/** Waits for an entry to be applied. Exactly one of `settle` and `fail` is called, once. */
 export interface Waiter {
-  /** Set by `propose`. Frequent waiters define it before, so that their shape stays the same. */
+  /** Set by `propose`. Waiters on hot paths declare it up front to keep their V8 shape stable. */
   proposedAtMs?: number;
-  /** The size of the entry while it is proposed. Set by `propose`, like the time. */
+  /** The size of the proposed entry. Also set by `propose`. */
   entryBytes?: number;
   settle(outcome: ApplyOutcome): void;
   fail(error: RpcError): void;
 }
 
 /**
- * Maximum size of the entries that are not committed, proposed or not. While the disks hang or
- * there is no leader for some seconds, clients could otherwise fill the member's memory.
+ * Maximum total size of uncommitted entries, including held ones. Without it, clients could exhaust
+ * memory during a disk stall or a few seconds without a leader.
  */
 export const UNCOMMITTED_BYTES_MAX: number = 512 * 1024 * 1024;
 
-/** Returns that limit for the member's memory. Two requests of the largest size always fit. */
+/** Scales that limit to the member's memory. Two requests of the maximum size always fit. */
 export function uncommittedBytesMax(options: ProposalSizes): number {
   return Math.max(fitMemory(options, UNCOMMITTED_BYTES_MAX), 2 * options.maxRequestBytes);
 }
@@ -49,22 +48,22 @@ export function uncommittedBytesMax(options: ProposalSizes): number {
 type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
 
 /**
- * Maximum number of requests held while there is no leader, and of those held while there is no
- * room; further ones are refused at once.
+ * Maximum number of requests waiting for a leader and, separately, waiting for space. Further
+ * requests are rejected immediately.
  */
 const HELD_MAX = 5000;
-/** How often to check whether there is room again: a compaction frees space with each commit. */
+/** How often to check for free space. A compaction frees some with each commit. */
 const ROOM_RETRY_MS = 5;
-/** How long a put may wait for room: after five seconds, etcdctl gives up. */
+/** How long a write may wait for space. etcdctl times out after five seconds. */
 const ROOM_WAIT_MAX_MS = 4000;
 
 /**
- * How much of an election timeout a proposal still has after a change of the leader, if the new
- * leader's log does not have it: a leader that has transferred its leadership passes some on.
+ * Grace period, in election timeouts, before a proposal that is missing from a new leader's log is
+ * considered lost. After a leadership transfer, the old leader may still be forwarding it.
  */
 const LOST_ELECTIONS = 0.5;
 
-/** The log of the leader is full of entries that are not committed. */
+/** The leader's log has too many uncommitted entries. */
 export const proposalDropped: RpcError = new RpcError(Code.Unknown, "raft proposal dropped");
 
 const timeouts: readonly RpcError[] = [
@@ -74,16 +73,16 @@ const timeouts: readonly RpcError[] = [
 ];
 
 /**
- * Reports whether a proposal that failed with `error` may still be applied: it was proposed, but
- * not applied before the timeout. Proposing it again could carry it out twice.
+ * Reports whether a proposal that failed with `error` may still be applied, because it reached Raft
+ * before it timed out. Retrying such a request could apply it twice.
  */
 export function mayStillApply(error: RpcError): boolean {
   return timeouts.includes(error);
 }
 
 /**
- * The error when there was no leader until the timeout. The request was never proposed, and etcd
- * reports it with this text.
+ * The error for a request that timed out without a leader and so was never proposed. The text
+ * matches etcd's.
  */
 const neverProposed: RpcError = new RpcError(Code.DeadlineExceeded, "context deadline exceeded");
 
@@ -102,7 +101,9 @@ export interface Proposer {
   readonly propose: Proposals["propose"];
 }
 
-/** The load of the proposal pipeline, for backpressure. See `Proposals` for each member. */
+/**
+ * The load of the proposal pipeline, for backpressure. The members are documented in `Proposals`.
+ */
 export interface ProposalLoad {
   readonly applyBacklog: number;
   hasCapacity(entryBytes: number, mustWait: boolean): boolean;
@@ -143,16 +144,18 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #waiting = new WaiterRing<Waiter>();
   readonly #failures: DueResponses<Failure>;
   readonly #admission: ProposalAdmission;
-  /** Requests held while there is no leader, or it transfers its leadership, and their size. */
+  /**
+   * Requests waiting for a leader or for the end of a leadership transfer, and their total size.
+   */
   #leaderless: Held[] = [];
   #leaderlessBytes = 0;
-  /** Requests that wait for room, in the order in which they arrived. */
+  /** Requests waiting for compaction to free space, in arrival order. */
   #roomless: Held[] = [];
   #roomlessBytes = 0;
   #roomTimer: Timer | undefined;
-  /** The term of the leader to whom requests are proposed now. */
+  /** The term of the leader that receives new proposals. */
   #term = 0;
-  /** Requests that were proposed to an earlier leader, and when to take them for lost. */
+  /** Requests that were proposed to an earlier leader, and the time at which they count as lost. */
   #doubtful: readonly number[] = [];
   #lostMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
@@ -190,7 +193,7 @@ export class Proposals implements Proposer, ProposalLoad {
     return this.#waiting.size;
   }
 
-  /** True while puts wait for a compaction. */
+  /** True while writes are waiting for a compaction. */
   get areWaitingForRoom(): boolean {
     return this.#roomless.length > 0;
   }
@@ -234,7 +237,7 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#roomTimer ??= this.#clock.after(ROOM_RETRY_MS, this.#admitRoomless);
   };
 
-  /** Reports whether the request adds data for which there is no room before a compaction. */
+  /** Reports whether the request adds data that does not fit until a compaction frees space. */
   #mustWait(
     field: number,
     sizeBytes: number,
@@ -247,7 +250,7 @@ export class Proposals implements Proposer, ProposalLoad {
     return !hasRoom && costOf(field, bytes, start, end) > 0;
   }
 
-  /** Proposes the requests for which there is room now, and refuses those that waited too long. */
+  /** Proposes the waiting requests that fit now, and rejects those that have waited too long. */
   readonly #admitRoomless = (): void => {
     this.#roomTimer = undefined;
     const nowMs = this.#clock.monotonicMs();
@@ -279,7 +282,7 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#proposedBytes += sizeBytes;
   }
 
-  /** Removes and returns the waiter of a request that has its result. */
+  /** Removes and returns the waiter of a completed request. */
   #take(low: number): Waiter | undefined {
     const waiter = this.#waiting.take(low);
     if (waiter !== undefined) this.#proposedBytes -= waiter.entryBytes ?? 0;
@@ -291,7 +294,9 @@ export class Proposals implements Proposer, ProposalLoad {
     return this.#raft.commit - this.#appliedIndex();
   }
 
-  /** Reports whether the queues can take an entry. `mustWait`: it would wait for a compaction. */
+  /**
+   * Reports whether the queues can accept an entry. `mustWait` is true if it would wait for space.
+   */
   hasCapacity(entryBytes: number, mustWait: boolean): boolean {
     const heldBytes = this.#raft.uncommittedBytes + this.#roomlessBytes + this.#leaderlessBytes;
     if (heldBytes + entryBytes > this.#uncommittedBytesMax) return false;
@@ -310,7 +315,7 @@ export class Proposals implements Proposer, ProposalLoad {
     }
   }
 
-  /** Called when a leader is known (again): proposes the held requests whose clients still wait. */
+  /** Called when a leader is known. Proposes the held requests whose clients are still waiting. */
   leaderKnown(): void {
     if (this.#raft.term !== this.#term) {
       this.#term = this.#raft.term;
@@ -327,17 +332,15 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /**
-   * Called when a leader's first entry is applied. What its log has of earlier terms is applied
-   * before, so the rest of it was lost with the earlier leader.
+   * Called when a leader's first entry is applied. All entries of earlier terms in its log have
+   * been applied by then, so older proposals that are still pending were lost in the leader change.
    */
   firstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostMs !== Number.POSITIVE_INFINITY) return;
     this.#lostMs = this.#clock.monotonicMs() + LOST_ELECTIONS * this.#electionMs;
   }
 
-  /**
-   * Passes the result to the waiting caller. Entries that other members proposed have none here.
-   */
+  /** Passes the result to the waiting caller, if the entry was proposed by this member. */
   settle(outcome: ApplyOutcome, nowMs: number): void {
     if (outcome.idHigh !== this.#ids.high) return;
     const waiter = this.#take(outcome.idLow48);
@@ -345,7 +348,8 @@ export class Proposals implements Proposer, ProposalLoad {
     const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
     this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
     if (outcome.shouldRaiseNoSpace) {
-      // As with etcd, a script that lists the alarms next must find it, on any member.
+      // Respond only after the alarm is committed. As with etcd, a script that lists the alarms
+      // next must find it on any member.
       this.#admission.raiseNoSpace(() => waiter.fail(Errors.NoSpace));
       return;
     }
@@ -369,7 +373,7 @@ export class Proposals implements Proposer, ProposalLoad {
    * those that were lost with an earlier leader.
    */
   expire(): void {
-    // A transfer may have failed, or the leader was lost and found between two turns.
+    // A transfer may have failed, or the leader may have been lost and found between two Readys.
     if (this.#leaderless.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
     const before = this.#clock.monotonicMs() - this.#timeoutMs;
     const failures: Failure[] = [];
@@ -408,15 +412,15 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 }
 
-// Finds the waiter of a proposal by the proposal's id. Ids only grow, mostly by one, so a ring of
-// slots needs neither hashing nor garbage collection, and the oldest waiter is always at its tail:
+// Maps proposal IDs to waiters. IDs only increase, mostly by one, so a ring buffer needs neither
+// hashing nor allocation, and the oldest waiter is always at its tail:
 //
 //   slot of an id = id mod size        tail ─► … □ ■ □ ■ ■ ■ ◄─ newest
 //
-// A Map took 5 % of the time of a put. Every id from `tail` to the newest has a slot, so one that
-// waits for long keeps all slots after it in use; the request timeout ends that.
+// A Map accounted for 5% of the time of a put. Every ID from `tail` to the newest occupies a slot,
+// so one slow request keeps all later slots in use. The request timeout bounds that.
 
-/** Initial number of slots: more than a busy member has clients. The ring grows by doubling. */
+/** Initial number of slots, more than a busy member has clients. The ring grows by doubling. */
 const SLOTS_MIN = 1024;
 
 export class WaiterRing<Waiter> {
@@ -470,10 +474,7 @@ export class WaiterRing<Waiter> {
     return ids;
   }
 
-  /**
-   * Makes room for `id`: frees answered slots at the tail, and grows the ring if that is not
-   * enough.
-   */
+  /** Frees completed slots at the tail, and grows the ring if `id` still does not fit. */
   #makeRoom(id: number): void {
     const tail = this.oldest()!;
     let length = this.#slots.length;
@@ -490,9 +491,10 @@ function emptySlots<Waiter>(length: number): (Waiter | undefined)[] {
   return new Array<Waiter | undefined>(length).fill(undefined);
 }
 
-// Allocates memory for log entries. Thousands of small entries per second stay in memory until the
-// log is compacted. Taken from large chunks, each costs one view instead of one allocation, and the
-// garbage collector sees only a few chunks. A chunk is freed when its last entry is compacted.
+// A slab allocator for log entries. Thousands of small entries per second stay in memory until the
+// log is compacted. Carving them out of large chunks costs one view per entry instead of one
+// buffer, and leaves the garbage collector only a few buffers to track. A chunk is freed when its
+// last entry is compacted.
 
 /**
  * Size of a chunk: large enough for about 1000 typical entries, small enough not to waste much

@@ -1,12 +1,12 @@
-// Linearizable reads (ReadIndex, raft dissertation §6.4). A read may be served once this member has
-// applied everything that was committed when the read arrived, and the leader of that moment is
-// confirmed. All reads that arrive before a round starts share it:
+// Linearizable reads (ReadIndex, Raft dissertation §6.4). A read may be served once the leader has
+// confirmed its leadership and this member has applied everything that was committed when the read
+// arrived. Reads are batched: all that arrive before a round starts share it.
 //
 //   confirm() ──► next ──(round starts)──► raft.readIndex(id) ──► read index known
 //                                                └──► waiting for appliedIndex ≥ it ──► ready
 //
-// In a cluster of one the leader confirms itself. Entries are applied in the turn in which they
-// commit, so nearly every read can be served at once, without allocating an object.
+// In a single-member cluster, the leader needs no confirmation. Entries are applied as soon as they
+// commit, so nearly every read is served immediately and without allocation.
 
 import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
@@ -26,7 +26,7 @@ export interface ReadWaiter {
   fail(error: RpcError): void;
 }
 
-/** The barrier of a linearizable read. See `Reads` for each member. */
+/** The barrier of a linearizable read. The members are documented in `Reads`. */
 export interface ReadBarrier {
   readonly isReady: boolean;
   readonly mayBeStale: boolean;
@@ -44,7 +44,7 @@ interface Round {
   lastAskedMs: number;
 }
 
-/** Time before raft is asked again (etcd: readIndexRetryTime). */
+/** Delay before a ReadIndex request is resent (etcd: readIndexRetryTime). */
 const RETRY_MS = 500;
 
 type Consensus = Pick<
@@ -64,8 +64,8 @@ export class Reads implements ReadBarrier {
   #next: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
-   * Confirmed reads whose index is not applied yet. Indexes never fall, so the first is due first.
-   * Those at index 0 only wait for the end of a half applied entry.
+   * Confirmed reads whose index has not been applied yet, in ascending order of index. Reads with
+   * index 0 are only waiting for a partially applied entry to finish.
    */
   #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
   readonly #due: DueResponses<ReadWaiter>;
@@ -87,7 +87,7 @@ export class Reads implements ReadBarrier {
     this.#wake = parts.wake;
     this.#timeoutMs = requestTimeoutMs(parts.options);
     this.#due = new DueResponses(parts.clock);
-    // Use new ids after a restart: responses to old ones may still arrive.
+    // Use new IDs after a restart, because responses to old ones may still arrive.
     this.#nextContext = BigInt(Math.floor(parts.clock.wallMs())) << 8n;
   }
 
@@ -131,7 +131,7 @@ export class Reads implements ReadBarrier {
   }
 
   /**
-   * Called at the start of a turn: starts one round for all reads that arrived since the last one.
+   * Called before each Ready cycle. Starts one round for all reads that arrived since the last one.
    */
   begin(): void {
     if (this.#round === undefined) this.#startRound();
@@ -182,7 +182,7 @@ export class Reads implements ReadBarrier {
     }
   }
 
-  /** Answers the reads that waited for entries which are applied now. */
+  /** Releases the reads whose index has been applied. */
   answerApplied(): void {
     while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
       this.#due.add(this.#unapplied.shift()!.waiters, this.#answer);
@@ -201,7 +201,7 @@ export class Reads implements ReadBarrier {
     }
   };
 
-  /** Puts off a read whose slice meets a half applied entry, until all of it is applied. */
+  /** Postpones a read until the partially applied entry is finished. */
   #postpone(waiter: ReadWaiter): void {
     const first = this.#unapplied[0];
     if (first?.index === 0) first.waiters.push(waiter);
@@ -227,7 +227,7 @@ export class Reads implements ReadBarrier {
     this.#ask(this.#round);
   }
 
-  /** Called on every tick: asks raft again, and fails reads that have timed out. */
+  /** Called on every tick. Resends slow ReadIndex requests and fails reads that have timed out. */
   expire(): void {
     const round = this.#round;
     if (round === undefined) return;

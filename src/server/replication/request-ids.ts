@@ -1,6 +1,6 @@
-// Ids of proposals: 16 bits of the member's id ‖ 40 bits of milliseconds ‖ 8 bits of counter, as in
-// etcd (pkg/idutil). Two members, or one member before and after a restart, therefore use different
-// ids. The lower 48 bits are one growing Number; the upper 16 never change.
+// Proposal IDs: 16 bits of the member ID ‖ 40 bits of milliseconds ‖ 8 bits of counter, as in etcd
+// (pkg/idutil). This keeps IDs unique across members and restarts. The lower 48 bits are stored as
+// one increasing number, and the upper 16 never change.
 
 const MILLISECOND_BITS = 40;
 const COUNTER_SIZE = 256;

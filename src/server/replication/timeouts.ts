@@ -1,6 +1,5 @@
-// Chooses the error for a request that has timed out, so that it points at the cause: an election
-// during the wait, no connection to the leader (or, on the leader, to a quorum), or just a slow
-// cluster.
+// Chooses the error for a timed-out request so that it indicates the cause: an election during the
+// wait, a lost connection to the leader (or, on the leader, to a quorum), or just a slow cluster.
 
 import type { Clock, Network } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";

@@ -31,7 +31,7 @@ test("the rest of a database comes only from the state with which it began", () 
     for (let key = 0; key < 100; key++) {
       backend.put(Bucket.alarm, Buffer.from(`key ${key}`), Buffer.alloc(500, value));
     }
-    // The applied index stays, as when a compaction deletes records or the file shrinks.
+    // The applied index does not change, as when a compaction deletes records or the file shrinks.
     backend.setApplied(7, 1);
     let snapshot: BackendSnapshot | undefined;
     backend.snapshot((made) => {

@@ -1,13 +1,13 @@
-// What a follower fetches from its leader piece by piece, beside the database that the leader
-// sends:
+// Extends etcd's snapshot transfer with two endpoints that a follower pulls from in chunks:
 //
-//   GET /quorate/index       the saved index that the database names, so that the follower need not
-//                            read all records after the last byte
-//   GET /quorate/database    the rest of the database, after the connection broke
+//   GET /quorate/index       the database's index checkpoint, so that the follower need not rebuild
+//                            the key index by reading every record
+//   GET /quorate/database    the rest of the database, to resume after a broken connection
 //
-// The database tells whether the index belongs to it, and that has checksums. So whatever goes
-// wrong there, the follower does without it. A Go member answers that it has no such paths, and a
-// leader keeps nothing for a Go member, which never asks.
+// Both are optimizations. The database identifies its checkpoint, and the checkpoint is
+// checksummed, so on any error the follower just continues without it. An etcd leader responds with
+// 404. An etcd follower never sends these requests, so the leader does not keep a failed transfer
+// open for it.
 //
 // The peer port may have no TLS, and the database holds every value and password hash. Each
 // transfer therefore has a random secret, which the leader sends only to the follower's peer URL,
@@ -38,26 +38,27 @@ import { savedIndexPath } from "./index-saver.ts";
 
 const INDEX_PATH = "/quorate/index";
 const DATABASE_PATH = "/quorate/database";
-/** Of the saved index, or of the transaction that made the state of the database. */
+/** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
 const NUMBER = "x-quorate-generation";
 const SIZE = "x-quorate-size";
 const SECRET = "x-quorate-secret";
 export const TRANSFER_SECRET_BYTES = 16;
 const PIECE_BYTES = 1 << 20;
 /**
- * How long a leader keeps a database after the connection broke. A follower notices that after five
- * seconds at the latest; one that has restarted needs another database, and soon.
+ * How long the leader waits for a follower to resume after the connection broke. A follower notices
+ * the break within five seconds. This must be short, because a follower that has restarted is
+ * waiting for a new snapshot.
  */
 const AWAITED_MS = 7000;
-/** How long a leader keeps a database after a piece of it was fetched. */
+/** How long the leader keeps the database open after each chunk request. */
 const KEPT_MS = 30_000;
 const RETRY_MS = 500;
 const RETRIES_MAX = 40;
-/** How long the database waits for the rest of the index; the leader gives up after a minute. */
+/** How long a complete database waits for its checkpoint. The leader times out after a minute. */
 const INDEX_MS = 20_000;
-/** The log and the database itself need the last free space. */
+/** Leaves the last free disk space to the WAL and the database itself. */
 const ROOM_BYTES_MIN = 4 * WAL_RESERVE_BYTES;
-/** The end of the name of an incomplete file. */
+/** The suffix of an incomplete file. */
 const PART = ".part";
 
 // The leader's side.
@@ -66,7 +67,7 @@ interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch
   readonly number: number;
 }
 
-/** A database on its way to a follower, with its saved index. */
+/** A database that is being sent to a follower, with its index checkpoint. */
 export class Offer {
   /** What the transport sends. The database stays open while the follower fetches the rest. */
   readonly source: SnapshotSource;
@@ -77,14 +78,14 @@ export class Offer {
   readonly #index: File | undefined;
   readonly #done: (isOk: boolean) => void;
   #timer: Timer | undefined;
-  /** True if the follower can fetch pieces. */
+  /** True once the follower has requested a chunk, which shows that it can resume. */
   #isAsked = false;
   #isClosed = false;
   #isStopped = false;
   #isOver = false;
   #readCount = 0;
 
-  /** `done` is called when the follower needs the database no more. */
+  /** `done` is called when the follower no longer needs the database. */
   constructor(
     { clock, disk, dataDir }: Pick<FetchParts, "clock" | "disk" | "dataDir">,
     { database, secret }: { database: BackendSnapshot; secret: Uint8Array },
@@ -117,7 +118,7 @@ export class Offer {
         read: (position, target) => file.read(target, position),
       });
     } catch {
-      // There is none.
+      // The database has no checkpoint.
     }
   }
 
@@ -127,7 +128,7 @@ export class Offer {
     else this.#keep(AWAITED_MS);
   }
 
-  /** Lets the source end early. The offer ends when the transport has closed it. */
+  /** Aborts the source. The transfer ends when the transport has closed it. */
   stop(): void {
     this.#isStopped = true;
     if (this.#isClosed) this.#end(false);
@@ -155,7 +156,7 @@ export class Offer {
 
   #keep(durationMs: number): void {
     this.#timer?.cancel();
-    // If the follower has everything by then, raft knows it already.
+    // Reporting a failure is harmless if the follower has finished, because Raft then knows that.
     this.#timer = this.#clock.after(durationMs, () => this.#end(false));
   }
 
@@ -192,14 +193,14 @@ interface FetchRequest {
   readonly secret: Uint8Array;
 }
 
-/** Returns what a follower asks for, or undefined if the request is for something else. */
+/** Parses a chunk request. Returns undefined for any other request. */
 export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest | undefined {
   const [name = "", query] = path.split("?", 2);
   if (method !== "GET" || (name !== INDEX_PATH && name !== DATABASE_PATH)) return undefined;
   const asked = new URLSearchParams(query);
   const from = Number(asked.get("from") ?? -1);
   const secret = Buffer.from(headers?.[SECRET] ?? "", "hex");
-  // A file cannot be read from a fraction of a byte on.
+  // A fractional offset is invalid.
   return {
     name,
     member: asked.get("member") ?? "",
@@ -230,7 +231,7 @@ interface Piece {
   readonly positionBytes: number;
 }
 
-/** Fetches pieces until the end. After a broken connection it goes on where it was. */
+/** Fetches chunks until the end of the file, resuming after connection errors. */
 class Fetch {
   readonly #parts: FetchParts;
   readonly #source: FetchSource;
@@ -306,7 +307,7 @@ class Fetch {
   }
 }
 
-/** Fetches the saved index while the database arrives. */
+/** Fetches the index checkpoint while the database is being received. */
 export class IndexFetch {
   readonly #parts: FetchParts;
   readonly #fetch: Fetch;
@@ -317,7 +318,7 @@ export class IndexFetch {
   #isOver = false;
   #done: () => void = () => {};
 
-  /** `arrived` is called when the file is complete and has its name. */
+  /** `arrived` is called when the file is complete and has been renamed. */
   constructor(parts: FetchParts, source: FetchSource, arrived: (savedIndex: number) => void) {
     this.#parts = parts;
     this.#arrived = arrived;
@@ -326,7 +327,7 @@ export class IndexFetch {
     this.#fetch = new Fetch(parts, from, take, (isComplete) => this.#end(isComplete));
   }
 
-  /** Calls `done` when the file is complete, or will never be. */
+  /** Calls `done` when the fetch has completed or failed. */
   finish(done: () => void): void {
     if (this.#isOver) {
       done();
@@ -376,7 +377,7 @@ export class IndexFetch {
         return;
       }
     } catch {
-      // The follower does without the index.
+      // The follower continues without the checkpoint.
     }
     if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PART}`);
     over();
@@ -384,9 +385,9 @@ export class IndexFetch {
 }
 
 /**
- * Continues a database at `positionBytes`, after the connection to the leader broke. `done` is not
- * called from within this call. The leader may have begun again meanwhile, with a later state in
- * which other pages are in use, even if it has applied nothing since.
+ * Resumes receiving a database at `positionBytes` after the connection to the leader broke. `done`
+ * is never called synchronously. Fails if the leader has since started a transfer of a later
+ * transaction, whose pages can differ even at the same applied index.
  */
 export function fetchRest(
   parts: FetchParts,
@@ -401,7 +402,9 @@ export function fetchRest(
   return new Fetch(parts, { source, name: DATABASE_PATH, at: positionBytes }, take, done);
 }
 
-/** Returns what the first page of an incomplete database says, or undefined if it is missing. */
+/**
+ * Returns the transaction ID from a partial database's meta page, or undefined if it is missing.
+ */
 function txidOf(file: File): number | undefined {
   try {
     return readMetas(file).txid;
@@ -410,7 +413,7 @@ function txidOf(file: File): number | undefined {
   }
 }
 
-/** Syncs each piece: a large file at once would block all other writes to the disk. */
+/** Syncs each chunk, because syncing a large file in one go would stall all other disk writes. */
 function writeSynced(file: File, bytes: Uint8Array, positionBytes: number, done: Done): void {
   file.write(bytes, positionBytes, (error) => {
     if (error === null) file.sync(done);

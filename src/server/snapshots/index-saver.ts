@@ -1,16 +1,15 @@
-// Saves the key index beside the database (state/mvcc/index-checkpoint.ts), so that the next start
-// need not read all records: when the member stops, and now and then while it runs, for the day
-// when it is killed. A leader also saves it before it sends its database, so that the follower need
-// not read them.
+// Writes checkpoints of the key index next to the database (state/mvcc/index-checkpoint.ts), so
+// that startup need not read every record. A checkpoint is written at shutdown, periodically in
+// case of a crash, and before the database is sent to a follower.
 //
-//   parts ─► file, synced ─► its number in the next commit of the database ─► older file removed
+//   write and sync the file ─► commit its ID in the database ─► remove the previous file
 //
-// The database names the file, so a database from elsewhere has none here. Every commit confirms
-// the name (storage/commit-queue.ts), so a start also notices another program's commits. Whatever
-// goes wrong, the next start reads the records.
+// The database stores the checkpoint's random ID, so a database copied from elsewhere never matches
+// a local file. Every commit revalidates the ID (storage/commit-queue.ts), so startup also detects
+// commits by other programs. On any error, startup falls back to reading the records.
 //
-// A compaction makes the file useless. So before it deletes anything, the index is saved again,
-// unless clients wait for the space.
+// A compaction invalidates the checkpoint, so a new one is written before any records are deleted,
+// unless writes are waiting for the space.
 
 import { dirname } from "node:path/posix";
 import { pushAll } from "../../base/lists.ts";
@@ -31,17 +30,20 @@ import { READ_AT_START_BYTES } from "../options.ts";
 
 const PREFIX = "quorate-index-";
 const NUMBERS = 2 ** 48;
-/** A stop saves the index even for this fraction of it. */
+/** At shutdown and before a transfer, the checkpoint threshold is divided by this factor. */
 const LAST_SHARE = 64;
-/** How often to look whether it is time. */
+/** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
-/** Saving may take this share of the time at most: it costs the disk and one thread. */
+/** The pause after a checkpoint, as a multiple of its duration. This limits the cost to 2%. */
 const PAUSE_FACTOR = 50;
-/** Before a compaction, saving may take a larger share, because the compaction costs more. */
+/** The pause is shorter before a compaction, which costs more than the checkpoint anyway. */
 const COMPACTION_PAUSE_FACTOR = 4;
-/** An estimate for keys of usual length. */
+/** Estimated checkpoint size per key of typical length. */
 const KEY_BYTES = 150;
-/** A follower reads this much of the records in a fraction of the time that saving a key takes. */
+/**
+ * Raises the threshold before a transfer, because checkpointing a key takes longer than it takes a
+ * follower to read this many bytes of records.
+ */
 const READ_BYTES_PER_KEY = 16;
 
 interface IndexSaverParts {
@@ -53,7 +55,9 @@ interface IndexSaverParts {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly options: { readonly readAtStartBytes?: number | undefined };
-  /** The size of the records that this start has read: a saved index lacked them. */
+  /**
+   * The size of the records that were read at startup because the checkpoint did not cover them.
+   */
   readonly readBytes: number;
 }
 
@@ -61,21 +65,21 @@ export class IndexSaver {
   readonly #parts: IndexSaverParts;
   readonly #random: Random;
   #timer: Timer | undefined;
-  /** When the last saving ended, and how long it took. */
+  /** When the last checkpoint ended, and how long it took. */
   #endedMs = -Infinity;
   #tookMs = 0;
-  /** `backend.writtenBytes` when the saved index was begun. */
+  /** `backend.writtenBytes` at the start of the current checkpoint. */
   #savedBytes: number;
   #isSaving = false;
-  /** How much of a compaction the saved index includes. */
+  /** The compaction progress that the checkpoint reflects. */
   #counted: CompactionProgress;
-  /** The last compaction that has waited for the index. */
+  /** The revision of the last compaction that waited for a checkpoint. */
   #triedRevision = 0;
-  /** The last compaction that has asked whether it may change keys. */
+  /** The revision of the last compaction that called `mayChangeKeys`. */
   #begunRevision = 0;
-  /** Set when the member stops: saving may then take all of the thread. */
+  /** Set at shutdown, when the checkpoint may use the whole thread. */
   #isLast = false;
-  /** Called when the present saving has ended. */
+  /** Callbacks waiting for the running checkpoint. */
   readonly #waiting: (() => void)[] = [];
 
   constructor(parts: IndexSaverParts) {
@@ -90,7 +94,7 @@ export class IndexSaver {
     this.#schedule();
   }
 
-  /** Called when the leader's database has replaced this member's, perhaps with a saved index. */
+  /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
   replaced(): void {
     const { backend, state } = this.#parts;
     this.#savedBytes = backend.writtenBytes;
@@ -98,7 +102,7 @@ export class IndexSaver {
     this.#completeTable();
   }
 
-  /** Does what loading a saved index has left for later. */
+  /** Builds the key hash table in the background, which loading a checkpoint defers. */
   #completeTable(): void {
     const { clock, state } = this.#parts;
     const { index } = state.mvcc;
@@ -121,8 +125,9 @@ export class IndexSaver {
   }
 
   /**
-   * Reports whether a compaction may go on with its pass over the keys, which would spoil a saving
-   * that is under way. If there is no saved index, it is saved first: a compaction may last long.
+   * Reports whether a compaction may continue its scan of the keys, which would invalidate a
+   * running checkpoint. If no checkpoint exists, starts one first, because a compaction can take a
+   * long time.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { savedIndex, sizeInUseBytes } = this.#parts.backend;
@@ -133,8 +138,9 @@ export class IndexSaver {
   }
 
   /**
-   * Reports whether a compaction may delete records: the saved index can do without them, or there
-   * is none. Ask again later; meanwhile it is saved. An urgent compaction does not wait for that.
+   * Reports whether a compaction may delete records, which is the case if no checkpoint depends on
+   * them. Otherwise this starts a new checkpoint, and the caller must retry. An urgent compaction
+   * discards the checkpoint instead of waiting.
    */
   mayDelete({ revision, isScanned: isCounted }: CompactionJob, isUrgent: boolean): boolean {
     const { backend } = this.#parts;
@@ -158,21 +164,24 @@ export class IndexSaver {
     this.#timer?.cancel();
   }
 
-  /** Saves the index at the end, when nothing changes any more. `done` may close the files. */
+  /** Writes the final checkpoint at shutdown, after the last write. `done` may close the files. */
   saveLast(done: () => void): void {
     this.#isLast = true;
     this.#saveAbove(this.#dueBytes / LAST_SHARE, done);
   }
 
-  /** Saves the index if that is quicker than what a follower would read. Then calls `done`. */
+  /**
+   * Writes a checkpoint if that is faster than having a follower read the records, then calls
+   * `done`.
+   */
   saveForFollower(done: () => void): void {
     const { keyCount } = this.#parts.state.mvcc.index;
     this.#saveAbove(this.#dueBytes / LAST_SHARE + READ_BYTES_PER_KEY * keyCount, done);
   }
 
   /**
-   * Saves the index if the saved one lacks more than `missingBytes` of records. A save that is
-   * already running may be far behind or get invalidated, so the check follows its completion.
+   * Writes a checkpoint if more than `missingBytes` of records are newer than the current one. A
+   * running checkpoint may be far behind or become invalid, so this is checked after it completes.
    */
   #saveAbove(missingBytes: number, done: () => void): void {
     this.#afterSaving(() => {
@@ -186,7 +195,7 @@ export class IndexSaver {
     else task();
   }
 
-  /** How much a start would have to read now. */
+  /** The size of the records that startup would have to read now. */
   get #missingBytes(): number {
     const { savedIndex, sizeInUseBytes, writtenBytes } = this.#parts.backend;
     return savedIndex === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
@@ -221,7 +230,7 @@ export class IndexSaver {
     }
   }
 
-  /** Copies some keys in each turn, and waits for each part to be written. */
+  /** Encodes a few keys per event-loop iteration, and waits for each section to be written. */
   #write(
     saving: IndexCheckpointWriter,
     writer: PartsWriter,
@@ -269,7 +278,7 @@ export function savedIndexPath({ snapDirectory }: DataDir, number: number): stri
   return `${dirname(snapDirectory)}/${PREFIX}${number.toString(16).padStart(12, "0")}`;
 }
 
-/** Stops using the saved index and removes its file. */
+/** Stops using the index checkpoint and removes its file. */
 export function discardSavedIndex({
   backend,
   disk,
@@ -280,8 +289,8 @@ export function discardSavedIndex({
 }
 
 /**
- * Saves what a start has read so far. Without this, a start that a supervisor kills after a minute
- * would begin at the first record each time.
+ * Checkpoints the part of the index that startup has built so far. Without this, a startup that a
+ * supervisor kills after a minute would begin at the first record every time and never finish.
  */
 export function* savingPart(
   opening: StateLoader,
@@ -310,7 +319,7 @@ export function* savingPart(
   }
 }
 
-/** Opens the saved index that a database names, if there is one, and removes all others. */
+/** Opens the checkpoint that the database refers to, if it exists, and removes all others. */
 export function findSavedIndex(
   disk: Disk,
   dataDir: DataDir,

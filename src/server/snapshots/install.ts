@@ -1,22 +1,22 @@
-// Replaces log and state by a snapshot from the leader. Its database has already been received and
-// lies beside the current one. This order makes a crash harmless at every step:
+// Installs a snapshot from the leader, whose database has already been received as <index>.snap.db.
+// The order of the steps makes a crash at any point recoverable:
 //
-//   .snap file ─► WAL starts over behind it ─► database renamed, directory synced ─► state replaced
-//        │               │                                    │
-//        └ ignored       └ from here on the next start        └ and finds it here
-//          without it      needs <index>.snap.db, takes it
-//   ├───────── record ───────┤├─────────────────────── replace ───────────────────────────┤
+//   record    1. Write the .snap file. Startup ignores it until the WAL refers to it.
+//             2. Reset the WAL to the snapshot. From now on, startup installs <index>.snap.db.
+//   replace   3. Rename the database into place and sync the directory.
+//             4. Replace the in-memory state.
 //
-// After the first half the log takes new entries, and the member acknowledges them (see loop.ts).
+// After `record`, the WAL accepts new entries and the member acknowledges them
+// (replication/loop.ts).
 //
-// Before the database is renamed, its keys are indexed in slices. Clients read the old state until
-// then, and no step takes longer for a million keys than for one. Both indexes are in memory for
-// that time. The leader's saved index arrives long before a large database, and is loaded at once.
+// Before the rename, the new key index is built in time slices while clients read the old state, so
+// both indexes are in memory for a while. The leader's index checkpoint arrives long before a large
+// database does, and is preloaded as soon as it arrives.
 //
-// Reads that take several turns are finished first; synced watchers continue from history.
-// `Backend`, `State` and their parts remain the same objects. So code that keeps data from them
-// over several turns needs a pin (`mvcc.pins`), and a new part of `State` that caches data in
-// memory needs a `forget` method, which `State.replace` calls before it restores the part.
+// Time-sliced reads finish before the replacement, and synced watchers catch up from history.
+// `Backend`, `State` and their components keep their identity. Code that holds their data across
+// event-loop iterations therefore needs a pin (`mvcc.pins`), and any component of `State` that
+// caches data needs a method to clear it, which `State.replace` must call.
 
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
@@ -39,7 +39,7 @@ import { correctMembers } from "./logged-members.ts";
 
 /** Records read per step: about half a millisecond. */
 const STEP_RECORDS = 250;
-/** How long loaded keys wait for their database to be installed, after its transfer has ended. */
+/** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
 const KEPT_MS = 60_000;
 const PURPOSE = { operation: "snapshot of the leader", peer: null };
 
@@ -56,7 +56,7 @@ interface SnapshotInstallParts {
   readonly watch: WatchableStore;
   readonly snapshots: LogSnapshots;
   /**
-   * Called right after the state was replaced, so that other parts refresh what they keep of it.
+   * Called right after the state is replaced, so that other components can refresh their caches.
    */
   readonly replaced: (index: number) => void;
 }
@@ -64,15 +64,17 @@ interface SnapshotInstallParts {
 interface Prepared {
   readonly store: Store;
   readonly keys: KeySpaceLoader;
-  /** True if the leader's saved index was used. */
+  /** True if the leader's index checkpoint was used. */
   readonly isSaved: boolean;
 }
 
-/** The keys of a database from the leader, which need not be there until `keys.step` is called. */
+/**
+ * The key index of an incoming database. The database is not needed until `keys.step` is called.
+ */
 class LeaderKeys {
   readonly keys: KeySpaceLoader;
   readonly savedIndex: number;
-  /** The database, as soon as it is there. */
+  /** Set once the database has arrived. */
   store: Store | undefined;
   readonly #saved: PartsReader | undefined;
 
@@ -93,7 +95,7 @@ class LeaderKeys {
 
 export class SnapshotInstall {
   readonly #parts: SnapshotInstallParts;
-  /** The keys of the database that is on its way, and the end of their time. */
+  /** The index of the database that is still being received, and the timer that discards it. */
   #ahead: LeaderKeys | undefined;
   #aheadTimer: Timer | undefined;
   #isStopped = false;
@@ -102,7 +104,7 @@ export class SnapshotInstall {
     this.#parts = parts;
   }
 
-  /** Begins to load the saved index of a database that is still on its way. */
+  /** Starts loading the checkpoint of a database that is still being received. */
   indexArrived(savedIndex: number): void {
     const { state, disk, dataDir, clock } = this.#parts;
     this.#discardAhead();
@@ -115,7 +117,7 @@ export class SnapshotInstall {
         this.#ahead = ahead = new LeaderKeys(state, savedIndex, saved);
         return false;
       } catch {
-        // The installation tries again, and tells what is wrong.
+        // `replace` loads it again and logs the error.
         this.#takeAhead()?.close();
         return true;
       }
@@ -123,7 +125,7 @@ export class SnapshotInstall {
     clock.jobs.internal.run({ step }, PURPOSE, () => {}, true);
   }
 
-  /** Called when a database has arrived or never will. Raft may have no use for it. */
+  /** Called when a transfer has completed or failed. Raft may ignore the snapshot either way. */
   transferEnded(): void {
     if (this.#ahead === undefined) return;
     this.#aheadTimer ??= this.#parts.clock.after(KEPT_MS, () => this.#discardAhead());
@@ -145,7 +147,7 @@ export class SnapshotInstall {
     return ahead;
   }
 
-  /** Calls `done` when the log continues behind the snapshot. An error is fatal. */
+  /** Records the snapshot and resets the WAL to it. An error is fatal. */
   record(snapshot: Snapshot, hardState: HardState, done: Done): void {
     const { dataDir, wal, log, backend, metrics, snapshots } = this.#parts;
     const { index, term, confState } = snapshot.metadata!;
@@ -175,10 +177,7 @@ export class SnapshotInstall {
     });
   }
 
-  /**
-   * Calls `done` when the state is that of the recorded snapshot, or with an error, which is fatal
-   * unless `stop` was called.
-   */
+  /** Replaces the state with the recorded snapshot. An error is fatal unless `stop` was called. */
   replace(index: number, done: Done): void {
     const { dataDir, backend, state, watch, log, metrics } = this.#parts;
     const path = dataDir.receivedDatabasePath(index);
@@ -201,13 +200,13 @@ export class SnapshotInstall {
     });
   }
 
-  /** Drops the loaded keys. A `replace` gives up, and the next start installs the database. */
+  /** Drops the preloaded index and aborts a running `replace`, which the next startup completes. */
   stop(): void {
     this.#isStopped = true;
     this.#takeAhead()?.close();
   }
 
-  /** Opens the received database and reads its keys, leases and accounts, in slices. */
+  /** Opens the received database and loads its keys, leases and auth data, in time slices. */
   #prepare(path: string, done: (prepared: Prepared | Error) => void): void {
     const { state, disk, clock, options, log } = this.#parts;
     const backgroundScanMinBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;

@@ -1,7 +1,11 @@
-// Trims the log. On disk: every `--snapshot-count` entries or 256 MiB the database is committed,
-// then a `.snap` file and a WAL record say that it contains the state up to that entry, and older
-// segments may be deleted. In memory: with each of these snapshots, and at least every 100 entries
-// or 4 MiB, the log is cut down to the catch-up entries that a slow follower may still need.
+// Truncates the Raft log, on disk and in memory.
+//
+// On disk: every `--snapshot-count` entries or 256 MiB, the database is committed. A `.snap` file
+// and a WAL record then state that it contains everything up to that entry, so that older WAL
+// segments can be purged.
+//
+// In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
+// compacted down to the catch-up entries that a slow follower may still need.
 //
 //   database committed ─► .snap (etcd 3.6 starts from it) ─► WAL record ─► release ─► purge
 
@@ -17,24 +21,24 @@ import type { Wal } from "../../storage/wal/wal.ts";
 import { fitMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
-/** Maximum number of applied entries between two cuts in memory (etcd: memorySnapshotCount). */
+/** Maximum number of applied entries between in-memory compactions (etcd: memorySnapshotCount). */
 const MEMORY_SNAPSHOT_ENTRIES = 100;
-/** The same limit in bytes: a hundred large entries would fill a small container. */
+/** The same limit in bytes, because a hundred large entries would fill a small container. */
 const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
 /**
- * Limits the memory for entries that followers may still need. By their number alone (5000) values
- * of 1.5 MB would take 7.5 GB on every member. A follower that misses more gets the database.
+ * Limits the memory for catch-up entries. With only etcd's count limit (5,000), 1.5 MB values would
+ * take 7.5 GB on every member. A follower that is further behind gets a snapshot.
  */
 const CATCHUP_BYTES_MAX = 512 * 1024 * 1024;
 /**
- * A follower that is getting the database needs all that clients write until it has it, or else it
- * gets the database again, and again. That takes minutes for a large one. So its entries may take
- * this share of the memory, and 2 GiB at most, because V8's heap has a limit of its own.
+ * A follower that is receiving a snapshot needs every entry written during the transfer, which can
+ * take minutes. Otherwise it would need another snapshot, indefinitely. Those entries may use this
+ * fraction of memory, up to 2 GiB because V8's heap has its own limit.
  */
 const RESTORING_SHARE = 1 / 8;
 const RESTORING_BYTES_MAX = 2 * 1024 ** 3;
 /**
- * By their number alone (10,000), entries of 1 MB would take 10 GB on the disk, and a start would
+ * With only etcd's count limit (10,000), 1 MB entries would take 10 GB of disk, and startup would
  * read them all.
  */
 const SNAPSHOT_BYTES = 256 * 1024 * 1024;
@@ -65,17 +69,17 @@ export interface LogSnapshotParts {
 }
 
 export class LogSnapshots {
-  /** While true, no new snapshot is recorded, so the log on disk keeps its beginning. */
+  /** While true, no new snapshot is recorded, so the WAL is not truncated. */
   isSuspended = false;
   readonly #parts: LogSnapshotParts;
   #lastInMemory: number;
-  /** The size of the log at the last cut in memory. */
+  /** The size of the WAL at the last in-memory compaction. */
   #cutSizeBytes = 0;
   #lastOnDisk: number;
   /** The size of the log at the last snapshot. */
   #lastSizeBytes = 0;
   #isSaving = false;
-  /** True while a database from the leader, with its own entries in the log, becomes the state. */
+  /** True while a snapshot from the leader is being installed. */
   #isReplacing = false;
   #purgeTimer: Timer | undefined;
   #isStopped = false;
@@ -84,7 +88,7 @@ export class LogSnapshots {
     this.#parts = parts;
     this.#lastInMemory = parts.snapshotIndex;
     this.#lastOnDisk = parts.snapshotIndex;
-    // Tells the log from which number of files on it may use old ones again.
+    // This also tells the WAL how many segments to keep before it may recycle old ones.
     if (parts.options.maxWals > 0) parts.wal.purge(parts.options.maxWals);
     this.#schedulePurge();
   }
@@ -94,7 +98,7 @@ export class LogSnapshots {
     return this.#lastOnDisk;
   }
 
-  /** Called when the log has started over behind entry `index`, with a snapshot from the leader. */
+  /** Called when the WAL has been reset to the leader's snapshot at `index`. */
   recorded(index: number): void {
     this.#isReplacing = true;
     const { wal } = this.#parts;
@@ -110,8 +114,8 @@ export class LogSnapshots {
   }
 
   /**
-   * Records a snapshot when enough entries were applied since the last one. All entries up to
-   * `index` are applied, and the log has their commit index.
+   * Records a snapshot if enough entries have been applied since the last one. All entries up to
+   * `index` must be applied, and the WAL must contain a commit index of at least `index`.
    */
   recordIfDue(index: number): void {
     const { raft, wal } = this.#parts;
@@ -188,8 +192,7 @@ export class LogSnapshots {
 
   #save(snapshot: LogSnapshot, membership: DumpedMembership): void {
     const { dataDir, wal, log, metrics, clock, fatal } = this.#parts;
-    // Never write the record of an older snapshot after that of a newer one: the last record counts
-    // as the newest.
+    // Never record an older snapshot after a newer one, because startup uses the last record.
     const isOutdated = (): boolean => {
       if (snapshot.index >= this.#lastOnDisk) return false;
       this.#isSaving = false;
@@ -231,7 +234,8 @@ export class LogSnapshots {
         return;
       }
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
-      // A newer database may have come while an older one, which the log needs, is put in place.
+      // Do not purge during an installation. A newer database may have arrived, but the WAL still
+      // needs the older one that is being installed.
       const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
       clock.jobs.internal.run({ step }, { operation: "purge of snapshots", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();

@@ -92,7 +92,7 @@ for (const [what, snapshotCount] of [
 
 test("a follower corrects the members in a database that it gets from such a leader", () => {
   const { seal } = Batch.prototype;
-  // The databases are written as by another program.
+  // Make the databases look as if another program had written them.
   Batch.prototype.seal = function (this: Batch): void {
     this.hasApplied = false;
     seal.call(this);

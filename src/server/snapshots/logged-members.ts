@@ -1,16 +1,15 @@
-// The members of the cluster according to the log, to correct those in the database.
+// Reconstructs the membership from the WAL, to correct the copy in the database.
 //
-// Up to etcd 3.5 a member takes its cluster from the log: from the v2 store in the `.snap` file,
-// and the entries after it. Its copy in the database was not read, and has been wrong:
+// Up to 3.5, etcd loads the membership from the v2 store in the `.snap` file and the entries after
+// it. It never read the copy in the database, so bugs in that copy went unnoticed:
 //
-//   3.4             did not delete members that were removed. They count as voters, and a cluster
-//                   without enough of the others cannot elect a leader (etcd #13196, #20967).
-//   3.5.1 – 3.5.19  wrote each member only once. Promoted learners are still learners, and of two
-//                   members the first then accepts writes alone (#19557); changed peer URLs and
-//                   names are missing.
+//   3.4             did not delete removed members. They would count as voters, which can prevent
+//                   the cluster from electing a leader (etcd #13196, #20967).
+//   3.5.1 – 3.5.19  never updated a member. Promoted learners are still learners, so one member of
+//                   two would accept writes alone (#19557). Changed peer URLs and names are missing.
 //
-// Later versions start from the database, as we do. So after another program has written it, we
-// compare the two.
+// Later versions load the membership from the database, and so does Quorate. We therefore compare
+// the two whenever another program wrote the database last.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -33,7 +32,7 @@ const ATTRIBUTES = /^\/0\/members\/([0-9a-f]+)\/attributes$/;
 interface LoggedMembersParts {
   readonly disk: Disk;
   readonly snapDirectory: string;
-  /** Where the entries begin. */
+  /** The snapshot that `entries` follow. */
   readonly snapshot: { readonly index: number };
   readonly entries: readonly WalEntry[];
   /** The last entry that the database contains. */
@@ -41,7 +40,7 @@ interface LoggedMembersParts {
   readonly maxLearners: number;
 }
 
-/** Corrects the members in a database of another program, and logs each correction. */
+/** Corrects the membership in a database that etcd wrote, and logs each correction. */
 export function correctMembers({
   log,
   state,
@@ -63,8 +62,10 @@ export function correctMembers({
 }
 
 /**
- * Returns the members after the entry `appliedIndex`; undefined if the log does not say, because
- * the `.snap` file is missing or empty. @throws SnapError if it is damaged
+ * Returns the membership as of `appliedIndex`, or undefined if the `.snap` file is missing or
+ * empty.
+ *
+ * @throws SnapError if the `.snap` file is corrupted
  */
 export function loggedMembers(parts: LoggedMembersParts): Members | undefined {
   const { entries, appliedIndex, maxLearners } = parts;
@@ -108,13 +109,13 @@ export function dumpedMembers({
   try {
     return dump === undefined ? undefined : decodeV2Store(dump);
   } catch (error) {
-    // The file is sound, so it is of a version that we do not know.
+    // The checksum was valid, so the file has an unknown format.
     if (error instanceof SyntaxError) return undefined;
     throw error;
   }
 }
 
-/** Takes a member's name and client URLs from a request for the v2 store; ignores all others. */
+/** Applies a v2 request that sets a member's name and client URLs. Ignores all other requests. */
 function publish(members: Members, data: Uint8Array): void {
   const { path = "", value = "" } = decodeLegacyRequest(data) ?? {};
   const id = ATTRIBUTES.exec(path)?.[1];

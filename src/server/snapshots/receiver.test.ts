@@ -8,7 +8,7 @@ import type { Message } from "../../wire/generated/messages/raft.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { SnapshotReceiver } from "./receiver.ts";
 
-/** The receiver syncs after each piece of this size. */
+/** The receiver syncs after each chunk of this size. */
 const PIECE = new Uint8Array(4 << 20);
 
 /** Begins a transfer whose syncs end only when the test calls an element of `syncs`. */

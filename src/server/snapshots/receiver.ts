@@ -1,12 +1,12 @@
-// Receives a database from the leader. It is written to a file whose name marks it as incomplete,
-// then synced, verified and renamed to the name for its index, and only then passed to raft. If the
-// connection breaks, this member fetches the rest by itself (fetched-pieces.ts). If anything else
-// fails (a full disk, corruption), the transfer is refused and the leader tries again.
+// Receives a database snapshot from the leader. It is written to a temporary file, synced, verified
+// and renamed, and only then passed to Raft. If the connection breaks, this member resumes the
+// transfer (chunked-fetch.ts). On any other failure, such as a full disk or corruption, the
+// transfer is rejected and the leader retries.
 //
 //   write … write ─► tmp-<index>.snap.db ─► sync ─► verify ─► <index>.snap.db ─► raft
 //
-// The file is synced every few megabytes: syncing a gigabyte at once would block all other writes
-// to the disk.
+// The file is synced every few megabytes, because syncing a gigabyte in one go would stall all
+// other disk writes.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -22,8 +22,8 @@ import type { SnapshotInstall } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * Sync after this many bytes, which takes the disk tens of milliseconds. Meanwhile as many may
- * arrive again, so that the disk does not wait for the network.
+ * Sync after this many bytes, which takes tens of milliseconds. The same amount can be received
+ * during the sync, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
@@ -32,7 +32,7 @@ interface SnapshotReceiverParts extends FetchParts {
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
   readonly install: Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
-  /** Passes the message to raft, or to the repair that asked for it. */
+  /** Passes the message to Raft, or to the repair that requested it. */
   readonly step: (message: Message) => void;
 }
 
@@ -46,7 +46,7 @@ export class SnapshotReceiver {
     this.#parts = parts;
   }
 
-  /** `urls` are those of the sender. */
+  /** `urls` are the sender's peer URLs. */
   receive(message: Message, urls: readonly string[]): SnapshotSink {
     const index = message.snapshot?.metadata?.index ?? 0;
     if (index === 0) return new RefusingSink(new Error("the snapshot message has no index"));
@@ -67,7 +67,7 @@ export class SnapshotReceiver {
   }
 }
 
-/** Refuses a whole transfer. */
+/** Rejects a whole transfer. */
 export class RefusingSink implements SnapshotSink {
   readonly #reason: Error;
 
@@ -100,7 +100,7 @@ class FileSink implements SnapshotSink {
   #syncedBytes = 0;
   #isWriting = false;
   #isSyncing = false;
-  /** A later sync would not report it again. */
+  /** Remembered because a later fsync would not report the error again. */
   #syncError: Error | null = null;
   #afterSync: (() => void) | undefined;
   #isOver = false;
@@ -129,7 +129,7 @@ class FileSink implements SnapshotSink {
     );
   }
 
-  /** Ends what this member fetches by itself. */
+  /** Cancels the checkpoint fetch and any resumed transfer. */
   stopFetching(): void {
     this.#indexFetch.stop();
     this.#rest?.stop();
@@ -152,7 +152,7 @@ class FileSink implements SnapshotSink {
       }
       done(error);
     };
-    // The leader does not announce the size, so check the free space before every few megabytes.
+    // The leader does not announce the size, so check the free space every few megabytes.
     const problem = this.#syncedBytes === this.#sizeBytes ? this.#roomError() : null;
     if (problem !== null) {
       written(problem);
@@ -181,7 +181,7 @@ class FileSink implements SnapshotSink {
     });
   }
 
-  /** Calls `task` when no sync is under way. Only one task may wait. */
+  /** Calls `task` when no sync is in progress. Only one task may wait. */
   #whenSynced(task: () => void): void {
     if (this.#isSyncing) this.#afterSync = task;
     else task();
@@ -267,8 +267,9 @@ class FileSink implements SnapshotSink {
   }
 
   /**
-   * True if the leader does not know that an earlier transfer has arrived. That database may be in
-   * use under the same path, and what is written to it would be lost with its name.
+   * True if this member already has the snapshot's index, because the leader missed that an earlier
+   * transfer succeeded. That database may be open under the same path, so renaming over it would
+   * lose later writes.
    */
   get #isObsolete(): boolean {
     return this.#index <= this.#parts.raft.commit && !isForRepair(this.#message);
@@ -280,7 +281,7 @@ class FileSink implements SnapshotSink {
     done(null);
   }
 
-  /** Reads the whole database. Once raft has the snapshot, there is no way back to the old one. */
+  /** Verifies the whole database, because there is no rollback once Raft has the snapshot. */
   #verify(done: Done): void {
     const { disk, clock } = this.#parts;
     let store: Store;

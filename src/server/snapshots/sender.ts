@@ -1,12 +1,11 @@
-// Sends the whole database to a follower that needs entries which were already cut from the log.
-// Raft only says that a snapshot is needed. What is sent is the current applied state: committed,
+// Sends the database to a follower that needs entries which have been compacted from the log. Raft
+// only signals that a snapshot is needed. We send the current applied state: a commit that is
 // pinned for the duration of the transfer, with the index, term and configuration of exactly that
-// commit. Raft keeps the entries that the follower will need next (`Raft.maxCompactIndex`).
+// commit. Raft retains the entries that the follower will need afterward (`Raft.maxCompactIndex`).
 //
-// A quarantined member asks for the same transfer outside of raft (health/repair.ts).
+// A quarantined member requests the same transfer outside of Raft (health/repair.ts).
 //
-//   MsgSnap ─► index saved ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
-//                                                                its result ─► raft.reportSnapshot
+//   MsgSnap ─► index checkpoint ─► backend.snapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
@@ -23,13 +22,13 @@ import { Offer, parseFetch, TRANSFER_SECRET_BYTES } from "./fetched-pieces.ts";
 import type { IndexSaver } from "./index-saver.ts";
 
 /**
- * Maximum number of transfers at a time: each pins a state of the database and reads the disk
+ * Maximum number of concurrent transfers, because each pins a commit and reads the whole database
  * (etcd: maxInFlightMsgSnap).
  */
 const IN_FLIGHT_MAX = 16;
 /**
- * Maximum attempts to get a commit that includes the last configuration change. Usually the next
- * one does.
+ * Maximum attempts to pin a commit that includes the latest conf change. The first retry usually
+ * succeeds.
  */
 const ATTEMPTS_MAX = 10;
 
@@ -45,14 +44,14 @@ interface SnapshotSenderParts {
   readonly backend: Backend;
   readonly indexSaver: Pick<IndexSaver, "saveForFollower">;
   readonly memberId: bigint;
-  /** Tells the loop that raft has work. */
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
 export class SnapshotSender {
   readonly #parts: SnapshotSenderParts;
   readonly #random: Random;
-  /** The databases on their way, by receiver. */
+  /** The databases being sent, by recipient. */
   readonly #offers = new Map<string, Offer>();
   /** The transfers in progress, including those that are still being prepared. */
   readonly #inFlight = new Set<Message>();
@@ -93,7 +92,7 @@ export class SnapshotSender {
     return [...this.#inFlight].some(({ to }) => to === id);
   }
 
-  /** Answers what followers fetch by themselves. Returns false for other requests. */
+  /** Handles a follower's chunk request. Returns false for any other request. */
   answer(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
     const asked = parseFetch(request);
     if (asked === undefined) return false;
@@ -175,7 +174,7 @@ export class SnapshotSender {
     const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
     message.context = secret;
     const offer = new Offer(this.#parts, { database, secret }, (isOk) => {
-      // Raft no longer asks about an earlier one.
+      // A newer transfer has superseded this one, so Raft is no longer waiting for its result.
       if (this.#offers.get(to) !== offer) {
         this.#inFlight.delete(message);
         return;
@@ -189,7 +188,7 @@ export class SnapshotSender {
   }
 }
 
-/** Reports whether a MsgSnap is meant for health/repair.ts. Raft's own always have a term. */
+/** Reports whether a MsgSnap is meant for health/repair.ts. Those from Raft always have a term. */
 export function isForRepair({ term }: Message): boolean {
   return term === 0;
 }
