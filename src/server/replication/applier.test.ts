@@ -66,16 +66,16 @@ class SmallApplier {
 
 test("a leader is promoted by the first empty entry of its term, and by no other", () => {
   const applier = new SmallApplier();
-  assert.equal(applier.apply(1), 0, "who does not lead");
+  assert.equal(applier.apply(1), 0, "a follower");
   Object.assign(applier.raft, { isLeader: true, term: 2 });
-  assert.equal(applier.apply(1), 0, "an entry of the leader before");
-  assert.equal(applier.apply(2), 1, "its first");
-  assert.equal(applier.apply(2), 0, "a refused change");
+  assert.equal(applier.apply(1), 0, "an entry of the previous leader");
+  assert.equal(applier.apply(2), 1, "the first entry of its term");
+  assert.equal(applier.apply(2), 0, "a rejected change");
   // The member lost and regained leadership without applying an entry in between.
   applier.raft.term = 4;
-  assert.equal(applier.apply(2), 0, "a refused change of its earlier term");
-  assert.equal(applier.apply(4), 1, "its first again");
-  assert.equal(applier.apply(4), 0, "a refused change");
+  assert.equal(applier.apply(2), 0, "a rejected change of its earlier term");
+  assert.equal(applier.apply(4), 1, "the first entry of its new term");
+  assert.equal(applier.apply(4), 0, "a rejected change");
 });
 
 test("a configuration change V2, which etcd never proposes, is fatal", () => {
@@ -95,7 +95,7 @@ test("a request of a later version stops the member with a clear error and is no
   assert.equal(applier.appliedIndex, 0);
 });
 
-test("a membership change that cannot be decoded is refused, as on all members", () => {
+test("a malformed membership change is rejected without stopping the member", () => {
   const applier = new SmallApplier();
   applier.apply(1, EntryType.ConfChange, Uint8Array.of(0x0a, 0x7f));
   assert.deepEqual(applier.fatal, []);

@@ -174,7 +174,7 @@ export class Applier {
     const { metrics, log, warningApplyMs } = this.#parts;
     const isOk = outcome.error === null;
     if (outcome.skipped !== null) {
-      log.warn("skipped an entry that no member can carry out", {
+      log.warn("skipped an entry that no member can apply", {
         index: entry.index,
         kind: fieldName(outcome.field),
         error: outcome.skipped,

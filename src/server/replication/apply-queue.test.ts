@@ -78,20 +78,20 @@ class Bench {
   }
 }
 
-test("small entries are applied at once and reported together", () => {
+test("small entries are applied immediately and reported together", () => {
   const bench = new Bench();
   bench.add(1, 1, 1, 1);
   assert.deepEqual([bench.turns, bench.queue.isBehind], [" 1 2 3 |", false]);
 });
 
-test("a large entry is applied over several turns, and later ones wait in order", () => {
+test("a large entry is applied over several iterations, and later entries wait in order", () => {
   const bench = new Bench();
   bench.add(1, 1, 10, 1);
   bench.add(4, 1);
   assert.deepEqual(bench.applied, [1]);
   assert.ok(bench.queue.isBehind);
   bench.clock.runTurn();
-  assert.deepEqual(bench.applied, [1], "others may go first");
+  assert.deepEqual(bench.applied, [1], "the queue yields before it continues");
   while (bench.queue.isBehind) bench.clock.runTurn();
   assert.equal(bench.turns, " 1 | | 2 3 | 4 |");
   assert.equal(bench.drained, 1);
@@ -99,10 +99,10 @@ test("a large entry is applied over several turns, and later ones wait in order"
   assert.deepEqual(bench.applied, [1, 2, 3, 4, 5]);
 });
 
-test("thousands of small entries do not block the thread either", () => {
+test("a long run of small entries is also time-sliced", () => {
   const bench = new Bench();
   bench.add(1, ...Array<number>(20).fill(1));
-  assert.ok(bench.applied.length < 8, `${bench.applied.length} in one turn`);
+  assert.ok(bench.applied.length < 8, `${bench.applied.length} in one iteration`);
   while (bench.queue.isBehind) bench.clock.runTurn();
   assert.deepEqual(
     bench.applied,
@@ -110,7 +110,7 @@ test("thousands of small entries do not block the thread either", () => {
   );
 });
 
-test("a stop waits only for the entry that is partly applied", () => {
+test("stop waits only for the partially applied entry", () => {
   const bench = new Bench();
   bench.add(1, 20, 1);
   let isStopped = false;
@@ -121,7 +121,7 @@ test("a stop waits only for the entry that is partly applied", () => {
   assert.deepEqual(bench.applied, [1]);
   const idle = new Bench();
   idle.queue.stop(() => (isStopped = false));
-  assert.ok(!isStopped, "at once when nothing is half done");
+  assert.ok(!isStopped, "stops immediately if no entry is in progress");
   idle.add(1, 20);
-  assert.equal(idle.turns, "", "a write that ends after the stop adds entries");
+  assert.equal(idle.turns, "", "entries added after stop are ignored");
 });

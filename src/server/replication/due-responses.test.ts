@@ -6,7 +6,7 @@ import { DueResponses, RESPONSES_PER_STEP } from "./due-responses.ts";
 
 const AT_ONCE = SLICE_STEPS * RESPONSES_PER_STEP;
 
-test("thousands of responses are sent in order, some in each turn", () => {
+test("thousands of responses are sent in order, over several iterations", () => {
   const clock = new ManualClock();
   const due = new DueResponses<number>(clock);
   const sent: number[] = [];
@@ -25,7 +25,7 @@ test("thousands of responses are sent in order, some in each turn", () => {
   );
 });
 
-test("a response may make others due, and the rest can be taken", () => {
+test("responses can be added during a response, and pending ones can be drained", () => {
   const clock = new ManualClock();
   const due = new DueResponses<number>(clock);
   const sent: number[] = [];

@@ -30,7 +30,7 @@ export class DueResponses<One> implements Job {
     this.#groups.push({ all, respond, next: 0 });
     if (this.#isRunning) return;
     this.#isRunning = true;
-    this.#jobs.run(this, { operation: "responses that became due", peer: null }, () => {
+    this.#jobs.run(this, { operation: "queued responses", peer: null }, () => {
       this.#isRunning = false;
     });
   }

@@ -11,7 +11,7 @@ import { Code, RpcError } from "../../wire/status.ts";
 /** Clients do not retry on this code, which matters because the request may have taken effect. */
 const faulty: RpcError = new RpcError(
   Code.Internal,
-  "etcdserver: the request failed because of a fault in this member; see its log",
+  "etcdserver: the request failed because of an internal error; see the member's log",
 );
 
 /** Clients retry reads that fail with this code on another member. */
@@ -29,7 +29,7 @@ export function faultOf(log: Logger, error: unknown, fields: Fields = {}): RpcEr
   if (error instanceof InvariantError) throw error;
   if (error instanceof CorruptionError && error.isContained) return quarantined;
   const { message, stack } = error instanceof Error ? error : new Error(String(error));
-  log.error("a request failed because of a fault in this member", {
+  log.error("a request failed because of an internal error", {
     ...fields,
     error: message,
     stacktrace: stack,

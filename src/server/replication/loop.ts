@@ -263,7 +263,7 @@ export class Loop {
     const ready = this.#current;
     assert(
       ready !== undefined && !this.#written,
-      "the log finished a write that no turn had started",
+      "the WAL completed a write that the loop did not start",
     );
     const last = ready.entries.at(-1);
     if (last !== undefined) this.#durableIndex = last.index;

@@ -58,14 +58,14 @@ class Bench {
       wake: () => {},
       receiver: { stop: () => {} } as never,
       sender: { send: (message: Message) => void this.snapshots.push(message) } as never,
-      answer: () => assert.fail("a request was answered, but none was sent"),
+      answer: () => assert.fail("unexpected peer request"),
       onRemoved: () => {},
     });
   }
 }
 
 describe("Peers", () => {
-  it("connects a joining member to those that it joins, and keeps these connections", () => {
+  it("connects a joining member to its initial peers, and keeps unchanged ones after a snapshot", () => {
     const bench = new Bench();
     const memberOf = (id: bigint, url = `http://${id}`): MemberRecord => ({
       ...{ id, peerUrls: [url], name: `m${id}`, clientUrls: [], isLearner: false },
@@ -106,7 +106,7 @@ describe("Peers", () => {
     assert.match(String(refusal), /not for this member/);
   });
 
-  it("sends only the furthest acknowledgement of a turn, but every rejection", () => {
+  it("sends only the highest acknowledgment of a batch, but every rejection", () => {
     const bench = new Bench();
     const answer = (index: number, reject = false): Message =>
       messageOf(MessageType.MsgAppResp, { index, reject });
@@ -152,7 +152,7 @@ describe("Peers", () => {
   });
 });
 
-test("forwarded proposals wait for a leader, in order, but not for long", () => {
+test("forwarded proposals wait in order for a leader, and expire", () => {
   const stepped: Message[] = [];
   const raft = { acceptsProposals: true, step: (message: Message) => void stepped.push(message) };
   const held = new HeldProposals(raft, 1000);

@@ -36,7 +36,7 @@ function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
   return proposals;
 }
 
-test("while the member lags behind its log, only requests that free space get in", () => {
+test("with a large apply backlog, only requests that free space are admitted", () => {
   const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => "ok" as const };
   const proposals = proposalsTo(raft);
   const propose = (field: number): RpcError | null => {
@@ -59,10 +59,10 @@ test("while the member lags behind its log, only requests that free space get in
   }
   raft.commit = 0;
   raft.uncommittedBytes = UNCOMMITTED_BYTES_MAX;
-  assert.equal(propose(Put), Errors.RequestTooManyRequests, "the disks hang");
+  assert.equal(propose(Put), Errors.RequestTooManyRequests, "too many uncommitted bytes");
 });
 
-test("what is held while there is no leader counts as uncommitted", () => {
+test("proposals that wait for a leader count as uncommitted", () => {
   const clock = new ManualClock();
   const uncommittedBytes = UNCOMMITTED_BYTES_MAX - 1000;
   const propose = () => "unavailable" as const;
@@ -82,7 +82,7 @@ test("what is held while there is no leader counts as uncommitted", () => {
   assert.equal(refusals.length, 2);
 });
 
-test("a request that was lost with its leader fails soon after the next one has begun", () => {
+test("a proposal lost in a leader change fails soon after the new leader's first commit", () => {
   const clock = new ManualClock();
   const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => result };
   let result: "ok" | "unavailable" = "ok";
@@ -113,7 +113,7 @@ test("a request that was lost with its leader fails soon after the next one has 
   put("new");
   proposals.firstCommitInTerm(1);
   pass(1000);
-  assert.deepEqual(failed, [], "entries of the leader before are still being applied");
+  assert.deepEqual(failed, [], "entries of the previous leader are still being applied");
   proposals.firstCommitInTerm(2);
   pass(600);
   assert.deepEqual(failed, [`lost: ${Errors.TimeoutDueToLeaderFail.message}`]);

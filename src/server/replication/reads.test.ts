@@ -10,7 +10,7 @@ import { Reads } from "./reads.ts";
 
 const AT_ONCE = SLICE_STEPS * RESPONSES_PER_STEP;
 
-test("the reads of a later slice wait for the end of a half applied entry", () => {
+test("reads in a later slice wait for a partially applied entry to finish", () => {
   const clock = new ManualClock();
   const state = { readableIndex: 5 };
   let context: Uint8Array = new Uint8Array(0);

@@ -11,14 +11,14 @@ import { fetchRest, Offer, parseFetch } from "./fetched-pieces.ts";
 
 const secret = Buffer.alloc(16, 7);
 
-test("a piece begins at a whole byte, whatever a stranger asks for", () => {
+test("a chunk request with a non-integer offset is invalid", () => {
   const fromOf = (text: string): number | undefined =>
     parseFetch({ method: "GET", path: `/quorate/database?member=1&from=${text}` })?.from;
   assert.equal(fromOf("1048576"), 1048576);
   for (const text of ["0.5", "-0.5", "1e400", "x"]) assert.equal(fromOf(text), -1, text);
 });
 
-test("the rest of a database comes only from the state with which it began", () => {
+test("a transfer can be resumed only from the same database transaction", () => {
   const world = new SimWorld(1);
   const { clock, disk, network } = world.machine(1n).start();
   const log = silentLogger;
@@ -64,7 +64,7 @@ test("the rest of a database comes only from the state with which it began", () 
   assert.equal(fetchFrom(stateWith(2)).isComplete, false);
 });
 
-test("an offer that was stopped sets no timer, which would keep the process alive", () => {
+test("a stopped transfer sets no timer, which would keep the process alive", () => {
   const world = new SimWorld(1);
   const { clock, disk } = world.machine(1n).start();
   const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });

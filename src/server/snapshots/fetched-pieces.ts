@@ -348,11 +348,12 @@ export class IndexFetch {
   #take({ number, bytes, positionBytes }: Piece, done: Done): void {
     const { disk, dataDir } = this.#parts;
     try {
-      if (disk.freeBytes(dataDir.snapDirectory) < ROOM_BYTES_MIN) throw new Error("no room");
+      if (disk.freeBytes(dataDir.snapDirectory) < ROOM_BYTES_MIN)
+        throw new Error("not enough disk space");
       if (this.#file === undefined) {
         this.#number = number;
         this.#path = savedIndexPath(dataDir, number);
-        if (disk.exists(this.#path)) throw new Error("it is here from an earlier transfer");
+        if (disk.exists(this.#path)) throw new Error("the checkpoint already exists");
         disk.remove(`${this.#path}${PART}`);
         this.#file = disk.open(`${this.#path}${PART}`, { mode: "create" });
       }
@@ -396,7 +397,8 @@ export function fetchRest(
   done: (isComplete: boolean) => void,
 ): { stop(): void } {
   const take = (piece: Piece, taken: Done): void => {
-    if (piece.number !== txidOf(file)) taken(new Error("the leader sends another state"));
+    if (piece.number !== txidOf(file))
+      taken(new Error("the leader is sending a different snapshot"));
     else writeSynced(file, piece.bytes, piece.positionBytes, taken);
   };
   return new Fetch(parts, { source, name: DATABASE_PATH, at: positionBytes }, take, done);

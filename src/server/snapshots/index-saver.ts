@@ -107,7 +107,7 @@ export class IndexSaver {
     const { clock, state } = this.#parts;
     const { index } = state.mvcc;
     const step = (): boolean => index.hashMore();
-    clock.jobs.internal.run({ step }, { operation: "table of keys", peer: null }, () => {});
+    clock.jobs.internal.run({ step }, { operation: "key hash table", peer: null }, () => {});
   }
 
   #schedule(): void {
@@ -217,7 +217,7 @@ export class IndexSaver {
       this.#isSaving = false;
       this.#endedMs = clock.monotonicMs();
       this.#tookMs = this.#endedMs - beganMs;
-      if (error !== null) log.warn("failed to save the index", { error });
+      if (error !== null) log.warn("failed to write the index checkpoint", { error });
       if (error === null && saving.isValid) this.#use(number, writtenBytes, saving.counted);
       else removeQuietly(disk, savedIndexPath(dataDir, number));
       for (const done of this.#waiting.splice(0)) done();
@@ -234,16 +234,16 @@ export class IndexSaver {
   #write(
     saving: IndexCheckpointWriter,
     writer: PartsWriter,
-    parts: Uint8Array[],
+    sections: Uint8Array[],
     end: (error: Error | null) => void,
   ): void {
-    const next = (): void => this.#write(saving, writer, parts, end);
-    const part = parts.shift();
+    const next = (): void => this.#write(saving, writer, sections, end);
+    const section = sections.shift();
     if (!saving.isValid) {
       writer.close();
       end(null);
-    } else if (part !== undefined) {
-      writer.write(part, (error) => {
+    } else if (section !== undefined) {
+      writer.write(section, (error) => {
         if (error === null) {
           next();
           return;
@@ -253,8 +253,8 @@ export class IndexSaver {
       });
     } else if (saving.isDone) writer.finish(end);
     else {
-      do pushAll(parts, saving.step());
-      while (this.#isLast && parts.length === 0);
+      do pushAll(sections, saving.step());
+      while (this.#isLast && sections.length === 0);
       this.#parts.clock.jobs.internal.enqueue(next);
     }
   }
@@ -301,7 +301,7 @@ export function* savingPart(
   const path = savedIndexPath(dataDir, number);
   let writer: PartsWriter | undefined;
   try {
-    if (!hasRoom(disk, dataDir, opening.state)) throw new Error("the disk has too little room");
+    if (!hasRoom(disk, dataDir, opening.state)) throw new Error("not enough disk space");
     writer = new PartsWriter(disk, path);
     const { writeNow } = writer;
     yield* opening.writeCheckpoint(writeNow.bind(writer));
@@ -312,7 +312,7 @@ export function* savingPart(
       if (before !== 0) removeQuietly(disk, savedIndexPath(dataDir, before));
     });
   } catch (error) {
-    log.warn("failed to save a part of the index", { error });
+    log.warn("failed to write a partial index checkpoint", { error });
   } finally {
     writer?.close();
     if (backend.savedIndex !== number) removeQuietly(disk, path);

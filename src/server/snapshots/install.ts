@@ -41,7 +41,7 @@ import { correctMembers } from "./logged-members.ts";
 const STEP_RECORDS = 250;
 /** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
 const KEPT_MS = 60_000;
-const PURPOSE = { operation: "snapshot of the leader", peer: null };
+const PURPOSE = { operation: "snapshot installation", peer: null };
 
 interface SnapshotInstallParts {
   readonly clock: Clock;
@@ -224,7 +224,7 @@ export class SnapshotInstall {
         return reading.keys.step(options.sliceKeys ?? STEP_RECORDS);
       } catch (error) {
         if (reading !== undefined && reading.savedIndex !== 0 && !this.#isStopped) {
-          log.warn("the leader's saved index is of no use", { error });
+          log.warn("failed to load the leader's index checkpoint", { error });
           reading.close();
           reading = new LeaderKeys(state, 0, undefined);
           return false;

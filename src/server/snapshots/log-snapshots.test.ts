@@ -45,7 +45,7 @@ test("the log in memory keeps entries for slow followers, but fewer if they are 
   assert.equal(keptEntries(1.5e6), Math.floor((512 * 1024 * 1024) / 1.5e6));
 });
 
-test("for a follower that gets the database, the log may take an eighth of the memory", () => {
+test("while a follower receives a snapshot, the log may use an eighth of the memory", () => {
   const GIB = 1024 ** 3;
   assert.equal(keptEntries(1.5e6, 100, 16 * GIB), ENTRIES - 100);
   assert.equal(keptEntries(1.5e6, 100, 8 * GIB), Math.floor(GIB / 1.5e6));

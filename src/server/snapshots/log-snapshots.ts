@@ -237,7 +237,7 @@ export class LogSnapshots {
       // Do not purge during an installation. A newer database may have arrived, but the WAL still
       // needs the older one that is being installed.
       const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
-      clock.jobs.internal.run({ step }, { operation: "purge of snapshots", peer: null }, () => {
+      clock.jobs.internal.run({ step }, { operation: "snapshot purge", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();
       });
     });

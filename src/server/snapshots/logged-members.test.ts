@@ -72,7 +72,7 @@ for (const [what, snapshotCount] of [
     const voter = members[0]!.name === "m1" ? 1 : 2;
     const member = cluster.start(voter);
     cluster.world.runFor(10_000);
-    assert.notEqual(member.status.raftStatus().role, "leader", "it accepts writes alone");
+    assert.notEqual(member.status.raftStatus().role, "leader", "one of two voters became leader");
     cluster.start(3 - voter);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
   });
@@ -90,7 +90,7 @@ for (const [what, snapshotCount] of [
   });
 }
 
-test("a follower corrects the members in a database that it gets from such a leader", () => {
+test("a follower corrects the membership in a snapshot that another program wrote", () => {
   const { seal } = Batch.prototype;
   // Make the databases look as if another program had written them.
   Batch.prototype.seal = function (this: Batch): void {
@@ -121,7 +121,7 @@ test("a follower corrects the members in a database that it gets from such a lea
   }
 });
 
-test("data of etcd 3.5.17 is corrected at the start, and doctor names the faults", async () => {
+test("doctor reports the stale membership of etcd 3.5.17, and startup corrects it", async () => {
   const root = mkdtempSync(join(tmpdir(), "quorate-members-"));
   try {
     const dataDir = join(root, "m1");

@@ -39,7 +39,7 @@ function transfer() {
   return { receiver, sink, syncs, results, done, write, files };
 }
 
-test("a database arrives during a sync, but not further than to the next one", () => {
+test("receiving continues during a sync, but pauses when the next sync is due", () => {
   const { syncs, results, write } = transfer();
   write();
   write();
@@ -48,7 +48,7 @@ test("a database arrives during a sync, but not further than to the next one", (
   assert.deepEqual([results, syncs.length], [[null, null], 2]);
 });
 
-test("a failed sync refuses the database, at the next piece or at the end", () => {
+test("a failed sync rejects the snapshot at the next chunk or at the end", () => {
   for (const isEnd of [false, true]) {
     const { sink, syncs, results, done, write, files } = transfer();
     const error = new Error("input/output error");

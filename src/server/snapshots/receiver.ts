@@ -136,9 +136,9 @@ class FileSink implements SnapshotSink {
   }
 
   write(bytes: Uint8Array, done: Done): void {
-    assert(!this.#isWriting, "a piece of a snapshot came before the previous one was written");
+    assert(!this.#isWriting, "a snapshot chunk arrived before the previous one was written");
     if (this.#isOver) {
-      done(new Error("the transfer is over"));
+      done(new Error("the transfer has ended"));
       return;
     }
     this.#isWriting = true;
@@ -189,7 +189,7 @@ class FileSink implements SnapshotSink {
 
   #roomError(): Error | null {
     const { disk, dataDir } = this.#parts;
-    const what = "the next piece of the leader's database";
+    const what = "the next chunk of the leader's database";
     try {
       checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
       return null;
@@ -200,7 +200,7 @@ class FileSink implements SnapshotSink {
 
   end(done: Done): void {
     if (this.#isOver) {
-      done(new Error("the transfer is over"));
+      done(new Error("the transfer has ended"));
       return;
     }
     this.#isOver = true;
