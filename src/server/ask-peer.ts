@@ -1,4 +1,4 @@
-// Sends a request to a member that may have several addresses. The first useful response counts.
+// Helpers for HTTP requests between members: sending them, and formatting responses as etcd does.
 
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
 import {
@@ -12,18 +12,15 @@ interface Question<Result> {
   readonly network: Pick<Network, "request">;
   readonly urls: readonly string[];
   readonly request: PeerRequest;
-  /**
-   * Decodes the response. @throws Error if the response is not usable; the next address is tried
-   * then
-   */
+  /** Decodes the response. If it throws, the next URL is tried. */
   readonly read: (response: PeerResponse) => Result;
   /** Called for each address that failed. */
   readonly onFailure?: (url: string, error: Error) => void;
 }
 
 /**
- * Tries a member's addresses in order. Calls `done` once, with the last error if every address
- * failed.
+ * Tries a member's peer URLs in order. Calls `done` once, with the first usable result or with the
+ * last error.
  */
 export function askPeer<Result extends object>(
   question: Question<Result>,
@@ -58,7 +55,7 @@ function readSafely<Result>(
   }
 }
 
-/** Asks all members. `done` receives one result for each, in the same order. */
+/** Runs `send` for all targets concurrently. `done` receives the results in the same order. */
 export function askAll<Asked, Result>(
   asked: readonly Asked[],
   ask: (one: Asked, done: (result: Result) => void) => void,
@@ -97,8 +94,7 @@ export function methodNotAllowed(allow: string): PeerResponse {
   return { ...response, headers: { allow, ...response.headers } };
 }
 
-// The list of members in the JSON that peers exchange: GET /members, and the response to a
-// promotion.
+// The JSON list of members that peers exchange in GET /members and in the response to a promotion.
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -120,7 +116,7 @@ export function decodePeerMembers(bytes: Uint8Array): MemberRecord[] {
   });
 }
 
-// The network of a member that runs alone: for tools and tests without peers.
+// A network without peers, for tools and tests.
 
 export const NO_NETWORK: Network = {
   listen() {},

@@ -2,8 +2,8 @@ import { type ConfChange, decodeConfChange } from "../wire/generated/messages/ra
 import { ProtoError } from "../wire/protobuf/reader.ts";
 
 /**
- * Returns the change in an entry. If it cannot be decoded, returns a change without context, which
- * all members refuse.
+ * Decodes the conf change in an entry. A malformed one yields an empty change, which every member
+ * rejects.
  */
 export function changeOf({ data }: { readonly data: Uint8Array }): ConfChange {
   try {

@@ -6,14 +6,16 @@ import type { MemberRecord } from "../state/members.ts";
 export interface JwtOptions {
   /** The algorithm, such as "RS256". */
   readonly method: string;
-  /** The public key as PEM. For HS algorithms the secret is `privateKey`, taken as it is. */
+  /**
+   * The public key as PEM. HS algorithms use the raw bytes of `privateKey` as the secret instead.
+   */
   readonly publicKey?: Uint8Array | undefined;
   readonly privateKey?: Uint8Array | undefined;
   readonly ttlMs: number;
 }
 
 export interface AuthOptions {
-  /** "none": logins give no token; users are only recognised by their client certificates. */
+  /** With "none", logins return no token, and users are identified only by client certificates. */
   readonly tokens: "simple" | "none" | JwtOptions;
   readonly simpleTokenTtlMs: number;
   /** Accept the common name of a verified client certificate as the user name. */
@@ -59,20 +61,20 @@ export interface JoinedCluster {
   readonly members: readonly MemberRecord[];
 }
 
-/** Takes a start a fraction of a second. */
+/** Reading this much of the database at startup takes less than a second. */
 export const READ_AT_START_BYTES: number = 64 << 20;
 
-/** Limits without a flag, which tests make smaller. */
+/** Limits that have no flag, but that tests can lower. */
 export interface TestOptions {
-  /** Saves a log snapshot after this much log, too. If left out: 256 MiB. */
+  /** The WAL growth that triggers a log snapshot. Default: 256 MiB. */
   readonly snapshotBytes?: number | undefined;
-  /** Limits the entries that followers may need. If left out, it follows from `memoryBytes`. */
+  /** The maximum size of the catch-up entries. Default: derived from `memoryBytes`. */
   readonly catchupBytes?: number | undefined;
-  /** How much of the database a start may read. If left out: `READ_AT_START_BYTES`. */
+  /** How much of the database startup may have to read. Default: `READ_AT_START_BYTES`. */
   readonly readAtStartBytes?: number | undefined;
-  /** Keys per slice of a large request. If left out: as many as fit into half a millisecond. */
+  /** Keys per slice of a large request. Default: as many as take about 0.5 ms. */
   readonly sliceKeys?: number | undefined;
-  /** Time between two comparisons of fingerprints; 0 disables them. If left out: 10 s. */
+  /** The interval of the consistency check; 0 disables it. Default: 10 s. */
   readonly consistencyCheckMs?: number | undefined;
 }
 
@@ -91,7 +93,7 @@ export interface MemberOptions extends TestOptions {
   readonly tickMs: number;
   readonly electionMs: number;
   readonly preVote: boolean;
-  /** If false, the first election after a start waits for the full timeout. */
+  /** If false, the first election after startup waits for the full timeout. */
   readonly initialElectionTickAdvance?: boolean;
 
   readonly snapshotCount: number;
@@ -102,7 +104,7 @@ export interface MemberOptions extends TestOptions {
   /** 0 means the default of 2 GiB; a negative value means no limit. */
   readonly quotaBackendBytes: number;
   readonly backendBatchIntervalMs: number;
-  /** How long a few small changes may wait for a commit. If left out: `backendBatchIntervalMs`. */
+  /** The commit interval for small batches. Default: `backendBatchIntervalMs`. */
   readonly backendCalmIntervalMs?: number | undefined;
   readonly backendBatchLimit: number;
   readonly bootstrapDefragThresholdBytes: number;
@@ -110,16 +112,16 @@ export interface MemberOptions extends TestOptions {
   readonly compactionSleepMs: number;
   /** undefined: off. */
   readonly autoCompaction?: AutoCompaction | undefined;
-  /** Automatic compaction and defragmentation. Off if left out. */
+  /** Automatic compaction and defragmentation. Default: off. */
   readonly autoMaintenance?: AutoMaintenanceMode;
-  /** Automatic backups. None if left out. */
+  /** Automatic backups. Default: off. */
   readonly backup?: BackupOptions | undefined;
   readonly unsafeNoFsync: boolean;
 
-  /** If left out: simple tokens that live for five minutes, and no users by certificate. */
+  /** Default: simple tokens with a five-minute TTL, and no client certificate authentication. */
   readonly auth?: AuthOptions | undefined;
 
-  /** The memory of the machine or container. If left out, it has no limit. See `fitMemory`. */
+  /** The memory of the host or container. Default: unlimited. See `scaleToMemory`. */
   readonly memoryBytes?: number | undefined;
   readonly maxRequestBytes: number;
   readonly maxTxnOps: number;
@@ -137,7 +139,7 @@ export interface MemberOptions extends TestOptions {
   readonly leaseCheckpoint: boolean;
   readonly warningUnaryRequestMs: number;
 
-  /** Refuse membership changes that would lose the quorum. */
+  /** Reject membership changes that would lose quorum. */
   readonly strictReconfigCheck: boolean;
   /** Time between two scrubs of the database; 0 disables scrubbing. */
   readonly scrubIntervalMs: number;
@@ -145,14 +147,14 @@ export interface MemberOptions extends TestOptions {
   readonly corruptCheckMs: number;
   /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */
   readonly compactHashCheckMs: number;
-  /** Time between two checks whether a downgrade is complete; 0 disables them. */
+  /** Time between two checks for the completion of a downgrade; 0 disables them. */
   readonly downgradeCheckMs: number;
 }
 
-/** The limits of a member's queues are made for this much memory, or more. */
+/** Queue limits apply in full to members with at least this much memory. */
 const AMPLE_MEMORY_BYTES = 4 * 1024 ** 3;
 
-/** Returns the limit of a queue, reduced in proportion if the member has little memory. */
+/** Scales a queue's limit down proportionally if the member has less than 4 GiB of memory. */
 export function fitMemory(
   { memoryBytes = AMPLE_MEMORY_BYTES }: Pick<MemberOptions, "memoryBytes">,
   limitBytes: number,

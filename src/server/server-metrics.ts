@@ -30,8 +30,8 @@ export class ServerMetrics {
   readonly snapFsyncSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));
 }
 
-// Measures how long applying an entry and a whole request take, by kind. The histogram of a kind is
-// looked up once, so that a request costs two additions.
+// Apply and request latencies by request type. Each type's histogram is cached, so that recording a
+// request costs only two additions.
 
 const NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(RequestField).map(([name, field]) => [field, name]),

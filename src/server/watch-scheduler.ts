@@ -1,12 +1,10 @@
-// Decides when watchers are served. Synced watchers get their events after each batch of entries,
-// before its responses are sent. After many responses there is a short pause, during which changes
-// are collected. A delivery to very many watchers continues in the next turns, for some
-// milliseconds in each.
+// Schedules event delivery to watchers. Synced watchers get their events after each applied batch,
+// before the batch's responses are sent. A delivery with a large fan-out is time-sliced, and is
+// followed by a short pause during which changes are coalesced.
 //
-// Lagging watchers are served in slices between the turns. When the member is idle, the slices
-// follow one another; while it applies entries, each slice is followed by a pause, so that a
-// watcher that is half a million revisions behind hardly slows the others down. If its lag still
-// grows, the pauses become shorter.
+// Unsynced watchers catch up in time slices. On an idle member, the slices run back to back. While
+// entries are being applied, each slice is followed by a pause, so that a watcher that is 500,000
+// revisions behind has little effect on other clients. The pauses shrink if the lag keeps growing.
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
@@ -15,20 +13,16 @@ import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
 
-/**
- * Maximum length of a pause relative to the slice before it: slices then take a twentieth of the
- * thread.
- */
+/** The longest pause, as a multiple of the preceding slice. Catch-up then gets 5% of the thread. */
 const PAUSE_FACTOR_MAX = 19;
 /**
- * Minimum length of a pause relative to the slice before it: slices then take half of the thread.
+ * The shortest pause, as a multiple of the preceding slice. Catch-up then gets 50% of the thread.
  */
 const PAUSE_FACTOR_MIN = 1;
 /** How often to check whether the lag of the watchers is growing. */
 const REVIEW_MS = 500;
 /**
- * Progress notifications are delayed randomly by up to this share of the interval, so that they are
- * not all sent at once.
+ * Progress notifications are jittered by up to this fraction of the interval, to spread them out.
  */
 const PROGRESS_JITTER = 0.1;
 
@@ -55,11 +49,11 @@ export class WatchScheduler {
   #pauseTimer: Timer | undefined;
   /** Until this time changes are collected instead of sent. */
   #pausedUntilMs = 0;
-  /** True when the next turn continues a delivery. */
+  /** True if the continuation of a delivery is scheduled. */
   #isContinuing = false;
-  /** True when the next turns call listeners. */
+  /** True if a job that calls the key listeners is scheduled. */
   #isCalling = false;
-  /** The responses of the present delivery that count towards the pause after it. */
+  /** The responses of the current delivery that count toward the pause after it. */
   #responses = 0;
   #isScheduled = false;
   #isStopped = false;
@@ -107,8 +101,8 @@ export class WatchScheduler {
     const gathered = this.#store.pendingEventCount;
     const responses = this.#send("flush", beganMs);
     if (responses === 0) return;
-    // Only responses beyond one per event count: many changes that each go to a different watcher
-    // are no reason to pause.
+    // Count only the fan-out, that is, responses beyond one per event. Pausing does not help if
+    // each change goes to a different watcher.
     this.#responses = responses - gathered;
     if (!this.#store.isDelivering) this.#pauseAfterDelivery();
   }
@@ -121,8 +115,8 @@ export class WatchScheduler {
   }
 
   /**
-   * Lets the store send what is due now, and measures it. Returns the number of responses. Their
-   * time is divided evenly: reading the clock for each would cost too much.
+   * Runs one delivery step, records its latency and returns the number of responses. The time is
+   * divided evenly among them, because reading the clock for each would be too expensive.
    */
   #send(what: "flush" | "continueDelivery" | "step", beganMs: number): number {
     const store = this.#store;
@@ -137,7 +131,7 @@ export class WatchScheduler {
     return responses;
   }
 
-  /** Called when a delivery goes on, or a watcher is lagging: schedules the next part. */
+  /** Schedules the next slice of an unfinished delivery or of an unsynced watcher's catch-up. */
   readonly wake = (): void => {
     if (this.#isStopped) return;
     const store = this.#store;

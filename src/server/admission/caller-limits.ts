@@ -1,8 +1,8 @@
 // Enforces --connection-limits and --user-limits: the number and size of requests in flight, and
 // requests per second. They keep a single caller from using all of a member's capacity.
 //
-// A request above a limit fails like one that comes when the whole member is short: "too many
-// requests". Streams (watches, keep-alives) and requests that free space are not limited.
+// A request that exceeds a limit fails with "too many requests", as it would if the whole member
+// were overloaded. Streams (watches, keep-alives) and requests that free space are not limited.
 
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
@@ -12,10 +12,10 @@ import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { CallerLimits, MemberOptions } from "../options.ts";
 
-/** Above this number of remembered users, those without recent requests are forgotten. */
+/** Idle users are evicted once this many users are tracked. */
 const USERS_REMEMBERED = 1000;
 
-/** What one caller has in progress. */
+/** The in-flight requests and the token bucket of one connection or user. */
 class Usage {
   readonly #limits: CallerLimits;
   #requests = 0;
@@ -31,7 +31,7 @@ class Usage {
   hasRoom(sizeBytes: number, nowMs: number): boolean {
     const { requests, bytes } = this.#limits;
     if (requests > 0 && this.#requests >= requests) return false;
-    // A request that is larger than the limit can be made alone.
+    // Admit a request that is larger than the limit if nothing else is in flight.
     if (bytes > 0 && this.#bytes > 0 && this.#bytes + sizeBytes > bytes) return false;
     return this.#bucket?.hasToken(nowMs) ?? true;
   }
@@ -47,7 +47,7 @@ class Usage {
     this.#bytes -= sizeBytes;
   }
 
-  /** Reports whether a new object would allow the same. */
+  /** Reports whether this object is in its initial state, so that it can be evicted. */
   isIdle(nowMs: number): boolean {
     return this.#requests === 0 && (this.#bucket?.isFull(nowMs) ?? true);
   }

@@ -76,7 +76,7 @@ test("short of memory: new keys and leases are refused, everything else goes on"
 
 test("short of memory: changes are refused when their revisions are not compacted", () => {
   const bench = new Bench();
-  // This much memory has room for 100 older revisions.
+  // This limit allows 100 old revisions.
   bench.measure({ usedBytes: 1000, limitBytes: 80_000 });
   assert.equal(bench.room.maxHistoryRecords, Number.POSITIVE_INFINITY);
   bench.measure({ usedBytes: 59_000 });

@@ -1,22 +1,22 @@
-// Tells how much memory the process has left, and refuses what would need more of it for good, new
-// keys and leases, before the system ends the process. A member that was ended would be ended again
-// at each start, because all keys are in memory.
+// Admission control based on memory. Every key and lease stays in memory, so a member that has too
+// many would be OOM-killed and then crash-loop. New keys and leases are rejected before that:
 //
-//   0 ──────────── used ──────── 80 % ──────── 90 % ──── limit
-//                                warning       new keys are refused
+//   0 ──────────── used ──────── 80% ───────── 90% ───── limit
+//                                warning       new keys and leases are rejected
 //
-// Older revisions take memory, too. From the warning on, auto-maintenance keeps them few. If they
-// grow all the same while new keys are refused, so are changes of existing keys.
+// Old revisions use memory too. Above the warning watermark, auto-maintenance compacts them. If
+// they keep growing while new keys are being rejected, updates of existing keys are rejected as
+// well.
 //
-// V8's heap has a limit of its own, and counts in the same way. Garbage can be half of what a small
-// member uses, so it is collected before something changes. That takes some 30 ms. With more than a
-// gigabyte garbage makes no difference, and a collection would take longer.
+// The same watermarks apply to V8's heap limit. Garbage can be half of a small member's memory, so
+// a full GC (about 30 ms) runs before a watermark is crossed. This is skipped on members with more
+// than about 1 GB, where garbage matters less and a collection takes longer.
 //
-// Clients may hold what is left. So a stranger who sends half requests, or reads no responses,
-// loses them before anybody's new key is refused.
+// Client buffers may use only the remaining headroom. Clients that send partial requests or do not
+// read their responses are therefore evicted before any new key is rejected.
 //
-// Like the quota of a prefix, this is checked before a request is proposed, never when it is
-// applied: members have different memory, and must have the same keys.
+// The check runs before a request is proposed, never at apply time, because members differ in their
+// memory and apply must be deterministic.
 
 import { humanSize } from "../../base/human-size.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -31,45 +31,45 @@ import { Code, RpcError } from "../../wire/status.ts";
 
 const WARNED_SHARE = 0.8;
 const REFUSED_SHARE = 0.9;
-/** A state ends only when this much less is used than at its beginning: the log stays short. */
+/** Hysteresis: clear a state only 5% below its watermark, to avoid flapping and log spam. */
 const CALM_SHARE = 0.05;
 /**
- * Kept for buffers that are garbage: V8 collects them only when they have grown by this much. In a
- * small container they get a quarter of the memory.
+ * Reserved for unreferenced buffers, which V8 collects only after they have grown by this much. The
+ * reserve is capped at a quarter of the memory in small containers.
  */
 const RESERVED_BYTES: number = 64 << 20;
-/** The share of the memory for older revisions when it is nearly full, and what one takes. */
+/** The fraction of memory allowed for old revisions under pressure, and the size of one. */
 const HISTORY_SHARE = 0.025;
 const HISTORY_RECORD_BYTES = 20;
-/** Leases without keys may take this share of memory before their grants are limited. */
+/** Leases without keys may use this fraction of memory before their grants are limited. */
 const EMPTY_LEASE_SHARE = 0.15;
 /** Heap held by a lease without keys, including its expiry timer on the leader. */
 export const EMPTY_LEASE_BYTES = 1024;
-/** How fast clients that write new keys at full speed fill the memory. */
+/** How fast memory fills when clients create keys at peak throughput. */
 const FILLED_BYTES_PER_MS = 20_000;
 /** Long keys fill memory faster than that, so this much index growth forces a measurement. */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
 const PERIOD_MS_MIN = 500;
 const PERIOD_MS_MAX = 10_000;
-/** How long it takes until what clients have lost is garbage. */
+/** The time to allow for evicted client buffers to become garbage. */
 const TAKE_BACK_MS = 200;
 
-/** Measures the process; implemented by the program. */
+/** Measures the process's memory. Implemented by the daemon. */
 export interface ProcessMemory {
   read(): MemoryUse;
-  /** Returns when the system has the memory back. */
+  /** Runs a full GC, and returns once the memory has been released to the kernel. */
   collectGarbage(): void;
   /**
-   * Lets clients make the process hold `bytes` more than now, or less: requests that are half sent,
-   * responses that nobody reads. Returns true if they are losing some.
+   * Sets the budget for client buffers (partial requests and unread responses) to their current
+   * size plus `bytes`, which may be negative. Returns true if that evicts any.
    */
   leaveToClients?(bytes: number): boolean;
 }
 
 interface MemoryUse {
-  /** Memory that the system cannot take back, unlike pages of files. */
+  /** Memory that the kernel cannot reclaim, which excludes the page cache. */
   readonly usedBytes: number;
-  /** The memory of the machine, or of the container if that has less. */
+  /** The memory of the host, or the cgroup's limit if that is lower. */
   readonly limitBytes: number;
   readonly heapUsedBytes: number;
   readonly heapLimitBytes: number;
@@ -100,12 +100,12 @@ export const deletionTooLarge: RpcError = new RpcError(
 );
 
 /**
- * What a deleted key needs until the database has its tombstone, in addition to the key itself: a
- * copy in the batch and, when that is committed, one in its pages.
+ * The memory that a tombstone needs until it is committed, excluding the key. It exists twice, in
+ * the batch and in the dirty pages.
  */
 const TOMBSTONE_BYTES = 50;
 const TOMBSTONE_COPIES = 2;
-/** How many keys of a range tell how long its keys are. */
+/** Number of keys to sample when estimating the average key length of a range. */
 const SAMPLE_KEYS = 64;
 const sampled = new Uint32Array(SAMPLE_KEYS);
 
@@ -113,28 +113,28 @@ interface MemoryRoomParts {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
   readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "space">;
-  /** If left out, memory has no limit. */
+  /** If undefined, memory is unlimited. */
   readonly memory: ProcessMemory | undefined;
 }
 
 export class MemoryRoom {
-  /** True while new keys and leases are refused. */
+  /** True while new keys and leases are rejected. */
   isShort = false;
-  /** How many older revisions of keys auto-maintenance should keep. */
+  /** The maximum number of old revisions that auto-maintenance should keep. */
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
   emptyLeasesMax: number = Number.POSITIVE_INFINITY;
-  /** From this many on, all puts are refused while memory is short. */
+  /** While memory is exhausted, all puts are rejected once there are this many old revisions. */
   #refusedRecords = 0;
-  /** The number of older revisions at the last tick at which memory was short. */
+  /** The number of old revisions at the last tick on which memory was exhausted. */
   #historyRecords = 0;
   readonly #parts: MemoryRoomParts;
   readonly #put = new PutView();
   readonly #deletion = new DeleteView();
   #isWarned = false;
-  /** What was free at the last measurement. */
+  /** Free memory at the last measurement. */
   #freeBytes = Number.POSITIVE_INFINITY;
-  /** True if clients have lost something just before. */
+  /** True if the previous measurement evicted client buffers. */
   #isTakenBack = false;
   #nextMs = Number.NEGATIVE_INFINITY;
   /** The size of the index at the last measurement. */
@@ -144,7 +144,9 @@ export class MemoryRoom {
     this.#parts = parts;
   }
 
-  /** Returns what is used, without what new keys can use again, or undefined if it is unknown. */
+  /**
+   * Returns the memory in use, excluding reusable index slots, or undefined if it is not measured.
+   */
   measure(): MemoryUse | undefined {
     const { memory, mvcc } = this.#parts;
     const use = memory?.read();
@@ -170,7 +172,7 @@ export class MemoryRoom {
     if (this.isShort) this.#countHistory();
   }
 
-  /** Adds up all prefixes, which is too slow for every put. */
+  /** Sums over all prefixes, which is too slow to do for every put. */
   #countHistory(): number {
     this.#historyRecords = this.#parts.mvcc.space.total(Column.HistoryRecords);
     return this.#historyRecords;
@@ -189,7 +191,7 @@ export class MemoryRoom {
     const usableBytes = usableOf(use.limitBytes);
     const isSmall = RESERVED_BYTES > CALM_SHARE * usableBytes;
     if (this.#mayChange(use) && (isSmall || this.#isTakenBack)) {
-      // Measure at once: in a tenth of a second, clients that write make as much garbage again.
+      // Measure immediately, because writers can produce as much garbage again within 100 ms.
       memory.collectGarbage();
       use = this.measure()!;
     }
@@ -240,15 +242,15 @@ export class MemoryRoom {
     }
   }
 
-  /** True if puts will soon be refused unless a compaction hurries. */
+  /** True if puts will soon be rejected unless compaction is prioritized. */
   get awaitsCompaction(): boolean {
     return this.isShort && this.#historyRecords > this.maxHistoryRecords;
   }
 
   /** Returns why a request cannot be proposed, or null. */
   refuse(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    // Members that apply it would be ended, and again at each start. Transactions with such
-    // deletions are rare, so they are looked at only when memory is nearly full.
+    // A huge deletion would OOM-kill every member that applies it, and again on each replay. Such
+    // deletions are rare in transactions, so those are checked only when memory is nearly full.
     const isDeletion = field === RequestField.DeleteRange;
     if (isDeletion || (this.#isWarned && field === RequestField.Txn)) {
       if (this.#deletesTooMuch(isDeletion, bytes, start, end)) return deletionTooLarge;
@@ -281,7 +283,7 @@ export class MemoryRoom {
     return neededBytes > this.#freeBytes;
   }
 
-  /** Returns the memory that a deletion needs for a while. */
+  /** Estimates the temporary memory that a deletion needs. */
   #deletionBytes(bytes: Uint8Array, start: number, end: number): number {
     const { index } = this.#parts.mvcc;
     const deletion = this.#deletion;
@@ -306,7 +308,7 @@ export class MemoryRoom {
   }
 }
 
-/** Returns how full the process or its heap is, whichever is fuller. */
+/** Returns the utilization of the process's memory or of its heap, whichever is higher. */
 function shareOf({ usedBytes, limitBytes, heapUsedBytes, heapLimitBytes }: MemoryUse): number {
   return Math.max(usedBytes / usableOf(limitBytes), heapUsedBytes / heapLimitBytes);
 }
@@ -315,9 +317,9 @@ function usableOf(limitBytes: number): number {
   return limitBytes - Math.min(RESERVED_BYTES, limitBytes / 4);
 }
 
-// What a start says about memory. If there is too little, the system ends it without a word.
+// Startup diagnostics. An OOM kill leaves no message, so memory is logged in advance.
 
-/** Logs how much memory the member needs for what it holds. */
+/** Logs the memory that the key index uses. */
 export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void {
   const { usedBytes, limitBytes } = process.read();
   log.info("memory for the keys", {
@@ -328,7 +330,7 @@ export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void
   });
 }
 
-/** Warns as soon as a restore shows that the keys will need more memory than there is. */
+/** Warns during startup as soon as the key index is projected to exceed the memory limit. */
 export class MemoryForecast {
   readonly #memory: ProcessMemory;
   readonly #log: Logger;
@@ -341,11 +343,11 @@ export class MemoryForecast {
     this.#beganBytes = memory.read().usedBytes;
   }
 
-  /** `share` of the restore is done. */
+  /** `ratio` is the fraction of the records that has been read. */
   check(share: number): void {
     const { usedBytes, limitBytes } = this.#memory.read();
     const neededBytes = this.#beganBytes + (usedBytes - this.#beganBytes) / share;
-    // Earlier, buffers that are garbage would decide.
+    // Any earlier, uncollected buffers would dominate the projection.
     const isNear = usedBytes >= WARNED_SHARE * limitBytes;
     if (this.#isWarned || !isNear || neededBytes < limitBytes) return;
     this.#isWarned = true;

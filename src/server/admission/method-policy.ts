@@ -75,9 +75,7 @@ export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
   Paths.Auth.RoleRevokePermission,
 ]);
 
-/**
- * Methods that a learner serves. Of Range it serves only serializable reads, which `kv.ts` checks.
- */
+/** Methods that a learner serves. For Range, only serializable reads are served (see `kv.ts`). */
 const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Maintenance.Status,
   Paths.Maintenance.Snapshot,
@@ -101,8 +99,8 @@ const KV_WRITE_METHODS: ReadonlySet<string> = new Set(
   ),
 );
 
-// The services for locks and elections are clients of the member in etcd, and pass its errors on as
-// texts. So all their errors have the code Unknown.
+// In etcd, the lock and election services are in-process clients of the member and pass on only the
+// text of its errors. All their errors therefore have the code Unknown.
 
 const SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
 
@@ -111,7 +109,7 @@ export function plain(error: RpcError): RpcError {
   return error.code === Code.Unknown ? error : new RpcError(Code.Unknown, error.message);
 }
 
-/** Returns the error as the method's service words it. */
+/** Returns the error in the form in which the method's service reports it. */
 export function errorOf(path: string, error: RpcError): RpcError {
   return SERVICES.test(path) ? plain(error) : error;
 }

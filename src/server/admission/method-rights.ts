@@ -1,4 +1,4 @@
-// The right that each method needs while authentication is enabled. The member does not start if a
+// The permission that each method requires while authentication is enabled. Startup fails if a
 // method is missing here, so none can be forgotten.
 //
 //   anyone     needs no user
@@ -80,8 +80,8 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   [Paths.Admin.ThrottleRemove, "admin"],
   [Paths.Admin.ThrottleList, "admin"],
   [Paths.Admin.Forecast, "user"],
-  // Only administrators see the names of prefixes in it. A login needs a leader, so a member
-  // without one tells anybody, and leaves out the addresses.
+  // Only administrators see prefix names in the response. Logging in requires a leader, so a member
+  // without one also responds to unauthenticated clients, but omits addresses.
   [Paths.Admin.Status, "user"],
   [Paths.Admin.TimeSeries, "user"],
 

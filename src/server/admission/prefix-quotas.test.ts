@@ -12,7 +12,7 @@ import { QUOTA_KEYS, QUOTAS_MAX } from "./quota-keys.ts";
 
 const lost = new RpcError(Code.Unavailable, "lost");
 
-/** Checks a put; the caller must end the admission. */
+/** Reserves quota for a put. The caller must release the reservation. */
 function admitPut(quotas: PrefixQuotas, key: string, valueBytes = 1): Admission {
   const body = encodePutRequest({ key: bytes(key), value: new Uint8Array(valueBytes) });
   return admitted(quotas, RequestField.Put, body);
@@ -46,7 +46,7 @@ class Bench {
     this.quotas.refresh();
   }
 
-  /** Returns why the put is refused; it is not proposed. */
+  /** Returns why a put would be rejected, without proposing it. */
   refusal(key: string, valueBytes = 1): string | undefined {
     const admission = admitPut(this.quotas, key, valueBytes);
     admission.cancel();
@@ -85,7 +85,7 @@ test("puts count while they are proposed, and afterwards only if they were appli
     second.settle(bench.applied.put("/jobs/b", "v".repeat(100)));
     assert.equal(bench.refusal("/jobs/c", 100), undefined);
     bench.put("/jobs/c", "v".repeat(100));
-    // What came through other members is noticed after a moment.
+    // Writes through other members are noticed when the cached size expires.
     bench.clock.pass(100);
     assert.match(bench.refusal("/jobs/d", 100) ?? "", /exceeded: (2 of 2 keys|\d+ of 300 bytes)/);
     bench.delete("/jobs/c");

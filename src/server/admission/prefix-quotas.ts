@@ -1,14 +1,14 @@
-// Limits how many keys may exist below a prefix, and how many bytes their newest records may take.
-// The quotas are keys themselves (quota-keys.ts), so all members have the same ones.
+// Limits the number of keys under a prefix and the size of their current values. The quotas are
+// themselves keys (quota-keys.ts), so they are replicated to all members.
 //
-// Like the quota of the whole store, they are checked before a request is proposed, never when it
-// is applied. A Go member would apply what we refuse, now or when it replays our log years later,
-// and the stores would differ. So a prefix may exceed its quota through requests that other members
-// admit at the same moment, and through writes via a Go member.
+// Like the backend quota, they are checked before a request is proposed, never at apply time. An
+// etcd member would apply an entry that we reject, whether now or when it replays our WAL later,
+// and the stores would diverge. A prefix can therefore exceed its quota through requests that
+// several members admit concurrently, and through writes sent to an etcd member.
 //
-//   rights ─► Admission: its puts count ─► proposed ─► result ─► what was not applied is free again
+//   check permissions ─► reserve the puts ─► propose ─► result ─► release the reservation
 //
-// History does not count: clients who write there cannot control when it is compacted.
+// History does not count, because the writing clients cannot control when it is compacted.
 
 import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -26,11 +26,11 @@ import { type PrefixQuota, parseQuota, QUOTA_KEYS, QUOTAS_MAX } from "./quota-ke
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 
 /**
- * Maximum number of quotas to list: those in force, and as many again with the reason why they are
- * not.
+ * Maximum number of quotas to list. The margin shows excess quotas with the reason they are
+ * ignored.
  */
 const QUOTAS_LISTED_MAX: number = 2 * QUOTAS_MAX;
-/** Puts per step when a request has its result: a tenth of a millisecond. */
+/** Reservations to release per step, which takes about 0.1 ms. */
 const RELEASED_PER_STEP = 512;
 
 const put = new PutView();
@@ -39,7 +39,7 @@ interface QuotaState {
   readonly prefix: string;
   /** The limits as written in the quota's key. */
   readonly limits: string;
-  /** The quota, or the reason why it is not in force. */
+  /** The quota, or the reason why it is not enforced. */
   readonly quota: PrefixQuota | string;
   readonly room: QuotaRoom;
 }
@@ -79,8 +79,8 @@ export class PrefixQuotas {
   }
 
   /**
-   * Checks a request that the user may make and `waiter` waits for. Unless the result has a
-   * refusal, propose the request with it as the waiter.
+   * Reserves quota for an authorized request. Unless the result has a `rejection`, the caller must
+   * propose the request with the result as its waiter, which wraps `waiter`.
    */
   admission(
     field: number,
@@ -100,7 +100,7 @@ export class PrefixQuotas {
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const inForce = this.#states.filter(({ quota }) => typeof quota !== "string");
     this.#mvcc.space.hold(inForce.map(({ prefix }) => prefix));
-    // The size of a large prefix is only known after some turns.
+    // Start measuring now, because scanning a large prefix takes several event-loop iterations.
     for (const { room } of inForce) room.bytes();
   }
 
@@ -120,8 +120,8 @@ export class PrefixQuotas {
 }
 
 /**
- * Counts the puts of one request towards their quotas until the request has its result, whatever
- * that is. Both branches of a transaction count, because only apply decides between them.
+ * Reserves quota for the puts of one request until the request succeeds or fails. Both branches of
+ * a transaction count, because the branch is not chosen until apply.
  */
 export class Admission implements Waiter {
   /** Why the request cannot be proposed, or null. */
@@ -149,7 +149,7 @@ export class Admission implements Waiter {
     if (this.refusal !== null) this.cancel();
   }
 
-  /** Ends the effect on the quotas when the request is not proposed after all. */
+  /** Releases the reservation of a request that is not proposed. */
   cancel(): void {
     this.#release(false);
   }
@@ -172,7 +172,7 @@ export class Admission implements Waiter {
     this.#waiter.fail(error);
   }
 
-  /** Counts a put. Returns false if a quota has no room for it. */
+  /** Reserves quota for one put. Returns false if it would exceed a quota. */
   #hold(bytes: Uint8Array, start: number, end: number): boolean {
     readPut(bytes, start, end, put);
     const key = latin1(bytes, put.keyStart, put.keyEnd);
@@ -190,7 +190,7 @@ export class Admission implements Waiter {
     return true;
   }
 
-  /** In slices, because a transaction may have ten thousand puts, and each many quotas. */
+  /** Time-sliced, because a transaction can have 10,000 puts, each under several quotas. */
   #release(isApplied: boolean): void {
     const held = this.#held;
     this.#held = [];
@@ -206,23 +206,21 @@ export class Admission implements Waiter {
   }
 }
 
-// Tracks how much of a prefix's quota is used: keys are counted in the index, bytes come from the
-// space accounting. Puts that are proposed and not applied yet count too.
+// Tracks a prefix's usage of its quota. Keys are counted in the index, and bytes come from the
+// space accounting. Puts that have been proposed but not yet applied count too.
 
 /**
- * How long to reuse the sum of the bytes below a prefix. This member's puts are added to it
- * meanwhile.
+ * How long to cache a prefix's size. This member's puts are added to the cached value meanwhile.
  */
 const SUM_MS = 100;
 /**
- * Additional time per key when the accounting has no node for the prefix and all keys must be
- * scanned.
+ * Extra cache time per key for a prefix that the accounting does not track, which requires a scan.
  */
 const SUM_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
 const RECORD_BYTES = 40;
 
-/** Growth is measured from a level that is one to two of these periods old. */
+/** Growth is measured against a sample that is between one and two of these periods old. */
 const GROWTH_PERIOD_MS: number = 30 * 60_000;
 
 interface Level {
@@ -234,7 +232,7 @@ interface Level {
 /** The puts of one key that are proposed and not applied yet. */
 interface PendingPut {
   count: number;
-  /** By how much the largest of them makes the key grow. */
+  /** The growth in size caused by the largest of them. */
   addedBytes: number;
   readonly isNewKey: boolean;
 }
@@ -247,7 +245,7 @@ export class QuotaRoom {
   readonly #pending = new Map<string, PendingPut>();
   #pendingBytes = 0;
   #pendingKeys = 0;
-  /** The bytes below the prefix when they were last summed up, and what this member added since. */
+  /** The prefix's size at the last measurement, plus what this member has added since. */
   #sumBytes = 0;
   #sumUntilMs = Number.NEGATIVE_INFINITY;
   #isScanning = false;
@@ -269,7 +267,7 @@ export class QuotaRoom {
     return this.#mvcc.index.countLive(this.#prefix, this.#end);
   }
 
-  /** Returns the last known sum while the keys of a large prefix are scanned; 0 at first. */
+  /** Returns the prefix's size. During a scan, returns the previous value, initially 0. */
   bytes(): number {
     const known = this.#exactBytes();
     if (known !== undefined) return known;
@@ -277,12 +275,12 @@ export class QuotaRoom {
     return this.#sumBytes;
   }
 
-  /** The level to compare with for the growth; undefined in the first seconds. */
+  /** The baseline for the growth rate; undefined until the first sample. */
   get earlier(): Level | undefined {
     return this.#levels[0];
   }
 
-  /** Keeps the present level if it is time for it. Call it regularly. */
+  /** Records a usage sample if one is due. Call it periodically. */
   noteLevel(): void {
     const atMs = this.#clock.monotonicMs();
     const last = this.#levels.at(-1);
@@ -290,7 +288,9 @@ export class QuotaRoom {
     this.#levels = [...this.#levels.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
   }
 
-  /** Counts a put until `release`. Returns the limit that it exceeds, or null. */
+  /**
+   * Reserves quota for a put until `release`. Returns a description of the exceeded limit, or null.
+   */
   hold({ bytesMax, keysMax }: PrefixQuota, key: string, valueBytes: number): string | null {
     const sizeBytes = this.#sizeOf(key);
     let pending = this.#pending.get(key);
@@ -313,7 +313,7 @@ export class QuotaRoom {
     return keys + this.#pendingKeys > keysMax ? `${keys} of ${keysMax} keys` : null;
   }
 
-  /** Ends the effect of one `hold`; `isApplied`: the put may have been applied. */
+  /** Releases one reservation. `isApplied` is true if the put may have been applied. */
   release(key: string, isApplied: boolean): void {
     const pending = this.#pending.get(key)!;
     if (isApplied) this.#sumBytes += pending.addedBytes;
@@ -339,7 +339,7 @@ export class QuotaRoom {
     return isOver();
   }
 
-  /** Returns undefined if the prefix has no account of its own. */
+  /** Returns undefined if the accounting has no node for the prefix. */
   #exactBytes(): number | undefined {
     return this.#mvcc.space.tree.sumUnder(this.#prefix, [Column.LiveBytes]);
   }
@@ -361,8 +361,8 @@ export class QuotaRoom {
   }
 }
 
-// Adds up the sizes of all keys below a prefix that has no account of its own, because it was
-// merged into its parent before it had a quota: some keys per step.
+// Incrementally sums the key sizes under a prefix that has no node in the accounting, because it
+// was merged into its parent before it had a quota.
 
 const KEYS_PER_STEP = 2000;
 /** Used only within one step, so all scans share it. */
@@ -392,8 +392,8 @@ class PrefixScan implements Job {
 }
 
 /**
- * Returns the first key after all that begin with `prefix`, or undefined when there is none. Texts
- * are latin1.
+ * Returns the first key after all keys with `prefix`, or undefined if there is none. Keys are
+ * Latin-1 strings.
  */
 function rangeEndOfPrefix(prefix: string): string | undefined {
   for (let at = prefix.length - 1; at >= 0; at--) {

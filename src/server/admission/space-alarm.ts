@@ -1,6 +1,6 @@
-// Raises the NOSPACE alarm through the log, and ends the alarms of removed members: nobody else
-// would, and they would block all writes for ever. Go members apply a removal without ending
-// alarms, so this takes an entry of its own. At most one proposal of each kind is pending.
+// Raises the NOSPACE alarm through Raft, and disarms the alarms of removed members, which would
+// otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so this
+// needs a separate entry. At most one proposal of each kind is in flight.
 
 import type { Logger } from "../../base/log.ts";
 import { idText } from "../../state/members.ts";
@@ -49,9 +49,9 @@ export class SpaceAlarm {
   }
 
   /**
-   * Ends an alarm of a removed member, if there is one. Call it after each batch of entries: the
-   * entry that ends one alarm leads to the next. Every member proposes this, because a Go leader
-   * would not.
+   * Disarms one alarm of a removed member, if any. Call it after each applied batch, so that
+   * disarming one alarm triggers the next. Every member proposes this, because an etcd leader would
+   * not.
    */
   endRemoved(): void {
     const { log, state, proposals } = this.#parts;
@@ -75,13 +75,13 @@ export class SpaceAlarm {
     proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
   }
 
-  /** Raises the alarm and calls `fail` when that is applied. */
+  /** Raises the alarm, and calls `fail` once it has been applied. */
   refuse(fail: () => void): void {
     this.raise();
     this.afterRaising(fail);
   }
 
-  /** Calls `then` when the proposed alarm is applied; at once if none is proposed. */
+  /** Calls `then` once the proposed alarm has been applied, or immediately if none is pending. */
   afterRaising(then: () => void): void {
     if (this.#isRaising) this.#waiting.push(then);
     else then();

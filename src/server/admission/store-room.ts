@@ -1,19 +1,18 @@
-// Tells how much room the database has for new data. With auto-maintenance, free pages and history
-// count as room, because the member can use their space again:
+// Admission control for writes, based on the backend quota.
 //
-//   0 ─────────── needed ───────────── used ───────────── quota
-//     live data          history, what          free
-//                        is being written
+// etcd compares the quota with the size of the database file, so free pages and old revisions can
+// trigger NOSPACE although little data is live. With auto-maintenance enabled, we compare it with
+// live data instead, and apply backpressure while compaction catches up:
 //
-//   needed + put > quota     the put is refused, and the NOSPACE alarm is raised
-//   used + put > quota       the put waits for a compaction, but not for long: the member may only
-//                            be slower than the others
-//   used + put > 2 quotas    the put waits for seconds, and then it is refused
+//   live + write > quota         reject the write and raise NOSPACE
+//   in use + write > quota       delay the write, but only briefly, because this member may just be
+//                                compacting more slowly than its peers
+//   in use + write > 2 × quota   delay the write for seconds, then reject it
 //
-// History that --auto-compaction-retention keeps cannot be compacted, so with that flag a put may
-// exceed the quota only while a compaction is running.
+// History that --auto-compaction-retention covers cannot be compacted, so with that flag a write
+// may exceed the quota only while a compaction is running.
 //
-// Without auto-maintenance the size of the file decides, as in etcd.
+// Without auto-maintenance, the file size decides, as in etcd.
 
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -23,13 +22,13 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 
 /**
- * How long a put waits for a compaction that makes room. A second is normal on a busy machine;
- * a writer of 100 KB that waits this long adds 400 KB a second to the file.
+ * How long a write waits for a compaction before it may exceed the quota. A compaction can take a
+ * second on a busy host. At this delay, a client that writes 100 KB values adds only 400 KB/s.
  */
 const PATIENCE_MS = 250;
-/** How much larger than the quota the database may become when compactions do not come in time. */
+/** The database may grow to this multiple of the quota while compaction is behind. */
 const EXCESS_FACTOR = 2;
-/** Only so much history, as a share of the quota, is a reason to exceed it. */
+/** The quota may be exceeded only if at least this fraction of it is reclaimable history. */
 const EXCESS_HISTORY_MIN = 0.05;
 
 interface StoreRoomParts {
@@ -51,7 +50,7 @@ export class StoreRoom {
     this.#hasRetention = options.autoCompaction !== undefined;
   }
 
-  /** The size of what is in the database or about to be written to it. */
+  /** The bytes in use in the database, plus pending writes. */
   get usedBytes(): number {
     return this.#backend.sizeInUseBytes + this.#backend.uncommittedBytes;
   }
@@ -62,7 +61,7 @@ export class StoreRoom {
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
     if (!this.#isManaged || neededBytes < quotaBytes) return true;
-    // While the alarm is active, members refuse the put when they apply it.
+    // While the alarm is active, the put is rejected at apply time anyway.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < PATIENCE_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;

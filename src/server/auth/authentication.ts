@@ -1,10 +1,9 @@
-// Finds out which user makes a call, and logs users in. The permissions of users are replicated
-// state (state/auth). This file has what each member keeps for itself: tokens, and the queue of
-// passwords to hash.
+// Identifies the user behind a call, and logs users in. Permissions are replicated state
+// (state/auth). This file holds the per-member state: tokens and the password hashing queue.
 //
-//   call ─► token, or common name of the certificate ─► Who { user, auth revision }
-//             reads      checked by state/auth/authoriser, at once
-//             changes    checked here, and again from the log entry's header when it is applied
+//   call ─► token, or the certificate's common name ─► AuthInfo { username, authRevision }
+//             reads    authorized immediately (state/auth/authorizer.ts)
+//             writes   authorized before proposing, and again at apply time from the entry's header
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
@@ -25,7 +24,7 @@ import { JwtTokens } from "./jwt.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
 
-/** The parts of a call that identify its user. */
+/** The fields of a call that identify its user. */
 type Identified = Pick<Caller, "metadata" | "transport"> & {
   readonly origin: { readonly commonName: string; readonly remoteAddress: string };
 };
@@ -34,11 +33,13 @@ const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const TOKEN_LETTERS = 16;
 const BEARER = "Bearer ";
 /**
- * Maximum attempts per login. A login starts again when the password changes while it is being
- * checked.
+ * Maximum attempts per login. A login is retried if the password changes while it is being checked.
  */
 const LOGIN_ATTEMPTS_MAX = 5;
-/** Maximum length of the user name in the log line of a failed login: clients can send any text. */
+/**
+ * User names from failed logins are truncated to this length in the log, because clients choose
+ * them.
+ */
 const LOGGED_NAME_MAX = 100;
 
 interface AuthenticationParts {
@@ -111,7 +112,7 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Returns why the call may not make a request that is answered without a log entry, or null.
+   * Returns why the call may not make a request that is served without a log entry, or null.
    * `field` is the request's field in InternalRaftRequest.
    */
   refuseRequest(
@@ -144,8 +145,8 @@ export class Authentication implements AuthStoreListener {
     const { authStore } = this.#parts.state;
     if (!authStore.isEnabled) return null;
     if (who.username === "") return Errors.UserEmpty;
-    // A JWT remains valid after its user's password has changed, but its auth revision is then too
-    // old. It is higher than the cluster's if the token is older than a restored backup.
+    // A JWT stays valid after its user's password changes, but its auth revision is then outdated.
+    // The revision can also be ahead of the cluster's, after a restore from an older backup.
     return who.authRevision === authStore.revision ? null : Errors.AuthOldRevision;
   }
 
@@ -183,8 +184,8 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Checks a name and password and returns a token. The login goes through the log, so that all
-   * members know the token; the password itself is never logged.
+   * Verifies a user name and password and returns a token. The login goes through Raft, so that all
+   * members know the token. The password is never written to the log.
    */
   logIn(
     call: Identified,
@@ -228,7 +229,7 @@ export class Authentication implements AuthStoreListener {
     });
   }
 
-  // --- notifications about accounts, on every member
+  // AuthStoreListener methods, called on every member.
 
   loggedIn(name: string, token: string): void {
     if (token !== "" && this.#options.tokens === "simple") {
@@ -269,8 +270,8 @@ export class Authentication implements AuthStoreListener {
 }
 
 /**
- * Reports whether a JSON gateway makes the call for a client of its own. The certificate is then
- * the gateway's, which does not identify the user. Gateways add this metadata, as etcd's does.
+ * Reports whether the call comes through a JSON gateway. The certificate is then the gateway's and
+ * does not identify the user. Gateways, including etcd's, add this metadata.
  */
 function isForwarded(call: Identified): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
@@ -280,7 +281,7 @@ function hostOf({ origin }: Identified): string {
   return networkOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 
-// A password hasher for members that were given none: every login with a password fails.
+// The fallback for members without a password hasher. Every password login fails.
 
 const noHasher: PasswordHasher = {
   hash: (_password, _cost, done) => done(new Error("this member cannot hash passwords")),

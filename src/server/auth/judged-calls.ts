@@ -1,8 +1,7 @@
-// Checks whether the clients of long calls may still read what they wait for: watchers, observers
-// of an election, and clients in the queue of a lock. etcd checks only when such a call begins.
-// Here it also ends when its user is deleted or loses a permission, or when authentication is
-// enabled and the call has no user. Clients then call again, log in if they can, and resume; those
-// without permission are rejected at that point.
+// Re-authorizes long-running calls: watches, election observers and lock waiters. etcd authorizes
+// such a call only when it starts. Quorate also fails it when its user is deleted or loses a
+// permission, or when authentication is enabled and the call has no user. Clients then retry,
+// logging in again if they can, and those without permission are rejected at that point.
 
 import type { Clock } from "../../io/io.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
@@ -28,7 +27,7 @@ export interface JudgedCall {
   fail(error: RpcError): void;
 }
 
-/** Ranges checked per turn, which takes a few milliseconds. */
+/** Ranges to check per event-loop iteration, which takes a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
 const rightsLost = new RpcError(Code.Unavailable, "etcdserver: rights of the user have changed");
@@ -51,8 +50,8 @@ export class JudgedCalls {
   }
 
   /**
-   * Starts checking at once, before any later entry is applied, so that a call does not deliver
-   * changes made after the permission was lost.
+   * Re-authorizes all calls. It starts synchronously, before any later entry is applied, so that a
+   * call does not deliver changes made after the permission was revoked.
    */
   begin(): void {
     if (!this.#deps.state.authStore.isEnabled) return;

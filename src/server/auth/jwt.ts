@@ -1,9 +1,9 @@
-// Tokens of the kind "jwt" (RFC 7519): signed claims that every member with the key can verify,
-// also after a restart. Only the configured algorithm is accepted, whatever the token's header
-// says, and each kind of key works only with its own algorithms.
+// JWT tokens (RFC 7519): signed claims that every member with the key can verify, even after a
+// restart. To prevent algorithm confusion, only the configured algorithm is accepted, regardless of
+// the token's header, and each key type works only with its own algorithms.
 //
-// node:crypto signs and verifies. The npm packages for JWT return promises, but a request must know
-// its user before the next one is read.
+// This uses node:crypto directly because the JWT libraries are asynchronous, whereas a request's
+// user must be known before the next request is read.
 
 import {
   constants,
@@ -19,15 +19,9 @@ import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { JwtOptions } from "../options.ts";
 
-/**
- * Maximum number of verified tokens in the cache. Verifying takes 50 to 150 µs, a cache hit almost
- * nothing.
- */
+/** Maximum number of verified tokens in the cache, which saves 50 to 150 µs per request. */
 const REMEMBERED_MAX = 10_000;
-/**
- * Maximum length of a token. Longer texts are refused unread: our claims are a name and two
- * numbers.
- */
+/** Longer tokens are rejected without being parsed. The claims are only a name and two numbers. */
 const TOKEN_LENGTH_MAX = 16 * 1024;
 
 /** Members that only have a public key can verify tokens but not sign them. */
@@ -138,7 +132,7 @@ export function isJwtMethod(method: string): boolean {
   return METHOD.test(method);
 }
 
-/** @throws Error */
+/** @throws Error if the keys are missing or do not suit the algorithm */
 function signatureOf(options: JwtOptions): Signature {
   const [, family, bits] = METHOD.exec(options.method) ?? [];
   if (family === "HS") return hmac(`sha${bits}`, options.privateKey);
@@ -157,7 +151,7 @@ function signatureOf(options: JwtOptions): Signature {
   };
 }
 
-/** Accepts a salt of any length when it verifies: Node detects the length, as Go does. */
+/** Verification accepts any salt length, because Node.js detects it, as Go does. */
 function paddingOf(family: string | undefined): { readonly padding?: number } {
   return family === "PS" ? { padding: constants.RSA_PKCS1_PSS_PADDING } : {};
 }
@@ -174,7 +168,7 @@ function hmac(digest: string, secret: Uint8Array | undefined): Signature {
   };
 }
 
-/** @throws Error */
+/** @throws Error if the keys are missing, malformed or do not match each other */
 function keysOf({ publicKey, privateKey }: JwtOptions): {
   readonly publicKey: KeyObject;
   readonly privateKey: KeyObject | undefined;

@@ -123,7 +123,7 @@ test("a host that guesses passwords only delays itself, and its queue is bounded
   assert.ok(refused > 850 && bench.responses.every((response) => response.includes("too many")));
   bench.check("ann", "secret", "good host");
   bench.run();
-  // One comparison was already running, and the other host had the next turn.
+  // One comparison was already running, and the other host was next in the round-robin.
   assert.ok(bench.responses.slice(refused, refused + 4).includes("ann yes"));
 });
 

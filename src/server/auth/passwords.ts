@@ -1,13 +1,13 @@
-// Checks and hashes passwords with bcrypt, which is slow on purpose: 50 ms and more. To keep logins
-// from delaying other requests, bcrypt runs elsewhere (`PasswordHasher`), one job at a time, with a
-// bounded queue (base/fair-queue.ts). Hosts take turns, so that a client that guesses passwords
-// only delays its own host.
+// Verifies and hashes passwords with bcrypt, which is deliberately slow (50 ms or more). To keep
+// logins from delaying other requests, bcrypt runs off the main thread (`PasswordHasher`), one job
+// at a time, behind a bounded queue (base/fair-queue.ts). Hosts are served round-robin, so that a
+// client that guesses passwords delays only its own host.
 //
-//   verified before? ─► a keyed hash in memory confirms it, in microseconds
-//   else ─► same check already queued? joined : queue ─► bcrypt ─► remembered if correct
+// A verified password is cached as a keyed hash, so repeated logins take microseconds. Identical
+// concurrent checks share one bcrypt run.
 //
-// For an unknown user the password is compared with a hash that no password has, so that the
-// response takes the same time.
+// For an unknown user, the password is compared with a dummy hash, so that the response time does
+// not reveal which users exist.
 
 import { createHmac } from "node:crypto";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -23,13 +23,13 @@ export interface PasswordHasher {
 }
 
 /**
- * Maximum number of queued jobs. At 50 ms each, the last one starts when its request times out.
- * When there are more, the host with the most loses its oldest one.
+ * Maximum number of queued jobs. At 50 ms each, the last one starts about when its request times
+ * out. Above the limit, the oldest job of the host with the most is rejected.
  */
 const WAITING_MAX = 100;
-/** Maximum number of logins that one check answers, because they are answered in one step. */
+/** Maximum number of logins that share one check, because they all complete in one step. */
 const JOINED_MAX = 500;
-/** Maximum number of remembered passwords, one per user; 32 bytes each. */
+/** Maximum number of cached passwords. There is one 32-byte hash per user. */
 const REMEMBERED_MAX = 10_000;
 /** Maximum length of a new password: bcrypt ignores all further bytes. */
 const PASSWORD_BYTES_MAX = 72;
@@ -45,7 +45,7 @@ type PasswordDone = (error: RpcError | null) => void;
 
 interface Job {
   run(done: () => void): void;
-  /** Called instead when others need the place in the queue. */
+  /** Called instead of `run` if the job is evicted from the queue. */
   refuse(): void;
 }
 
@@ -142,7 +142,7 @@ export class Passwords {
   }
 
   /**
-   * Returns a hash for unknown users. Its cost is that of root's password, or the configured one.
+   * Returns the dummy hash for unknown users, with the cost of root's hash or the configured cost.
    */
   #unknownHash(): string {
     const { accounts, cost } = this.#parts;

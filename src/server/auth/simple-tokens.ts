@@ -1,22 +1,22 @@
-// Tokens of the kind "simple": random letters that are known only to members that applied the login
-// from the log. A token expires some time after its last use on this member, or when its user's
-// password changes. A restart forgets all tokens, as in etcd.
+// etcd's "simple" tokens: random strings that are known only to the members that applied the login.
+// A token expires one TTL after its last use on this member, or when its user's password changes.
+// As in etcd, tokens do not survive a restart.
 
 import { Heap } from "../../base/heap.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
- * Maximum number of tokens, so that endless logins cannot fill the memory. One user may have as
- * many as there is still room for, at most half. Beyond it a login replaces the token that the same
- * user has not used for the longest time, never one of another user.
+ * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
+ * many tokens as there are free slots, so at most half. Beyond that, a login evicts the same user's
+ * least recently used token, never another user's.
  */
 const TOKENS_MAX = 400_000;
-/** The number of tokens that a user may have even if other users have taken all the room. */
+/** The number of tokens that a user may always hold, even if the table is full. */
 const TOKENS_PER_USER_MIN = 100;
 /** Maximum number of expired tokens removed per login: more than a login adds, and little work. */
 const REMOVED_PER_LOGIN = 8;
 
-/** The tokens of a user since the last password change: a linked list in the order of their use. */
+/** A user's tokens since the last password change, as a linked list in LRU order. */
 interface Session {
   isOver: boolean;
   count: number;
@@ -31,7 +31,7 @@ interface Token {
   previous: Token | undefined;
   next: Token | undefined;
   expiresMs: number;
-  /** When the heap returns the token. Using the token only changes `expiresMs`. */
+  /** The token's key in the heap. Using the token updates only `expiresMs`. */
   dueMs: number;
   /** The identity that `find` returned last. */
   who: AuthInfo;
@@ -141,7 +141,7 @@ export class SimpleTokens {
   }
 }
 
-/** Adds the token to its session as the one that was used last. */
+/** Appends the token to its session as the most recently used. */
 function link(token: Token): void {
   const { session } = token;
   token.previous = session.last;

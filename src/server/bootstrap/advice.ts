@@ -1,5 +1,5 @@
-// What the operator of a member with damaged data should do, with the commands for this member. The
-// ids, names and URLs come from the damaged data itself, as far as they can be read.
+// Builds recovery instructions for a member with corrupted data, including the exact commands. IDs,
+// names and URLs are read from the corrupted data directory on a best-effort basis.
 
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk, File } from "../../io/io.ts";
@@ -14,7 +14,7 @@ import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 
 type Known = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 
-/** Stands for a member whose record cannot be read. */
+/** The placeholder ID of a member whose record cannot be read. */
 const UNKNOWN_ID = 0n;
 const ONLY_MEMBER =
   'restore the newest backup into a new data directory ("etcdutl snapshot restore"): this is the ' +
@@ -26,7 +26,7 @@ interface Options extends DataDirOptions {
   readonly initialCluster?: ReadonlyMap<string, readonly string[]>;
 }
 
-/** Replaces the general advice of an error about damaged data by one for this member. */
+/** Replaces the generic advice in an UnusableDataError with advice for this member. */
 export function advise(error: unknown, disk: Disk, options: Options): void {
   if (error instanceof UnusableDataError) error.advise(adviceFor(disk, options));
 }
@@ -71,7 +71,7 @@ function membersInDatabase(disk: Disk, options: DataDirOptions): Known[] {
   }
 }
 
-/** The newest `.snap` file that can be read has the ids. */
+/** Reads the member IDs from the newest readable `.snap` file. */
 function membersInSnapshot(disk: Disk, options: DataDirOptions): Known[] {
   const { snap } = memberPaths(options);
   for (const name of attempt(() => listSnapshots(disk, snap)) ?? []) {
@@ -83,7 +83,7 @@ function membersInSnapshot(disk: Disk, options: DataDirOptions): Known[] {
   return [];
 }
 
-/** Damaged data may fail in any way. */
+/** Returns undefined on any error, because reading corrupted data can fail in arbitrary ways. */
 function attempt<Result>(read: () => Result): Result | undefined {
   try {
     return read();

@@ -1,14 +1,15 @@
-// Creates the parts of a member from its data directory, on the first start and on every later one.
+// Opens a data directory and builds the member's WAL, backend, state machine and Raft node.
 //
-//   no WAL   ids from the configuration ─► WAL with metadata ─► raft.bootstrap
-//            or from the cluster to join (join.ts): an empty log, which its leader fills
-//   WAL      newest valid snapshot record ─► entries after it ─► raft, applied = backend's index
+//   no WAL, new cluster   derive the IDs from the configuration, create the WAL, raft.bootstrap
+//   no WAL, joining       take the IDs from the cluster (join.ts), and start with an empty log
+//   existing WAL          read the entries after the newest valid snapshot record, and resume from
+//                         the backend's applied index
 //
-// The database may be ahead of the log's commit index, which is not synced on its own. It is never
-// behind the snapshot record, because the database is committed first.
+// The database may be ahead of the WAL's commit index, because that index is not synced on its own.
+// It is never behind the snapshot record, because the database is committed first.
 //
-// If the database is corrupted and there are peers to repair it, or if it was set aside earlier,
-// the member starts on a placeholder (placeholder.ts).
+// If the database is corrupted and there are peers to repair it from, or if it was quarantined
+// earlier, the member starts on a placeholder (placeholder.ts).
 
 import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
@@ -79,13 +80,13 @@ import { findV2Keys, V2DataError } from "./v2-data.ts";
 const MESSAGE_BYTES_MAX = 1024 * 1024;
 const INFLIGHT_MESSAGES_MAX = 512;
 /**
- * etcd has no such limit. A follower that is far behind would be sent half a gigabyte in one step,
- * most of which the link drops.
+ * etcd has no such limit. Without it, a follower that is far behind would be sent 512 MiB in one
+ * step, most of which the transport would drop.
  */
 const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
-/** How long a start takes to sort and save a key. */
+/** Estimated time to sort and checkpoint one key during startup. */
 const SAVING_MS_PER_KEY = 0.005;
-/** A changed byte can surface as any of these before a checksum is compared. */
+/** Corruption can surface as any of these errors before a checksum is verified. */
 const SIGNS_OF_DAMAGE = [
   CorruptionError,
   InvariantError,
@@ -94,13 +95,14 @@ const SIGNS_OF_DAMAGE = [
   RangeError,
   TypeError,
 ];
-/** Log records to read before other work may run: a few milliseconds. */
+/** Records to read before yielding, which takes a few milliseconds. */
 const STEP_RECORDS = 5000;
 /** Time between two log lines about the progress of a restore. */
 const PROGRESS_MS = 1000;
 /**
- * When to save what was read so far. A supervisor may kill a start that takes long; the next one
- * then goes on from there. Saving may take as long again, and must end before the kill.
+ * When to write the first partial checkpoint. A supervisor may kill a slow startup, and the next
+ * one then resumes from the checkpoint. Writing it can take as long again, and must finish before
+ * the kill.
  */
 const SAVED_AFTER_MS = 5000;
 const SAVED_AGAIN_FACTOR = 3;
@@ -123,9 +125,9 @@ export interface Booted {
   readonly remotes: readonly MemberRecord[];
   /** Members of a new cluster, including this one. */
   readonly founders: readonly MemberRecord[];
-  /** The size of the records that were read, because no saved index had them. */
+  /** The size of the records that were read because no index checkpoint covered them. */
   readonly readBytes: number;
-  /** The state to which a backup has restored this member, if one has. */
+  /** The state that this member was restored to; undefined if it was not restored from a backup. */
   readonly restored: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
@@ -175,7 +177,11 @@ interface BootHooks extends StoreListeners {
   corruption?: CorruptionError;
 }
 
-/** @throws UnusableDataError, which says what to do about this member, or another Error */
+/**
+ * Opens the data directory, yielding between steps.
+ *
+ * @throws UnusableDataError with recovery advice for this member, or another Error
+ */
 export function* boot(parts: BootParts): Generator<undefined, Booted> {
   const { world, options } = parts;
   try {
@@ -287,14 +293,14 @@ function* loadDatabase(
     yield* defragmentAtStart(backend, options, log);
     const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
     const { state, readBytes } = yield* restore(restoring);
-    // With too much, auto-maintenance would compact recent history, and puts would be refused.
+    // An overestimate would make auto-maintenance compact recent history and reject puts.
     backend.estimateSizeInUse(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
     return { backend, state, readBytes };
   } catch (error) {
     if (!isSignOfDamage(error)) throw error;
-    // A bug could throw the same errors, and must not get a healthy database set aside.
+    // A bug could throw the same errors, and must not cause a healthy database to be quarantined.
     const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
     backend.freeze();
     backend.close(() => {});
@@ -341,7 +347,9 @@ function stateOptionsOf(
   };
 }
 
-/** Reports whether the keys may not fit into memory twice. They take less than their records. */
+/**
+ * Reports whether two copies of the keys might not fit in memory. Their records are an upper bound.
+ */
 function isTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
   const { usedBytes, limitBytes } = memory.read();
   return limitBytes - usedBytes < 2 * sizeInUseBytes;
@@ -355,7 +363,9 @@ interface Restoring extends Pick<BootParts, "world" | "log" | "memory"> {
 
 type StateRead = Pick<Booted, "state" | "readBytes">;
 
-/** Restores the state: with the saved index if there is one, otherwise from all records. */
+/**
+ * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
+ */
 function* restore(parts: Restoring): Generator<undefined, StateRead> {
   const { world, log, backend, dataDir } = parts;
   const saved = findSavedIndex(world.disk, dataDir, backend.savedIndex);
@@ -392,7 +402,8 @@ function* restoreWith(
     const leftMs = (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - first);
     if (nowMs - loggedMs >= PROGRESS_MS) {
       loggedMs = nowMs;
-      // Revisions say too much after an import of large values, bytes after one of small ones.
+      // Take the lower of two estimates. The one based on revisions is too high after an import of
+      // large values, and the one based on bytes is too high after an import of small values.
       const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, opening.readBytes) - 1);
       const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
       const left = { remaining: durationText(1000 * seconds) };
@@ -400,7 +411,8 @@ function* restoreWith(
       log.info("restoring kvstore", fields);
       if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
     }
-    // Save only if that is quicker than the rest. Small keys take as long to save as to read.
+    // Checkpoint only if that is faster than finishing. Small keys take as long to write as to
+    // read.
     const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
     if (tookMs >= saveAtMs && leftMs > savingMs && opening.canCheckpoint) {
       yield* savingPart(opening, { ...parts, disk, random });
@@ -415,7 +427,7 @@ function* restoreWith(
   return { state: opening.state, readBytes };
 }
 
-/** Refuses a database of a later version, whose data this version could misread. @throws Error */
+/** @throws Error if the database has a newer storage version, which this version could misread */
 function checkVersion(backend: Backend, path: string): void {
   const bytes = backend.get(Bucket.meta, MetaKey.storageVersion);
   if (bytes === undefined) return;
@@ -434,9 +446,8 @@ type Agreement = Pick<
 >;
 
 /**
- * Reports whether a crash interrupted the first start of a new cluster's member. Nothing was
- * committed, so the member can be created again. A member that joins a cluster gets its log from
- * the others anyway.
+ * Reports whether a crash interrupted the first startup of a new cluster's member. Nothing was
+ * committed, so it can be bootstrapped again. A joining member gets its log from the leader anyway.
  */
 function* canBeginAgain(
   { disk, directory }: WalOptions,
@@ -621,17 +632,17 @@ function newRaft(
   });
 }
 
-// Remembers the state to which a backup has restored a member, for as long as its data directory
-// lives. Members compare it, because those restored from different backups must not form a cluster.
-// The file is not in the database, because a later backup would contain it.
+// Records the state that a member was restored to, for the lifetime of its data directory. Members
+// compare it, because members restored from different backups must not form a cluster. It is a
+// separate file, because later backups would include it if it were in the database.
 
 const NAME = "quorate-restored";
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;
 const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
 
 /**
- * Reports whether a member has done nothing since "etcdutl snapshot restore", ours or etcd's. Only
- * that writes a vote in term 1: the first election begins term 2.
+ * Reports whether a member has done nothing since "etcdutl snapshot restore" (Quorate's or etcd's).
+ * Only a restore writes a vote in term 1, because the first election starts term 2.
  */
 function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: State): boolean {
   const { entries, hardState } = contents;
@@ -640,8 +651,9 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
 }
 
 /**
- * Returns the state that a backup has restored, or undefined if the member began without one. Pass
- * `state` if it is that state, to record it.
+ * Returns the checksum of the restored state, or undefined if the member was not restored. If
+ * `state` is given, it is the freshly restored state, and its checksum is written to the file
+ * first.
  */
 function restoredMark(
   disk: Disk,
@@ -666,7 +678,7 @@ function restoredMark(
   return disk.exists(path) ? parse(readSmall(disk, path)) : undefined;
 }
 
-/** Returns a hash of all that comes from the backup: keys, leases, users, roles and alarms. */
+/** Hashes everything that comes from the backup: keys, leases, users, roles and alarms. */
 function hashOf({ mvcc, records }: State): number {
   let hash = crc32c(uint64Bytes(mvcc.checksums.sum));
   for (const bucket of RESTORED_BUCKETS) {
@@ -682,13 +694,12 @@ function parse(text: string): ChecksumSample | undefined {
     const mark = JSON.parse(text) as ChecksumSample & { readonly format: number };
     return mark.format === CHECKSUM_FORMAT ? mark : undefined;
   } catch {
-    // A damaged note only means that nothing is known.
+    // Treat a corrupted file as missing.
     return undefined;
   }
 }
 
-// --bootstrap-defrag-threshold-megabytes: defragments during the start, when no client is waiting
-// yet.
+// --bootstrap-defrag-threshold-megabytes defragments at startup, before any client is served.
 
 /** Defragments if the free pages add up to at least the threshold. */
 export function* defragmentAtStart(

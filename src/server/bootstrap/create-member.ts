@@ -71,11 +71,11 @@ import { WatchScheduler } from "../watch-scheduler.ts";
 import { adviceFor } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 
-/** Interval at which the leader compares the members' revisions and checksums. */
+/** Default interval of the consistency check. */
 const CONSISTENCY_CHECK_MS = 10_000;
 
 export interface MemberDeps extends MemberOwner {
-  /** Without a network, the member runs alone. */
+  /** Without a network, the member cannot have peers. */
   readonly world: Pick<World, "clock" | "disk" | "random"> & Partial<Pick<World, "network">>;
   readonly log: Logger;
   readonly options: MemberOptions;

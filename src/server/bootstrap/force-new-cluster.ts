@@ -1,6 +1,6 @@
-// `--force-new-cluster`: restarts one member of a cluster that has lost its majority as a cluster
-// of one. The log is changed before the member starts: configuration changes that remove all other
-// members are appended, and the whole log counts as committed.
+// `--force-new-cluster`: recovers from quorum loss by restarting one member as a single-member
+// cluster. Before the member starts, conf changes that remove all other members are appended to the
+// WAL, and the whole log is marked as committed.
 //
 //   log     … committed │ durable         ─►   … committed │ durable │ remove m2 │ remove m3
 //   state   term, vote, commit                 commit = the last of them
@@ -62,7 +62,7 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
   };
   const walOptions = { disk, clock, log, directory: dataDir.walDirectory };
   const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
-  // Without it the members would be those of an older database, or none.
+  // Otherwise the membership would come from an older database, or be empty.
   takeReceivedDatabase(walOptions, dataDir, recorded);
   // Opening the backend would create an empty database, which ends the quarantine.
   if (dataDir.isQuarantined) {
@@ -87,7 +87,7 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
           "last-wal-entry-index": lastIndex,
         });
       }
-      // Nothing may be appended behind a gap.
+      // Appending after a gap would corrupt the WAL.
       checkEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
       const state = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
@@ -117,8 +117,8 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
 }
 
 /**
- * Drops this member's own removal and everything after it, if the removal may not have been
- * committed: a removed member cannot be added again.
+ * Drops this member's own removal and everything after it, unless the removal is known to be
+ * committed. A removed member ID can never be added again.
  */
 function withoutOwnRemoval(
   entries: readonly Entry[],

@@ -105,7 +105,7 @@ test("joining fails if the cluster version is not compatible", async () => {
   for (const clusterVersion of ["3.8.0", "2.3.0", "not_decided"]) {
     await assert.rejects(join({ clusterVersion }), /incompatible with current running cluster/);
   }
-  // During a downgrade the other members still run one minor version more.
+  // During a downgrade, the other members are still one minor version ahead.
   await join({ clusterVersion: "3.8.0", isDowngrading: true });
   await assert.rejects(join({ isDowngrading: true }), /incompatible/);
 });

@@ -1,9 +1,9 @@
-// Before its first start, a member asks the members that may already be running.
+// Queries the other members before this member's first startup.
 //
-//   --initial-cluster-state=existing   asks for the members, and checks that this version can join.
-//                                      The cluster has assigned the ids.
-//   --initial-cluster-state=new        asks whether this member has run before and lost its data:
-//                                      it must not come back with an empty log.
+//   --initial-cluster-state=existing   fetches the membership, including the IDs that the cluster
+//                                      has assigned, and checks that this version can join
+//   --initial-cluster-state=new        checks whether this member has run before and lost its data,
+//                                      in which case it must not return with an empty log
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -21,18 +21,15 @@ interface JoinParts {
   readonly members: readonly MemberRecord[];
   readonly options: { readonly electionMs: number; readonly maxLearners: number };
   /**
-   * Reports whether two lists of URLs point to the same machines, or returns a text saying why that
-   * is unknown.
+   * Reports whether two lists of URLs resolve to the same addresses, or returns the resolver's
+   * error.
    */
   readonly sameUrls: (a: readonly string[], b: readonly string[]) => Promise<boolean | string>;
 }
 
-/** Timeout for asking for the members: enough for two elections and a connection. */
+/** Timeout for fetching the membership, enough for two elections and a connection. */
 const MEMBERS_TIMEOUT_MS = 10_000;
-/**
- * Timeout for asking whether the cluster knows this member. A member that does not answer is
- * skipped.
- */
+/** Timeout for checking whether this member has run before. Unresponsive members are skipped. */
 const BOOTSTRAP_TIMEOUT_MS = 1000;
 
 interface RemoteCluster {
@@ -57,7 +54,7 @@ export async function joinCluster(parts: JoinParts): Promise<JoinedCluster> {
   checkLearners(cluster.members, options.maxLearners);
   const own = cluster.members.find(({ id }) => id === memberId);
   if (own !== undefined && own.clientUrls.length > 0) {
-    // Refusing would break the habit of emptying a damaged data directory, which works in etcd if
+    // Only warn, because operators commonly wipe a corrupted data directory, which works in etcd if
     // the leader has changed since.
     log.warn("this member has run before and comes back without its data", {
       "local-member-id": idText(memberId),
@@ -82,8 +79,8 @@ export async function refuseIfBootstrapped(
 }
 
 /**
- * Refuses a cluster with more learners than this member's limit allows: it would refuse entries
- * that the others apply.
+ * Throws if the cluster has more learners than this member allows, because this member would reject
+ * entries that the others apply.
  */
 export function checkLearners(members: readonly MemberRecord[], maxLearners: number): void {
   if (members.filter(({ isLearner }) => isLearner).length <= maxLearners) return;
@@ -116,7 +113,7 @@ function askForCluster(
   });
 }
 
-/** @throws Error */
+/** @throws Error if the response is not usable */
 function readCluster({ headers, body }: PeerResponse): RemoteCluster {
   const members = decodePeerMembers(body);
   const clusterId = headers["x-etcd-cluster-id"] ?? "";
@@ -210,7 +207,7 @@ async function isCompatible(
   return hasOne;
 }
 
-/** Asks whether a downgrade is in progress. Any member knows; returns false if none confirms it. */
+/** Reports whether a downgrade is in progress according to the first member that responds. */
 async function askDowngrade(
   { network, log }: Pick<JoinParts, "network" | "log">,
   members: readonly MemberRecord[],
@@ -232,7 +229,7 @@ async function askDowngrade(
   return false;
 }
 
-/** @throws Error */
+/** @throws Error if the response is not a boolean */
 function readTruth({ status, body }: PeerResponse): { isEnabled: boolean } {
   const text = Buffer.from(body).toString("utf8").trim();
   if (status !== 200 || !/^(true|false)$/.test(text))

@@ -1,10 +1,10 @@
-// Checks that the log and the database of a data directory belong to the same member and the same
-// history. An operator may have deleted one of them, or replaced one by a backup from another day
-// or another member. A member that started on that would return wrong data and then overwrite the
-// right ones.
+// Checks that the WAL and the database of a data directory belong to the same member and the same
+// history. An operator may have deleted one of them, or replaced it with a copy from another day or
+// another member. A member that started anyway would serve wrong data and overwrite correct data.
 //
-//   log        ├── newest snapshot record ──────────────┤ last entry
-//   database            applied index: must be here ────┘ … or between the two
+// The invariant is:
+//
+//   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
 
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
@@ -25,9 +25,9 @@ import { fitMemory, type MemberOptions, READ_AT_START_BYTES } from "../options.t
 type Places = Pick<DataDir, "databasePath" | "walDirectory">;
 
 /**
- * Installs a database received from the leader if a crash interrupted that: the log already begins
- * after the snapshot. Returns false if there is nothing to install. `recorded` are the snapshot
- * records of the log, empty if there is no log.
+ * Finishes installing a snapshot from the leader if a crash interrupted it after the WAL was reset.
+ * Returns false if there is nothing to install. `recorded` lists the WAL's snapshot records, and is
+ * empty if there is no WAL.
  */
 export function takeReceivedDatabase(
   { disk, log }: WalOptions,
@@ -47,9 +47,11 @@ export function takeReceivedDatabase(
 const ETCD_WORDS = "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 
 /**
- * Checks that a database exists if the log cannot rebuild it. Called before an empty one is
- * created, so that an operator can still see that it was missing. @throws Error if the database is
- * missing and the log does not start at its first entry
+ * Checks that the database exists, unless the WAL can rebuild it. Called before an empty database
+ * is created, so that an operator can still see that it was missing.
+ *
+ * @throws UnusableDataError if the database is missing and the WAL does not start at the first
+ * entry
  */
 export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapshot[]): void {
   if (!dataDir.hasWal || dataDir.hadDatabase) return;
@@ -62,7 +64,7 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
   );
 }
 
-/** Checks that the database is empty when there is no log. @throws Error */
+/** @throws UnusableDataError if the database has applied entries although there is no WAL */
 export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }: Places): void {
   if (appliedIndex === 0) return;
   throw new UnusableDataError(
@@ -73,8 +75,9 @@ export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }:
 }
 
 /**
- * Returns the newest snapshot record of the log. The entries to read follow it. @throws Error if
- * there is none, or if the database is older
+ * Returns the WAL's newest snapshot record, after which entries are read.
+ *
+ * @throws UnusableDataError if there is none, or if the database is older than it
  */
 export function checkBeginning(
   recorded: readonly WalSnapshot[],
@@ -102,10 +105,7 @@ export function checkBeginning(
   return snapshot;
 }
 
-/**
- * Checks that the log is not older than the database, and that both belong to the same cluster.
- * @throws Error
- */
+/** @throws UnusableDataError if the WAL is older than the database or belongs to another cluster */
 export function checkRest(
   contents: WalContents,
   appliedIndex: number,
@@ -137,9 +137,7 @@ export function checkEnd(
   );
 }
 
-/**
- * Reports whether configuration changes are still to be applied: one of them may add this member.
- */
+/** Reports whether there are unapplied conf changes, one of which may add this member. */
 function isChanging({ entries }: WalContents, appliedIndex: number): boolean {
   return entries.some(({ index, type }) => index > appliedIndex && type !== EntryType.EntryNormal);
 }
@@ -153,8 +151,9 @@ function isForeign({ members }: State, id: bigint): boolean {
 }
 
 /**
- * A start that is killed loses its search for free pages, so it must not depend on a long one.
- * Until its end, the size of the records stands for that of the pages in use.
+ * How long startup waits for the freelist scan. The scan's progress is lost if the process is
+ * killed, so a long one continues in the background. Until it ends, the size of the records
+ * approximates the bytes in use.
  */
 const WAITS_FOR_FREE_MS = 5000;
 
@@ -166,7 +165,7 @@ export type BackendOptionName =
   | "memoryBytes"
   | "readAtStartBytes";
 
-/** @throws DatabaseLockedError, DatabaseCorruptedError, or what the disk throws */
+/** @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error */
 export function openingBackend(parts: {
   readonly clock: Clock;
   readonly disk: Disk;

@@ -19,8 +19,9 @@ export function placeholderPath({ snapDirectory }: DataDir): string {
 }
 
 /**
- * Fills an empty placeholder with the state at `snapshot`. @throws UnusableDataError if the
- * membership at that point is unknown
+ * Fills an empty placeholder with the membership at `snapshot`.
+ *
+ * @throws UnusableDataError if that membership is unknown
  */
 export function fillPlaceholder(
   backend: Backend,

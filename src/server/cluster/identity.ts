@@ -1,9 +1,9 @@
-// Derives the ids of members and clusters from their URLs, so that every member of a new cluster
-// computes the same ones: the first eight bytes of a SHA-1, big-endian.
+// Derives member and cluster IDs from peer URLs, so that every member of a new cluster computes the
+// same IDs. An ID is the first eight bytes of a SHA-1 hash, big-endian.
 
 import { createHash } from "node:crypto";
 
-/** Returns the id of a member. `peerUrls` must be sorted; `token` is the cluster's. */
+/** Returns a member's ID. `peerUrls` must be sorted, and `token` is the cluster token. */
 export function memberIdOf(peerUrls: readonly string[], token: string): bigint {
   return firstEightBytes(
     createHash("sha1")

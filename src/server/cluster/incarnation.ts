@@ -20,8 +20,9 @@
 // which we were down while they joined. The price is that such a member must reach one admitted
 // peer before it can follow the others.
 //
-// Only the members that were restored or forced have this guard. It cannot recognize an old member
-// in whose incarnation this member never started, if they meet before this member has published.
+// Only members that were restored or forced have this guard. It has one blind spot: if this member
+// never started in the old incarnation, it cannot recognize an old member until it has published
+// itself.
 
 import { dirname } from "node:path/posix";
 import type { Logger } from "../../base/log.ts";
@@ -139,8 +140,8 @@ class IncarnationGuard implements Network {
     });
   }
 
-  // We do not even dial a peer before it is admitted, because an old one could answer that we have
-  // been removed, which would stop this member.
+  // Do not dial a peer before it is admitted, because an old one could respond that we have been
+  // removed, which would stop this member.
   addPeer(id: bigint, urls: readonly string[]): void {
     this.#peers.set(id, urls);
     if (this.#admissions.unverified.has(id)) this.#scheduleProbe(0);
@@ -170,7 +171,7 @@ class IncarnationGuard implements Network {
 
   // Discard the responses of unverified peers, so that they are not reported as healthy and their
   // data is not used for consistency checks or repairs. The exception is the comparison that a
-  // restored member makes before it first takes part.
+  // restored member makes before it first joins Raft.
   request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     this.#network.request(url, request, (response) => {
       const { members, memberId, isJustRestored } = this.#deps;
@@ -276,8 +277,8 @@ class IncarnationGuard implements Network {
         this.#askMembers(witness, (view) => {
           for (const id of suspects) {
             const member = view?.find((one) => one.id === id);
-            // A member that we do not know needs no more than to be listed: it may be a new voter
-            // whose vote is required before it can publish.
+            // For a member that we do not know, being listed is enough, because it may be a new
+            // voter whose vote is required before it can publish.
             if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);
           }
           answered(undefined);

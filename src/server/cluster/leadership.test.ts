@@ -8,7 +8,7 @@ import { Leadership } from "./leadership.ts";
 const TWO = 0x22n;
 const THREE = 0x33n;
 
-/** A leader that begins to stop, in a cluster of three whose members are connected. */
+/** Returns a leader that is shutting down, in a connected three-member cluster. */
 function stoppingLeader() {
   const cluster = new MembershipFixture();
   cluster.has(OWN, "http://1:1").has(TWO, "http://2:2").has(THREE, "http://3:3");
@@ -43,7 +43,7 @@ test("a leader that stops waits until the member connected longest leads", () =>
   leader.clock.pass(1000);
   assert.deepEqual([leader.targets, leader.hasEnded], [[TWO], false]);
   leader.raft.lead = TWO;
-  // It still passes on what others send to it.
+  // It keeps running briefly to forward proposals.
   leader.clock.pass(100);
   assert.equal(leader.hasEnded, false);
   leader.clock.pass(200);

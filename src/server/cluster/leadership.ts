@@ -1,6 +1,5 @@
-// Transfers leadership on purpose: when an operator asks for it, or when this member stops, so that
-// clients need not wait for an election timeout. Also shortens the wait before the first election
-// after a start.
+// Transfers leadership on an operator's request, and at shutdown so that clients need not wait for
+// an election timeout. Also shortens the wait before the first election after startup.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, Timer } from "../../io/io.ts";
@@ -10,7 +9,7 @@ import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
 
-/** After a start: how often, and for how long, to check whether the peers are connected. */
+/** How often, and for how long after startup, to check whether the peers are connected. */
 const PEERS_CHECK_MS = 50;
 const PEERS_WAIT_MS = 5000;
 
@@ -32,13 +31,13 @@ interface LeadershipParts {
   >;
   /** Reports whether a peer was quarantined at the last contact. It would ignore a transfer. */
   readonly isQuarantined: (id: bigint) => boolean;
-  /** Tells the loop that raft has work. */
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
 /**
- * How long a former leader goes on before it stops. Members that have not heard of the next leader
- * yet still forward proposals to it, and it passes them on.
+ * How long a former leader delays its shutdown. Followers that do not know the new leader yet still
+ * send it proposals, which it forwards.
  */
 const FORWARDING_TICKS = 2;
 
@@ -52,8 +51,8 @@ export class Leadership {
   }
 
   /**
-   * Starts an election at once if this member is the only voter. Raft refuses while configuration
-   * changes wait to be applied, so this is retried after each turn.
+   * Starts an election immediately if this member is the only voter. Raft does not campaign while
+   * conf changes are unapplied, so this is retried after each Ready cycle.
    */
   campaignIfAlone(): void {
     const { raft, members, memberId } = this.#parts;
@@ -63,16 +62,16 @@ export class Leadership {
   }
 
   /**
-   * Transfers leadership to `to`; call it on the leader. Calls `done` when this member sees `to`
-   * lead, or with an error after a timeout.
+   * Transfers leadership to `to`. Must be called on the leader. Calls `done` when this member sees
+   * `to` as the leader, or with an error after a timeout.
    */
   move(to: bigint, done: (error: RpcError | null) => void): void {
     this.#move(to, done);
   }
 
   /**
-   * A member that stops passes `onDisconnected`: it is called instead of `done` when `to` loses its
-   * connection, and any other member may become the leader.
+   * `onDisconnected` is passed at shutdown. It is called instead of `done` if `to` disconnects.
+   * With it, the election of any other member counts as success.
    */
   #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
     const { clock, log, network, raft, members, memberId, options, wake } = this.#parts;
@@ -116,8 +115,9 @@ export class Leadership {
   }
 
   /**
-   * Transfers leadership before this member stops, to the voter that has been connected longest. If
-   * that one stops as well, tries the next, so that a whole cluster stops without a timeout.
+   * Transfers leadership before shutdown, to the voter that has been connected the longest. If that
+   * voter also shuts down, tries the next, so that stopping a whole cluster does not wait for a
+   * timeout.
    */
   handOver(done: () => void): void {
     const { clock, log, raft, members, memberId, options } = this.#parts;
@@ -169,9 +169,9 @@ export class Leadership {
   }
 
   /**
-   * Shortens the wait before the first election after a start. Once the peers are connected, an
-   * existing leader would be heard within a few ticks, so most of the election timeout can be
-   * skipped.
+   * Shortens the wait before the first election after startup. Once the peers are connected, an
+   * existing leader's heartbeat would arrive within a few ticks, so most of the election timeout
+   * can be skipped.
    */
   startElection(): void {
     const { clock, options } = this.#parts;

@@ -1,13 +1,11 @@
-// Promotes a learner to voter once it has nearly all entries of the leader. Only the leader knows
-// its progress. Other members forward the request to the leader, and to the new one if the leader
-// changes meanwhile.
+// Promotes a learner to a voter once it has nearly caught up. Only the leader knows a learner's
+// progress, so followers forward the request to it, and retry if the leader changes.
 //
-//   promote(id) ─ leader? ─► all committed entries applied? learner at 90 %? ─► Membership.promote
-//               └ no ─► POST <leader>/members/promote/<id in decimal> ─► its response, or a retry
+//   promote(id) ─┬ leader ─► wait for apply ─► learner at 90%? ─► Membership.promote
+//                └ follower ─► POST <leader>/members/promote/<ID in decimal>
 //
-// Retrying is safe even if the previous request was carried out: every member refuses to promote a
-// voter, so the promotion happens only once. After a lost response, that refusal therefore means
-// success.
+// Retrying is safe even if the previous attempt succeeded, because every member rejects the
+// promotion of a voter. After a lost response, that rejection therefore means success.
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
@@ -22,10 +20,7 @@ import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { MembersDone, Membership } from "./membership.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
 
-/**
- * The share of the leader's log that a learner needs before its promotion (etcd:
- * readyPercentThreshold).
- */
+/** The fraction of the leader's log that a learner must have (etcd: readyPercentThreshold). */
 const READY_RATIO = 0.9;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 100;
@@ -41,7 +36,7 @@ interface Forwarded {
   readonly done: MembersDone;
   /** The member was a learner when the client asked for its promotion. */
   readonly wasLearner: boolean;
-  /** True after a request without a usable response: a leader may have carried it out. */
+  /** True after an attempt without a usable response, which may have succeeded. */
   isUnknown: boolean;
 }
 

@@ -1,14 +1,13 @@
-// Changes the membership, one change at a time. A change is checked here, proposed as configuration
-// change V1, and validated again by every member when it is applied (state/members). The client
-// gets its response only after raft has advanced past the change, because a leader refuses the next
-// change until then.
+// Changes the membership, one member at a time. A change is checked here, proposed as a V1
+// ConfChange, and validated again by every member at apply time (state/members.ts). The client gets
+// its response only after Raft has advanced past the change, because the leader would reject a
+// subsequent change until then.
 //
-//   add, remove, update ─► strict check ─► raft.proposeConfChange ─► … applied() ─► advanced()
-//   promote ─► learner-promotion.ts: only the leader can check         │ validated    └► answer
+//   add, remove, update ─► strict reconfig check ─► raft.proposeConfChange ─► settle ─► advanced
+//   promote ─► learner-promotion.ts, because only the leader can check readiness
 //
 // Raft silently drops a change while another is pending or no leader is known. Without a leader,
-// the change is proposed again on each tick; otherwise its client gets an error after the request
-// timeout.
+// the change is proposed again on each tick. Otherwise the request times out.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -29,10 +28,7 @@ import { RequestIds } from "../replication/request-ids.ts";
 import { memberIdOf } from "./identity.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
 
-/**
- * Called once, with the members after the change in ascending order of their ids, or with the
- * error.
- */
+/** Called once, with the resulting members sorted by ID, or with an error. */
 export type MembersDone = (result: readonly MemberRecord[] | RpcError) => void;
 
 interface MembershipParts {
@@ -46,7 +42,7 @@ interface MembershipParts {
   readonly options: { readonly electionMs: number };
   /** Returns the error for a request that began at `sinceMs` and has timed out. */
   readonly timeoutReason: (sinceMs: number) => RpcError;
-  /** Tells the loop that raft has work. */
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
@@ -58,7 +54,7 @@ interface Pending {
   isProposed: boolean;
 }
 
-/** Names of the changes in log lines, which are those of raft's messages. */
+/** The names of the change types in log lines, from the protobuf enum. */
 const CHANGE_NAMES = Object.fromEntries(
   Object.entries(ConfChangeType).map(([name, number]) => [number, name]),
 ) as Record<number, string>;
@@ -124,7 +120,7 @@ export class Membership {
 
   // --- called by the loop
 
-  /** Answers the caller of a change that was applied or refused, if it is one of this member's. */
+  /** Prepares the response to an applied or rejected change, if this member proposed it. */
   settle(outcome: ConfChangeOutcome): void {
     const { log, members, memberId } = this.#parts;
     if (outcome.isReplay) return;
@@ -211,5 +207,3 @@ export class Membership {
     pending?.done(error);
   }
 }
-
-// Reads the membership change in a committed entry.

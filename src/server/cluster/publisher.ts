@@ -1,11 +1,10 @@
-// Publishes a member's name and client URLs through the log when it starts. The member is not ready
-// until the entry is applied. The versions of members, cluster and storage are handled by the
-// version monitor.
+// Publishes a member's name and client URLs through Raft at startup. The member is not ready until
+// the entry is applied. The publisher also owns the version monitor (version-monitor.ts).
 //
-// The proposal is sent to the leader once and may be lost with the connection. A member that
-// receives a snapshot also never applies the entries before it, which may include its own proposal.
-// So the publisher repeats the proposal early, without waiting for the previous one to time out;
-// applying it twice changes nothing.
+// The proposal is sent to the leader once and can be lost with the connection. A member that
+// receives a snapshot also skips the entries before it, which may include its own proposal. The
+// proposal is idempotent, so it is resent early, without waiting for the previous attempt to time
+// out.
 
 import type { Fields, Logger } from "../../base/log.ts";
 import type { Clock, Network, Timer } from "../../io/io.ts";
@@ -27,7 +26,7 @@ interface PublisherParts {
   readonly clusterId: bigint;
   readonly state: State;
   readonly proposals: Proposals;
-  /** Left out if the member runs alone. */
+  /** Omitted if the member has no peer transport. */
   readonly network?: Pick<Network, "request">;
   readonly isLeader: () => boolean;
   /** Called when the attributes are published and the member may serve requests. */
@@ -36,7 +35,7 @@ interface PublisherParts {
 
 /** Delay before retrying a failed proposal. It grows by this much, up to an election timeout. */
 const RETRY_MS = 100;
-/** Delay before the first repetition, in election timeouts. It doubles with each further one. */
+/** Delay before the first resend, in election timeouts. It doubles with each resend. */
 const REPEAT_ELECTIONS = 1 / 2;
 
 export class Publisher {
@@ -53,15 +52,12 @@ export class Publisher {
     this.#monitor = new VersionMonitor({ network: NO_NETWORK, ...parts });
   }
 
-  /** Called when a leader is known that can take proposals. */
+  /** Called when a leader is known. */
   leaderKnown(): void {
     if (this.#state === "waiting") this.#publish();
   }
 
-  /**
-   * Called when a snapshot has replaced the state. It may contain the published attributes, or be
-   * older than them.
-   */
+  /** Called when a snapshot has replaced the state, which may or may not include the attributes. */
   replaced(): void {
     if (this.#state !== "publishing") return;
     if (this.#isInState()) this.#published();
@@ -99,8 +95,8 @@ export class Publisher {
       if (this.#isStopped || this.#state === "published" || attempt !== this.#attempt) return;
       const fields = { ...this.#fields(), error: message };
       log.warn("failed to publish local member to cluster through raft", fields);
-      // Wait a little: a leader that is transferring its leadership refuses proposals at once, and
-      // so does this member for as long as it installs a snapshot.
+      // Back off, because proposals fail immediately during a leadership transfer and while this
+      // member installs a snapshot.
       this.#publishLater(Math.min(attempt * RETRY_MS, options.electionMs));
     };
     const waiter: Waiter = { settle: () => this.#published(), fail: failed };

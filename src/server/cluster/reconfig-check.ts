@@ -1,6 +1,6 @@
-// `--strict-reconfig-check`: refuses membership changes that would put the quorum at risk. This
-// member decides before it proposes anything, from what it sees itself: which members have ever
-// started (published a name), and which have been connected to it for a while.
+// `--strict-reconfig-check`: rejects membership changes that would put the quorum at risk. The
+// check runs before the change is proposed and uses this member's local view: which members have
+// ever started (published a name), and which have been connected to it for a while.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";

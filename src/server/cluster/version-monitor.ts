@@ -1,10 +1,10 @@
 // Keeps the cluster version at the lowest version that any member runs, so that no member writes
 // data that another does not understand. Only the leader changes it.
 //
-//   not decided yet        the lowest version of all; 3.0.0 for now if a member cannot be reached
-//   all members reached    raised when all run a newer version
-//   downgrade enabled      lowered to its target while all still run the newer version; the
-//                          downgrade ends when all run the target
+//   no cluster version yet   set to the lowest version, or to 3.0.0 if a member is unreachable
+//   all members reachable    raised when all of them run a newer version
+//   downgrade enabled        lowered to the target while members still run the newer version; the
+//                            downgrade ends when all of them run the target
 //
 // Each member then updates the storage version in its own database.
 
@@ -38,7 +38,7 @@ interface VersionMonitorParts {
 
 export class VersionMonitor {
   readonly #parts: VersionMonitorParts;
-  /** True while members are being asked or a proposal is pending. */
+  /** True while members are being queried or a proposal is pending. */
   #isBusy = false;
   #isEnding = false;
   #timers: Timer[] = [];
@@ -282,7 +282,7 @@ export function askVersions(
   askAll(members, askOne, done);
 }
 
-/** @throws SyntaxError */
+/** @throws SyntaxError if the response is not usable */
 function readVersions({ status, body }: PeerResponse): Versions {
   const parsed: unknown = JSON.parse(Buffer.from(body).toString("utf8"));
   if (status !== 200 || typeof parsed !== "object" || parsed === null) {

@@ -174,7 +174,7 @@ test("a renewal is acknowledged only when the log has it, if the log has a check
   clock.pass(40_000);
   const left = checkpoints.map(({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL);
   assert.deepEqual(left, [30]);
-  // The checkpoint is not applied yet, but may be, by another leader.
+  // The checkpoint has not been applied yet, but another leader may still commit it.
   leases.renew(ID, renewal);
   assert.equal(checkpoints[1]?.quorateCheckpoints[0]?.remainingTTL, 0);
   checkpoints[1].waiter.fail(proposalDropped);
@@ -202,7 +202,7 @@ test("a lease that was renewed in time does not end while the log is written", (
     },
     notPrimary: () => assert.fail("the leader says that it does not lead"),
   });
-  // The disk is slow: the old time is over before the log has the renewal.
+  // The disk is slow, so the old expiry passes before the reset is committed.
   clock.pass(5000);
   assert.deepEqual([renewedSeconds, revokes.length], [-1, 0]);
   checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(1, 1));

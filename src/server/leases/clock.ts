@@ -1,19 +1,19 @@
-// Expires leases. Only the leader measures their time, by its monotonic clock. It revokes expired
-// leases through the log, so that all members delete the same keys at the same revision. A new
-// leader starts over: every lease gets its full time, or what the last checkpoint says, plus an
-// election timeout, because the last renewal at the old leader is unknown.
+// Lease expiry. Only the leader (the "primary" lessor, in etcd's terms) times leases, on its
+// monotonic clock. It revokes expired leases through Raft, so that all members delete the same keys
+// at the same revision. A new leader does not know when each lease was last renewed, so it gives
+// every lease its full TTL, or its last checkpointed TTL, plus an election timeout.
 //
-//   granted, renewed ──► expiryMs        heap: when to check a lease; a renewal does not move it
-//   timer: due and expired? ──► leadership confirmed ──► LeaseRevoke ──► applied: forgotten
-//          due but renewed: back into the heap               ├─ refused: retried after a while
-//                                                            └─ no response: wait, never repeat it
+//   timer fires ─┬ renewed since: reinsert into the heap
+//                └ expired ─► confirm leadership ─► LeaseRevoke ─┬ applied: remove the timer
+//                                                                ├ rejected: retry after a delay
+//                                                                └ timed out: never retry
 //
-// A revoke without a response is in this leader's log. Either it is applied in the end, or this
-// member loses leadership and forgets all timers. Proposing a second revoke could end a new lease
-// that a client was granted under the same id in between.
+// A revoke that timed out is in this leader's log. Either it is applied eventually, or this member
+// loses leadership and drops all timers. Proposing it again could revoke a new lease that was
+// granted with the same ID in between.
 //
-// If many leases expire together, their revokes are spread out: after a promotion by later expiry
-// times, and always by a limited rate, which leaves room for the requests of clients.
+// Revokes are rate-limited to leave capacity for client requests. A new leader also staggers the
+// expiry times if many leases would expire together.
 
 import { Heap } from "../../base/heap.ts";
 import type { Job } from "../../base/job.ts";
@@ -41,9 +41,9 @@ import type { ReadWaiter } from "../replication/reads.ts";
 
 /** Maximum number of revokes per second, as in etcd. */
 const REVOKES_PER_SECOND = 1000;
-/** Delay before a renewal is tried again that could not be written to the log. */
+/** Delay before retrying a renewal whose checkpoint reset could not be committed. */
 const RESET_RETRY_MS = 50;
-/** This many revokes may always be pending, as in etcd. */
+/** This many revokes may always be in flight, as in etcd. */
 const REVOKES_OUTSTANDING_MIN = 16;
 /**
  * A revoke takes two round trips, so reaching the full rate over a slow link needs more of them in
@@ -52,8 +52,7 @@ const REVOKES_OUTSTANDING_MIN = 16;
 const REVOKES_OUTSTANDING_MAX = 256;
 const REVOKED_KEYS_OUTSTANDING_MAX = 4096;
 /**
- * Minimum time between two checks for expired leases, so that several revokes share a write of the
- * log.
+ * Minimum time between two checks for expired leases, so that several revokes share a WAL write.
  */
 const REVOKE_PACE_MS = 20;
 const REVOKES_PER_PACE: number = (REVOKES_PER_SECOND * REVOKE_PACE_MS) / 1000;
@@ -72,7 +71,9 @@ interface LeaseClockParts extends CheckpointParts {
   readonly electionMs: number;
   readonly retryMs: number;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
-  /** Whether this member leads according to raft, which knows it before `demote` is called. */
+  /**
+   * Reports whether Raft considers this member the leader. It changes before `demote` is called.
+   */
   readonly isLeader: () => boolean;
   readonly propose: Proposals["propose"];
   /** Returns the member's own identity, which may revoke any lease. */
@@ -86,12 +87,12 @@ export class LeaseClock implements LeaseListener {
   readonly #leases: Leases;
   readonly #timers = new LeaseTimers();
   readonly #checkpoints: LeaseCheckpoints;
-  /** Timers with renewals that came after the expiry. */
+  /** Timers with renewals that arrived after the lease expired. */
   readonly #expired = new Set<LeaseTimer>();
-  /** After a promotion, until all timers run. */
+  /** Defined after a promotion, until all timers have been started. */
   #start: TimerStart | undefined;
   #isPrimary = false;
-  /** The pending revokes with the number of keys that each deletes, and the sum of those. */
+  /** The revokes in flight, with the number of keys that each deletes, and the total. */
   readonly #outstanding = new Map<LeaseTimer, number>();
   #outstandingKeys = 0;
   #timer: Timer | undefined;
@@ -108,14 +109,15 @@ export class LeaseClock implements LeaseListener {
   }
 
   /**
-   * True while this member may renew and revoke leases. After a disk stall, old confirmations of
-   * its leadership may arrive when another member leads already.
+   * True while this member may renew and revoke leases. This checks Raft's current role because,
+   * after a disk stall, stale leadership confirmations can arrive when another member is already
+   * the leader.
    */
   get isPrimary(): boolean {
     return this.#isPrimary && this.#parts.isLeader();
   }
 
-  /** Called when this member leads and has applied all entries of earlier terms. */
+  /** Called when this member is the leader and has applied all entries of earlier terms. */
   promote(): void {
     this.demote();
     this.#isPrimary = true;
@@ -151,10 +153,7 @@ export class LeaseClock implements LeaseListener {
     this.#timer?.cancel();
   }
 
-  /**
-   * Gives the lease its full time again. The caller has confirmed with a quorum that this member
-   * leads.
-   */
+  /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
   renew(id: bigint, renewal: Renewal): void {
     if (!this.isPrimary || this.#isStopped) {
       renewal.notPrimary();
@@ -164,11 +163,12 @@ export class LeaseClock implements LeaseListener {
     if (timer === undefined) {
       renewal.renewed(0);
     } else if (timer.expiryMs <= this.#clock.monotonicMs()) {
-      // The lease's revoke may be pending, so do not tell the client that the lease lives on.
+      // The lease's revoke may be in flight, so do not report a successful renewal.
       timer.waiting.push(renewal);
       this.#expired.add(timer);
     } else if (timer.isCheckpointed) {
-      // The client has asked in time: the lease must not end while the log is written.
+      // The renewal arrived in time, so the lease must not expire while the reset is being
+      // committed.
       timer.expiryMs = this.#clock.monotonicMs() + timer.lease.ttl * 1000;
       this.#checkpoints.reset(timer, (isWritten) => {
         if (isWritten) this.#renewNow(timer, renewal);
@@ -186,12 +186,12 @@ export class LeaseClock implements LeaseListener {
     return Math.max(0, (timer.expiryMs - this.#clock.monotonicMs()) / 1000);
   }
 
-  /** Returns when the lease expires; 0 while only the leader knows, or no member yet. */
+  /** Returns the lease's expiry on the monotonic clock, or 0 if it has no timer on this member. */
   expiryMs(lease: Lease): number {
     return this.#timers.find(lease.id)?.expiryMs ?? 0;
   }
 
-  // --- notifications about leases, on every member
+  // LeaseListener methods, called on every member.
 
   granted(lease: Lease): void {
     this.metrics.granted.add();
@@ -209,14 +209,14 @@ export class LeaseClock implements LeaseListener {
   }
 
   checkpointed(lease: Lease): void {
-    // A leader that was replaced may have proposed it, before this one renewed the lease.
+    // A previous leader may have proposed this checkpoint before this one renewed the lease.
     const timer = this.#timers.find(lease.id);
     if (lease.remainingTtl > 0 && timer?.isCheckpointed === false) timer.checkpointCount++;
   }
 
   // ---
 
-  /** Returns the timer of a lease, which may have to be started first. */
+  /** Returns a lease's timer, starting it first if necessary. */
   #find(id: bigint): LeaseTimer | undefined {
     const timer = this.#timers.find(id);
     if (timer !== undefined || this.#start === undefined) return timer;
@@ -279,8 +279,8 @@ export class LeaseClock implements LeaseListener {
   }
 
   /**
-   * Confirms leadership before revoking: a deposed leader must not end leases that the new one has
-   * renewed.
+   * Confirms leadership first, because a deposed leader must not revoke leases that the new leader
+   * has renewed.
    */
   #confirm(expired: LeaseTimer[]): void {
     const waiter: ReadWaiter = {
@@ -317,7 +317,7 @@ export class LeaseClock implements LeaseListener {
     propose(RequestField.LeaseRevoke, body, 0, body.length, waiter, self());
   }
 
-  /** Called when a revoke has ended. If the lease still exists, the revoke has failed. */
+  /** Called when a revoke has completed. If the lease still exists, schedules a retry. */
   #ended(timer: LeaseTimer): void {
     if (this.#timers.find(timer.lease.id) === timer) {
       this.#timers.retryAt(timer, this.#clock.monotonicMs() + this.#parts.retryMs);
@@ -325,7 +325,7 @@ export class LeaseClock implements LeaseListener {
     this.#settled(timer);
   }
 
-  /** Called when a pending revoke has ended: there is room for another one. */
+  /** Frees the revoke's in-flight slot. */
   #settled(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
     this.#outstanding.delete(timer);
@@ -334,28 +334,29 @@ export class LeaseClock implements LeaseListener {
 }
 
 /**
- * Maximum delay of a timer; longer ones overflow the platform's timers. The clock checks again
- * then.
+ * Caps a timer's delay, because longer ones overflow the runtime's timers. The timer is rearmed.
  */
 const TIMER_MS_MAX = 24 * 3600 * 1000;
 
-/** Formats a lease id as etcd logs it. */
+/** Formats a lease ID as etcd logs it. */
 function leaseText(id: bigint): string {
   return BigInt.asUintN(64, id).toString(16).padStart(16, "0");
 }
 
-// Starts the timers of all leases when a member becomes the leader, some per step. A cluster may
-// have a million leases, and a leader that stands still for seconds is replaced by the next one,
-// which would do the same. A lease that a client renews meanwhile is started at once.
+// Starts the timers of all leases incrementally when a member becomes the leader. A cluster can
+// have a million leases, and a leader that blocked for seconds would be replaced by another that
+// does the same. A lease that is renewed in the meantime has its timer started immediately.
 
-/** Leases per step: half a millisecond. */
+/** Leases per step, which takes about 0.5 ms. */
 const STEP_LEASES = 250;
 /**
- * Time until the first checkpoint after a promotion. It doubles with each further one, so that a
- * lease ends even if its leader never lives for long.
+ * Delay of the first checkpoint after a promotion, doubled for each further one. This lets a lease
+ * expire even if leaders change frequently.
  */
 const FIRST_GAP_MS = 2000;
-/** At least this much for each lease there is, so that a million of them do not fill the log. */
+/**
+ * Minimum delay per existing lease, so that checkpoints for a million leases do not flood the log.
+ */
 const GAP_MS_PER_LEASE = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
@@ -365,11 +366,11 @@ export class TimerStart implements Job {
   readonly #timers: LeaseTimers;
   readonly #add: (timer: LeaseTimer) => void;
   readonly #left: Iterator<Lease>;
-  /** When a lease without time to live would expire. */
+  /** The expiry time of a lease with no remaining TTL. */
   readonly #firstMs: number;
   /** How many leases expire in each second. */
   readonly #counts = new Map<number, number>();
-  /** Full seconds, each with a later one that may have room. */
+  /** Maps each full second to a later one that may have capacity. */
   readonly #later = new Map<number, number>();
 
   constructor(
@@ -405,10 +406,7 @@ export class TimerStart implements Job {
     return timer;
   }
 
-  /**
-   * Delays an expiry so that no second has more of them than a cluster can revoke besides its other
-   * work.
-   */
+  /** Postpones an expiry so that no second has more than `EXPIRIES_PER_SECOND` of them. */
   #spread(expiryMs: number): number {
     const wanted = Math.floor(expiryMs / 1000);
     let second = wanted;
@@ -418,36 +416,36 @@ export class TimerStart implements Job {
     const count = (this.#counts.get(second) ?? 0) + 1;
     this.#counts.set(second, count);
     if (count === EXPIRIES_PER_SECOND) this.#later.set(second, second + 1);
-    // The next lease with the same expiry need not go through all full seconds again.
+    // Path compression: the next lease with the same expiry skips the full seconds.
     if (second > wanted) this.#later.set(wanted, second);
     return Math.max(expiryMs, second * 1000);
   }
 }
 
-// Lease checkpoints: the leader writes the remaining times of leases to the log, so that a new
-// leader does not start them again with their full time. Otherwise a lease never ends if its
-// leaders live for less than its time.
+// Lease checkpoints. The leader writes the remaining TTLs to the log, so that a new leader does not
+// reset leases to their full TTL. Otherwise a lease would never expire if leaders change more often
+// than its TTL.
 //
-//   granted, renewed ─► half of the time has passed ─► checkpoint ─► half of the rest …
-//   renewed after a checkpoint ─► the log says that the lease has its full time ─► acknowledged
+//   granted or renewed ─► half of the TTL elapses ─► checkpoint ─► half of the remainder …
+//   renewed after a checkpoint ─► a reset of the checkpoint is committed ─► renewal acknowledged
 //
-// Clients renew after a third of the time, so the leases of healthy clients cost nothing.
+// Clients renew after a third of the TTL, so healthy leases are never checkpointed.
 //
-// In etcd checkpoints exist behind the feature gate LeaseCheckpoint. A Go leader without it would
-// let such a lease live for its remaining time only, each time that a client renews it. So
-// without this gate we write private checkpoints, which Go members ignore (state/lease/leases.ts).
+// In etcd, checkpoints require the LeaseCheckpoint feature gate. An etcd leader without it never
+// resets a checkpoint, so each renewal would grant only the remaining TTL. Without the gate we
+// therefore write private checkpoints, which etcd ignores (state/lease/leases.ts).
 //
 // A private checkpoint travels in an extension field of a ClusterMemberAttrSet request that repeats
 // the leader's own attributes, which is a no-op for etcd. It is not a LeaseCheckpoint entry because
 // tools that parse the WAL, such as etcd's robustness suite, abort on entry types that etcd does
 // not write with default flags.
 
-/** The longest time between two checkpoints that Go members get as well. */
+/** Maximum interval between shared checkpoints, which etcd members also apply. */
 const SHARED_INTERVAL_MS = 300_000;
-/** The shortest one. Leases with less time left need no checkpoint. */
+/** Minimum interval between checkpoints. Leases with less time left are not checkpointed. */
 const INTERVAL_MIN_MS = 2000;
 const PER_ENTRY_MAX = 1000;
-/** Minimum time between two batches: checkpoints that are due meanwhile share a log entry. */
+/** Minimum time between two batches, so that checkpoints share a log entry. */
 const CHECKPOINT_PACE_MS = 500;
 
 interface Due {
@@ -459,7 +457,9 @@ interface CheckpointParts {
   readonly clock: Clock;
   readonly propose: Proposals["propose"];
   readonly term: () => number;
-  /** The feature gate LeaseCheckpoint: Go members get the checkpoints as well. */
+  /**
+   * True with the LeaseCheckpoint feature gate, in which case etcd members apply checkpoints too.
+   */
   readonly sharesCheckpoints: boolean;
   readonly memberId: bigint;
   /** The attributes that this member publishes. */
@@ -468,7 +468,9 @@ interface CheckpointParts {
 
 class LeaseCheckpoints {
   readonly #parts: CheckpointParts;
-  /** One item per lease that needs checkpoints. Items that a renewal has outdated are skipped. */
+  /**
+   * One item per lease that needs checkpoints. Items made stale by a renewal are fixed up lazily.
+   */
   readonly #heap = new Heap<Due>((a, b) => a.atMs < b.atMs);
   #lastRunMs = Number.NEGATIVE_INFINITY;
 
@@ -482,7 +484,7 @@ class LeaseCheckpoints {
     return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_PACE_MS);
   }
 
-  /** Declares that this term's leader writes renewals to the log where it has to. */
+  /** Records in the log that this term's leader resets checkpoints on renewal. */
   declare(): void {
     this.#write({}, () => {});
   }
@@ -495,8 +497,7 @@ class LeaseCheckpoints {
     const gapMs = Math.max(leftMs / 2, INTERVAL_MIN_MS);
     const atMs = nowMs + Math.min(gapMs, timer.checkpointGapMs, longestMs);
     timer.checkpointMs = atMs < timer.expiryMs ? atMs : 0;
-    // If the heap already has an item, it usually comes up earlier and is then moved to the new
-    // time.
+    // An existing heap item is usually due earlier, and is moved to the new time when it is popped.
     if (timer.checkpointMs > 0 && !isScheduled) this.#heap.push({ atMs, timer });
   }
 
@@ -529,9 +530,9 @@ class LeaseCheckpoints {
   }
 
   /**
-   * Writes that a lease has its full time again, because a client renews it. Passes on whether that
-   * is in the log: otherwise the client must not be told, because the next leader may go on with
-   * the old remaining time.
+   * Clears a lease's checkpoint because the lease is being renewed. `done` reports whether the
+   * reset was committed. If not, the renewal must not be acknowledged, because the next leader
+   * could resume from the old remaining TTL.
    */
   reset(timer: LeaseTimer, done: (isWritten: boolean) => void): void {
     const { checkpointCount } = timer;
@@ -568,36 +569,33 @@ class LeaseCheckpoints {
   }
 }
 
-// The leases that a leader measures, by id and by the time of their next check. There are thousands
-// of renewals per second, so a renewal only changes the expiry; the heap is corrected when the old
-// time has come.
+// The leader's lease timers, indexed by ID and by the time of their next check. There can be
+// thousands of renewals per second, so a renewal only updates the expiry, and the heap is fixed up
+// lazily when the old time is reached.
 
 /** Receives the result of a renewal. One method is called once, usually before `renew` returns. */
 export interface Renewal {
-  /** The lease was renewed for this many seconds; 0 if it does not exist (any more). */
+  /** The lease was renewed for this many seconds; 0 if it does not exist. */
   renewed(ttlSeconds: number): void;
-  /** This member is not the leader (any more); the request must go to the new one. */
+  /** This member is not the leader, so the request must be sent to the current one. */
   notPrimary(): void;
 }
 
 export class LeaseTimer {
   readonly lease: Lease;
   expiryMs: number;
-  /**
-   * When the heap returns the timer. Not later than `expiryMs`, unless the lease's revoke has
-   * failed.
-   */
+  /** The timer's key in the heap. It is never after `expiryMs`, unless a revoke has failed. */
   dueMs: number;
   /** When the lease's next checkpoint is due; 0 if it needs none. */
   checkpointMs = 0;
-  /** The longest time until the next checkpoint. */
+  /** The maximum delay until the next checkpoint. */
   checkpointGapMs: number = Number.POSITIVE_INFINITY;
   /** The number of checkpoints that this leader has proposed or found. */
   checkpointCount: number;
-  /** How many of them the log has revoked since, because the lease was renewed. */
+  /** How many of those checkpoints have been cleared by a committed reset. */
   resetCount = 0;
   isGone = false;
-  /** Renewals that came after the expiry and wait for the revoke to be applied. */
+  /** Renewals that arrived after the expiry and are waiting for the revoke to be applied. */
   readonly waiting: Renewal[] = [];
 
   constructor(lease: Lease, expiryMs: number) {
@@ -607,15 +605,14 @@ export class LeaseTimer {
     this.checkpointCount = lease.remainingTtl > 0 ? 1 : 0;
   }
 
-  /** True if the log may say that the lease has less than its full time. */
+  /** True if the log may contain a checkpoint that has not been reset. */
   get isCheckpointed(): boolean {
     return this.checkpointCount > this.resetCount;
   }
 }
 
 /**
- * Remove deleted timers from the heap when there are more than this many and they make up half of
- * it.
+ * Removed timers are purged from the heap when they exceed both this count and half of the heap.
  */
 const GONE_MAX = 1000;
 
@@ -650,10 +647,7 @@ export class LeaseTimers {
     return timer;
   }
 
-  /**
-   * Removes up to `limit` expired leases from the heap and returns them. Leases renewed since go
-   * back in.
-   */
+  /** Pops and returns up to `limit` expired timers. Timers that were renewed are reinserted. */
   takeExpired(nowMs: number, limit: number): LeaseTimer[] {
     const expired: LeaseTimer[] = [];
     while (expired.length < limit && this.nextMs <= nowMs) {

@@ -1,6 +1,5 @@
-// Forwards lease requests to the leader, which alone knows how long leases live. The request goes
-// over the peer port. If the leader changes meanwhile, the new one is asked, until the request
-// times out.
+// Forwards lease requests over the peer port to the leader, because only it tracks lease expiry. If
+// the leader changes, the request is retried on the new one until it times out.
 //
 // The renewals of one event-loop iteration go to a Quorate leader in batches. An etcd leader needs
 // one request, and therefore one connection, per renewal in flight. Requests in flight are limited
@@ -41,14 +40,15 @@ const IN_PROGRESS_MAX = 512;
 const REQUESTS_PER_TURN = 16;
 /** Bounds the renewals per event-loop iteration to a few milliseconds. */
 const RENEWALS_PER_TURN = 2 * RENEWAL_BATCH_MAX;
-/** Limits the requests that wait. Above it, the client with the most loses its oldest one. */
+/**
+ * Maximum queued requests. Above it, the oldest request of the client with the most is rejected.
+ */
 const WAITING_MAX = 50_000;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 50;
 /**
- * Timeout of one attempt in election timeouts: the leader may be gone after that, so the current
- * one is asked. Both requests are safe to repeat; a second renewal has the same effect as the
- * first.
+ * The timeout of one attempt, in election timeouts, after which the leader may have changed. Both
+ * kinds of request are idempotent, so retrying is safe.
  */
 const ATTEMPT_ELECTIONS = 2;
 
@@ -59,7 +59,7 @@ export interface LeaseForwardingParts {
   readonly members: Members;
   readonly memberId: bigint;
   readonly options: { readonly electionMs: number };
-  /** Returns true if this member leads and measures the leases. */
+  /** Reports whether this member is the primary lessor. */
   readonly isPrimary: () => boolean;
 }
 
@@ -98,8 +98,8 @@ const RESPONSE_TAG = (1 << 3) | 2;
 const HEADER_TAG = (1 << 3) | 2;
 
 /**
- * Receives the result of a forwarded renewal. One method is called once: `here` if this member has
- * become the leader and the caller must handle the request itself.
+ * Receives the result of a forwarded renewal. Exactly one method is called, once. `handleLocally`
+ * means that this member has become the leader, so the caller must handle the request itself.
  */
 export interface RemoteRenewal {
   here(): void;
@@ -111,8 +111,8 @@ export interface RemoteRenewal {
 interface RemoteTimeToLive {
   here(): void;
   /**
-   * Passes on the leader's encoded LeaseTimeToLiveResponse without its header; undefined if the
-   * lease does not exist. It is not decoded, because it may have a million keys.
+   * Receives the leader's encoded LeaseTimeToLiveResponse without its header, or undefined if the
+   * lease does not exist. It is not decoded, because it may contain a million keys.
    */
   answered(response: Uint8Array | undefined): void;
   fail(error: RpcError): void;
@@ -120,7 +120,7 @@ interface RemoteTimeToLive {
 
 export class LeaseForwarding {
   readonly #parts: LeaseForwardingParts;
-  /** Requests that wait, by client. */
+  /** Queued requests, by client. */
   readonly #waiting = new FairQueue<LeaseRequest>();
   #inProgress = 0;
   #isScheduled = false;
@@ -226,7 +226,8 @@ export class LeaseForwarding {
       const timeoutMs = Math.min(leftMs, ATTEMPT_ELECTIONS * options.electionMs);
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
       askPeer({ network, urls: leader.peerUrls, request, read }, (deliver: Delivery | Error) => {
-        // A late response came while this member was paused: the lease may have expired since.
+        // Discard a response that arrived while this member was paused, because the lease may have
+        // expired since.
         const isLate = clock.monotonicMs() - startMs >= timeoutMs;
         this.#finish(isLate || deliver instanceof Error ? live : deliver());
       });
@@ -300,8 +301,9 @@ function timeToLiveExchange({ id, keys, caller }: ForwardedTimeToLive): Exchange
 }
 
 /**
- * Returns the response in a LeaseInternalResponse without its header, which comes first. @throws
- * Error
+ * Extracts the LeaseTimeToLiveResponse from a LeaseInternalResponse, without its leading header.
+ *
+ * @throws Error if the response is malformed
  */
 function timeToLiveIn(bytes: Uint8Array): Uint8Array {
   const outer = new Reader(bytes, 0, bytes.length);

@@ -1,5 +1,5 @@
-// Answers lease requests that other members forward to the leader: renewals and remaining times.
-// The leader first applies everything that is committed, so that it finds a lease that was granted
+// Handles the lease renewals and time-to-live requests that followers forward to the leader. The
+// leader first applies everything that is committed, so that it finds a lease that was just granted
 // through another member.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
@@ -19,7 +19,7 @@ import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { LeaseClock } from "./clock.ts";
 import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";
 
-/** Maximum size of a request, as in etcd. Valid ones only have an id and a flag. */
+/** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
 const REQUEST_BYTES_MAX = 64 * 1024;
 /**
  * How long a batch waits for renewals that need a log entry to be applied. An expired lease may
@@ -38,7 +38,7 @@ const WRAPPER_BYTES_MAX = 6;
 type Body = Uint8Array | undefined;
 type Respond = (response: PeerResponse) => void;
 
-/** Answers POST /leases, whose body is a LeaseKeepAliveRequest. */
+/** Handles POST /leases, whose body is a LeaseKeepAliveRequest. */
 export function answerLeaseRenewal(
   parts: { readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
   body: Body,
@@ -62,7 +62,7 @@ export function answerLeaseRenewal(
   });
 }
 
-/** Answers POST /quorate/leases; see renewal-batch.ts. */
+/** Handles POST /quorate/leases; see renewal-batch.ts. */
 export function answerRenewalBatch(
   parts: { readonly clock: Clock; readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
   body: Body,
@@ -100,7 +100,7 @@ export function answerRenewalBatch(
   });
 }
 
-/** Answers POST /leases/internal, whose body is a LeaseInternalRequest. */
+/** Handles POST /leases/internal, whose body is a LeaseInternalRequest. */
 export function answerTimeToLive(
   parts: {
     readonly clock: Clock;
@@ -148,7 +148,7 @@ function timeToLive(
 }
 
 /**
- * Completes a LeaseInternalResponse. `bytes` has room for the wrapper and `head` before the keys.
+ * Completes a LeaseInternalResponse. `bytes` has space for the wrapper and `head` before the keys.
  */
 function internalResponse(head: Uint8Array, bytes: Uint8Array): Uint8Array {
   const length = bytes.length - WRAPPER_BYTES_MAX;

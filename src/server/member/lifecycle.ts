@@ -1,7 +1,7 @@
 // Starts and stops a member.
 //
 //   start   listen to peers ─► verify a restored backup ─► tick ─► start services ─► campaign
-//   stop    transfer leadership ─► stop services ─► drain the loop ─► save the index ─► close files
+//   stop    transfer leadership ─► stop services ─► drain the loop ─► checkpoint ─► close files
 //
 // Consensus outlives the services: a quarantined member stops all services but keeps voting.
 

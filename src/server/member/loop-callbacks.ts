@@ -96,7 +96,7 @@ export class LoopCallbacks implements LoopHooks {
       if (isDone) this.#deps.listener.entryApplied();
       return isDone;
     } catch (error) {
-      // Keep the loop running, because a leader still has to hand over.
+      // Keep the loop running, because a leader still has to transfer leadership.
       this.contain(error);
       // Hide the half-applied entry from reads that are already in progress.
       this.#deps.state.mvcc.pause();

@@ -1,14 +1,16 @@
-// Answers the requests of peers other than raft messages: members, versions, lease times, and
-// hashes to compare. Status codes and texts are those of etcd, because Go members use them to tell
-// "not found" from "try again".
+// Routes peer requests other than Raft messages. Status codes and texts match etcd's, because etcd
+// members rely on them to distinguish "not found" from "try again".
 //
-//   GET  /version              GET /members            POST /members/promote/<id in decimal>
+//   GET  /version              GET /members            POST /members/promote/<ID in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
-//   GET  /quorate/checksums    ours: see health/consistency-check.ts
-//   POST /quorate/leases       ours: see leases/renewal-batch.ts
-// The other paths under /quorate/ belong to health/repair.ts and maintenance/auto-maintenance.ts.
 //
-// What a follower fetches of a snapshot is in snapshots/fetched-pieces.ts.
+// Quorate adds these paths under /quorate/:
+//
+//   checksums     health/consistency-check.ts        leases        leases/renewal-batch.ts
+//   repair        health/repair.ts                   diagnostics   usage/diagnostics.ts
+//   retention     maintenance/auto-maintenance.ts
+//
+// Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -155,7 +157,7 @@ export class PeerRequests {
   }
 
   /**
-   * Peers are trusted, but not to vouch for an administrator: the forwarded token must prove it.
+   * Being a peer is not enough to promote a member. The forwarded token must be an administrator's.
    */
   #promote(path: string, { headers = {} }: PeerRequest, respond: Respond): void {
     const { promotion, log, auth } = this.#parts;
@@ -238,7 +240,7 @@ export class PeerRequests {
   }
 }
 
-/** Peers decide by status and text whether to retry. */
+/** Peers use the status and the text to decide whether to retry. */
 function failedPromotion(error: RpcError): PeerResponse {
   if (error === Errors.MemberNotFound) return plainText(404, "membership: ID not found");
   if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_TEXT);
@@ -265,7 +267,8 @@ function withoutZeros(fields: Readonly<Record<string, number>>): Record<string, 
 }
 
 /**
- * Returns the text without "etcdserver: ", as etcd's store words it: "mvcc: required revision …".
+ * Strips "etcdserver: " to get the text of etcd's store errors, such as "mvcc: required revision
+ * …".
  */
 function withoutPrefix({ message }: RpcError): string {
   return message.replace(/^etcdserver: /, "");
