@@ -26,7 +26,7 @@ const REVIEW_MS = 500;
  */
 const PROGRESS_JITTER = 0.1;
 
-const LISTENING: JobLabel = { operation: "changes of locks and elections", peer: null };
+const LISTENING: JobLabel = { operation: "lock and election notifications", peer: null };
 
 type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
 

@@ -46,7 +46,7 @@ const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
 
 export const notJoined: RpcError = new RpcError(
   Code.Unavailable,
-  "etcdserver: this member has not joined the others since its start, and tells only its status",
+  "etcdserver: this member has not joined the cluster since startup and serves only status requests",
 );
 
 /**

@@ -52,7 +52,7 @@ class Bench {
   }
 }
 
-test("short of memory: new keys and leases are refused, everything else goes on", () => {
+test("with memory exhausted, only new keys and leases are rejected", () => {
   const bench = new Bench();
   bench.applied.put("old", "1");
   bench.measure({ usedBytes: 0.8 * GIB });
@@ -74,7 +74,7 @@ test("short of memory: new keys and leases are refused, everything else goes on"
   assert.ok(!bench.refusesPut("new"));
 });
 
-test("short of memory: changes are refused when their revisions are not compacted", () => {
+test("with memory exhausted, updates are rejected if history keeps growing", () => {
   const bench = new Bench();
   // This limit allows 100 old revisions.
   bench.measure({ usedBytes: 1000, limitBytes: 80_000 });
@@ -92,7 +92,7 @@ test("short of memory: changes are refused when their revisions are not compacte
   assert.equal(bench.room.refuse(RequestField.Put, body, 0, body.length), historyTooLong);
 });
 
-test("a deletion of more keys than memory allows is refused", () => {
+test("a deletion of more keys than memory allows is rejected", () => {
   const bench = new Bench();
   for (let n = 0; n < 100; n++) bench.applied.put(`/a/${"k".repeat(1000)}/${n}`, "1");
   bench.applied.put("/b/1", "1");
@@ -123,13 +123,13 @@ test("fast growth of the index is noticed before the next scheduled measurement"
   assert.ok(bench.refusesPut("new"));
 });
 
-test("V8's heap has a limit of its own", () => {
+test("the watermarks also apply to V8's heap limit", () => {
   const bench = new Bench();
   bench.measure({ heapUsedBytes: 0.95 * GIB });
   assert.ok(bench.refusesPut("new"));
 });
 
-test("garbage is no reason to refuse anything", () => {
+test("garbage is collected before anything is rejected", () => {
   const bench = new Bench();
   let count = 0;
   bench.collect = () => {
@@ -145,7 +145,7 @@ test("garbage is no reason to refuse anything", () => {
   assert.ok(bench.refusesPut("new"));
 });
 
-test("clients that hold memory lose it before new keys are refused", () => {
+test("client buffers are evicted before new keys are rejected", () => {
   const bench = new Bench();
   let heldBytes = 3 * GIB;
   const read = () => ({
@@ -166,7 +166,7 @@ test("clients that hold memory lose it before new keys are refused", () => {
   }
 });
 
-test("memory of removed keys is free for new ones", () => {
+test("the index slots of deleted keys count as free", () => {
   const bench = new Bench();
   bench.measure({ usedBytes: 0.9 * GIB, limitBytes: GIB });
   assert.ok(bench.room.isShort);
@@ -179,7 +179,7 @@ test("memory of removed keys is free for new ones", () => {
   assert.equal(bench.room.measure()!.usedBytes, 0.9 * GIB - (100 / 101) * memoryBytes);
 });
 
-test("a start warns when the keys will need more memory than there is", () => {
+test("startup warns when the key index is projected to exceed the memory limit", () => {
   const log = new RecordingLog();
   let usedBytes = 0.1 * GIB;
   const collectGarbage = (): void => {};

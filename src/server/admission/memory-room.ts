@@ -86,17 +86,17 @@ export interface MemoryStats {
 
 export const memoryShort: RpcError = new RpcError(
   Code.ResourceExhausted,
-  "etcdserver: too little memory for new keys and leases: delete and compact some, or give the member more memory",
+  "etcdserver: not enough memory for new keys and leases: delete keys and compact, or give the member more memory",
 );
 
 export const historyTooLong: RpcError = new RpcError(
   Code.ResourceExhausted,
-  "etcdserver: too little memory for more revisions: compact, or give the member more memory",
+  "etcdserver: not enough memory for more revisions: compact, or give the member more memory",
 );
 
 export const deletionTooLarge: RpcError = new RpcError(
   Code.ResourceExhausted,
-  "etcdserver: too little memory to delete so many keys at once: delete them in smaller parts",
+  "etcdserver: not enough memory to delete this many keys in one request: delete them in smaller batches",
 );
 
 /**
@@ -236,9 +236,9 @@ export class MemoryRoom {
     this.isShort = isAbove(REFUSED_SHARE, wasShort);
     if (this.isShort && !wasShort) {
       this.#refusedRecords = Math.max(this.#countHistory(), allowed) + allowed;
-      log.warn("memory is full: new keys and leases are refused", fields);
+      log.warn("memory is full: new keys and leases are rejected", fields);
     } else if (wasShort && !this.isShort) {
-      log.info("there is memory for new keys and leases again", fields);
+      log.info("memory has recovered: new keys and leases are accepted", fields);
     }
   }
 
@@ -322,7 +322,7 @@ function usableOf(limitBytes: number): number {
 /** Logs the memory that the key index uses. */
 export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void {
   const { usedBytes, limitBytes } = process.read();
-  log.info("memory for the keys", {
+  log.info("key index memory usage", {
     keys: mvcc.index.keyCount,
     size: humanSize(mvcc.memoryBytes),
     used: humanSize(usedBytes),
@@ -351,9 +351,12 @@ export class MemoryForecast {
     const isNear = usedBytes >= WARNED_SHARE * limitBytes;
     if (this.#isWarned || !isNear || neededBytes < limitBytes) return;
     this.#isWarned = true;
-    this.#log.warn("the keys need more memory than there is: give the member more", {
-      needed: humanSize(neededBytes),
-      limit: humanSize(limitBytes),
-    });
+    this.#log.warn(
+      "the key index is projected to exceed the memory limit: give the member more memory",
+      {
+        needed: humanSize(neededBytes),
+        limit: humanSize(limitBytes),
+      },
+    );
   }
 }

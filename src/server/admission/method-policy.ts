@@ -20,7 +20,7 @@ export interface MethodPolicy {
 /** Looks up a method's policy. Called once per method, at startup. */
 export function policyOf(path: string): MethodPolicy {
   const right = METHOD_RIGHTS.get(path);
-  assert(right !== undefined, "method missing in the table of rights", path);
+  assert(right !== undefined, "the method has no entry in METHOD_PERMISSIONS", path);
   return {
     path,
     right,

@@ -54,7 +54,7 @@ class Bench {
   }
 }
 
-test("keys: a new key over the limit is refused, existing keys may change", () => {
+test("keys: a new key over the limit is rejected, existing keys may change", () => {
   const bench = new Bench({ "/jobs/": ":2" });
   bench.put("/jobs/a", "1");
   assert.equal(bench.refusal("/jobs/b/c"), undefined);
@@ -64,7 +64,7 @@ test("keys: a new key over the limit is refused, existing keys may change", () =
     'etcdserver: quota of prefix "/jobs/" exceeded: 2 of 2 keys',
   );
   assert.equal(bench.refusal("/jobs/a", 1000), undefined);
-  assert.equal(bench.refusal("/jobs"), undefined, "not below the prefix");
+  assert.equal(bench.refusal("/jobs"), undefined, "not under the prefix");
   bench.delete("/jobs/a");
   assert.equal(bench.refusal("/jobs/d"), undefined);
 });
@@ -89,11 +89,11 @@ test("puts count while they are proposed, and afterwards only if they were appli
     bench.clock.pass(100);
     assert.match(bench.refusal("/jobs/d", 100) ?? "", /exceeded: (2 of 2 keys|\d+ of 300 bytes)/);
     bench.delete("/jobs/c");
-    assert.equal(bench.refusal("/jobs/d", 100), undefined, "a deletion makes room at once");
+    assert.equal(bench.refusal("/jobs/d", 100), undefined, "a deletion frees quota immediately");
   }
 });
 
-test("bytes: the newest records at any depth below the prefix count, history does not", () => {
+test("bytes: the newest records at any depth under the prefix count, history does not", () => {
   const bench = new Bench({ "/t/x/": "2000" });
   for (let i = 0; i < 20; i++) bench.put("/t/x/deep/k", "v".repeat(900));
   bench.put("/t/other", "v".repeat(5000));
@@ -103,12 +103,12 @@ test("bytes: the newest records at any depth below the prefix count, history doe
     bench.refusal("/t/x/m", 900) ?? "",
     /quota of prefix "\/t\/x\/" exceeded: \d+ of 2000 bytes/,
   );
-  assert.equal(bench.refusal("/t/x/deep/k", 900), undefined, "the same needs no more");
+  assert.equal(bench.refusal("/t/x/deep/k", 900), undefined, "an overwrite of the same size fits");
   proposed.fail(lost);
   assert.equal(bench.refusal("/t/x/m", 900), undefined);
 });
 
-test("a prefix without its own node in the accounting is added up by a scan", () => {
+test("a prefix without its own accounting node is measured by a scan", () => {
   const bench = new Bench();
   for (let i = 0; i < 20; i++) bench.put(`/tenant/a/k${i}`, "v");
   for (let i = 0; i < 6000; i++) bench.put(`/tenant/t${i}/k`, "v".repeat(5000));
@@ -125,7 +125,7 @@ test("a prefix without its own node in the accounting is added up by a scan", ()
   assert.match(bench.refusal("/tenant/a/new") ?? "", /"\/tenant\/a\/" exceeded: \d+ of 300 bytes/);
 });
 
-test("a large prefix without its own node is scanned over several turns", () => {
+test("a large prefix without its own node is scanned over several iterations", () => {
   const { applied, clock } = new Bench();
   const { mvcc } = applied.state;
   const keys = 20_000;
@@ -146,7 +146,7 @@ test("a large prefix without its own node is scanned over several turns", () => 
     return full;
   };
   assert.equal(refusal(), null, "the size is not known yet");
-  assert.ok(visited < keys, `${visited} keys in the first turn`);
+  assert.ok(visited < keys, `${visited} keys in the first iteration`);
   clock.pass(1);
   assert.equal(visited, keys);
   assert.match(refusal() ?? "", /^\d{6,} of 300000 bytes$/);
@@ -198,7 +198,7 @@ test("a restarted member still enforces its quotas", () => {
   assert.notEqual(admitPut(quotas, "/a/k").refusal, null);
 });
 
-test("quotas beyond the maximum number are not in force", () => {
+test("quotas beyond the maximum number are not enforced", () => {
   const bench = new Bench();
   for (let i = 0; i < QUOTAS_MAX + 3; i++) bench.limit(`/q${1000 + i}/`, ":0");
   const [last, behind] = [`/q${1000 + QUOTAS_MAX - 1}/k`, `/q${1000 + QUOTAS_MAX}/k`];
@@ -235,7 +235,7 @@ test("puts in transactions are checked, nested ones too", () => {
   assert.notEqual(refusal({ success: [nested] }), null);
 });
 
-test("a transaction with thousands of puts gives back what was not applied", () => {
+test("a failed transaction with thousands of puts releases its reservations", () => {
   const bench = new Bench({ "q/": ":3000" });
   const ops = Array.from({ length: 3000 }, (_, i) => ({ requestPut: { key: bytes(`q/${i}`) } }));
   const body = encodeTxnRequest({ success: ops });

@@ -114,8 +114,8 @@ export class PrefixQuotas {
     const isKnown = before?.limits === limits && typeof before.quota === typeof quota;
     if (isKnown) return;
     const fields = { prefix: Buffer.from(latin1Bytes(prefix)).toString(), limits };
-    if (typeof quota !== "string") this.#log.info("quota of a prefix is in force", fields);
-    else this.#log.warn("quota of a prefix is not in force", { ...fields, problem: quota });
+    if (typeof quota !== "string") this.#log.info("prefix quota is enforced", fields);
+    else this.#log.warn("prefix quota is not enforced", { ...fields, problem: quota });
   }
 }
 
@@ -200,7 +200,7 @@ export class Admission implements Waiter {
     };
     this.#clock.jobs.internal.run(
       { step },
-      { operation: "quotas of a transaction", peer: null },
+      { operation: "prefix quota release", peer: null },
       () => {},
     );
   }
@@ -353,7 +353,7 @@ export class QuotaRoom {
   #scan(): void {
     this.#isScanning = true;
     const scan = new PrefixScan(this.#mvcc, this.#prefix);
-    const purpose = { operation: "size of a prefix with a quota", peer: null };
+    const purpose = { operation: "prefix size scan", peer: null };
     this.#clock.jobs.internal.run(scan, purpose, () => {
       this.#isScanning = false;
       this.#sumBytes = scan.bytes;

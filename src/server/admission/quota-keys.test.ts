@@ -15,11 +15,11 @@ test("a quota limits bytes, keys or both", () => {
   assert.deepEqual(limits("0:0"), ["/a/", 0, 0]);
 });
 
-test("an invalid quota is refused with the reason", () => {
+test("an invalid quota is rejected with the reason", () => {
   for (const text of ["", ":", "3X", "-1", "1M:x", "1:2:3", "1.5G", "9".repeat(16)]) {
-    assert.equal(parseQuota("/a/", text), "a quota is BYTES[K|M|G][:KEYS] or :KEYS", text);
+    assert.equal(parseQuota("/a/", text), "the quota must be BYTES[K|M|G][:KEYS] or :KEYS", text);
   }
   for (const prefix of ["", "/a"]) {
-    assert.equal(parseQuota(prefix, "1"), "a prefix with a quota ends with a slash");
+    assert.equal(parseQuota(prefix, "1"), "the prefix must end with a slash");
   }
 });

@@ -26,9 +26,9 @@ const LIMITS = /^(?:(\d{1,15})([KMG]?))?(?::(\d{1,15}))?$/;
 
 /** Parses a quota. Returns the reason if it is invalid. The strings are Latin-1, like keys. */
 export function parseQuota(prefix: string, limits: string): PrefixQuota | string {
-  if (prefix === "" || !prefix.endsWith("/")) return "a prefix with a quota ends with a slash";
+  if (prefix === "" || !prefix.endsWith("/")) return "the prefix must end with a slash";
   const [, bytes = "", unit = "", keys = ""] = LIMITS.exec(limits) ?? [];
-  if (bytes === "" && keys === "") return "a quota is BYTES[K|M|G][:KEYS] or :KEYS";
+  if (bytes === "" && keys === "") return "the quota must be BYTES[K|M|G][:KEYS] or :KEYS";
   return {
     prefix,
     bytesMax: bytes === "" ? Number.POSITIVE_INFINITY : Number(bytes) * UNITS[unit]!,

@@ -67,7 +67,7 @@ export class SpaceAlarm {
     };
     const settle = (): void => {
       this.#isEnding = false;
-      log.info("ended the alarm of a removed member", fields);
+      log.info("disarmed the alarm of a removed member", fields);
     };
     const fail = (): void => {
       this.#isEnding = false;

@@ -30,7 +30,10 @@ export interface JudgedCall {
 /** Ranges to check per event-loop iteration, which takes a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
-const rightsLost = new RpcError(Code.Unavailable, "etcdserver: rights of the user have changed");
+const rightsLost = new RpcError(
+  Code.Unavailable,
+  "etcdserver: the user's permissions have changed",
+);
 
 export class JudgedCalls {
   readonly #deps: JudgedCallsDeps;

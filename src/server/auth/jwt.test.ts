@@ -44,7 +44,7 @@ const part = (content: object): string =>
   Buffer.from(JSON.stringify(content)).toString("base64url");
 const claims = part({ username: "root", revision: 7 });
 
-test("a token with another algorithm in its header is refused", () => {
+test("a token with another algorithm in its header is rejected", () => {
   const publicKey = pem(rsa.publicKey);
   const tokens = new JwtTokens({ method: "RS256", publicKey, ttlMs: 1 });
   for (const alg of ["none", "None", "", "HS256", undefined]) {
@@ -61,7 +61,7 @@ test("a token with another algorithm in its header is refused", () => {
   assert.ok(tokens.issue(ANN, 0) instanceof RpcError);
 });
 
-test("texts that are not valid tokens are refused", () => {
+test("malformed tokens are rejected", () => {
   const tokens = tokensOf("HS256");
   const make = (content: object | string): string => {
     const body =
@@ -82,7 +82,7 @@ test("texts that are not valid tokens are refused", () => {
   for (const token of bad) assert.equal(tokens.find(token, 0), undefined, token.slice(0, 50));
 });
 
-test("keys that do not match the algorithm or each other are refused", () => {
+test("keys that do not match the algorithm or each other are rejected", () => {
   const ttlMs = 1;
   const [publicKey, privateKey] = [pem(rsa.publicKey), pem(rsa.privateKey)];
   const other = pem(generateKeyPairSync("rsa", { modulusLength: 2048 }).publicKey);
@@ -91,7 +91,7 @@ test("keys that do not match the algorithm or each other are refused", () => {
   assert.throws(make({}), /missing key data/);
   assert.throws(make({ method: "HS256", publicKey }), /missing key data/);
   assert.throws(make({ publicKey: other, privateKey }), /public and private keys don't match/);
-  assert.throws(make({ method: "ES256", privateKey }), /no|not one for ES256/);
+  assert.throws(make({ method: "ES256", privateKey }), /not valid for ES256/);
   assert.throws(make({ method: "ES256", privateKey: pem(ec("P-384").privateKey) }), /for ES256/);
   assert.throws(make({ method: "EdDSA", privateKey }), /for EdDSA/);
 });

@@ -140,7 +140,7 @@ function signatureOf(options: JwtOptions): Signature {
   const type = family === undefined ? "ed25519" : family === "ES" ? "ec" : "rsa";
   const curve = publicKey.asymmetricKeyDetails?.namedCurve;
   if (publicKey.asymmetricKeyType !== type || curve !== CURVES[options.method]) {
-    throw new Error(`auth: the key is not one for ${options.method}`);
+    throw new Error(`auth: the key is not valid for ${options.method}`);
   }
   const digest = bits === undefined ? null : `sha${bits}`;
   const how = family === "ES" ? { dsaEncoding: "ieee-p1363" as const } : paddingOf(family);

@@ -70,7 +70,7 @@ test("identical checks at the same time share one comparison", () => {
   assert.equal(bench.responses.filter((response) => response === "ann yes").length, 500);
 });
 
-test("one comparison answers only so many logins, because they are answered in one step", () => {
+test("the number of logins that share one comparison is limited", () => {
   const bench = new Bench();
   bench.add("ann", "secret");
   for (let i = 0; i < 5000; i++) bench.check("ann", "wrong");
@@ -79,7 +79,7 @@ test("one comparison answers only so many logins, because they are answered in o
   assert.equal(bench.responses.length, 5000);
 });
 
-test("a remembered password is forgotten when it changes", () => {
+test("a cached password is invalidated when it changes", () => {
   const bench = new Bench();
   bench.add("ann", "old");
   bench.check("ann", "old");
@@ -127,7 +127,7 @@ test("a host that guesses passwords only delays itself, and its queue is bounded
   assert.ok(bench.responses.slice(refused, refused + 4).includes("ann yes"));
 });
 
-test("several hosts that guess passwords do not keep out others", () => {
+test("several hosts that guess passwords do not lock out others", () => {
   const bench = new Bench();
   bench.add("ann", "secret");
   for (let i = 0; i < 1000; i++) bench.check(`guess ${i}`, "x", `bad host ${i % 5}`);

@@ -11,7 +11,7 @@ test("a token expires one TTL after its last use", () => {
   assert.equal(tokens.find("a.2", 6, 0), undefined);
 });
 
-test("a password change ends the user's tokens, but not later ones", () => {
+test("a password change revokes the user's tokens, but not later ones", () => {
   const tokens = new SimpleTokens(1000);
   tokens.add("a.1", "ann", 0);
   tokens.add("b.2", "bo", 0);
@@ -34,7 +34,7 @@ test("logins remove expired tokens and keep those in use", () => {
   assert.ok(tokens.find("old.3", 1, 1600));
 });
 
-test("a user who logs in without end loses only own tokens, the least recently used first", () => {
+test("repeated logins evict only the same user's tokens, in LRU order", () => {
   const tokens = new SimpleTokens(1000, 1000);
   tokens.add("b.0", "bo", 0);
   for (let n = 0; n < 5000; n++) {

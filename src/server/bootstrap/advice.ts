@@ -47,12 +47,12 @@ export function adviceFor(
   const peerUrls = own?.peerUrls ?? options.initialCluster?.get(name) ?? ["URL"];
   const known = id ?? own?.id;
   return (
-    "if most of the other members run, they have its data: " +
+    "if a majority of the members is running, replace this one: " +
     `"etcdctl member remove ${known === undefined ? "ID" : idText(known)}", ` +
     `"etcdctl member add ${name} --peer-urls=${peerUrls.join(",")}", ` +
     `then remove ${options.dataDir} and start this member with --initial-cluster-state=existing; do ` +
-    "not restore a backup on it alone, because it would differ from the others; if it is the only " +
-    "member, or most are lost, restore the same backup on every host " +
+    "not restore a backup on it alone, because it would diverge from the others; if it is the only " +
+    "member, or a majority has failed permanently, restore the same backup on every host " +
     '("etcdutl snapshot restore")'
   );
 }

@@ -54,7 +54,7 @@ function bench() {
   return { open, close, lines, disk: world.machine(1n).disk };
 }
 
-test("free space below the threshold: the start logs that it skips defragmentation", () => {
+test("with free space below the threshold, startup logs that it skips defragmentation", () => {
   const { open, lines } = bench();
   const backend = open();
   const { sizeBytes, sizeInUseBytes } = backend;
@@ -117,7 +117,7 @@ test("free space at the threshold: the file shrinks and keeps its content", () =
   );
 });
 
-test("no room for a copy: the start logs a warning and goes on", () => {
+test("without disk space for a copy, startup logs a warning and continues", () => {
   const { open, disk } = bench();
   const backend = open();
   const { sizeBytes } = backend;

@@ -373,7 +373,9 @@ function* restore(parts: Restoring): Generator<undefined, StateRead> {
     try {
       return yield* restoreWith(parts, () => saved.next());
     } catch (error) {
-      log.warn("the index is built again from all records", { error });
+      log.warn("failed to load the index checkpoint; rebuilding the index from all records", {
+        error,
+      });
     } finally {
       saved.close();
     }
@@ -435,8 +437,8 @@ function checkVersion(backend: Backend, path: string): void {
   const problem = current && storageVersionProblem(current, STORAGE_VERSION);
   if (problem === undefined) return;
   throw new Error(
-    `${problem}: ${path} was written by another version of etcd; start that one, and let it come ` +
-      'down with "etcdctl downgrade" or "etcdutl migrate"',
+    `${problem}: ${path} was written by another version of etcd; start that version and downgrade ` +
+      'with "etcdctl downgrade" or "etcdutl migrate"',
   );
 }
 

@@ -82,7 +82,7 @@ test("a member that has run before and joins without its data gets a warning", a
   assert.deepEqual(warnings, []);
   const existing = [...EXISTING.slice(0, 2), member(3n, "m3", "http://3", { clientUrls: ["c"] })];
   await join({ log, existing });
-  assert.deepEqual(warnings, ["this member has run before and comes back without its data"]);
+  assert.deepEqual(warnings, ["this member has run before and is rejoining without its data"]);
 });
 
 test("joining fails without a response, or if members or URLs differ", async () => {

@@ -56,10 +56,10 @@ export async function joinCluster(parts: JoinParts): Promise<JoinedCluster> {
   if (own !== undefined && own.clientUrls.length > 0) {
     // Only warn, because operators commonly wipe a corrupted data directory, which works in etcd if
     // the leader has changed since.
-    log.warn("this member has run before and comes back without its data", {
+    log.warn("this member has run before and is rejoining without its data", {
       "local-member-id": idText(memberId),
       advice:
-        "replace it instead, because a vote without its log can cost the cluster acknowledged " +
+        "replace it instead, because voting with an empty log can lose acknowledged " +
         `writes: "etcdctl member remove ${idText(memberId)}", "etcdctl member add"`,
     });
   }
@@ -118,7 +118,7 @@ function readCluster({ headers, body }: PeerResponse): RemoteCluster {
   const members = decodePeerMembers(body);
   const clusterId = headers["x-etcd-cluster-id"] ?? "";
   if (!/^[0-9a-f]{1,16}$/i.test(clusterId)) {
-    throw new Error(`no id of a cluster in the response: "${clusterId}"`);
+    throw new Error(`invalid cluster ID in the response: "${clusterId}"`);
   }
   return { clusterId: BigInt(`0x${clusterId}`), members };
 }
@@ -233,7 +233,7 @@ async function askDowngrade(
 function readTruth({ status, body }: PeerResponse): { isEnabled: boolean } {
   const text = Buffer.from(body).toString("utf8").trim();
   if (status !== 200 || !/^(true|false)$/.test(text))
-    throw new Error(`neither true nor false: ${text}`);
+    throw new Error(`expected true or false: ${text}`);
   return { isEnabled: text === "true" };
 }
 

@@ -59,8 +59,8 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
   if (snapshot === undefined || snapshot.index === 0) return;
   throw new UnusableDataError(
     `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
-      `behind entry ${snapshot.index}; ${ETCD_WORDS}`,
-    "put the database back",
+      `after entry ${snapshot.index}; ${ETCD_WORDS}`,
+    "restore the missing database file",
   );
 }
 
@@ -70,7 +70,7 @@ export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }:
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but there is no ` +
       `write-ahead log in ${walDirectory}`,
-    "put the log back",
+    "restore the missing WAL directory",
   );
 }
 
@@ -89,7 +89,7 @@ export function checkBeginning(
   if (snapshot === undefined) {
     throw new UnusableDataError(
       `the log in ${walDirectory} holds no valid snapshot record, not even that of its beginning`,
-      "put the log back",
+      "restore the WAL directory",
     );
   }
   // Versions of etcd before 3.5 restored databases that have keys but no applied index.
@@ -97,9 +97,9 @@ export function checkBeginning(
   if (appliedIndex < snapshot.index && !isRestored) {
     throw new UnusableDataError(
       `the database ${databasePath} has applied entries up to ${appliedIndex} only, but the log ` +
-        `in ${walDirectory} begins behind entry ${snapshot.index}: the database is older than ` +
+        `in ${walDirectory} begins after entry ${snapshot.index}: the database is older than ` +
         `the log; ${ETCD_WORDS}`,
-      "put back the one that belongs to it",
+      "restore the database that belongs to this log",
     );
   }
   return snapshot;
@@ -117,9 +117,9 @@ export function checkRest(
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
   if (isChanging(contents, appliedIndex) || !isForeign(state, nodeID)) return;
   throw new UnusableDataError(
-    `the log in ${walDirectory} is of member ${idText(nodeID)} of cluster ${idText(clusterID)}, ` +
+    `the log in ${walDirectory} belongs to member ${idText(nodeID)} of cluster ${idText(clusterID)}, ` +
       `which is not in the database ${databasePath}: they belong to different clusters`,
-    "put back the matching log or database",
+    "restore the matching log or database",
   );
 }
 
@@ -133,7 +133,7 @@ export function checkEnd(
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but the log in ` +
       `${walDirectory} ends with entry ${lastIndex}: the log is older than the database`,
-    "put back the one that belongs to it",
+    "restore the log that belongs to this database",
   );
 }
 

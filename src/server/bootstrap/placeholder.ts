@@ -33,7 +33,7 @@ export function fillPlaceholder(
   if (dumped === undefined) {
     throw new UnusableDataError(
       `the database was corrupted and has been moved to ${dataDir.corruptedPath}, and the log ` +
-        "does not say who the other members are",
+        "does not contain the membership",
     );
   }
   for (const member of dumped.members) {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { clusterIdOf, memberIdOf } from "./identity.ts";
 
-test("ids are the same as etcd's", () => {
+test("IDs are the same as etcd's", () => {
   const member = memberIdOf(["http://127.0.0.1:2380"], "etcd-cluster");
   assert.equal(member.toString(16), "b71f75320dc06a6c");
   assert.equal(clusterIdOf([member]).toString(16), "1c45a069f3a1d796");

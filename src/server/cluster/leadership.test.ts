@@ -38,7 +38,7 @@ function stoppingLeader() {
   return state;
 }
 
-test("a leader that stops waits until the member connected longest leads", () => {
+test("at shutdown, the leader transfers to the longest-connected voter and waits for it", () => {
   const leader = stoppingLeader();
   leader.clock.pass(1000);
   assert.deepEqual([leader.targets, leader.hasEnded], [[TWO], false]);
@@ -64,7 +64,7 @@ test("if all other members stop too, the leader does not wait for a timeout", ()
   assert.equal(leader.hasEnded, true);
 });
 
-test("if another member than the chosen one is elected, the leader stops as well", () => {
+test("shutdown proceeds if a member other than the transferee is elected", () => {
   const leader = stoppingLeader();
   leader.raft.lead = 0n;
   leader.clock.pass(100);

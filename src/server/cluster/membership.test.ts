@@ -18,7 +18,7 @@ function three(isStrict = true): MembershipFixture {
     .connected(TWO, THREE);
 }
 
-test("an added member's id comes from its URLs and the time; the response waits for raft", () => {
+test("an added member's ID comes from its URLs and the time; the response waits for raft", () => {
   const cluster = three();
   const { membership, clock } = cluster;
   const response = newResponse();
@@ -49,7 +49,7 @@ test("the last voter cannot be removed, strict check or not", () => {
   assert.deepEqual(cluster.proposed, []);
 });
 
-test("a change that all members refuse is answered with their reason", () => {
+test("a change that fails validation at apply time returns that error", () => {
   const cluster = three();
   const response = newResponse();
   cluster.membership.update(TWO, ["http://3:3"], response.done);
@@ -156,7 +156,7 @@ function withLearner(match: number): MembershipFixture {
   return cluster;
 }
 
-test("a learner that has nine tenths of the leader's log becomes a voter", () => {
+test("a learner with 90% of the leader's log is promoted", () => {
   const cluster = withLearner(899);
   const response = newResponse();
   cluster.promotion.promote(FOUR, response.done);
@@ -188,7 +188,7 @@ test("the leader checks a learner only after applying all committed entries", ()
   assert.equal(response.value, Errors.TimeoutWaitAppliedIndex.message);
 });
 
-test("a follower asks the leader, and retries when the response is not usable", () => {
+test("a follower forwards to the leader, and retries when the response is not usable", () => {
   const cluster = withLearner(1000);
   cluster.lead = TWO;
   const body = Buffer.from('[{"id":18446744073709551615,"peerURLs":["http://x:1"],"name":"x"}]\n');
@@ -206,7 +206,7 @@ test("a follower asks the leader, and retries when the response is not usable", 
   assert.equal(cluster.asked[0]!.path, `/members/promote/${FOUR}`);
 });
 
-test("a promotion whose answer was lost succeeds and happens once", () => {
+test("a promotion whose response was lost succeeds and happens once", () => {
   const cluster = withLearner(1000);
   cluster.lead = TWO;
   const refusal = Buffer.from("membership: can only promote a learner member\n");
@@ -224,7 +224,7 @@ test("a promotion whose answer was lost succeeds and happens once", () => {
   assert.equal(response.value?.length, 4);
 });
 
-test("the leader's refusal of a promotion is final", () => {
+test("the leader's rejection of a promotion is final", () => {
   const cases = [
     [404, "membership: ID not found\n", Errors.MemberNotFound],
     [412, `${Errors.LearnerNotReady.message}\n`, Errors.LearnerNotReady],

@@ -64,7 +64,7 @@ class Fixture {
   }
 }
 
-test("a single member decides on the cluster version at once", () => {
+test("a single member sets the cluster version immediately", () => {
   const fixture = new Fixture();
   fixture.monitor.check();
   assert.equal(fixture.clusterVersion, "3.7.0");
@@ -113,7 +113,7 @@ test("a downgrade lowers the version by one minor version and ends when all run 
   assert.equal(fixture.clusterVersion, "3.6.0");
 });
 
-test("a downgrade by more than one minor version is not carried out", () => {
+test("a downgrade by more than one minor version is not performed", () => {
   const fixture = new Fixture("http://b");
   fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();

@@ -286,7 +286,7 @@ export function askVersions(
 function readVersions({ status, body }: PeerResponse): Versions {
   const parsed: unknown = JSON.parse(Buffer.from(body).toString("utf8"));
   if (status !== 200 || typeof parsed !== "object" || parsed === null) {
-    throw new SyntaxError(`status ${status} instead of versions`);
+    throw new SyntaxError(`unexpected version response with status ${status}`);
   }
   const { etcdserver = "", etcdcluster = "" } = parsed as Partial<Versions>;
   return { etcdserver: String(etcdserver), etcdcluster: String(etcdcluster) };

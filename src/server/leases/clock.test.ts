@@ -76,7 +76,7 @@ function revokesAfter(error: RpcError): number {
   return revokes.length;
 }
 
-test("a revoke that was refused is proposed again", () => {
+test("a revoke that was rejected is proposed again", () => {
   assert.equal(revokesAfter(proposalDropped), 2);
   assert.equal(revokesAfter(Errors.RequestTooManyRequests), 2);
 });
@@ -113,7 +113,7 @@ test("a leader that is elected again revokes the expired leases that still exist
   assert.equal(revokes.length, 2);
 });
 
-test("a new leader starts the timers of many leases in steps, and spreads their ends", () => {
+test("a new leader starts lease timers incrementally and staggers their expiry", () => {
   const { state } = new AppliedState();
   const count = 10_000;
   for (let id = 1; id <= count; id++) state.leases.grant(BigInt(id), 60);
@@ -142,7 +142,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   const renewed: number[] = [];
   const renewal = {
     renewed: (ttlSeconds: number) => renewed.push(ttlSeconds),
-    notPrimary: () => assert.fail("the leader says that it does not lead"),
+    notPrimary: () => assert.fail("unexpected notPrimary"),
   };
   leases.renew(last, renewal);
   state.leases.remove(state.leases.find(last - 1n)!);
@@ -155,7 +155,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   assert.equal(startedCount(), 8999);
 });
 
-test("a renewal is acknowledged only when the log has it, if the log has a checkpoint", () => {
+test("after a checkpoint, a renewal is acknowledged only once its reset is committed", () => {
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
@@ -166,11 +166,11 @@ test("a renewal is acknowledged only when the log has it, if the log has a check
   const renewed: number[] = [];
   const renewal = {
     renewed: (ttlSeconds: number) => renewed.push(ttlSeconds),
-    notPrimary: () => assert.fail("the leader says that it does not lead"),
+    notPrimary: () => assert.fail("unexpected notPrimary"),
   };
   clock.pass(20_000);
   leases.renew(ID, renewal);
-  assert.deepEqual([renewed, checkpoints], [[60], []], "a lease in time costs nothing");
+  assert.deepEqual([renewed, checkpoints], [[60], []], "a timely renewal writes no entry");
   clock.pass(40_000);
   const left = checkpoints.map(({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL);
   assert.deepEqual(left, [30]);
@@ -186,7 +186,7 @@ test("a renewal is acknowledged only when the log has it, if the log has a check
   assert.deepEqual(renewed, [60, 60, 60]);
 });
 
-test("a lease that was renewed in time does not end while the log is written", () => {
+test("a lease that was renewed in time does not expire while its reset is being committed", () => {
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const revokes: Waiter[] = [];
@@ -200,7 +200,7 @@ test("a lease that was renewed in time does not end while the log is written", (
     renewed: (ttlSeconds) => {
       renewedSeconds = ttlSeconds;
     },
-    notPrimary: () => assert.fail("the leader says that it does not lead"),
+    notPrimary: () => assert.fail("unexpected notPrimary"),
   });
   // The disk is slow, so the old expiry passes before the reset is committed.
   clock.pass(5000);

@@ -126,7 +126,7 @@ export class LeaseClock implements LeaseListener {
     const start = new TimerStart(this.#leases, this.#timers, firstMs, (timer) => this.#add(timer));
     this.#start = start;
     const job = { step: () => this.#start !== start || start.step() };
-    this.#clock.jobs.internal.run(job, { operation: "timers of leases", peer: null }, () => {
+    this.#clock.jobs.internal.run(job, { operation: "lease timer startup", peer: null }, () => {
       if (this.#start !== start) return;
       this.#start = undefined;
       this.#arm();

@@ -28,11 +28,11 @@ test("a client with thousands of renewals does not delay those of others", () =>
   let renewed = 0;
   let refused = 0;
   const renewal = {
-    here: () => assert.fail("this member does not lead"),
+    handleLocally: () => assert.fail("this member does not lead"),
     renewed: () => renewed++,
     fail: () => refused++,
   };
-  for (let count = 0; count < 60_000; count++) forwarding.renew(7n, "stranger:1", renewal);
+  for (let count = 0; count < 60_000; count++) forwarding.renew(7n, "runaway:1", renewal);
   clock.pass(100);
   const atOnce = asked.length;
   assert.ok(atOnce < 1000, `${atOnce} connections to the leader`);

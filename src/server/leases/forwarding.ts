@@ -259,7 +259,7 @@ function batchExchange(renewals: readonly ForwardedRenewal[], onUnsupported: () 
     read: ({ status, body }) => {
       if (status === 404) onUnsupported();
       const ttls = status === 200 ? decodeRenewalBatch(body) : undefined;
-      if (ttls?.length !== renewals.length) throw new Error(`lease: unknown answer ${status}`);
+      if (ttls?.length !== renewals.length) throw new Error(`lease: unexpected status ${status}`);
       return () => {
         const retries: ForwardedRenewal[] = [];
         for (const [at, renewal] of renewals.entries()) {
@@ -327,6 +327,6 @@ function readResponse<Result>(
   if (status === 404 && Buffer.from(body).toString("latin1").trim() === "lease not found") {
     return undefined;
   }
-  if (status !== 200) throw new Error(`lease: unknown answer ${status}`);
+  if (status !== 200) throw new Error(`lease: unexpected status ${status}`);
   return decode(body);
 }

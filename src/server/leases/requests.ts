@@ -142,7 +142,7 @@ function timeToLive(
     return;
   }
   const keys = new LeaseKeysEncoder(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
-  clock.jobs.clients.run(keys, { operation: "keys of a lease for a member", peer: null }, () => {
+  clock.jobs.clients.run(keys, { operation: "lease keys for a peer", peer: null }, () => {
     respond(protobuf(internalResponse(head, keys.bytes)));
   });
 }

@@ -88,7 +88,7 @@ class Peer {
     });
     this.cluster.settle();
     this.cluster.clock.pass(0);
-    assert.ok(found !== undefined, "answered");
+    assert.ok(found !== undefined, "no response");
     return found;
   }
 
@@ -100,7 +100,7 @@ class Peer {
   }
 }
 
-test("GET /members and /version answer as etcd does", () => {
+test("GET /members and /version respond as etcd does", () => {
   const peer = new Peer();
   const { status, headers, body } = peer.ask({ method: "GET", path: "/members" });
   assert.equal(status, 200);
@@ -192,7 +192,7 @@ test("GET /members/hashkv returns the hash of a revision", () => {
   assert.equal(Buffer.from(other.body).toString(), "cluster ID mismatch\n");
 });
 
-test("leases: a leader answers forwarded renewals and remaining times", () => {
+test("leases: a leader handles forwarded renewals and remaining times", () => {
   const peer = new Peer();
   const { applied, clock } = peer.cluster;
   applied.grant(7n, 60);
@@ -218,7 +218,7 @@ test("leases: a leader answers forwarded renewals and remaining times", () => {
   assert.deepEqual([response?.id, response?.ttl, response?.grantedTTL], [7n, 58, 60]);
 });
 
-test("leases: invalid requests are refused, and a member that is behind times out", () => {
+test("leases: invalid requests are rejected, and a member that is behind times out", () => {
   const peer = new Peer();
   const broken = Uint8Array.of(0xff);
   assert.deepEqual(peer.short("POST", "/leases", broken), [400, "error unmarshalling request\n"]);

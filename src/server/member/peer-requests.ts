@@ -254,7 +254,7 @@ function revisionOf(body: Uint8Array | undefined): number | Error {
     if (typeof parsed !== "object" || parsed === null) throw new SyntaxError("not an object");
     const { revision = 0 } = parsed as { readonly revision?: unknown };
     if (typeof revision !== "number" || !Number.isInteger(revision)) {
-      throw new SyntaxError("the revision is no whole number");
+      throw new SyntaxError("the revision is not an integer");
     }
     return revision;
   } catch (error) {
