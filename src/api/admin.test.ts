@@ -274,7 +274,7 @@ test("a write that exceeds a prefix quota fails with an error that names the pre
     ]),
     [
       ["/jobs/", -1, 1, 1, ""],
-      ["/none/", 0, 0, 0, "a quota is BYTES[K|M|G][:KEYS] or :KEYS"],
+      ["/none/", 0, 0, 0, "the quota must be BYTES[K|M|G][:KEYS] or :KEYS"],
     ],
   );
 });

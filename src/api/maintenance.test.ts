@@ -46,7 +46,7 @@ test("a read error while hashing the store fails only that call", (t) => {
       member.world.runUntil(() => call.isDone, 60_000),
       path,
     );
-    assert.match(call.error!.message, /fault in this member/);
+    assert.match(call.error!.message, /because of an internal error/);
     assert.equal(mvcc.pins.count, 0, "the revision must be unpinned");
     assert.equal(backend.readTxCount, before, "the read transaction must be closed");
   }

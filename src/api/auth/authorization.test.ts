@@ -44,7 +44,7 @@ test("a watch is canceled by every kind of permission revocation", () => {
     const { call, responses } = guarded.watch("ann", { key: bytes("a") });
     assert.equal(responses[0]?.canceled, false);
     guarded.mustCall("root", path, request);
-    assert.match(String(call.error?.message), /of the user have changed/, path);
+    assert.match(String(call.error?.message), /the user's permissions have changed/, path);
   }
 });
 

@@ -39,7 +39,7 @@ for (const readable of [0, 1]) {
     const other = begin(0);
     const failing = begin(2);
     assert.ok(member.world.runUntil(() => failing.error !== undefined, 10_000));
-    assert.match(failing.error!.message, /fault in this member/);
+    assert.match(failing.error!.message, /because of an internal error/);
     const again = begin(2);
     assert.ok(member.world.runUntil(() => events.includes(KEYS), 10_000));
     const put = member.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from("key") }));

@@ -88,7 +88,7 @@ export function checkBeginning(
   const snapshot = recorded.at(-1);
   if (snapshot === undefined) {
     throw new UnusableDataError(
-      `the log in ${walDirectory} holds no valid snapshot record, not even that of its beginning`,
+      `the log in ${walDirectory} has no valid snapshot record, not even the initial one`,
       "restore the WAL directory",
     );
   }

@@ -115,7 +115,7 @@ test("a watcher receives no more events after its user loses permission", () => 
     revoke(fixture);
     fixture.put("root", "a2");
     fixture.run(100);
-    assert.match(annWatch.call.error!.message, /rights of the user have changed$/);
+    assert.match(annWatch.call.error!.message, /the user's permissions have changed$/);
     const eventsOf = ({ responses }: typeof annWatch): number =>
       responses.reduce((count, { events }) => count + events.length, 0);
     assert.deepEqual([eventsOf(annWatch), eventsOf(rootWatch)], [1, 2]);
@@ -147,7 +147,7 @@ test("Observe and a waiting Lock call fail when their user is deleted", () => {
   fixture.run(100);
   assert.equal(seen.length, 1);
   for (const { error } of [observer, contender]) {
-    assert.match(error!.message, /rights of the user have changed$/);
+    assert.match(error!.message, /the user's permissions have changed$/);
   }
   assert.equal(fixture.served.member.mvcc.index.liveCount, 1);
 });
@@ -158,7 +158,7 @@ test("a watcher without a user must log in once authentication is enabled", () =
   const { call } = fixture.watch("", { key: bytes("a") });
   assert.equal(call.error, undefined);
   fixture.mustCall("", Auth.AuthEnable);
-  assert.match(call.error!.message, /rights of the user have changed$/);
+  assert.match(call.error!.message, /the user's permissions have changed$/);
 });
 
 test("the common name of a certificate is a user for gRPC, but not for the JSON gateway", () => {

@@ -296,7 +296,7 @@ for (const [when, readable] of [
     const call = new PullCall();
     startRange(member, { ...all, revision }, call);
     member.world.runUntil(() => call.isDone, 60_000);
-    assert.match(call.error!.message, /fault in this member/);
+    assert.match(call.error!.message, /because of an internal error/);
     assert.equal(mvcc.pins.count, 0, "the range still blocks compaction");
   });
 }

@@ -230,7 +230,7 @@ test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged 
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // An etcd member does not run the consistency check.
       go.consistency.stop();
-      Object.assign(go.consistency, { answer: () => notFound });
+      Object.assign(go.consistency, { handleRequest: () => notFound });
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
       diverge(isGoWrong ? go : cluster.running.findLast((member) => member !== go)!);

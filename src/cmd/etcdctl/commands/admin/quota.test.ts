@@ -34,7 +34,7 @@ function cluster(isOtherEtcd = false): FakeSetup {
         header,
         quotas: [
           { prefix: bytes("/a/"), maxBytes: 2000, maxKeys: -1, bytes: 500, keys: 3 },
-          { prefix: bytes("/b"), problem: "a prefix with a quota ends with a slash" },
+          { prefix: bytes("/b"), problem: "the prefix must end with a slash" },
         ],
       });
     },
@@ -50,7 +50,7 @@ test("quota list shows the quotas, and why some are not enforced", async () => {
     out,
     `PREFIX  SIZE   SIZE LIMIT  KEYS  KEY LIMIT  STATUS
 /a/     500 B  2.0 kB      3     -          enforced
-/b      0 B    -           0     -          not enforced: a prefix with a quota ends with a slash
+/b      0 B    -           0     -          not enforced: the prefix must end with a slash
 `,
   );
   const table = (await run(["quota", "list", "-w", "table"], cluster())).out;
