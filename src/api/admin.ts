@@ -276,18 +276,18 @@ function sendQuotas(member: AdminBackend, call: UnaryCall): void {
     call,
     encodeQuotasResponse({
       header: member.headers.at(),
-      quotas: member.prefixQuotas.states.map(({ prefix, quota, room }): QuotaUsageInit => {
+      quotas: member.prefixQuotas.states.map(({ prefix, quota, tracker: room }): QuotaUsageInit => {
         const used = { prefix: latin1Bytes(prefix), bytes: room.bytes(), keys: room.keys() };
         if (typeof quota === "string") return { ...used, problem: quota };
-        return { ...used, maxBytes: limit(quota.bytesMax), maxKeys: limit(quota.keysMax) };
+        return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
       }),
     }),
   );
 }
 
 function audienceOf({ auth }: AdminBackend, call: UnaryCall): Audience {
-  if (auth.refuseNonAdminCall(call) === null) return "admin";
-  return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "unauthenticated";
+  if (auth.checkAdminCall(call) === null) return "admin";
+  return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";
 }
 
 function sendStatus(member: AdminBackend, call: UnaryCall): void {

@@ -43,7 +43,7 @@ export class Api {
 function serviceMethods(member: Member): [string, Method][] {
   const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
   const { propose } = member.proposals;
-  const { membership, promotion, judgedCalls, nextLeaseId } = member;
+  const { membership, promotion, reauthorizer, nextLeaseId } = member;
   const headers = new ResponseHeaders(member.header, status);
   const context: ServiceContext = { clock, log, options, mvcc, headers };
 
@@ -56,8 +56,8 @@ function serviceMethods(member: Member): [string, Method][] {
     reads,
     admission,
     authorizeRead: (call, field, bytes, start, end) => {
-      activity.beginRead(call.origin, auth.whoIs(call).username);
-      return auth.refuseRequest(call, field, bytes, start, end);
+      activity.beginRead(call.origin, auth.authInfoOf(call).username);
+      return auth.checkRequest(call, field, bytes, start, end);
     },
     activity,
     noteRead: (revision) => member.maintenance.recordRead(revision),
@@ -75,9 +75,9 @@ function serviceMethods(member: Member): [string, Method][] {
     nextLeaseId,
     listen: (from, to, listener) => member.watch.listen(from, to, listener),
     deleteAsRoot: (request, waiter) =>
-      propose(RequestField.DeleteRange, request, 0, request.length, waiter, auth.self),
+      propose(RequestField.DeleteRange, request, 0, request.length, waiter, auth.systemUser),
   };
-  const locks = new LockQueue(lockBackend, judgedCalls);
+  const locks = new LockQueue(lockBackend, reauthorizer);
 
   return [
     ...kv.methods,
@@ -91,7 +91,7 @@ function serviceMethods(member: Member): [string, Method][] {
         watchScheduler: member.watchScheduler,
         activity,
       },
-      judgedCalls,
+      reauthorizer,
     ),
     ...leaseMethods({
       ...context,

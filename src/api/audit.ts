@@ -121,7 +121,7 @@ class AuditedRequest {
     this.#path = path;
     this.#call = call;
     this.#request = request;
-    this.#user = auth.whoIs(call).username;
+    this.#user = auth.authInfoOf(call).username;
     this.#wasAuthEnabled = auth.isEnabled;
   }
 
@@ -129,7 +129,7 @@ class AuditedRequest {
   describe(error: RpcError | null): string[] {
     const call = this.#call;
     // A lagging member admits a call after it has caught up and learned the token.
-    const user = this.#user || this.#auth.whoIs(call).username;
+    const user = this.#user || this.#auth.authInfoOf(call).username;
     const caller = formatCaller(user, call.origin.commonName, call.remoteAddress);
     const via = call.transport === "gateway" ? `,"via":"gateway"` : "";
     const prefix = `${caller}${via},"method":"${this.#path}","request":`;

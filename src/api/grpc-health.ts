@@ -26,12 +26,12 @@ const unknownService = new RpcError(Code.NotFound, "unknown service");
  * Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
  * requires a leader, the check therefore also requires recent contact with the leader.
  */
-const check = (member: Pick<MemberStatus, "hearsLeader">): Method =>
+const check = (member: Pick<MemberStatus, "hasActiveLeader">): Method =>
   unary((call, bytes, start, end) => {
     const { service } = decodeHealthCheckRequest(bytes, start, end);
     const needsLeader = call.metadata("hasleader") === "true";
     if (service !== "") call.fail(unknownService);
-    else if (needsLeader && !member.hearsLeader) call.fail(Errors.NoLeader);
+    else if (needsLeader && !member.hasActiveLeader) call.fail(Errors.NoLeader);
     else send(call, encoder, { status: ServingStatus.SERVING });
   });
 
@@ -47,7 +47,7 @@ const watch: Method = {
 };
 
 export function healthMethods(
-  member: Pick<MemberStatus, "hearsLeader">,
+  member: Pick<MemberStatus, "hasActiveLeader">,
 ): readonly [string, Method][] {
   return [
     [Paths.Health.Check, check(member)],

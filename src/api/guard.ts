@@ -79,7 +79,7 @@ export class Guard {
         };
       case "bidi-stream":
         assert(
-          policy.right === "anyone" || policy.right === "messages",
+          policy.permission === "anyone" || policy.permission === "messages",
           "a bidirectional stream must check permissions per message",
           path,
         );

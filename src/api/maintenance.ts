@@ -8,7 +8,7 @@ import { SLICE_MS } from "../io/job-queue.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { minorOf } from "../server/cluster/version-monitor.ts";
 import type { MemberStatus } from "../server/member/status.ts";
-import { faultOf } from "../server/replication/fault.ts";
+import { toInternalError } from "../server/replication/internal-error.ts";
 import type { Proposer } from "../server/replication/proposals.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { KeyValueHash } from "../state/mvcc/hash.ts";
@@ -53,7 +53,7 @@ import {
 /** What the Maintenance service needs from the member. */
 interface MaintenanceBackend extends ServiceContext, Proposer {
   readonly reads: ReadBarrier;
-  readonly auth: Pick<Authentication, "refuseNonAdminCall">;
+  readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly status: MemberStatus;
   readonly state: Pick<State, "alarms" | "members" | "quota" | "storageVersion">;
   readonly backend: Backend;
@@ -97,7 +97,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
         // Validate first, because every member must be able to decode the log entry.
         const { action } = decodeAlarmRequest(bytes, start, end);
         const isReading = action === AlarmAction.GET;
-        const rejection = isReading ? null : member.auth.refuseNonAdminCall(call);
+        const rejection = isReading ? null : member.auth.checkAdminCall(call);
         if (rejection !== null) {
           call.fail(rejection);
           return;
@@ -223,7 +223,7 @@ function snapshotMethod(member: MaintenanceBackend): Method {
       const stream = new SnapshotStream(member, call);
       member.backend.snapshot(
         (image) => stream.start(image),
-        (error) => call.fail(faultOf(member.log, error)),
+        (error) => call.fail(toInternalError(member.log, error)),
         () => stream.isCanceled,
       );
       return { onCancel: () => stream.cancel() };
@@ -269,7 +269,7 @@ class SnapshotStream {
     } catch (error) {
       // An error such as an unreadable page fails only this call.
       this.cancel();
-      this.#call.fail(faultOf(this.#member.log, error));
+      this.#call.fail(toInternalError(this.#member.log, error));
     }
   };
 

@@ -4,8 +4,8 @@ import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { served } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
+import { METHOD_PERMISSIONS } from "../server/admission/method-permissions.ts";
 import { THROTTLED_METHODS } from "../server/admission/method-policy.ts";
-import { METHOD_RIGHTS } from "../server/admission/method-rights.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
 import {
   type ClientSelectorInit,
@@ -147,7 +147,7 @@ test("a throttle covers every way of writing, and no read", () => {
   // A new method must be throttled, or be added to this list deliberately.
   const exempt =
     /\.(Watch|Cluster|Maintenance|Admin|Health)\/|\/(Txn|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List))$/;
-  for (const path of METHOD_RIGHTS.keys()) {
+  for (const path of METHOD_PERMISSIONS.keys()) {
     assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
   }
 });

@@ -33,7 +33,7 @@ import { emptyRequestMethod, sendBytes } from "./common/send.ts";
 /** What the throttle RPCs need from the member. */
 interface ThrottleAdmin extends ServiceContext, Proposer {
   readonly reads: ReadBarrier;
-  readonly auth: Pick<Authentication, "whoIs">;
+  readonly auth: Pick<Authentication, "authInfoOf">;
   readonly alarms: Pick<Alarms, "isActive">;
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
@@ -114,7 +114,7 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
 
 /** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */
 function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
-  const authInfo = member.auth.whoIs(call);
+  const authInfo = member.auth.authInfoOf(call);
   const fail = (error: RpcError): void => call.fail(error);
   const settle = ({ error }: { error: RpcError | null }): void => {
     if (error === null) sendThrottles(member, call);

@@ -4,7 +4,7 @@
 // (test/integration/operate/alerts.test.ts).
 //
 // Memory pressure is not listed because it is a state of admission control, which has its own
-// watermarks (server/admission/memory-room.ts). Health reports and alerts read that state.
+// watermarks (server/admission/memory-admission.ts). Health reports and alerts read that state.
 
 const HOUR_SECONDS = 3600;
 const DAY_SECONDS = 24 * HOUR_SECONDS;

@@ -11,7 +11,7 @@ import { lookupHost } from "../net/resolver.ts";
 import type { Listener } from "../net/server/listener.ts";
 import { initialMembers } from "../server/bootstrap/boot.ts";
 import { forceNewCluster } from "../server/bootstrap/force-new-cluster.ts";
-import { joinCluster, refuseIfBootstrapped } from "../server/bootstrap/join.ts";
+import { checkNotBootstrapped, joinCluster } from "../server/bootstrap/join.ts";
 import type { JoinedCluster } from "../server/options.ts";
 import type { EtcdConfig } from "./config/flags.ts";
 import {
@@ -62,7 +62,7 @@ export async function prepareStart(
     return { initialCluster: loaded.initialCluster, joined };
   }
   closeConnections(deps.peerPort);
-  await refuseIfBootstrapped(query);
+  await checkNotBootstrapped(query);
   if (config.discovery === undefined) {
     return { initialCluster: loaded.initialCluster, joined: undefined };
   }

@@ -144,13 +144,13 @@ export class RunningMember {
       testRestore,
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: (hasher ??= new BcryptHasher()),
-      program: () => this.#clients.processStats(),
+      processStats: () => this.#clients.processStats(),
       memory: {
         ...processMemory,
-        leaveToClients: (bytes) => this.#clients.held.setHeadroom(bytes),
+        adjustClientBudget: (bytes) => this.#clients.held.setHeadroom(bytes),
       },
       onFatal: (error) => this.#fail(error),
-      onAnswered: () => this.#clients.flush(),
+      onResponsesSent: () => this.#clients.flush(),
       onReady: () => this.#settlePublished(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {

@@ -15,7 +15,7 @@
 //   ApplyQueue, Wal, CommitJob  The write path. Every write waits for them.
 //   Outbox, WatchScheduler      They send responses and events, which are on the latency path.
 //   SharedBudget                Eviction must outpace the queued jobs that allocate the memory.
-//   JudgedCalls                 A watcher keeps receiving events until it is re-authorized.
+//   Reauthorizer                A watcher keeps receiving events until it is re-authorized.
 //
 // They must use less than a slice, or pause between slices, to leave the thread to requests:
 //   Compactor, Defragmentation, Scrubber, NextSegment, HandshakeQueue, and WatchScheduler for

@@ -7,7 +7,8 @@
 //   ResponseMemoryLimiter
 //                 delays   Responses under construction (api/common/response-memory.ts). They
 //                          finish without the client, so they are serialized rather than failed.
-//   MemoryRoom    rejects  Keys and leases (server/admission/memory-room.ts), which cannot be
+//   MemoryAdmission
+//                 rejects  Keys and leases (server/admission/memory-admission.ts), which cannot be
 //                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
 //
 // Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
@@ -18,7 +19,7 @@
 //   ResponseScheduler  builds less of each streamed response ahead once 32 MiB are unsent
 //   WatchStream        stops sending to a stream that is not read; it catches up from history
 //
-// Internal queues, such as proposals and unapplied entries, have fixed limits (`fitMemory`).
+// Internal queues, such as proposals and unapplied entries, have fixed limits (`scaleToMemory`).
 //
 // A full budget never rejects, because one client could then lock out all others. It evicts from
 // the clients that filled it. An account's eviction score is the bytes it holds times the time

@@ -105,7 +105,7 @@ export interface MemberOptions extends TestOptions {
   readonly quotaBackendBytes: number;
   readonly backendBatchIntervalMs: number;
   /** The commit interval for small batches. Default: `backendBatchIntervalMs`. */
-  readonly backendCalmIntervalMs?: number | undefined;
+  readonly backendSmallBatchIntervalMs?: number | undefined;
   readonly backendBatchLimit: number;
   readonly bootstrapDefragThresholdBytes: number;
   readonly compactionBatchLimit: number;
@@ -155,7 +155,7 @@ export interface MemberOptions extends TestOptions {
 const AMPLE_MEMORY_BYTES = 4 * 1024 ** 3;
 
 /** Scales a queue's limit down proportionally if the member has less than 4 GiB of memory. */
-export function fitMemory(
+export function scaleToMemory(
   { memoryBytes = AMPLE_MEMORY_BYTES }: Pick<MemberOptions, "memoryBytes">,
   limitBytes: number,
 ): number {

@@ -13,8 +13,8 @@ export class ServerMetrics {
   readonly readIndexesFailed: Counter = new Counter();
   readonly heartbeatSendFailures: Counter = new Counter();
   readonly snapshotApplyInProgress: Gauge = new Gauge();
-  readonly applySeconds: TimesByKind = applyTimes();
-  readonly requestSeconds: TimesByKind = requestTimes();
+  readonly applySeconds: LatencyByType = applyLatency();
+  readonly requestSeconds: LatencyByType = requestLatency();
   readonly rangeFamily: Family<Histogram> = new Family(
     ["success"],
     () => new Histogram(exponentialBounds(0.0001, 2, 20)),
@@ -37,7 +37,7 @@ const NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(RequestField).map(([name, field]) => [field, name]),
 );
 
-class Pair {
+class HistogramPair {
   readonly ok: Histogram;
   readonly failed: () => Histogram;
   constructor(ok: Histogram, failed: () => Histogram) {
@@ -46,10 +46,10 @@ class Pair {
   }
 }
 
-class TimesByKind {
+class LatencyByType {
   readonly family: Family<Histogram>;
   readonly #labels: (name: string, success: string) => string[];
-  readonly #pairs = new Map<number, Pair>();
+  readonly #pairs = new Map<number, HistogramPair>();
 
   constructor(
     labelNames: readonly string[],
@@ -65,26 +65,27 @@ class TimesByKind {
     if (pair === undefined) {
       const name = NAMES.get(field) ?? "unknown";
       const of = (success: string): Histogram => this.family.with(...this.#labels(name, success));
-      pair = new Pair(of("true"), () => of("false"));
+      pair = new HistogramPair(of("true"), () => of("false"));
       this.#pairs.set(field, pair);
     }
     (isOk ? pair.ok : pair.failed()).observe(seconds);
   }
 }
 
-function applyTimes(): TimesByKind {
-  return new TimesByKind(
+function applyLatency(): LatencyByType {
+  return new LatencyByType(
     ["version", "op", "success"],
     exponentialBounds(0.0001, 2, 20),
     (name, success) => ["v3", name === "None" ? "unknown" : name, success],
   );
 }
 
-function requestTimes(): TimesByKind {
-  return new TimesByKind(["type", "success"], exponentialBounds(0.001, 2, 14), (name, success) => [
-    name,
-    success,
-  ]);
+function requestLatency(): LatencyByType {
+  return new LatencyByType(
+    ["type", "success"],
+    exponentialBounds(0.001, 2, 14),
+    (name, success) => [name, success],
+  );
 }
 
 export function fieldName(field: number): string {

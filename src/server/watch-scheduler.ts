@@ -14,13 +14,13 @@ import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
 
 /** The longest pause, as a multiple of the preceding slice. Catch-up then gets 5% of the thread. */
-const PAUSE_FACTOR_MAX = 19;
+const MAX_PAUSE_FACTOR = 19;
 /**
  * The shortest pause, as a multiple of the preceding slice. Catch-up then gets 50% of the thread.
  */
-const PAUSE_FACTOR_MIN = 1;
+const MIN_PAUSE_FACTOR = 1;
 /** How often to check whether the lag of the watchers is growing. */
-const REVIEW_MS = 500;
+const LAG_CHECK_MS = 500;
 /**
  * Progress notifications are jittered by up to this fraction of the interval, to spread them out.
  */
@@ -58,22 +58,22 @@ export class WatchScheduler {
   #isScheduled = false;
   #isStopped = false;
   #appliedBefore = 0;
-  #pauseFactor = PAUSE_FACTOR_MAX;
-  #reviewedAtMs = 0;
-  #lagAtReview = 0;
+  #pauseFactor = MAX_PAUSE_FACTOR;
+  #lagCheckedMs = 0;
+  #previousLag = 0;
 
-  constructor(parts: {
+  constructor(deps: {
     clock: Clock;
     random: Random;
     store: WatchableStore;
     backend: WatchedBackend;
     progressNotifyMs: number;
   }) {
-    this.#clock = parts.clock;
-    this.#random = parts.random;
-    this.#store = parts.store;
-    this.#backend = parts.backend;
-    this.#progressMs = parts.progressNotifyMs;
+    this.#clock = deps.clock;
+    this.#random = deps.random;
+    this.#store = deps.store;
+    this.#backend = deps.backend;
+    this.#progressMs = deps.progressNotifyMs;
   }
 
   /** Sends the events of a batch of applied entries to their watchers, or collects more first. */
@@ -98,12 +98,12 @@ export class WatchScheduler {
   };
 
   #flush(beganMs: number): void {
-    const gathered = this.#store.pendingEventCount;
+    const pendingEvents = this.#store.pendingEventCount;
     const responses = this.#send("flush", beganMs);
     if (responses === 0) return;
     // Count only the fan-out, that is, responses beyond one per event. Pausing does not help if
     // each change goes to a different watcher.
-    this.#responses = responses - gathered;
+    this.#responses = responses - pendingEvents;
     if (!this.#store.isDelivering) this.#pauseAfterDelivery();
   }
 
@@ -196,19 +196,19 @@ export class WatchScheduler {
       this.#clock.endOfTurn(this.#step);
       return;
     }
-    this.#review();
+    this.#adjustPause();
     this.#timer = this.#clock.after(tookMs * this.#pauseFactor, this.#step);
   }
 
   /** Halves the pauses while the lag grows, and doubles them when it shrinks. */
-  #review(): void {
+  #adjustPause(): void {
     const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#reviewedAtMs < REVIEW_MS) return;
-    this.#reviewedAtMs = nowMs;
+    if (nowMs - this.#lagCheckedMs < LAG_CHECK_MS) return;
+    this.#lagCheckedMs = nowMs;
     const lag = this.#store.lag().maxRevisions;
-    const factor = lag > this.#lagAtReview ? this.#pauseFactor / 2 : this.#pauseFactor * 2;
-    this.#pauseFactor = Math.min(PAUSE_FACTOR_MAX, Math.max(PAUSE_FACTOR_MIN, factor));
-    this.#lagAtReview = lag;
+    const factor = lag > this.#previousLag ? this.#pauseFactor / 2 : this.#pauseFactor * 2;
+    this.#pauseFactor = Math.min(MAX_PAUSE_FACTOR, Math.max(MIN_PAUSE_FACTOR, factor));
+    this.#previousLag = lag;
   }
 }
 

@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
-import { memoryShort } from "../../src/server/admission/memory-room.ts";
+import { memoryExhausted } from "../../src/server/admission/memory-admission.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 
@@ -45,7 +45,7 @@ async function write(client: Client, valueBytes: number, maxCount: number): Prom
       try {
         await client.kv.txn({ success });
       } catch (error) {
-        if (!(error as Error).message.includes(memoryShort.message)) throw error;
+        if (!(error as Error).message.includes(memoryExhausted.message)) throw error;
         next = maxCount;
         return;
       }

@@ -16,7 +16,7 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
     initialClusterToken: "simulated",
     maxSnapshots: 2,
     maxWals: 2,
-    backendCalmIntervalMs: undefined,
+    backendSmallBatchIntervalMs: undefined,
     autoMaintenance: "off",
     warningApplyMs: 1e9,
     warningUnaryRequestMs: 1e9,

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { QUOTA_KEYS } from "../../src/server/admission/quota-keys.ts";
+import { QUOTA_KEY_PREFIX } from "../../src/server/admission/quota-keys.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
@@ -14,9 +14,9 @@ const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchI
 function rejection(member: Member, key: string): string | undefined {
   const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("1") });
   const waiter = { settle: () => {}, fail: () => {} };
-  const admission = member.prefixQuotas.admission(RequestField.Put, body, 0, body.length, waiter);
+  const admission = member.prefixQuotas.reserveFor(RequestField.Put, body, 0, body.length, waiter);
   admission.cancel();
-  return admission.refusal?.message;
+  return admission.rejection?.message;
 }
 
 function started(seed: number): SmallCluster {
@@ -33,7 +33,7 @@ test("all members enforce a quota until it is removed or raised", () => {
   for (const seed of [1, 2, 3]) {
     const cluster = started(seed);
     const [first, second] = [cluster.member(1), cluster.member(2)];
-    cluster.put(first, `${QUOTA_KEYS}/jobs/`, ":1");
+    cluster.put(first, `${QUOTA_KEY_PREFIX}/jobs/`, ":1");
     cluster.put(second, "/jobs/a", "1");
     settle(cluster);
     for (const member of cluster.running) {
@@ -43,7 +43,7 @@ test("all members enforce a quota until it is removed or raised", () => {
       );
       assert.equal(rejection(member, "/other"), undefined);
     }
-    cluster.put(second, `${QUOTA_KEYS}/jobs/`, ":2");
+    cluster.put(second, `${QUOTA_KEY_PREFIX}/jobs/`, ":2");
     settle(cluster);
     for (const member of cluster.running) assert.equal(rejection(member, "/jobs/b"), undefined);
   }
@@ -54,7 +54,7 @@ test("a partitioned member learns of a quota from the raft log or from a snapsho
     const cluster = started(puts);
     const isolated = cluster.running.find((member) => member !== cluster.leader)!;
     cluster.world.network.isolate(BigInt(cluster.numberOf(isolated)));
-    cluster.put(cluster.leader!, `${QUOTA_KEYS}key3/`, ":0");
+    cluster.put(cluster.leader!, `${QUOTA_KEY_PREFIX}key3/`, ":0");
     cluster.putMany(cluster.leader!, puts);
     assert.ok(cluster.awaitResponses());
     assert.equal(rejection(isolated, "key3/a"), undefined);
@@ -71,7 +71,7 @@ test("a partitioned member learns of a quota from the raft log or from a snapsho
 
 test("all members apply writes from a member that does not enforce quotas", () => {
   const cluster = started(4);
-  cluster.put(cluster.member(1), `${QUOTA_KEYS}/jobs/`, ":0");
+  cluster.put(cluster.member(1), `${QUOTA_KEY_PREFIX}/jobs/`, ":0");
   settle(cluster);
   // The harness proposes without checking quotas, as an etcd member would.
   for (const member of cluster.running) cluster.put(member, `/jobs/${member.id}`, "1");

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
-import type { ProcessMemory } from "../../src/server/admission/memory-room.ts";
+import type { ProcessMemory } from "../../src/server/admission/memory-admission.ts";
 import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import type { ProcessStats } from "../../src/server/health/resources.ts";
 import type { Member } from "../../src/server/member/member.ts";
@@ -101,13 +101,13 @@ export class SmallCluster {
     const world = machine.start();
     const { program } = this;
     const member: Member = createMember({
-      ...(program === undefined ? {} : { program: () => program(world.clock.wallMs(), at) }),
+      ...(program === undefined ? {} : { processStats: () => program(world.clock.wallMs(), at) }),
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       world,
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),
-      onAnswered: () => {},
+      onResponsesSent: () => {},
       onReady: () => this.#ready.add(member),
       onRemoved: () => this.removed.add(member),
       onRestart: () =>

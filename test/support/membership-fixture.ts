@@ -72,7 +72,7 @@ export class MembershipFixture {
           return this.proposeResult;
         },
       },
-      timeoutReason: () => Errors.Timeout,
+      timeoutError: () => Errors.Timeout,
       wake() {},
     });
     this.appliedWait = new AppliedWait(
@@ -133,7 +133,7 @@ export class MembershipFixture {
   settle(): void {
     for (const change of this.proposed.splice(0)) this.apply(change);
     this.membership.advanced();
-    this.appliedWait.answerApplied();
+    this.appliedWait.notifyApplied();
   }
 
   #raft() {

@@ -168,7 +168,7 @@ requires the root role.`,
         comment,
         table(
           ["HTTP", "Request", "Response", "Permission"],
-          [[route, typeText(request!), typeText(response!), policyOf(path).right]],
+          [[route, typeText(request!), typeText(response!), policyOf(path).permission]],
         ),
       ];
     }),

@@ -135,7 +135,7 @@ function propose(
   const response = new ProposalWaiter(call, ({ revision }) => {
     sendBytes(call, encodeAuthEnableResponse({ header: member.headers.at(revision) }));
   });
-  member.propose(field, bytes, start, end, response, member.auth.whoIs(call));
+  member.propose(field, bytes, start, end, response, member.auth.authInfoOf(call));
 }
 
 /** Hashes the password before proposing the user, so that plaintext never enters the Raft log. */
@@ -224,8 +224,8 @@ function checkAdminOrSelf(
   call: UnaryCall,
   isSubject: (username: string) => boolean,
 ): RpcError | null {
-  const error = auth.refuseNonAdminCall(call);
-  return error === null || isSubject(auth.whoIs(call).username) ? null : error;
+  const error = auth.checkAdminCall(call);
+  return error === null || isSubject(auth.authInfoOf(call).username) ? null : error;
 }
 
 /** Runs `respond` once this member has applied everything committed before the call. */

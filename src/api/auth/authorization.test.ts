@@ -64,9 +64,9 @@ test("installing a snapshot invalidates all tokens and cancels unauthorized watc
 
 test("an administrator's token with an outdated auth revision is rejected", () => {
   const { auth } = new AuthMember().served.member;
-  assert.equal(auth.refuseNonAdmin(auth.self), null);
-  const outdated = { ...auth.self, authRevision: auth.self.authRevision - 1 };
-  assert.equal(auth.refuseNonAdmin(outdated), Errors.AuthOldRevision);
+  assert.equal(auth.checkAdmin(auth.systemUser), null);
+  const outdated = { ...auth.systemUser, authRevision: auth.systemUser.authRevision - 1 };
+  assert.equal(auth.checkAdmin(outdated), Errors.AuthOldRevision);
 });
 
 test("a login fails if the password changes before its log entry is applied", () => {

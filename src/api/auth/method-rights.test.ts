@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
-import { METHOD_RIGHTS } from "../../server/admission/method-rights.ts";
+import { METHOD_PERMISSIONS } from "../../server/admission/method-permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
 import type { RpcError } from "../../wire/status.ts";
 
-test("every method has a row in method-rights.ts", () => {
-  const missing = [...METHODS.keys()].filter((path) => !METHOD_RIGHTS.has(path));
+test("every method has a row in method-permissions.ts", () => {
+  const missing = [...METHODS.keys()].filter((path) => !METHOD_PERMISSIONS.has(path));
   assert.deepEqual(missing, []);
 });
 
@@ -32,7 +32,7 @@ function callForError(guarded: AuthMember, user: string, path: string): RpcError
 
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
   const guarded = new AuthMember();
-  for (const [path, right] of METHOD_RIGHTS) {
+  for (const [path, right] of METHOD_PERMISSIONS) {
     if (right === "messages") continue;
     const [anonymous, user] = ["", "ann"].map((name) => callForError(guarded, name, path));
     assert.equal(anonymous?.message === Errors.UserEmpty.message, right !== "anyone", path);
@@ -47,7 +47,7 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
 test("an invalid token is rejected by all methods that require authentication", () => {
   const guarded = new AuthMember();
   guarded.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
-  for (const [path, right] of METHOD_RIGHTS) {
+  for (const [path, right] of METHOD_PERMISSIONS) {
     if (right === "messages") continue;
     const error = callForError(guarded, "", path);
     assert.equal(error?.message === Errors.InvalidAuthToken.message, right !== "anyone", path);

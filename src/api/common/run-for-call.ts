@@ -3,7 +3,7 @@
 // memory limit.
 
 import type { Job } from "../../base/job.ts";
-import { fitMemory } from "../../server/options.ts";
+import { scaleToMemory } from "../../server/options.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
@@ -86,7 +86,7 @@ const limiters = new WeakMap<ServiceContext, ResponseMemoryLimiter>();
 function limiterFor(member: ServiceContext): ResponseMemoryLimiter {
   let memory = limiters.get(member);
   if (memory === undefined) {
-    memory = new ResponseMemoryLimiter(fitMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
+    memory = new ResponseMemoryLimiter(scaleToMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
     limiters.set(member, memory);
   }
   return memory;

@@ -1,6 +1,6 @@
 // Helpers for sending responses outside the hot path.
 
-import { faultOf } from "../../server/replication/fault.ts";
+import { toInternalError } from "../../server/replication/internal-error.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
@@ -121,7 +121,7 @@ export function failWith(
     call.fail(new RpcError(Code.Internal, text));
   } else {
     const { remoteAddress } = call.origin;
-    call.fail(faultOf(member.log, error, { method, "remote-addr": remoteAddress }));
+    call.fail(toInternalError(member.log, error, { method, "remote-addr": remoteAddress }));
   }
 }
 

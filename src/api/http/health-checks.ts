@@ -5,7 +5,7 @@
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import type { MemberStatus } from "../../server/member/status.ts";
-import { quarantined } from "../../server/replication/fault.ts";
+import { quarantined } from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";

@@ -5,7 +5,7 @@
 //   large, in key order     stream it while reading (`StreamedRange`)
 //   large, any other order  read in time slices, buffering the encoded chunks
 
-import { faultOf } from "../../server/replication/fault.ts";
+import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
@@ -213,7 +213,7 @@ class StreamedRange implements ResponseSource {
     } catch (error) {
       // The head has been sent already, so the only way to report the error is to abort the
       // response.
-      faultOf(this.#member.log, error);
+      toInternalError(this.#member.log, error);
       this.revoke();
       return EMPTY;
     }

@@ -3,7 +3,7 @@
 // Range response. Backpressure from the client limits how far the member reads ahead.
 
 import { writeLatin1 } from "../../base/latin1.ts";
-import { faultOf } from "../../server/replication/fault.ts";
+import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
 import { openRange, type RangeReader, RangeResult } from "../../state/range/range.ts";
@@ -147,7 +147,7 @@ class RangeStream {
       this.#step();
     } catch (error) {
       this.cancel();
-      this.#call.fail(faultOf(this.#member.log, error));
+      this.#call.fail(toInternalError(this.#member.log, error));
     }
   };
 

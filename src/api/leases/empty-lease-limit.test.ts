@@ -6,7 +6,7 @@ import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
 import { served } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
-import { EMPTY_LEASE_BYTES } from "../../server/admission/memory-room.ts";
+import { EMPTY_LEASE_BYTES } from "../../server/admission/memory-admission.ts";
 import {
   encodeLeaseGrantRequest,
   encodeLeaseRevokeRequest,
@@ -22,7 +22,7 @@ test("a user who hoards empty leases is rejected, and other users are not", () =
   const { member, world } = guarded.served;
   guarded.addUser("mallory", "password", undefined, "root");
   guarded.logIn("mallory", "password");
-  member.memory.emptyLeasesMax = 10;
+  member.memory.maxEmptyLeases = 10;
   for (let id = 1; id <= 10; id++) guarded.mustCall("mallory", LeaseGrant, grantOf(id));
 
   // Grants that are still in flight count too.

@@ -9,7 +9,7 @@
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while it is above the threshold.
 
-import type { MemoryRoom } from "../../server/admission/memory-room.ts";
+import type { MemoryAdmission } from "../../server/admission/memory-admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
 import { hostOf } from "../../server/usage/writers.ts";
 import type { Leases } from "../../state/lease/leases.ts";
@@ -30,8 +30,8 @@ export interface Grant {
 }
 
 interface EmptyLeaseDeps {
-  readonly auth: Pick<Authentication, "whoIs">;
-  readonly memory: Pick<MemoryRoom, "emptyLeasesMax">;
+  readonly auth: Pick<Authentication, "authInfoOf">;
+  readonly memory: Pick<MemoryAdmission, "maxEmptyLeases">;
   readonly leases: Leases;
 }
 
@@ -51,11 +51,11 @@ export class EmptyLeaseLimit {
   admit(call: Caller, id: bigint): Grant | undefined {
     const { auth, memory, leases } = this.#deps;
     const grant = { id, isPending: true };
-    if (leases.emptyCount < memory.emptyLeasesMax) {
+    if (leases.emptyCount < memory.maxEmptyLeases) {
       if (this.#grants.size > 0) this.#grants.clear();
       return grant;
     }
-    const caller = auth.whoIs(call).username || hostOf(call.remoteAddress);
+    const caller = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
     let grants = this.#grants.get(caller) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
       grants = grants.filter((grant) => grant.isPending || leases.find(grant.id)?.slots.size === 0);

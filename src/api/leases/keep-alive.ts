@@ -288,7 +288,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   #authorize(): RpcError | null {
     const { member, call, isClosed } = this.#stream;
     this.revision = member.mvcc.currentRevision;
-    return isClosed ? Errors.Canceled : member.auth.refuseRenewal(call, this.id);
+    return isClosed ? Errors.Canceled : member.auth.checkRenewal(call, this.id);
   }
 
   /** Called if this member lost leadership during a local renewal. */
@@ -297,7 +297,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   }
 
   /** Called if this member became the leader while the renewal was being forwarded. */
-  here(): void {
+  handleLocally(): void {
     this.start();
   }
 

@@ -209,8 +209,8 @@ function forwardTimeToLive(
   { id, keys }: LeaseTimeToLiveRequest,
 ): void {
   member.leaseForwarding.timeToLive(id, keys, call.remoteAddress, {
-    here: () => serveTimeToLive(member, call, { id, keys }),
-    answered: (response) => {
+    handleLocally: () => serveTimeToLive(member, call, { id, keys }),
+    received: (response) => {
       const header = member.headers.at();
       if (response === undefined) send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
       else sendHeadAndRest(call, encodeLeaseTimeToLiveResponse({ header }), response);
@@ -245,7 +245,7 @@ function checkReadable(
   then: () => void,
 ): void {
   const { auth } = member;
-  if (auth.refuseNonAdminCall(call) === null) {
+  if (auth.checkAdminCall(call) === null) {
     then();
     return;
   }
@@ -255,7 +255,7 @@ function checkReadable(
     for (let count = 0; count < KEYS_PER_STEP; count++) {
       const { value: key, done } = keys.next();
       if (done === true) return true;
-      rejection = key === null ? null : auth.refuseKeys(call, "read", key, "");
+      rejection = key === null ? null : auth.checkKeys(call, "read", key, "");
       if (rejection !== null) return true;
     }
     return false;

@@ -2,7 +2,7 @@
 // leader. The value of the holder's key is the leader's proclamation.
 
 import { latin1Bytes } from "../../base/latin1.ts";
-import { plain } from "../../server/admission/method-policy.ts";
+import { withUnknownCode } from "../../server/admission/method-policy.ts";
 import {
   decodeCampaignRequest,
   decodeLeaderRequest,
@@ -141,7 +141,7 @@ function whenReadable(
   prefix: string,
   then: () => void,
 ): void {
-  const fail = (error: RpcError): void => call.fail(plain(error));
+  const fail = (error: RpcError): void => call.fail(withUnknownCode(error));
   const ready = (): void => {
     const rejection = authorizeQueueRead(member, call, prefix);
     if (rejection === null) then();

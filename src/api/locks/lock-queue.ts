@@ -8,9 +8,13 @@
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
-import { plain } from "../../server/admission/method-policy.ts";
+import { withUnknownCode } from "../../server/admission/method-policy.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
-import type { JudgedCall, JudgedCalls, JudgedRange } from "../../server/auth/judged-calls.ts";
+import type {
+  AuthorizedCall,
+  AuthorizedRange,
+  Reauthorizer,
+} from "../../server/auth/reauthorizer.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { costOf } from "../../state/apply.ts";
@@ -84,11 +88,11 @@ interface EnterRequest {
 /** Tracks the calls on this member that are waiting for a lock or an election. */
 export class LockQueue {
   readonly member: LockBackend;
-  readonly judged: JudgedCalls;
+  readonly judged: Reauthorizer;
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
-  constructor(member: LockBackend, judged: JudgedCalls) {
+  constructor(member: LockBackend, judged: Reauthorizer) {
     this.member = member;
     this.judged = judged;
   }
@@ -153,9 +157,9 @@ export class LockQueue {
     const waiter: Waiter = {
       settle: (outcome) => {
         if (outcome.error === null) then(outcome);
-        else call.fail(plain(outcome.error));
+        else call.fail(withUnknownCode(outcome.error));
       },
-      fail: (error) => call.fail(plain(error)),
+      fail: (error) => call.fail(withUnknownCode(error)),
     };
     const costBytes = costOf(field, body, 0, body.length);
     this.member.admission.write(call, field, body, 0, body.length, costBytes, waiter);
@@ -198,8 +202,8 @@ export interface QueueObservation {
 }
 
 /** A call that reads a queue from the local store. It fails if its user loses read permission. */
-export abstract class QueueCall implements JudgedCall, QueueReader<QueueObservation> {
-  readonly ranges: ReadonlySet<JudgedRange>;
+export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObservation> {
+  readonly ranges: ReadonlySet<AuthorizedRange>;
   readonly username: string;
   protected isClosed = false;
   protected readonly queue: LockQueue;
@@ -212,7 +216,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<QueueObservat
 
   constructor(queue: LockQueue, call: FailableCall, prefix: string) {
     this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
-    this.username = queue.member.auth.whoIs(call).username;
+    this.username = queue.member.auth.authInfoOf(call).username;
     this.queue = queue;
     this.#call = call;
     this.#prefix = prefix;
@@ -342,7 +346,7 @@ class Contender extends QueueCall {
 
   override fail(error: RpcError): void {
     this.leave();
-    this.call.fail(plain(error));
+    this.call.fail(withUnknownCode(error));
   }
 
   /** Deletes the key if this call created it, so that the next waiter can proceed. */
@@ -370,8 +374,8 @@ export function authorizeQueueRead(
   call: Caller,
   prefix: string,
 ): RpcError | null {
-  const rejection = auth.refuseKeys(call, "read", prefix, endOfPrefix(prefix));
-  return rejection === null ? null : plain(rejection);
+  const rejection = auth.checkKeys(call, "read", prefix, endOfPrefix(prefix));
+  return rejection === null ? null : withUnknownCode(rejection);
 }
 
 /** Copies bytes for a request that waits; a view would keep the whole read buffer in memory. */
@@ -477,7 +481,7 @@ export function lockMethods(member: LockBackend, queue: LockQueue): [string, Met
       Paths.Lock.Unlock,
       unary((call, bytes, start, end) => {
         const { key } = decodeUnlockRequest(bytes, start, end);
-        if (key.length === 0) return call.fail(plain(Errors.EmptyKey));
+        if (key.length === 0) return call.fail(withUnknownCode(Errors.EmptyKey));
         const body = encodeDeleteRangeRequest({ key });
         queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
           sendBytes(call, encodeUnlockResponse({ header: member.headers.at(revision) }));

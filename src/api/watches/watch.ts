@@ -10,8 +10,8 @@ import { Fifo } from "../../base/fifo.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
-import type { JudgedCall, JudgedCalls } from "../../server/auth/judged-calls.ts";
-import { faultOf } from "../../server/replication/fault.ts";
+import type { AuthorizedCall, Reauthorizer } from "../../server/auth/reauthorizer.ts";
+import { toInternalError } from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ClientActivity } from "../../server/usage/client-activity.ts";
 import type { WatchScheduler } from "../../server/watch-scheduler.ts";
@@ -69,7 +69,7 @@ const PROGRESS_COALESCING_THRESHOLD = 100;
 /** Watchers sent a progress notification per event-loop iteration. */
 const PROGRESS_BATCH_SIZE = 4000;
 
-export function watchMethods(member: WatchBackend, judged: JudgedCalls): [string, Method][] {
+export function watchMethods(member: WatchBackend, judged: Reauthorizer): [string, Method][] {
   const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, judged);
   return [[Paths.Watch.Watch, { kind: "bidi-stream", open }]];
 }
@@ -81,12 +81,12 @@ interface QueuedRequest {
   readonly catchUpCount: number;
 }
 
-class WatchCall implements StreamHandler, JudgedCall {
+class WatchCall implements StreamHandler, AuthorizedCall {
   readonly stream: WatchStream;
   username = "";
   readonly #member: WatchBackend;
   readonly #call: StreamCall;
-  readonly #judged: JudgedCalls;
+  readonly #judged: Reauthorizer;
   #timer: Timer | undefined;
   #isReportDue = false;
   /** True if any watcher visited in the current round has requested progress notifications. */
@@ -99,7 +99,7 @@ class WatchCall implements StreamHandler, JudgedCall {
   /** The value of `#catchUpCount` for the last catch-up that succeeded. */
   #caughtUpCount = 0;
 
-  constructor(member: WatchBackend, call: StreamCall, judged: JudgedCalls) {
+  constructor(member: WatchBackend, call: StreamCall, judged: Reauthorizer) {
     this.#member = member;
     this.#call = call;
     this.#judged = judged;
@@ -111,7 +111,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     });
     this.stream.onError = (error) => {
       const fields = { method: Paths.Watch.Watch, "remote-addr": call.remoteAddress };
-      this.fail(faultOf(member.log, error, fields));
+      this.fail(toInternalError(member.log, error, fields));
     };
   }
 
@@ -216,7 +216,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.username = authInfo.username;
     const from = key.length === 0 ? "\0" : latin1(key);
     const to = latin1(rangeEnd);
-    return auth.refuseAnonymous(authInfo) ?? permissions.checkKeys(authInfo, "read", from, to);
+    return auth.checkUser(authInfo) ?? permissions.checkKeys(authInfo, "read", from, to);
   }
 
   #create(request: WatchCreateRequest, authError: RpcError | null): void {

@@ -1023,7 +1023,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
     discovery: hasService ? discovery : undefined,
     // An explicit interval also applies under low load.
-    backendCalmIntervalMs: hasInterval
+    backendSmallBatchIntervalMs: hasInterval
       ? config.backendBatchIntervalMs
       : LOW_LOAD_COMMIT_INTERVAL_MS,
     tls: { ...commonTls, ...config.tls },

@@ -160,7 +160,7 @@ export function streamedResponseMetrics(responses: ResponseScheduler): Metric[] 
   });
 }
 
-export function clientLimitMetrics({ refused }: CallerLimiter): Metric[] {
+export function clientLimitMetrics({ rejected: refused }: CallerLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
       "Total requests rejected by --connection-limits or --user-limits.",

@@ -11,7 +11,7 @@ import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";
-import type { ProcessMemory } from "../../server/admission/memory-room.ts";
+import type { ProcessMemory } from "../../server/admission/memory-admission.ts";
 import type { ProcessStats } from "../../server/health/resources.ts";
 
 const CLOCK_TICKS_PER_SECOND = 100;

@@ -19,25 +19,25 @@ import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { CachedTime } from "../replication/applier.ts";
-import { quarantined } from "../replication/fault.ts";
+import { quarantined } from "../replication/internal-error.ts";
 import type { ProposalLoad, Proposer, Waiter } from "../replication/proposals.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { WriteKind, Writers } from "../usage/writers.ts";
 import { type CallerLimiter, Permit } from "./caller-limits.ts";
-import type { MemoryRoom } from "./memory-room.ts";
+import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorOf, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
 import type { Throttles } from "./throttles.ts";
 
 /** Maximum number of committed but unapplied entries (etcd: maxGapBetweenApplyAndCommitIndex). */
-const APPLY_BACKLOG_MAX = 5000;
+const MAX_APPLY_BACKLOG = 5000;
 /**
  * The higher limit for requests that free space. etcd prioritizes lease revocations in the same way
  * with the feature gate PriorityRequest.
  */
-const PRIORITY_BACKLOG_MAX = 10_000;
+const MAX_PRIORITY_BACKLOG = 10_000;
 const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
   RequestField.LeaseRevoke,
   RequestField.DeleteRange,
@@ -98,7 +98,7 @@ interface AdmissionDeps {
   readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
   readonly spaceAlarm: SpaceAlarm;
-  readonly memory: MemoryRoom;
+  readonly memory: MemoryAdmission;
 }
 
 export class Admission {
@@ -115,7 +115,7 @@ export class Admission {
     return (
       this.#checkCallerLimits(call, permit) ??
       this.#checkAvailability(method, call) ??
-      this.#checkRights(method, call, false) ??
+      this.#checkPermission(method, call, false) ??
       (method.isThrottled ? this.checkThrottles(call) : null)
     );
   }
@@ -136,8 +136,8 @@ export class Admission {
   ): void {
     if (!this.checkQuota(costBytes, waiter)) return;
     // Apply checks permissions again. This check keeps unauthorized users from filling the log.
-    const who = this.#deps.auth.whoIs(call);
-    const denial = this.#deps.state.authorizer.check(who, field, bytes, start, end);
+    const authInfo = this.#deps.auth.authInfoOf(call);
+    const denial = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
     if (denial !== null && !(denial instanceof LeaseCheckJob)) {
       if (hasCaughtUp || !this.#deps.reads.mayBeStale) waiter.fail(denial);
       else this.#writeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
@@ -145,7 +145,8 @@ export class Admission {
     }
     // After the permission check, because the error reveals how full a prefix is.
     const admitted = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
-    if (admitted !== null) this.#deps.proposals.propose(field, bytes, start, end, admitted, who);
+    if (admitted !== null)
+      this.#deps.proposals.propose(field, bytes, start, end, admitted, authInfo);
   }
 
   /** Stage 3. Returns why an entry of `entryBytes` must not be proposed, or null. */
@@ -160,7 +161,7 @@ export class Admission {
     return (
       this.#checkBackpressure(field, entryBytes, mustWait) ??
       (entryBytes > this.#deps.maxRequestBytes ? Errors.RequestTooLarge : null) ??
-      this.#deps.memory.refuse(field, bytes, start, end)
+      this.#deps.memory.checkProposal(field, bytes, start, end)
     );
   }
 
@@ -189,15 +190,15 @@ export class Admission {
     return null;
   }
 
-  #checkRights(method: MethodPolicy, call: Caller, hasCaughtUp: boolean): RpcError | null {
+  #checkPermission(method: MethodPolicy, call: Caller, hasCaughtUp: boolean): RpcError | null {
     const { auth, availability, reads } = this.#deps;
-    const { right } = method;
-    if (!auth.isEnabled || right === "anyone" || right === "messages") return null;
+    const { permission } = method;
+    if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
     if (method.isStatus && !availability.hasLeader) return null;
-    const who = auth.identify(call);
+    const authInfo = auth.identify(call);
     let denial: RpcError | null;
-    if (who instanceof RpcError) denial = who;
-    else denial = right === "admin" ? auth.refuseNonAdmin(who) : auth.refuseAnonymous(who);
+    if (authInfo instanceof RpcError) denial = authInfo;
+    else denial = permission === "admin" ? auth.checkAdmin(authInfo) : auth.checkUser(authInfo);
     if (denial === null) return null;
     return !hasCaughtUp && reads.mayBeStale ? CATCH_UP_FIRST : errorOf(method.path, denial);
   }
@@ -205,7 +206,7 @@ export class Admission {
   /** Resumes stage 1 after `CATCH_UP_FIRST`. */
   recheckCall(method: MethodPolicy, call: Caller): RpcError | null {
     return (
-      this.#checkRights(method, call, true) ??
+      this.#checkPermission(method, call, true) ??
       (method.isThrottled ? this.checkThrottles(call) : null)
     );
   }
@@ -214,7 +215,7 @@ export class Admission {
   checkThrottles(call: Caller): RpcError | null {
     const { auth, throttles, writers } = this.#deps;
     if (throttles.isEmpty) return null;
-    const { username } = auth.whoIs(call);
+    const { username } = auth.authInfoOf(call);
     if (throttles.admit(username, call.origin)) return null;
     writers.throttled(call.origin, username);
     return Errors.RequestTooManyRequests;
@@ -234,7 +235,7 @@ export class Admission {
   // context for the captured variables on every request.
 
   #rejectNoSpace(request: Rejectable): void {
-    this.#deps.spaceAlarm.refuse(() => request.fail(Errors.NoSpace));
+    this.#deps.spaceAlarm.raiseThen(() => request.fail(Errors.NoSpace));
   }
 
   #writeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
@@ -256,10 +257,10 @@ export class Admission {
   ): Waiter | null {
     const { prefixQuotas } = this.#deps;
     if (prefixQuotas.isEmpty) return waiter;
-    const reservation = prefixQuotas.admission(field, bytes, start, end, waiter);
-    if (reservation.refusal === null) return reservation;
+    const reservation = prefixQuotas.reserveFor(field, bytes, start, end, waiter);
+    if (reservation.rejection === null) return reservation;
     this.recordRejection(call);
-    waiter.fail(reservation.refusal);
+    waiter.fail(reservation.rejection);
     return null;
   }
 
@@ -267,8 +268,8 @@ export class Admission {
     const { proposals, metrics } = this.#deps;
     const backlog = proposals.applyBacklog;
     const isBehind =
-      backlog > APPLY_BACKLOG_MAX &&
-      (!PRIORITY_REQUESTS.has(field) || backlog > PRIORITY_BACKLOG_MAX);
+      backlog > MAX_APPLY_BACKLOG &&
+      (!PRIORITY_REQUESTS.has(field) || backlog > MAX_PRIORITY_BACKLOG);
     if (!isBehind && proposals.hasCapacity(entryBytes, mustWait)) return null;
     metrics.proposalsFailed.add();
     return Errors.RequestTooManyRequests;
@@ -279,7 +280,7 @@ export class Admission {
   /** Counts a write for its client, whether or not it is admitted. */
   recordWrite(call: Caller, kind: WriteKind, requestBytes: number): void {
     const { auth, time, writers } = this.#deps;
-    writers.record(call.origin, auth.whoIs(call).username, kind, requestBytes, time.nowMs);
+    writers.record(call.origin, auth.authInfoOf(call).username, kind, requestBytes, time.nowMs);
   }
 
   recordRejection(call: Caller): void {

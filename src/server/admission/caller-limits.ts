@@ -13,10 +13,10 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { CallerLimits, MemberOptions } from "../options.ts";
 
 /** Idle users are evicted once this many users are tracked. */
-const USERS_REMEMBERED = 1000;
+const MAX_TRACKED_USERS = 1000;
 
 /** The in-flight requests and the token bucket of one connection or user. */
-class Usage {
+class CallerUsage {
   readonly #limits: CallerLimits;
   #requests = 0;
   #bytes = 0;
@@ -28,7 +28,7 @@ class Usage {
   }
 
   /** Reports whether a request may begin. */
-  hasRoom(sizeBytes: number, nowMs: number): boolean {
+  canAdmit(sizeBytes: number, nowMs: number): boolean {
     const { requests, bytes } = this.#limits;
     if (requests > 0 && this.#requests >= requests) return false;
     // Admit a request that is larger than the limit if nothing else is in flight.
@@ -57,7 +57,7 @@ class Usage {
 export class Permit {
   readonly sizeBytes: number;
   /** Undefined unless the permit was granted. */
-  callers: readonly Usage[] | undefined;
+  callers: readonly CallerUsage[] | undefined;
 
   constructor(sizeBytes: number) {
     this.sizeBytes = sizeBytes;
@@ -80,12 +80,12 @@ interface CallerLimiterDeps {
 }
 
 export class CallerLimiter {
-  readonly refused: Counter = new Counter();
+  readonly rejected: Counter = new Counter();
   /** False if no limit is configured. */
   readonly isEnabled: boolean;
   readonly #deps: CallerLimiterDeps;
-  readonly #connections = new WeakMap<ClientInfo, Usage>();
-  readonly #users = new Map<string, Usage>();
+  readonly #connections = new WeakMap<ClientInfo, CallerUsage>();
+  readonly #users = new Map<string, CallerUsage>();
 
   constructor(deps: CallerLimiterDeps) {
     this.#deps = deps;
@@ -96,8 +96,8 @@ export class CallerLimiter {
   acquire(call: Caller, permit: Permit): boolean {
     const nowMs = this.#deps.clock.monotonicMs();
     const callers = this.#callersOf(call, nowMs);
-    if (!callers.every((usage) => usage.hasRoom(permit.sizeBytes, nowMs))) {
-      this.refused.add();
+    if (!callers.every((usage) => usage.canAdmit(permit.sizeBytes, nowMs))) {
+      this.rejected.add();
       return false;
     }
     for (const usage of callers) usage.begin(permit.sizeBytes);
@@ -105,35 +105,35 @@ export class CallerLimiter {
     return true;
   }
 
-  #callersOf(call: Caller, nowMs: number): Usage[] {
+  #callersOf(call: Caller, nowMs: number): CallerUsage[] {
     const { connectionLimits, userLimits } = this.#deps.options;
-    const callers: Usage[] = [];
+    const callers: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
       const { connection } = call.origin;
       let usage = this.#connections.get(connection);
       if (usage === undefined) {
-        usage = new Usage(connectionLimits, nowMs);
+        usage = new CallerUsage(connectionLimits, nowMs);
         this.#connections.set(connection, usage);
       }
       callers.push(usage);
     }
     if (!isLimited(userLimits)) return callers;
-    const who = this.#deps.auth.identify(call);
-    if (!(who instanceof RpcError) && who.username !== "") {
-      callers.push(this.#userOf(who.username, userLimits, nowMs));
+    const authInfo = this.#deps.auth.identify(call);
+    if (!(authInfo instanceof RpcError) && authInfo.username !== "") {
+      callers.push(this.#userOf(authInfo.username, userLimits, nowMs));
     }
     return callers;
   }
 
-  #userOf(name: string, limits: CallerLimits, nowMs: number): Usage {
+  #userOf(name: string, limits: CallerLimits, nowMs: number): CallerUsage {
     let usage = this.#users.get(name);
     if (usage === undefined) {
-      if (this.#users.size >= USERS_REMEMBERED) {
+      if (this.#users.size >= MAX_TRACKED_USERS) {
         for (const [other, idle] of this.#users) {
           if (idle.isIdle(nowMs)) this.#users.delete(other);
         }
       }
-      usage = new Usage(limits, nowMs);
+      usage = new CallerUsage(limits, nowMs);
       this.#users.set(name, usage);
     }
     return usage;

@@ -3,11 +3,11 @@
 import { assert } from "../../base/assert.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { METHOD_RIGHTS, type Right } from "./method-rights.ts";
+import { METHOD_PERMISSIONS, type MethodPermission } from "./method-permissions.ts";
 
 export interface MethodPolicy {
   readonly path: string;
-  readonly right: Right;
+  readonly permission: MethodPermission;
   /** Counts against --connection-limits and --user-limits, if the method is unary. */
   readonly isLimited: boolean;
   readonly isThrottled: boolean;
@@ -19,11 +19,11 @@ export interface MethodPolicy {
 
 /** Looks up a method's policy. Called once per method, at startup. */
 export function policyOf(path: string): MethodPolicy {
-  const right = METHOD_RIGHTS.get(path);
-  assert(right !== undefined, "the method has no entry in METHOD_PERMISSIONS", path);
+  const permission = METHOD_PERMISSIONS.get(path);
+  assert(permission !== undefined, "the method has no entry in METHOD_PERMISSIONS", path);
   return {
     path,
-    right,
+    permission,
     isLimited: !UNLIMITED_METHODS.has(path),
     isThrottled: THROTTLED_METHODS.has(path),
     isServedByLearner: LEARNER_METHODS.has(path),
@@ -102,14 +102,14 @@ const KV_WRITE_METHODS: ReadonlySet<string> = new Set(
 // In etcd, the lock and election services are in-process clients of the member and pass on only the
 // text of its errors. All their errors therefore have the code Unknown.
 
-const SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
+const LOCK_SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
 
 /** Returns the error with the code Unknown. */
-export function plain(error: RpcError): RpcError {
+export function withUnknownCode(error: RpcError): RpcError {
   return error.code === Code.Unknown ? error : new RpcError(Code.Unknown, error.message);
 }
 
 /** Returns the error in the form in which the method's service reports it. */
 export function errorOf(path: string, error: RpcError): RpcError {
-  return SERVICES.test(path) ? plain(error) : error;
+  return LOCK_SERVICES.test(path) ? withUnknownCode(error) : error;
 }

@@ -7,24 +7,24 @@ import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { type Admission, PrefixQuotas, QuotaRoom } from "./prefix-quotas.ts";
-import { QUOTA_KEYS, QUOTAS_MAX } from "./quota-keys.ts";
+import { PrefixQuotas, PrefixUsageTracker, type QuotaReservation } from "./prefix-quotas.ts";
+import { MAX_QUOTAS, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 
 const lost = new RpcError(Code.Unavailable, "lost");
 
 /** Reserves quota for a put. The caller must release the reservation. */
-function admitPut(quotas: PrefixQuotas, key: string, valueBytes = 1): Admission {
+function admitPut(quotas: PrefixQuotas, key: string, valueBytes = 1): QuotaReservation {
   const body = encodePutRequest({ key: bytes(key), value: new Uint8Array(valueBytes) });
   return admitted(quotas, RequestField.Put, body);
 }
 
-function admitted(quotas: PrefixQuotas, field: number, body: Uint8Array): Admission {
+function admitted(quotas: PrefixQuotas, field: number, body: Uint8Array): QuotaReservation {
   const waiter = { proposedAtMs: 0, settle: () => {}, fail: () => {} };
-  return quotas.admission(field, body, 0, body.length, waiter);
+  return quotas.reserveFor(field, body, 0, body.length, waiter);
 }
 
-class Bench {
-  readonly applied = new AppliedState({ pinnedPrefixes: [QUOTA_KEYS] });
+class Fixture {
+  readonly applied = new AppliedState({ pinnedPrefixes: [QUOTA_KEY_PREFIX] });
   readonly clock = new ManualClock();
   readonly quotas = new PrefixQuotas(this.applied.state.mvcc, silentLogger, this.clock);
 
@@ -38,7 +38,7 @@ class Bench {
   }
 
   limit(prefix: string, limits: string): void {
-    this.put(QUOTA_KEYS + prefix, limits);
+    this.put(QUOTA_KEY_PREFIX + prefix, limits);
   }
 
   delete(key: string, rangeEnd = ""): void {
@@ -47,86 +47,100 @@ class Bench {
   }
 
   /** Returns why a put would be rejected, without proposing it. */
-  refusal(key: string, valueBytes = 1): string | undefined {
-    const admission = admitPut(this.quotas, key, valueBytes);
-    admission.cancel();
-    return admission.refusal?.message;
+  rejection(key: string, valueBytes = 1): string | undefined {
+    const reservation = admitPut(this.quotas, key, valueBytes);
+    reservation.cancel();
+    return reservation.rejection?.message;
   }
 }
 
 test("keys: a new key over the limit is rejected, existing keys may change", () => {
-  const bench = new Bench({ "/jobs/": ":2" });
-  bench.put("/jobs/a", "1");
-  assert.equal(bench.refusal("/jobs/b/c"), undefined);
-  bench.put("/jobs/b/c", "1");
+  const fixture = new Fixture({ "/jobs/": ":2" });
+  fixture.put("/jobs/a", "1");
+  assert.equal(fixture.rejection("/jobs/b/c"), undefined);
+  fixture.put("/jobs/b/c", "1");
   assert.equal(
-    bench.refusal("/jobs/d"),
+    fixture.rejection("/jobs/d"),
     'etcdserver: quota of prefix "/jobs/" exceeded: 2 of 2 keys',
   );
-  assert.equal(bench.refusal("/jobs/a", 1000), undefined);
-  assert.equal(bench.refusal("/jobs"), undefined, "not under the prefix");
-  bench.delete("/jobs/a");
-  assert.equal(bench.refusal("/jobs/d"), undefined);
+  assert.equal(fixture.rejection("/jobs/a", 1000), undefined);
+  assert.equal(fixture.rejection("/jobs"), undefined, "not under the prefix");
+  fixture.delete("/jobs/a");
+  assert.equal(fixture.rejection("/jobs/d"), undefined);
 });
 
 test("puts count while they are proposed, and afterwards only if they were applied", () => {
   for (const limits of [":2", "300"]) {
-    const bench = new Bench({ "/jobs/": limits });
-    const first = admitPut(bench.quotas, "/jobs/a", 100);
-    const again = admitPut(bench.quotas, "/jobs/a", 100);
-    const second = admitPut(bench.quotas, "/jobs/b", 100);
-    for (const { refusal } of [first, again, second]) assert.equal(refusal, null);
+    const fixture = new Fixture({ "/jobs/": limits });
+    const first = admitPut(fixture.quotas, "/jobs/a", 100);
+    const again = admitPut(fixture.quotas, "/jobs/a", 100);
+    const second = admitPut(fixture.quotas, "/jobs/b", 100);
+    for (const { rejection } of [first, again, second]) assert.equal(rejection, null);
     const full = /exceeded: 0 of \d+ (keys|bytes)/;
-    assert.match(bench.refusal("/jobs/c", 100) ?? "", full);
+    assert.match(fixture.rejection("/jobs/c", 100) ?? "", full);
     first.fail(lost);
-    assert.match(bench.refusal("/jobs/c", 100) ?? "", full, "the same key is still proposed");
+    assert.match(fixture.rejection("/jobs/c", 100) ?? "", full, "the same key is still proposed");
     again.fail(lost);
-    assert.equal(bench.refusal("/jobs/c", 100), undefined);
-    second.settle(bench.applied.put("/jobs/b", "v".repeat(100)));
-    assert.equal(bench.refusal("/jobs/c", 100), undefined);
-    bench.put("/jobs/c", "v".repeat(100));
+    assert.equal(fixture.rejection("/jobs/c", 100), undefined);
+    second.settle(fixture.applied.put("/jobs/b", "v".repeat(100)));
+    assert.equal(fixture.rejection("/jobs/c", 100), undefined);
+    fixture.put("/jobs/c", "v".repeat(100));
     // Writes through other members are noticed when the cached size expires.
-    bench.clock.pass(100);
-    assert.match(bench.refusal("/jobs/d", 100) ?? "", /exceeded: (2 of 2 keys|\d+ of 300 bytes)/);
-    bench.delete("/jobs/c");
-    assert.equal(bench.refusal("/jobs/d", 100), undefined, "a deletion frees quota immediately");
+    fixture.clock.pass(100);
+    assert.match(
+      fixture.rejection("/jobs/d", 100) ?? "",
+      /exceeded: (2 of 2 keys|\d+ of 300 bytes)/,
+    );
+    fixture.delete("/jobs/c");
+    assert.equal(
+      fixture.rejection("/jobs/d", 100),
+      undefined,
+      "a deletion frees quota immediately",
+    );
   }
 });
 
 test("bytes: the newest records at any depth under the prefix count, history does not", () => {
-  const bench = new Bench({ "/t/x/": "2000" });
-  for (let i = 0; i < 20; i++) bench.put("/t/x/deep/k", "v".repeat(900));
-  bench.put("/t/other", "v".repeat(5000));
-  const proposed = admitPut(bench.quotas, "/t/x/l", 900);
-  assert.equal(proposed.refusal, null);
+  const fixture = new Fixture({ "/t/x/": "2000" });
+  for (let i = 0; i < 20; i++) fixture.put("/t/x/deep/k", "v".repeat(900));
+  fixture.put("/t/other", "v".repeat(5000));
+  const proposed = admitPut(fixture.quotas, "/t/x/l", 900);
+  assert.equal(proposed.rejection, null);
   assert.match(
-    bench.refusal("/t/x/m", 900) ?? "",
+    fixture.rejection("/t/x/m", 900) ?? "",
     /quota of prefix "\/t\/x\/" exceeded: \d+ of 2000 bytes/,
   );
-  assert.equal(bench.refusal("/t/x/deep/k", 900), undefined, "an overwrite of the same size fits");
+  assert.equal(
+    fixture.rejection("/t/x/deep/k", 900),
+    undefined,
+    "an overwrite of the same size fits",
+  );
   proposed.fail(lost);
-  assert.equal(bench.refusal("/t/x/m", 900), undefined);
+  assert.equal(fixture.rejection("/t/x/m", 900), undefined);
 });
 
 test("a prefix without its own accounting node is measured by a scan", () => {
-  const bench = new Bench();
-  for (let i = 0; i < 20; i++) bench.put(`/tenant/a/k${i}`, "v");
-  for (let i = 0; i < 6000; i++) bench.put(`/tenant/t${i}/k`, "v".repeat(5000));
-  const { space } = bench.applied.state.mvcc;
+  const fixture = new Fixture();
+  for (let i = 0; i < 20; i++) fixture.put(`/tenant/a/k${i}`, "v");
+  for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(5000));
+  const { space } = fixture.applied.state.mvcc;
   assert.equal(space.tree.at("/tenant/a/"), undefined, "it was folded");
-  bench.limit("/tenant/a/", "1M");
-  const [state] = bench.quotas.states;
-  assert.equal(state?.room.keys(), 20);
-  const bytesBefore = state?.room.bytes() ?? 0;
+  fixture.limit("/tenant/a/", "1M");
+  const [state] = fixture.quotas.states;
+  assert.equal(state?.tracker.keys(), 20);
+  const bytesBefore = state?.tracker.bytes() ?? 0;
   assert.ok(bytesBefore > 20 * 12 && bytesBefore < 20 * 60, `${bytesBefore}`);
-  bench.delete("/tenant/a/k0", "/tenant/a/k1");
-  assert.ok(state!.room.bytes() < bytesBefore);
-  bench.limit("/tenant/a/", "300");
-  assert.match(bench.refusal("/tenant/a/new") ?? "", /"\/tenant\/a\/" exceeded: \d+ of 300 bytes/);
+  fixture.delete("/tenant/a/k0", "/tenant/a/k1");
+  assert.ok(state!.tracker.bytes() < bytesBefore);
+  fixture.limit("/tenant/a/", "300");
+  assert.match(
+    fixture.rejection("/tenant/a/new") ?? "",
+    /"\/tenant\/a\/" exceeded: \d+ of 300 bytes/,
+  );
 });
 
 test("a large prefix without its own node is scanned over several iterations", () => {
-  const { applied, clock } = new Bench();
+  const { applied, clock } = new Fixture();
   const { mvcc } = applied.state;
   const keys = 20_000;
   for (let i = 0; i < keys; i++) applied.put(`/tenant/k${i}`, "v");
@@ -138,111 +152,111 @@ test("a large prefix without its own node is scanned over several iterations", (
     visited += count;
     return count;
   };
-  const quota = { prefix: "/tenant/k", bytesMax: 300_000, keysMax: Number.POSITIVE_INFINITY };
-  const room = new QuotaRoom(mvcc, quota.prefix, clock);
-  const refusal = (): string | null => {
-    const full = room.hold(quota, "/tenant/key", 1);
-    room.release("/tenant/key", false);
+  const quota = { prefix: "/tenant/k", maxBytes: 300_000, maxKeys: Number.POSITIVE_INFINITY };
+  const tracker = new PrefixUsageTracker(mvcc, quota.prefix, clock);
+  const rejection = (): string | null => {
+    const full = tracker.reserve(quota, "/tenant/key", 1);
+    tracker.release("/tenant/key", false);
     return full;
   };
-  assert.equal(refusal(), null, "the size is not known yet");
+  assert.equal(rejection(), null, "the size is not known yet");
   assert.ok(visited < keys, `${visited} keys in the first iteration`);
   clock.pass(1);
   assert.equal(visited, keys);
-  assert.match(refusal() ?? "", /^\d{6,} of 300000 bytes$/);
+  assert.match(rejection() ?? "", /^\d{6,} of 300000 bytes$/);
 });
 
 test("a prefix with a quota keeps its node, however many others there are", () => {
-  const bench = new Bench({ "/tenant/a/": "200" });
-  for (let i = 0; i < 6000; i++) bench.put(`/tenant/t${i}/k`, "v".repeat(50));
-  bench.put("/tenant/a/k", "v".repeat(150));
-  const { tree } = bench.applied.state.mvcc.space;
+  const fixture = new Fixture({ "/tenant/a/": "200" });
+  for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(50));
+  fixture.put("/tenant/a/k", "v".repeat(150));
+  const { tree } = fixture.applied.state.mvcc.space;
   assert.ok(tree.isClosed(tree.at("/tenant/")!));
   assert.notEqual(tree.at("/tenant/a/"), undefined);
-  assert.notEqual(bench.refusal("/tenant/a/l", 10), undefined);
-  assert.equal(bench.refusal("/tenant/b/l", 10), undefined);
+  assert.notEqual(fixture.rejection("/tenant/a/l", 10), undefined);
+  assert.equal(fixture.rejection("/tenant/b/l", 10), undefined);
 });
 
 test("a quota follows the changes of its key; an invalid one is listed with the reason", () => {
-  const bench = new Bench();
-  assert.equal(bench.refusal("/a/k"), undefined);
-  bench.limit("/a/", ":0");
-  assert.notEqual(bench.refusal("/a/k"), undefined);
-  bench.limit("/a/", ":1");
-  assert.equal(bench.refusal("/a/k"), undefined);
-  bench.limit("/a/", "much");
-  bench.limit("/b", "1");
+  const fixture = new Fixture();
+  assert.equal(fixture.rejection("/a/k"), undefined);
+  fixture.limit("/a/", ":0");
+  assert.notEqual(fixture.rejection("/a/k"), undefined);
+  fixture.limit("/a/", ":1");
+  assert.equal(fixture.rejection("/a/k"), undefined);
+  fixture.limit("/a/", "much");
+  fixture.limit("/b", "1");
   assert.deepEqual(
-    bench.quotas.states.map(({ prefix, quota }) => [prefix, typeof quota]),
+    fixture.quotas.states.map(({ prefix, quota }) => [prefix, typeof quota]),
     [
       ["/a/", "string"],
       ["/b", "string"],
     ],
   );
-  assert.equal(bench.refusal("/a/k"), undefined);
-  bench.delete(QUOTA_KEYS, "quorate.io/quotas0");
-  assert.deepEqual(bench.quotas.states, []);
+  assert.equal(fixture.rejection("/a/k"), undefined);
+  fixture.delete(QUOTA_KEY_PREFIX, "quorate.io/quotas0");
+  assert.deepEqual(fixture.quotas.states, []);
 });
 
 test("quota keys do not count towards quotas, so that a quota can always be raised", () => {
-  const bench = new Bench({ "quorate.io/": "0:0" });
-  assert.equal(bench.refusal(`${QUOTA_KEYS}quorate.io/`), undefined);
-  assert.notEqual(bench.refusal("quorate.io/other"), undefined);
+  const fixture = new Fixture({ "quorate.io/": "0:0" });
+  assert.equal(fixture.rejection(`${QUOTA_KEY_PREFIX}quorate.io/`), undefined);
+  assert.notEqual(fixture.rejection("quorate.io/other"), undefined);
 });
 
 test("a restarted member still enforces its quotas", () => {
-  const { applied } = new Bench({ "/a/": ":0" });
-  const again = applied.restarted({ pinnedPrefixes: [QUOTA_KEYS] });
+  const { applied } = new Fixture({ "/a/": ":0" });
+  const again = applied.restarted({ pinnedPrefixes: [QUOTA_KEY_PREFIX] });
   const quotas = new PrefixQuotas(again.state.mvcc, silentLogger, new ManualClock());
   quotas.refresh();
-  assert.notEqual(admitPut(quotas, "/a/k").refusal, null);
+  assert.notEqual(admitPut(quotas, "/a/k").rejection, null);
 });
 
 test("quotas beyond the maximum number are not enforced", () => {
-  const bench = new Bench();
-  for (let i = 0; i < QUOTAS_MAX + 3; i++) bench.limit(`/q${1000 + i}/`, ":0");
-  const [last, behind] = [`/q${1000 + QUOTAS_MAX - 1}/k`, `/q${1000 + QUOTAS_MAX}/k`];
-  assert.notEqual(bench.refusal(last), undefined);
-  assert.equal(bench.refusal(behind), undefined);
-  assert.match(String(bench.quotas.states.at(-1)?.quota), /more than 64/);
+  const fixture = new Fixture();
+  for (let i = 0; i < MAX_QUOTAS + 3; i++) fixture.limit(`/q${1000 + i}/`, ":0");
+  const [last, excess] = [`/q${1000 + MAX_QUOTAS - 1}/k`, `/q${1000 + MAX_QUOTAS}/k`];
+  assert.notEqual(fixture.rejection(last), undefined);
+  assert.equal(fixture.rejection(excess), undefined);
+  assert.match(String(fixture.quotas.states.at(-1)?.quota), /more than 64/);
 });
 
 test("a quota is enforced however many were set and removed before it", () => {
-  const bench = new Bench();
+  const fixture = new Fixture();
   // An earlier version did not enforce the next quota after 130 of them, and looped forever after
   // 3584.
   for (let i = 0; i < 5000; i++) {
-    bench.limit(`/gone/${i}/`, ":1");
-    bench.delete(`${QUOTA_KEYS}/gone/${i}/`);
+    fixture.limit(`/gone/${i}/`, ":1");
+    fixture.delete(`${QUOTA_KEY_PREFIX}/gone/${i}/`);
     if (i !== 130 && i !== 4999) continue;
-    bench.limit("/jobs/", ":0");
-    assert.notEqual(bench.refusal("/jobs/a"), undefined, `after ${i + 1} others`);
-    bench.delete(`${QUOTA_KEYS}/jobs/`);
-    assert.equal(bench.refusal("/jobs/a"), undefined);
+    fixture.limit("/jobs/", ":0");
+    assert.notEqual(fixture.rejection("/jobs/a"), undefined, `after ${i + 1} others`);
+    fixture.delete(`${QUOTA_KEY_PREFIX}/jobs/`);
+    assert.equal(fixture.rejection("/jobs/a"), undefined);
   }
-  for (let i = 0; i < 6000; i++) bench.put(`/tenant/t${i}/k`, "v");
-  assert.ok(bench.applied.state.mvcc.space.tree.count <= 4096);
+  for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v");
+  assert.ok(fixture.applied.state.mvcc.space.tree.count <= 4096);
 });
 
 test("puts in transactions are checked, nested ones too", () => {
-  const { quotas } = new Bench({ "q/": ":0" });
+  const { quotas } = new Fixture({ "q/": ":0" });
   const put = (key: string) => ({ requestPut: { key: bytes(key), value: bytes("") } });
-  const refusal = (request: TxnRequestInit): RpcError | null =>
-    admitted(quotas, RequestField.Txn, encodeTxnRequest(request)).refusal;
-  assert.equal(refusal({ success: [put("p/a")] }), null);
-  assert.notEqual(refusal({ success: [put("p/a")], failure: [put("q/a")] }), null);
+  const rejection = (request: TxnRequestInit): RpcError | null =>
+    admitted(quotas, RequestField.Txn, encodeTxnRequest(request)).rejection;
+  assert.equal(rejection({ success: [put("p/a")] }), null);
+  assert.notEqual(rejection({ success: [put("p/a")], failure: [put("q/a")] }), null);
   const nested = { requestTxn: { success: [put("q/b")] } };
-  assert.notEqual(refusal({ success: [nested] }), null);
+  assert.notEqual(rejection({ success: [nested] }), null);
 });
 
 test("a failed transaction with thousands of puts releases its reservations", () => {
-  const bench = new Bench({ "q/": ":3000" });
+  const fixture = new Fixture({ "q/": ":3000" });
   const ops = Array.from({ length: 3000 }, (_, i) => ({ requestPut: { key: bytes(`q/${i}`) } }));
   const body = encodeTxnRequest({ success: ops });
-  const admission = admitted(bench.quotas, RequestField.Txn, body);
-  assert.equal(admission.refusal, null);
-  assert.match(bench.refusal("q/more") ?? "", /exceeded: 0 of 3000 keys/);
-  admission.fail(lost);
-  bench.clock.pass(1);
-  assert.equal(bench.refusal("q/more"), undefined);
+  const reservation = admitted(fixture.quotas, RequestField.Txn, body);
+  assert.equal(reservation.rejection, null);
+  assert.match(fixture.rejection("q/more") ?? "", /exceeded: 0 of 3000 keys/);
+  reservation.fail(lost);
+  fixture.clock.pass(1);
+  assert.equal(fixture.rejection("q/more"), undefined);
 });

@@ -22,14 +22,14 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Waiter } from "../replication/proposals.ts";
-import { type PrefixQuota, parseQuota, QUOTA_KEYS, QUOTAS_MAX } from "./quota-keys.ts";
+import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 
 /**
  * Maximum number of quotas to list. The margin shows excess quotas with the reason they are
  * ignored.
  */
-const QUOTAS_LISTED_MAX: number = 2 * QUOTAS_MAX;
+const MAX_QUOTAS_LISTED: number = 2 * MAX_QUOTAS;
 /** Reservations to release per step, which takes about 0.1 ms. */
 const RELEASED_PER_STEP = 512;
 
@@ -41,7 +41,7 @@ interface QuotaState {
   readonly limits: string;
   /** The quota, or the reason why it is not enforced. */
   readonly quota: PrefixQuota | string;
-  readonly room: QuotaRoom;
+  readonly tracker: PrefixUsageTracker;
 }
 
 export class PrefixQuotas {
@@ -55,7 +55,7 @@ export class PrefixQuotas {
     this.#clock = clock;
     this.#mvcc = mvcc;
     this.#log = log;
-    this.#keys = new SettingKeys(mvcc, QUOTA_KEYS, QUOTAS_LISTED_MAX);
+    this.#keys = new SettingKeys(mvcc, QUOTA_KEY_PREFIX, MAX_QUOTAS_LISTED);
   }
 
   get states(): readonly QuotaState[] {
@@ -74,43 +74,44 @@ export class PrefixQuotas {
   }
 
   /** Samples the usage of every quota, for its forecast. */
-  noteLevels(): void {
-    for (const { quota, room } of this.states) if (typeof quota !== "string") room.noteLevel();
+  sampleUsage(): void {
+    for (const { quota, tracker } of this.states)
+      if (typeof quota !== "string") tracker.sampleUsage();
   }
 
   /**
    * Reserves quota for an authorized request. Unless the result has a `rejection`, the caller must
    * propose the request with the result as its waiter, which wraps `waiter`.
    */
-  admission(
+  reserveFor(
     field: number,
     bytes: Uint8Array,
     start: number,
     end: number,
     waiter: Waiter,
-  ): Admission {
-    const admission = new Admission(this.#states, this.#clock, waiter);
-    admission.check(field, bytes, start, end);
-    return admission;
+  ): QuotaReservation {
+    const reservation = new QuotaReservation(this.#states, this.#clock, waiter);
+    reservation.check(field, bytes, start, end);
+    return reservation;
   }
 
   #load(settings: readonly Setting[]): void {
     const before = new Map(this.#states.map((state) => [state.prefix, state]));
     this.#states = [];
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
-    const inForce = this.#states.filter(({ quota }) => typeof quota !== "string");
-    this.#mvcc.space.hold(inForce.map(({ prefix }) => prefix));
+    const enforced = this.#states.filter(({ quota }) => typeof quota !== "string");
+    this.#mvcc.space.hold(enforced.map(({ prefix }) => prefix));
     // Start measuring now, because scanning a large prefix takes several event-loop iterations.
-    for (const { room } of inForce) room.bytes();
+    for (const { tracker } of enforced) tracker.bytes();
   }
 
   #add(prefix: string, limits: string, before: QuotaState | undefined): void {
-    const isTooMany = this.#states.length >= QUOTAS_MAX;
+    const isTooMany = this.#states.length >= MAX_QUOTAS;
     const quota = isTooMany
-      ? `there are more than ${QUOTAS_MAX} quotas`
+      ? `there are more than ${MAX_QUOTAS} quotas`
       : parseQuota(prefix, limits);
-    const room = before?.room ?? new QuotaRoom(this.#mvcc, prefix, this.#clock);
-    this.#states.push({ prefix, limits, quota, room });
+    const tracker = before?.tracker ?? new PrefixUsageTracker(this.#mvcc, prefix, this.#clock);
+    this.#states.push({ prefix, limits, quota, tracker });
     const isKnown = before?.limits === limits && typeof before.quota === typeof quota;
     if (isKnown) return;
     const fields = { prefix: Buffer.from(latin1Bytes(prefix)).toString(), limits };
@@ -123,14 +124,14 @@ export class PrefixQuotas {
  * Reserves quota for the puts of one request until the request succeeds or fails. Both branches of
  * a transaction count, because the branch is not chosen until apply.
  */
-export class Admission implements Waiter {
+export class QuotaReservation implements Waiter {
   /** Why the request cannot be proposed, or null. */
-  refusal: RpcError | null = null;
+  rejection: RpcError | null = null;
   entryBytes = 0;
   readonly #states: readonly QuotaState[];
   readonly #clock: Clock;
   readonly #waiter: Waiter;
-  #held: { readonly room: QuotaRoom; readonly key: string }[] = [];
+  #held: { readonly tracker: PrefixUsageTracker; readonly key: string }[] = [];
 
   constructor(states: readonly QuotaState[], clock: Clock, waiter: Waiter) {
     this.#states = states;
@@ -139,14 +140,14 @@ export class Admission implements Waiter {
   }
 
   check(field: number, bytes: Uint8Array, start: number, end: number): void {
-    if (field === RequestField.Put) this.#hold(bytes, start, end);
+    if (field === RequestField.Put) this.#reserve(bytes, start, end);
     else if (field === RequestField.Txn) {
       new TxnWalker(bytes, start, end).visit({
         compare: () => true,
-        op: (op, ...part) => op !== OpField.Put || this.#hold(...part),
+        op: (op, ...part) => op !== OpField.Put || this.#reserve(...part),
       });
     }
-    if (this.refusal !== null) this.cancel();
+    if (this.rejection !== null) this.cancel();
   }
 
   /** Releases the reservation of a request that is not proposed. */
@@ -173,18 +174,18 @@ export class Admission implements Waiter {
   }
 
   /** Reserves quota for one put. Returns false if it would exceed a quota. */
-  #hold(bytes: Uint8Array, start: number, end: number): boolean {
+  #reserve(bytes: Uint8Array, start: number, end: number): boolean {
     readPut(bytes, start, end, put);
     const key = latin1(bytes, put.keyStart, put.keyEnd);
-    if (key.startsWith(QUOTA_KEYS)) return true;
-    for (const { quota, room } of this.#states) {
+    if (key.startsWith(QUOTA_KEY_PREFIX)) return true;
+    for (const { quota, tracker } of this.#states) {
       if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
-      this.#held.push({ room, key });
-      const full = room.hold(quota, key, put.valueEnd - put.valueStart);
-      if (full === null) continue;
+      this.#held.push({ tracker, key });
+      const exceeded = tracker.reserve(quota, key, put.valueEnd - put.valueStart);
+      if (exceeded === null) continue;
       const prefix = JSON.stringify(quota.prefix);
-      const text = `etcdserver: quota of prefix ${prefix} exceeded: ${full}`;
-      this.refusal = new RpcError(Code.ResourceExhausted, text);
+      const text = `etcdserver: quota of prefix ${prefix} exceeded: ${exceeded}`;
+      this.rejection = new RpcError(Code.ResourceExhausted, text);
       return false;
     }
     return true;
@@ -195,7 +196,8 @@ export class Admission implements Waiter {
     const held = this.#held;
     this.#held = [];
     const step = (): boolean => {
-      for (const { room, key } of held.splice(-RELEASED_PER_STEP)) room.release(key, isApplied);
+      for (const { tracker, key } of held.splice(-RELEASED_PER_STEP))
+        tracker.release(key, isApplied);
       return held.length === 0;
     };
     this.#clock.jobs.internal.run(
@@ -212,18 +214,18 @@ export class Admission implements Waiter {
 /**
  * How long to cache a prefix's size. This member's puts are added to the cached value meanwhile.
  */
-const SUM_MS = 100;
+const SIZE_CACHE_MS = 100;
 /**
  * Extra cache time per key for a prefix that the accounting does not track, which requires a scan.
  */
-const SUM_MS_PER_KEY = 0.02;
+const SIZE_CACHE_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
 const RECORD_BYTES = 40;
 
 /** Growth is measured against a sample that is between one and two of these periods old. */
 const GROWTH_PERIOD_MS: number = 30 * 60_000;
 
-interface Level {
+interface UsageSample {
   readonly atMs: number;
   readonly bytes: number;
   readonly keys: number;
@@ -237,7 +239,7 @@ interface PendingPut {
   readonly isNewKey: boolean;
 }
 
-export class QuotaRoom {
+export class PrefixUsageTracker {
   readonly #mvcc: Mvcc;
   readonly #prefix: string;
   readonly #end: string | undefined;
@@ -249,7 +251,7 @@ export class QuotaRoom {
   #sumBytes = 0;
   #sumUntilMs = Number.NEGATIVE_INFINITY;
   #isScanning = false;
-  #levels: Level[] = [];
+  #samples: UsageSample[] = [];
 
   constructor(mvcc: Mvcc, prefix: string, clock: Clock) {
     this.#mvcc = mvcc;
@@ -276,22 +278,22 @@ export class QuotaRoom {
   }
 
   /** The baseline for the growth rate; undefined until the first sample. */
-  get earlier(): Level | undefined {
-    return this.#levels[0];
+  get baseline(): UsageSample | undefined {
+    return this.#samples[0];
   }
 
   /** Records a usage sample if one is due. Call it periodically. */
-  noteLevel(): void {
+  sampleUsage(): void {
     const atMs = this.#clock.monotonicMs();
-    const last = this.#levels.at(-1);
+    const last = this.#samples.at(-1);
     if (this.#isScanning || (last !== undefined && atMs - last.atMs < GROWTH_PERIOD_MS)) return;
-    this.#levels = [...this.#levels.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
+    this.#samples = [...this.#samples.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
   }
 
   /**
    * Reserves quota for a put until `release`. Returns a description of the exceeded limit, or null.
    */
-  hold({ bytesMax, keysMax }: PrefixQuota, key: string, valueBytes: number): string | null {
+  reserve({ maxBytes, maxKeys }: PrefixQuota, key: string, valueBytes: number): string | null {
     const sizeBytes = this.#sizeOf(key);
     let pending = this.#pending.get(key);
     if (pending === undefined) {
@@ -305,12 +307,12 @@ export class QuotaRoom {
       this.#pendingBytes += addedBytes - pending.addedBytes;
       pending.addedBytes = addedBytes;
     }
-    if (bytesMax !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#isOver(bytesMax)) {
-      return `${this.#sumBytes} of ${bytesMax} bytes`;
+    if (maxBytes !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#isOver(maxBytes)) {
+      return `${this.#sumBytes} of ${maxBytes} bytes`;
     }
-    if (sizeBytes > 0 || keysMax === Number.POSITIVE_INFINITY) return null;
+    if (sizeBytes > 0 || maxKeys === Number.POSITIVE_INFINITY) return null;
     const keys = this.keys();
-    return keys + this.#pendingKeys > keysMax ? `${keys} of ${keysMax} keys` : null;
+    return keys + this.#pendingKeys > maxKeys ? `${keys} of ${maxKeys} keys` : null;
   }
 
   /** Releases one reservation. `isApplied` is true if the put may have been applied. */
@@ -323,17 +325,17 @@ export class QuotaRoom {
     if (pending.isNewKey) this.#pendingKeys--;
   }
 
-  #isOver(bytesMax: number): boolean {
-    const isOver = (): boolean => this.#sumBytes + this.#pendingBytes > bytesMax;
+  #isOver(maxBytes: number): boolean {
+    const isOver = (): boolean => this.#sumBytes + this.#pendingBytes > maxBytes;
     const nowMs = this.#clock.monotonicMs();
     const isOld = nowMs >= this.#sumUntilMs;
     if (!isOld && !isOver()) return false;
     const known = this.#exactBytes();
     if (known !== undefined) {
       this.#sumBytes = known;
-      this.#sumUntilMs = nowMs + SUM_MS;
+      this.#sumUntilMs = nowMs + SIZE_CACHE_MS;
     } else if (isOld) {
-      this.#sumUntilMs = nowMs + SUM_MS + SUM_MS_PER_KEY * this.keys();
+      this.#sumUntilMs = nowMs + SIZE_CACHE_MS + SIZE_CACHE_MS_PER_KEY * this.keys();
       this.bytes();
     }
     return isOver();

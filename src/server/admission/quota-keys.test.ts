@@ -7,7 +7,7 @@ test("a quota limits bytes, keys or both", () => {
   const limits = (text: string) => {
     const quota = parseQuota("/a/", text);
     assert.ok(typeof quota !== "string", text);
-    return [quota.prefix, quota.bytesMax, quota.keysMax];
+    return [quota.prefix, quota.maxBytes, quota.maxKeys];
   };
   assert.deepEqual(limits("200M:50000"), ["/a/", 200 * 1024 ** 2, 50_000]);
   assert.deepEqual(limits(":10"), ["/a/", none, 10]);

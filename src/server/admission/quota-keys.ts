@@ -7,18 +7,18 @@
 // backed up, protected by roles, and preserved when a cluster migrates to or from etcd.
 
 /** The prefix of all quota keys. Keys under it never count toward a quota. */
-export const QUOTA_KEYS = "quorate.io/quotas/";
+export const QUOTA_KEY_PREFIX = "quorate.io/quotas/";
 /**
  * Maximum number of enforced quotas, because each adds work to every put. Further ones are ignored.
  */
-export const QUOTAS_MAX = 64;
+export const MAX_QUOTAS = 64;
 
 export interface PrefixQuota {
   /** Ends with a slash. */
   readonly prefix: string;
   /** Infinity if there is no limit on bytes. */
-  readonly bytesMax: number;
-  readonly keysMax: number;
+  readonly maxBytes: number;
+  readonly maxKeys: number;
 }
 
 const UNITS: Readonly<Record<string, number>> = { "": 1, K: 1024, M: 1024 ** 2, G: 1024 ** 3 };
@@ -31,7 +31,7 @@ export function parseQuota(prefix: string, limits: string): PrefixQuota | string
   if (bytes === "" && keys === "") return "the quota must be BYTES[K|M|G][:KEYS] or :KEYS";
   return {
     prefix,
-    bytesMax: bytes === "" ? Number.POSITIVE_INFINITY : Number(bytes) * UNITS[unit]!,
-    keysMax: keys === "" ? Number.POSITIVE_INFINITY : Number(keys),
+    maxBytes: bytes === "" ? Number.POSITIVE_INFINITY : Number(bytes) * UNITS[unit]!,
+    maxKeys: keys === "" ? Number.POSITIVE_INFINITY : Number(keys),
   };
 }

@@ -13,7 +13,7 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Proposals } from "../replication/proposals.ts";
 
-interface SpaceAlarmParts {
+interface SpaceAlarmDeps {
   readonly log: Logger;
   readonly memberId: bigint;
   readonly state: State;
@@ -21,17 +21,17 @@ interface SpaceAlarmParts {
 }
 
 export class SpaceAlarm {
-  readonly #parts: SpaceAlarmParts;
+  readonly #deps: SpaceAlarmDeps;
   #isRaising = false;
-  #isEnding = false;
+  #isDisarming = false;
   #waiting: (() => void)[] = [];
 
-  constructor(parts: SpaceAlarmParts) {
-    this.#parts = parts;
+  constructor(deps: SpaceAlarmDeps) {
+    this.#deps = deps;
   }
 
   raise(): void {
-    const { log, memberId, state, proposals } = this.#parts;
+    const { log, memberId, state, proposals } = this.#deps;
     if (this.#isRaising || state.alarms.isActive(AlarmType.NOSPACE)) return;
     this.#isRaising = true;
     const body = encodeAlarmRequest({
@@ -53,30 +53,32 @@ export class SpaceAlarm {
    * disarming one alarm triggers the next. Every member proposes this, because an etcd leader would
    * not.
    */
-  endRemoved(): void {
-    const { log, state, proposals } = this.#parts;
+  disarmRemoved(): void {
+    const { log, state, proposals } = this.#deps;
     const { alarms, members } = state;
-    if (alarms.count === 0 || this.#isEnding) return;
-    const ended = alarms.list(AlarmType.NONE).find(({ memberID }) => members.isRemoved(memberID));
-    if (ended === undefined) return;
-    this.#isEnding = true;
-    const body = encodeAlarmRequest({ ...ended, action: AlarmAction.DEACTIVATE });
+    if (alarms.count === 0 || this.#isDisarming) return;
+    const orphaned = alarms
+      .list(AlarmType.NONE)
+      .find(({ memberID }) => members.isRemoved(memberID));
+    if (orphaned === undefined) return;
+    this.#isDisarming = true;
+    const body = encodeAlarmRequest({ ...orphaned, action: AlarmAction.DEACTIVATE });
     const fields = {
-      alarm: ended.alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
-      from: idText(ended.memberID),
+      alarm: orphaned.alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
+      from: idText(orphaned.memberID),
     };
     const settle = (): void => {
-      this.#isEnding = false;
+      this.#isDisarming = false;
       log.info("disarmed the alarm of a removed member", fields);
     };
     const fail = (): void => {
-      this.#isEnding = false;
+      this.#isDisarming = false;
     };
     proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
   }
 
   /** Raises the alarm, and calls `fail` once it has been applied. */
-  refuse(fail: () => void): void {
+  raiseThen(fail: () => void): void {
     this.raise();
     this.afterRaising(fail);
   }

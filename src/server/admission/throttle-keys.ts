@@ -94,5 +94,8 @@ export function sumRejections(byMember: readonly (readonly Throttle[])[]): Throt
       totals.set(id, (totals.get(id) ?? 0) + throttle.rejected);
     }
   }
-  return (byMember[0] ?? []).map((one, at) => ({ ...one, rejected: totals.get(idOf(one, at))! }));
+  return (byMember[0] ?? []).map((throttle, at) => ({
+    ...throttle,
+    rejected: totals.get(idOf(throttle, at))!,
+  }));
 }

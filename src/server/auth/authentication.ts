@@ -25,7 +25,7 @@ import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
 
 /** The fields of a call that identify its user. */
-type Identified = Pick<Caller, "metadata" | "transport"> & {
+type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
   readonly origin: { readonly commonName: string; readonly remoteAddress: string };
 };
 
@@ -35,14 +35,14 @@ const BEARER = "Bearer ";
 /**
  * Maximum attempts per login. A login is retried if the password changes while it is being checked.
  */
-const LOGIN_ATTEMPTS_MAX = 5;
+const MAX_LOGIN_ATTEMPTS = 5;
 /**
  * User names from failed logins are truncated to this length in the log, because clients choose
  * them.
  */
-const LOGGED_NAME_MAX = 100;
+const MAX_LOGGED_NAME_LENGTH = 100;
 
-interface AuthenticationParts {
+interface AuthenticationDeps {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
@@ -51,43 +51,43 @@ interface AuthenticationParts {
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
   /** Called when a user has lost permissions. */
-  readonly onRightsLost: () => void;
+  readonly onPermissionsReduced: () => void;
 }
 
 export class Authentication implements AuthStoreListener {
-  readonly #parts: AuthenticationParts;
+  readonly #deps: AuthenticationDeps;
   readonly #options: AuthOptions;
   readonly #random: Random;
   readonly #simple: SimpleTokens;
   readonly #jwt: JwtTokens | undefined;
   readonly #passwords: Passwords;
 
-  constructor(parts: AuthenticationParts) {
-    const { state, options } = parts;
-    this.#parts = parts;
+  constructor(deps: AuthenticationDeps) {
+    const { state, options } = deps;
+    this.#deps = deps;
     this.#options = options.auth ?? DEFAULT_AUTH;
-    this.#random = parts.random.fork("auth");
+    this.#random = deps.random.fork("auth");
     const { tokens, simpleTokenTtlMs, bcryptCost } = this.#options;
     this.#simple = new SimpleTokens(simpleTokenTtlMs);
     if (typeof tokens === "object") this.#jwt = new JwtTokens(tokens);
     this.#passwords = new Passwords({
-      accounts: state.authStore,
+      authStore: state.authStore,
       random: this.#random,
-      hasher: parts.hasher ?? noHasher,
+      hasher: deps.hasher ?? noHasher,
       cost: bcryptCost,
     });
   }
 
   /** True when authentication is enabled and calls need a user. */
   get isEnabled(): boolean {
-    return this.#parts.state.authStore.isEnabled;
+    return this.#deps.state.authStore.isEnabled;
   }
 
   /**
    * The identity for the member's own requests that need all permissions, such as revoking a lease.
    */
-  get self(): AuthInfo {
-    const { authStore } = this.#parts.state;
+  get systemUser(): AuthInfo {
+    const { authStore } = this.#deps.state;
     return authStore.isEnabled ? { username: "root", authRevision: authStore.revision } : NO_USER;
   }
 
@@ -95,8 +95,8 @@ export class Authentication implements AuthStoreListener {
    * Returns the user who makes the call, NO_USER if it has no credentials, or an error if its token
    * is invalid.
    */
-  identify(call: Identified): AuthInfo | RpcError {
-    const { authStore } = this.#parts.state;
+  identify(call: CallCredentials): AuthInfo | RpcError {
+    const { authStore } = this.#deps.state;
     if (!authStore.isEnabled) return NO_USER;
     const token = call.metadata("token") ?? call.metadata("authorization");
     if (token !== undefined) return this.#find(token) ?? Errors.InvalidAuthToken;
@@ -106,77 +106,77 @@ export class Authentication implements AuthStoreListener {
   }
 
   /** Like `identify`, for the header of a log entry. An invalid token counts as none. */
-  whoIs(call: Identified): AuthInfo {
-    const who = this.identify(call);
-    return who instanceof RpcError ? NO_USER : who;
+  authInfoOf(call: CallCredentials): AuthInfo {
+    const authInfo = this.identify(call);
+    return authInfo instanceof RpcError ? NO_USER : authInfo;
   }
 
   /**
    * Returns why the call may not make a request that is served without a log entry, or null.
    * `field` is the request's field in InternalRaftRequest.
    */
-  refuseRequest(
-    call: Identified,
+  checkRequest(
+    call: CallCredentials,
     field: number,
     bytes: Uint8Array,
     start: number,
     end: number,
   ): RpcError | null {
     if (!this.isEnabled) return null;
-    const who = this.identify(call);
-    return who instanceof RpcError
-      ? who
-      : this.#parts.state.authorizer.check(who, field, bytes, start, end);
+    const authInfo = this.identify(call);
+    return authInfo instanceof RpcError
+      ? authInfo
+      : this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
   }
 
   /**
    * Returns why the call may not access a range of keys, or null. If `rangeEnd` is "", only `key`
    * is checked.
    */
-  refuseKeys(call: Identified, access: Access, key: string, rangeEnd: string): RpcError | null {
+  checkKeys(call: CallCredentials, access: Access, key: string, rangeEnd: string): RpcError | null {
     if (!this.isEnabled) return null;
-    const who = this.identify(call);
-    if (who instanceof RpcError) return who;
-    return this.#parts.state.permissions.checkKeys(who, access, key, rangeEnd);
+    const authInfo = this.identify(call);
+    if (authInfo instanceof RpcError) return authInfo;
+    return this.#deps.state.permissions.checkKeys(authInfo, access, key, rangeEnd);
   }
 
-  /** Returns an error if `who` is not a valid user, or null. */
-  refuseAnonymous(who: AuthInfo): RpcError | null {
-    const { authStore } = this.#parts.state;
+  /** Returns an error if `authInfo` is not a valid user, or null. */
+  checkUser(authInfo: AuthInfo): RpcError | null {
+    const { authStore } = this.#deps.state;
     if (!authStore.isEnabled) return null;
-    if (who.username === "") return Errors.UserEmpty;
+    if (authInfo.username === "") return Errors.UserEmpty;
     // A JWT stays valid after its user's password changes, but its auth revision is then outdated.
     // The revision can also be ahead of the cluster's, after a restore from an older backup.
-    return who.authRevision === authStore.revision ? null : Errors.AuthOldRevision;
+    return authInfo.authRevision === authStore.revision ? null : Errors.AuthOldRevision;
   }
 
-  /** Returns an error if `who` is not an administrator, or null. */
-  refuseNonAdmin(who: AuthInfo): RpcError | null {
-    return this.#parts.state.permissions.checkAdmin(who) ?? this.refuseAnonymous(who);
+  /** Returns an error if `authInfo` is not an administrator, or null. */
+  checkAdmin(authInfo: AuthInfo): RpcError | null {
+    return this.#deps.state.permissions.checkAdmin(authInfo) ?? this.checkUser(authInfo);
   }
 
-  /** Like `refuseNonAdmin`, for a call whose user is not identified yet. */
-  refuseNonAdminCall(call: Identified): RpcError | null {
+  /** Like `checkAdmin`, for a call whose user is not identified yet. */
+  checkAdminCall(call: CallCredentials): RpcError | null {
     if (!this.isEnabled) return null;
-    const who = this.identify(call);
-    return who instanceof RpcError ? who : this.refuseNonAdmin(who);
+    const authInfo = this.identify(call);
+    return authInfo instanceof RpcError ? authInfo : this.checkAdmin(authInfo);
   }
 
   /**
    * Returns why the call may not renew a lease, or null. The user needs permission for all keys of
    * the lease.
    */
-  refuseRenewal(call: Identified, lease: bigint): RpcError | null {
+  checkRenewal(call: CallCredentials, lease: bigint): RpcError | null {
     if (!this.isEnabled) return null;
-    const { leases, permissions } = this.#parts.state;
-    const who = this.identify(call);
-    if (who instanceof RpcError) return who;
-    return this.refuseAnonymous(who) ?? permissions.checkLease(who, leases.find(lease));
+    const { leases, permissions } = this.#deps.state;
+    const authInfo = this.identify(call);
+    if (authInfo instanceof RpcError) return authInfo;
+    return this.checkUser(authInfo) ?? permissions.checkLease(authInfo, leases.find(lease));
   }
 
   /** Hashes a new password. The result is base64, as requests carry it. */
   hashPassword(
-    call: Identified,
+    call: CallCredentials,
     password: string,
     done: (result: string | RpcError) => void,
   ): void {
@@ -188,13 +188,13 @@ export class Authentication implements AuthStoreListener {
    * members know the token. The password is never written to the log.
    */
   logIn(
-    call: Identified,
+    call: CallCredentials,
     name: string,
     password: string,
     done: (result: { readonly token: string; readonly revision: number } | RpcError) => void,
     attempt = 1,
   ): void {
-    const { state, proposals, log, clock } = this.#parts;
+    const { state, proposals, log, clock } = this.#deps;
     const { authStore } = state;
     if (!authStore.isEnabled) {
       done(Errors.AuthNotEnabled);
@@ -202,7 +202,7 @@ export class Authentication implements AuthStoreListener {
     }
     this.#passwords.check(name, password, hostOf(call), (error) => {
       if (error !== null) {
-        const fields = { user: name.slice(0, LOGGED_NAME_MAX), error: error.message };
+        const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
         log.warn("invalid authentication was requested", fields);
         done(error);
         return;
@@ -211,16 +211,16 @@ export class Authentication implements AuthStoreListener {
       const simpleToken = this.#options.tokens === "simple" ? this.#letters() : "";
       const body = encodeInternalAuthenticateRequest({ name, simpleToken });
       proposals.propose(RequestField.Authenticate, body, 0, body.length, {
-        settle: ({ error: refusal, index, revision }) => {
-          const who = { username: name, authRevision: authStore.revision };
-          if (refusal !== null) done(refusal);
+        settle: ({ error: rejection, index, revision }) => {
+          const authInfo = { username: name, authRevision: authStore.revision };
+          if (rejection !== null) done(rejection);
           else if (this.#hashOf(name) !== checked) {
-            if (attempt === LOGIN_ATTEMPTS_MAX) done(Errors.AuthFailed);
+            if (attempt === MAX_LOGIN_ATTEMPTS) done(Errors.AuthFailed);
             else this.logIn(call, name, password, done, attempt + 1);
           } else if (simpleToken !== "") {
             done({ token: simpleTokenText(simpleToken, index), revision });
           } else {
-            const token = this.#jwt?.issue(who, clock.wallMs()) ?? "";
+            const token = this.#jwt?.issue(authInfo, clock.wallMs()) ?? "";
             done(token instanceof RpcError ? token : { token, revision });
           }
         },
@@ -233,7 +233,7 @@ export class Authentication implements AuthStoreListener {
 
   loggedIn(name: string, token: string): void {
     if (token !== "" && this.#options.tokens === "simple") {
-      this.#simple.add(token, name, this.#parts.clock.monotonicMs());
+      this.#simple.add(token, name, this.#deps.clock.monotonicMs());
     }
   }
 
@@ -246,20 +246,20 @@ export class Authentication implements AuthStoreListener {
   }
 
   permissionsReduced(): void {
-    this.#parts.onRightsLost();
+    this.#deps.onPermissionsReduced();
   }
 
   // ---
 
   #find(text: string): AuthInfo | undefined {
-    const { state, clock } = this.#parts;
+    const { state, clock } = this.#deps;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;
     if (this.#jwt !== undefined) return this.#jwt.find(token, clock.wallMs());
     return this.#simple.find(token, state.authStore.revision, clock.monotonicMs());
   }
 
   #hashOf(name: string): string {
-    const { password = [] } = this.#parts.state.authStore.user(name) ?? {};
+    const { password = [] } = this.#deps.state.authStore.user(name) ?? {};
     return Buffer.from(password).toString("latin1");
   }
 
@@ -273,11 +273,11 @@ export class Authentication implements AuthStoreListener {
  * Reports whether the call comes through a JSON gateway. The certificate is then the gateway's and
  * does not identify the user. Gateways, including etcd's, add this metadata.
  */
-function isForwarded(call: Identified): boolean {
+function isForwarded(call: CallCredentials): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
 }
 
-function hostOf({ origin }: Identified): string {
+function hostOf({ origin }: CallCredentials): string {
   return networkOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 

@@ -69,15 +69,15 @@ test("malformed tokens are rejected", () => {
     const signed = `${part({ alg: "HS256" })}.${body}`;
     return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
   };
-  const sound = { username: "ann", revision: 7 };
-  assert.deepEqual(tokens.find(make(sound), 1e15), ANN);
-  assert.equal(tokens.find(make({ ...sound, nbf: 10 }), 9 * SECOND_MS), undefined);
-  assert.ok(tokens.find(make({ ...sound, nbf: 10 }), 10 * SECOND_MS));
+  const valid = { username: "ann", revision: 7 };
+  assert.deepEqual(tokens.find(make(valid), 1e15), ANN);
+  assert.equal(tokens.find(make({ ...valid, nbf: 10 }), 9 * SECOND_MS), undefined);
+  assert.ok(tokens.find(make({ ...valid, nbf: 10 }), 10 * SECOND_MS));
   const bad = [
-    ...["", ".", "..", "a.b.c", "{}", make(sound).slice(0, -1), `${make(sound)}=`, "x".repeat(1e6)],
+    ...["", ".", "..", "a.b.c", "{}", make(valid).slice(0, -1), `${make(valid)}=`, "x".repeat(1e6)],
     ...[make("null"), make("[]"), make("{"), make({}), make({ username: "ann" })],
-    ...[make({ ...sound, revision: "7" }), make({ ...sound, revision: -1 })],
-    ...[make({ ...sound, exp: "later" }), make({ ...sound, username: 1 })],
+    ...[make({ ...valid, revision: "7" }), make({ ...valid, revision: -1 })],
+    ...[make({ ...valid, exp: "later" }), make({ ...valid, username: 1 })],
   ];
   for (const token of bad) assert.equal(tokens.find(token, 0), undefined, token.slice(0, 50));
 });

@@ -20,21 +20,21 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { JwtOptions } from "../options.ts";
 
 /** Maximum number of verified tokens in the cache, which saves 50 to 150 µs per request. */
-const REMEMBERED_MAX = 10_000;
+const MAX_CACHED_TOKENS = 10_000;
 /** Longer tokens are rejected without being parsed. The claims are only a name and two numbers. */
-const TOKEN_LENGTH_MAX = 16 * 1024;
+const MAX_TOKEN_LENGTH = 16 * 1024;
 
 /** Members that only have a public key can verify tokens but not sign them. */
 const verifyOnly = new RpcError(Code.Unknown, "auth: token signing attempted with verify-only key");
 
-interface Signature {
-  make(data: Buffer): Buffer;
-  isRight(data: Buffer, signature: Buffer): boolean;
+interface Signer {
+  createSignature(data: Buffer): Buffer;
+  isValid(data: Buffer, signature: Buffer): boolean;
 }
 
-interface Remembered {
-  readonly who: AuthInfo;
-  readonly beginsMs: number;
+interface VerifiedToken {
+  readonly authInfo: AuthInfo;
+  readonly notBeforeMs: number;
   readonly expiresMs: number;
 }
 
@@ -42,12 +42,12 @@ interface Remembered {
 const TOKEN = /^[\w-]+\.[\w-]+\.[\w-]+$/;
 
 export class JwtTokens {
-  readonly #head: string;
+  readonly #header: string;
   readonly #method: string;
-  readonly #signature: Signature;
+  readonly #signer: Signer;
   readonly #canSign: boolean;
   readonly #ttlMs: number;
-  #remembered = new Map<string, Remembered>();
+  #cache = new Map<string, VerifiedToken>();
   /**
    * The last issued token and its claims: logins of the same user within a second get the same
    * token.
@@ -57,8 +57,8 @@ export class JwtTokens {
   /** @throws Error if the keys do not match each other or the algorithm */
   constructor(options: JwtOptions) {
     this.#method = options.method;
-    this.#head = encode({ alg: options.method, typ: "JWT" });
-    this.#signature = signatureOf(options);
+    this.#header = encode({ alg: options.method, typ: "JWT" });
+    this.#signer = signerOf(options);
     this.#canSign = options.privateKey !== undefined;
     this.#ttlMs = options.ttlMs;
   }
@@ -68,8 +68,8 @@ export class JwtTokens {
     const exp = Math.floor((wallMs + this.#ttlMs) / 1000);
     const claims = encode({ exp, revision: authRevision, username });
     if (this.#issued.claims !== claims) {
-      const signed = `${this.#head}.${claims}`;
-      const signature = this.#signature.make(Buffer.from(signed)).toString("base64url");
+      const signed = `${this.#header}.${claims}`;
+      const signature = this.#signer.createSignature(Buffer.from(signed)).toString("base64url");
       this.#issued = { claims, token: `${signed}.${signature}` };
     }
     return this.#issued.token;
@@ -77,28 +77,30 @@ export class JwtTokens {
 
   /** Returns the token's user, or undefined if the token is invalid or expired. */
   find(text: string, wallMs: number): AuthInfo | undefined {
-    let known = this.#remembered.get(text);
-    if (known === undefined) {
-      known = this.#read(text);
-      if (known === undefined) return undefined;
-      if (this.#remembered.size >= REMEMBERED_MAX) this.#remembered = new Map();
-      this.#remembered.set(text, known);
+    let verified = this.#cache.get(text);
+    if (verified === undefined) {
+      verified = this.#read(text);
+      if (verified === undefined) return undefined;
+      if (this.#cache.size >= MAX_CACHED_TOKENS) this.#cache = new Map();
+      this.#cache.set(text, verified);
     }
-    return wallMs >= known.beginsMs && wallMs < known.expiresMs ? known.who : undefined;
+    return wallMs >= verified.notBeforeMs && wallMs < verified.expiresMs
+      ? verified.authInfo
+      : undefined;
   }
 
-  #read(text: string): Remembered | undefined {
-    if (text.length > TOKEN_LENGTH_MAX || !TOKEN.test(text)) return undefined;
-    const [head = "", claims = "", signature = ""] = text.split(".");
-    if (decode(head)?.["alg"] !== this.#method) return undefined;
-    const signed = Buffer.from(`${head}.${claims}`);
-    if (!this.#signature.isRight(signed, Buffer.from(signature, "base64url"))) return undefined;
+  #read(text: string): VerifiedToken | undefined {
+    if (text.length > MAX_TOKEN_LENGTH || !TOKEN.test(text)) return undefined;
+    const [header = "", claims = "", signature = ""] = text.split(".");
+    if (decode(header)?.["alg"] !== this.#method) return undefined;
+    const signed = Buffer.from(`${header}.${claims}`);
+    if (!this.#signer.isValid(signed, Buffer.from(signature, "base64url"))) return undefined;
     // Another program may have issued the token. Without time claims it never expires, as in etcd.
     const { username, revision, exp = Infinity, nbf = 0 } = decode(claims) ?? {};
     if (typeof username !== "string" || !isCounter(revision)) return undefined;
     if (typeof exp !== "number" || typeof nbf !== "number") return undefined;
-    const who = { username, authRevision: revision };
-    return { who, beginsMs: nbf * 1000, expiresMs: exp * 1000 };
+    const authInfo = { username, authRevision: revision };
+    return { authInfo, notBeforeMs: nbf * 1000, expiresMs: exp * 1000 };
   }
 }
 
@@ -133,7 +135,7 @@ export function isJwtMethod(method: string): boolean {
 }
 
 /** @throws Error if the keys are missing or do not suit the algorithm */
-function signatureOf(options: JwtOptions): Signature {
+function signerOf(options: JwtOptions): Signer {
   const [, family, bits] = METHOD.exec(options.method) ?? [];
   if (family === "HS") return hmac(`sha${bits}`, options.privateKey);
   const { publicKey, privateKey } = keysOf(options);
@@ -143,11 +145,13 @@ function signatureOf(options: JwtOptions): Signature {
     throw new Error(`auth: the key is not valid for ${options.method}`);
   }
   const digest = bits === undefined ? null : `sha${bits}`;
-  const how = family === "ES" ? { dsaEncoding: "ieee-p1363" as const } : paddingOf(family);
-  const made = family === "PS" ? { saltLength: constants.RSA_PSS_SALTLEN_DIGEST } : {};
+  const keyOptions = family === "ES" ? { dsaEncoding: "ieee-p1363" as const } : paddingOf(family);
+  const signOptions = family === "PS" ? { saltLength: constants.RSA_PSS_SALTLEN_DIGEST } : {};
   return {
-    make: (data) => sign(digest, data, { key: privateKey!, ...how, ...made }),
-    isRight: (data, signature) => verify(digest, data, { key: publicKey, ...how }, signature),
+    createSignature: (data) =>
+      sign(digest, data, { key: privateKey!, ...keyOptions, ...signOptions }),
+    isValid: (data, signature) =>
+      verify(digest, data, { key: publicKey, ...keyOptions }, signature),
   };
 }
 
@@ -156,14 +160,15 @@ function paddingOf(family: string | undefined): { readonly padding?: number } {
   return family === "PS" ? { padding: constants.RSA_PKCS1_PSS_PADDING } : {};
 }
 
-function hmac(digest: string, secret: Uint8Array | undefined): Signature {
+function hmac(digest: string, secret: Uint8Array | undefined): Signer {
   if (secret === undefined || secret.length === 0) throw new Error("auth: missing key data");
-  const make = (data: Buffer): Buffer => createHmac(digest, secret).update(data).digest();
+  const createSignature = (data: Buffer): Buffer =>
+    createHmac(digest, secret).update(data).digest();
   return {
-    make,
-    isRight(data, signature) {
-      const right = make(data);
-      return right.length === signature.length && timingSafeEqual(right, signature);
+    createSignature,
+    isValid(data, signature) {
+      const expected = createSignature(data);
+      return expected.length === signature.length && timingSafeEqual(expected, signature);
     },
   };
 }
@@ -174,13 +179,13 @@ function keysOf({ publicKey, privateKey }: JwtOptions): {
   readonly privateKey: KeyObject | undefined;
 } {
   const secret = privateKey && createPrivateKey(Buffer.from(privateKey));
-  const open = publicKey && createPublicKey(Buffer.from(publicKey));
+  const parsedPublic = publicKey && createPublicKey(Buffer.from(publicKey));
   if (secret === undefined) {
-    if (open === undefined) throw new Error("auth: missing key data");
-    return { publicKey: open, privateKey: undefined };
+    if (parsedPublic === undefined) throw new Error("auth: missing key data");
+    return { publicKey: parsedPublic, privateKey: undefined };
   }
   const derived = createPublicKey(secret);
-  if (open !== undefined && !open.equals(derived)) {
+  if (parsedPublic !== undefined && !parsedPublic.equals(derived)) {
     throw new Error("auth: public and private keys don't match");
   }
   return { publicKey: derived, privateKey: secret };

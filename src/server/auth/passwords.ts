@@ -19,20 +19,20 @@ import { Code, RpcError } from "../../wire/status.ts";
 /** Runs bcrypt outside this thread; calls back later, exactly once. */
 export interface PasswordHasher {
   hash(password: string, cost: number, done: (hash: string | Error) => void): void;
-  matches(password: string, hash: string, done: (isRight: boolean | Error) => void): void;
+  matches(password: string, hash: string, done: (isMatch: boolean | Error) => void): void;
 }
 
 /**
  * Maximum number of queued jobs. At 50 ms each, the last one starts about when its request times
  * out. Above the limit, the oldest job of the host with the most is rejected.
  */
-const WAITING_MAX = 100;
+const MAX_QUEUED_JOBS = 100;
 /** Maximum number of logins that share one check, because they all complete in one step. */
-const JOINED_MAX = 500;
+const MAX_COALESCED_CHECKS = 500;
 /** Maximum number of cached passwords. There is one 32-byte hash per user. */
-const REMEMBERED_MAX = 10_000;
+const MAX_CACHED_PASSWORDS = 10_000;
 /** Maximum length of a new password: bcrypt ignores all further bytes. */
-const PASSWORD_BYTES_MAX = 72;
+const MAX_PASSWORD_BYTES = 72;
 
 const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exceeds 72 bytes");
 
@@ -43,93 +43,93 @@ const NO_PASSWORD = "abcdefghijklmnopqrstuuabcdefghijklmnopqrstuvwxyz01234";
 
 type PasswordDone = (error: RpcError | null) => void;
 
-interface Job {
+interface HashJob {
   run(done: () => void): void;
   /** Called instead of `run` if the job is evicted from the queue. */
-  refuse(): void;
+  reject(): void;
 }
 
-interface PasswordsParts {
-  readonly accounts: AuthStore;
+interface PasswordsDeps {
+  readonly authStore: AuthStore;
   readonly random: Random;
   readonly hasher: PasswordHasher;
   readonly cost: number;
 }
 
 export class Passwords {
-  readonly #parts: PasswordsParts;
+  readonly #deps: PasswordsDeps;
   readonly #key: Uint8Array;
-  #right = new Map<string, string>();
+  #verified = new Map<string, string>();
   /** Calls that wait for the same check: same user, password and hash. */
-  readonly #asked = new Map<string, PasswordDone[]>();
+  readonly #inFlight = new Map<string, PasswordDone[]>();
   /** Queued jobs by host. */
-  readonly #waiting = new FairQueue<Job>();
+  readonly #waiting = new FairQueue<HashJob>();
   #isBusy = false;
 
-  constructor(parts: PasswordsParts) {
-    this.#parts = parts;
-    this.#key = parts.random.bytes(32);
+  constructor(deps: PasswordsDeps) {
+    this.#deps = deps;
+    this.#key = deps.random.bytes(32);
   }
 
   /** Checks a user's current password. Calls `done(null)` if it is correct. */
   check(username: string, password: string, host: string, done: PasswordDone): void {
-    const user = this.#parts.accounts.user(username);
+    const user = this.#deps.authStore.user(username);
     // The same error as in etcd. Users without a password log in by certificate.
     if (user?.options?.noPassword === true) {
       done(noPasswordUser);
       return;
     }
-    const hash = user === undefined ? this.#unknownHash() : Buffer.from(user.password).toString();
+    const hash = user === undefined ? this.#dummyHash() : Buffer.from(user.password).toString();
     const key = this.#keyOf(username, password, hash);
-    if (this.#right.get(username) === key) {
+    if (this.#verified.get(username) === key) {
       done(null);
       return;
     }
-    const others = this.#asked.get(key);
-    if (others !== undefined && others.length < JOINED_MAX) {
+    const others = this.#inFlight.get(key);
+    if (others !== undefined && others.length < MAX_COALESCED_CHECKS) {
       others.push(done);
       return;
     }
     const callers = [done];
-    this.#asked.set(key, callers);
+    this.#inFlight.set(key, callers);
     const finish = (error: RpcError | null): void => {
-      if (this.#asked.get(key) === callers) this.#asked.delete(key);
+      if (this.#inFlight.get(key) === callers) this.#inFlight.delete(key);
       for (const caller of callers) caller(error);
     };
     this.#enqueue(host, {
       run: (next) => {
-        this.#parts.hasher.matches(password, hash, (response) => {
+        this.#deps.hasher.matches(password, hash, (response) => {
           next();
-          const isRight = response === true && user !== undefined;
-          if (isRight) this.#remember(username, key);
-          finish(isRight ? null : Errors.AuthFailed);
+          const isMatch = response === true && user !== undefined;
+          if (isMatch) this.#cache(username, key);
+          finish(isMatch ? null : Errors.AuthFailed);
         });
       },
-      refuse: () => finish(Errors.RequestTooManyRequests),
+      reject: () => finish(Errors.RequestTooManyRequests),
     });
   }
 
   /** Hashes a new password. The result is base64, as requests carry it. */
   hash(password: string, host: string, done: (result: string | RpcError) => void): void {
-    if (Buffer.byteLength(password) > PASSWORD_BYTES_MAX) {
+    if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES) {
       done(passwordTooLong);
       return;
     }
     this.#enqueue(host, {
       run: (next) => {
-        this.#parts.hasher.hash(password, this.#parts.cost, (hash) => {
+        this.#deps.hasher.hash(password, this.#deps.cost, (hash) => {
           next();
           if (hash instanceof Error) done(new RpcError(Code.Unknown, hash.message));
           else done(Buffer.from(hash).toString("base64"));
         });
       },
-      refuse: () => done(Errors.RequestTooManyRequests),
+      reject: () => done(Errors.RequestTooManyRequests),
     });
   }
 
-  #remember(username: string, key: string): void {
-    if (this.#right.size >= REMEMBERED_MAX) this.#right = new Map();
-    this.#right.set(username, key);
+  #cache(username: string, key: string): void {
+    if (this.#verified.size >= MAX_CACHED_PASSWORDS) this.#verified = new Map();
+    this.#verified.set(username, key);
   }
 
   /**
@@ -144,16 +144,16 @@ export class Passwords {
   /**
    * Returns the dummy hash for unknown users, with the cost of root's hash or the configured cost.
    */
-  #unknownHash(): string {
-    const { accounts, cost } = this.#parts;
-    const root = Buffer.from(accounts.user("root")?.password ?? []).toString();
-    const usual = `$2a$${String(cost).padStart(2, "0")}$`;
-    return (root === "" ? usual : root.slice(0, COST_TEXT_LENGTH)) + NO_PASSWORD;
+  #dummyHash(): string {
+    const { authStore, cost } = this.#deps;
+    const root = Buffer.from(authStore.user("root")?.password ?? []).toString();
+    const defaultPrefix = `$2a$${String(cost).padStart(2, "0")}$`;
+    return (root === "" ? defaultPrefix : root.slice(0, COST_TEXT_LENGTH)) + NO_PASSWORD;
   }
 
-  #enqueue(host: string, job: Job): void {
+  #enqueue(host: string, job: HashJob): void {
     this.#waiting.add(host, job);
-    if (this.#waiting.size > WAITING_MAX) this.#waiting.evict()!.refuse();
+    if (this.#waiting.size > MAX_QUEUED_JOBS) this.#waiting.evict()!.reject();
     this.#next();
   }
 

@@ -10,15 +10,15 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
  * many tokens as there are free slots, so at most half. Beyond that, a login evicts the same user's
  * least recently used token, never another user's.
  */
-const TOKENS_MAX = 400_000;
+const MAX_TOKENS = 400_000;
 /** The number of tokens that a user may always hold, even if the table is full. */
-const TOKENS_PER_USER_MIN = 100;
+const MIN_TOKENS_PER_USER = 100;
 /** Maximum number of expired tokens removed per login: more than a login adds, and little work. */
 const REMOVED_PER_LOGIN = 8;
 
 /** A user's tokens since the last password change, as a linked list in LRU order. */
 interface Session {
-  isOver: boolean;
+  isRevoked: boolean;
   count: number;
   first: Token | undefined;
   last: Token | undefined;
@@ -34,20 +34,20 @@ interface Token {
   /** The token's key in the heap. Using the token updates only `expiresMs`. */
   dueMs: number;
   /** The identity that `find` returned last. */
-  who: AuthInfo;
+  authInfo: AuthInfo;
 }
 
 export class SimpleTokens {
   readonly #ttlMs: number;
-  readonly #countMax: number;
+  readonly #maxCount: number;
   readonly #byText = new Map<string, Token>();
   readonly #sessions = new Map<string, Session>();
   readonly #heap = new Heap<Token>((a, b) => a.dueMs < b.dueMs);
   #last: Token | undefined;
 
-  constructor(ttlMs: number, countMax: number = TOKENS_MAX) {
+  constructor(ttlMs: number, maxCount: number = MAX_TOKENS) {
     this.#ttlMs = ttlMs;
-    this.#countMax = countMax;
+    this.#maxCount = maxCount;
   }
 
   get count(): number {
@@ -58,9 +58,9 @@ export class SimpleTokens {
     this.#removeExpired(nowMs);
     const session = this.#sessionOf(username);
     const expiresMs = nowMs + this.#ttlMs;
-    const room = Math.max(TOKENS_PER_USER_MIN, this.#countMax - this.#byText.size);
+    const userLimit = Math.max(MIN_TOKENS_PER_USER, this.#maxCount - this.#byText.size);
     const { first } = session;
-    if (first !== undefined && session.count >= room) {
+    if (first !== undefined && session.count >= userLimit) {
       // The new token also takes the old one's place in the heap.
       this.#remove(first);
       first.text = text;
@@ -70,7 +70,7 @@ export class SimpleTokens {
     }
     const times = { expiresMs, dueMs: expiresMs };
     const links = { previous: undefined, next: undefined };
-    const token: Token = { text, username, session, ...links, ...times, who: NO_USER };
+    const token: Token = { text, username, session, ...links, ...times, authInfo: NO_USER };
     this.#append(token);
     this.#heap.push(token);
   }
@@ -79,23 +79,24 @@ export class SimpleTokens {
   find(text: string, authRevision: number, nowMs: number): AuthInfo | undefined {
     // Most calls carry the same token as the call before, often even the same string object.
     const token = this.#last?.text === text ? this.#last : this.#byText.get(text);
-    if (token === undefined || token.session.isOver || token.expiresMs <= nowMs) return undefined;
+    if (token === undefined || token.session.isRevoked || token.expiresMs <= nowMs)
+      return undefined;
     this.#last = token;
     token.expiresMs = nowMs + this.#ttlMs;
     if (token.next !== undefined) {
       unlink(token);
       link(token);
     }
-    if (token.who.authRevision !== authRevision) {
-      token.who = { username: token.username, authRevision };
+    if (token.authInfo.authRevision !== authRevision) {
+      token.authInfo = { username: token.username, authRevision };
     }
-    return token.who;
+    return token.authInfo;
   }
 
   /** Removes all tokens of a user who was deleted or whose password has changed. */
   endSession(username: string): void {
     const session = this.#sessions.get(username);
-    if (session !== undefined) session.isOver = true;
+    if (session !== undefined) session.isRevoked = true;
     this.#sessions.delete(username);
   }
 
@@ -109,7 +110,7 @@ export class SimpleTokens {
   #sessionOf(username: string): Session {
     let session = this.#sessions.get(username);
     if (session === undefined) {
-      session = { isOver: false, count: 0, first: undefined, last: undefined };
+      session = { isRevoked: false, count: 0, first: undefined, last: undefined };
       this.#sessions.set(username, session);
     }
     return session;
@@ -120,7 +121,7 @@ export class SimpleTokens {
       const first = this.#heap.peek();
       if (first === undefined || first.dueMs > nowMs) return;
       this.#heap.pop();
-      if (first.expiresMs <= nowMs || first.session.isOver) {
+      if (first.expiresMs <= nowMs || first.session.isRevoked) {
         this.#remove(first);
       } else {
         first.dueMs = first.expiresMs;

@@ -85,11 +85,11 @@ export class BackupSource {
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;
     const consistency = this.#deps.consistency;
-    const askedMs = clock.monotonicMs();
+    const probedMs = clock.monotonicMs();
     consistency.probePeers(PEER_TIMEOUT_MS, () => {
       const marks = new Map<bigint, readonly ChecksumSample[]>();
       for (const [id, { atMs, response }] of consistency.lastResponses) {
-        if (atMs >= askedMs && response !== "unsupported") marks.set(id, response.marks);
+        if (atMs >= probedMs && response !== "unsupported") marks.set(id, response.marks);
       }
       marks.set(memberId, consistency.own([...marks.values()].flat().map(({ index }) => index)));
       const compared = compareChecksums(marks);

@@ -12,7 +12,7 @@ import { listSnapshots, readSnapshot } from "../../storage/snapshot/snapshots.ts
 import { metadataOf } from "../../storage/wal/read-log.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 
-type Known = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
+type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 
 /** The placeholder ID of a member whose record cannot be read. */
 const UNKNOWN_ID = 0n;
@@ -35,20 +35,20 @@ export function advise(error: unknown, disk: Disk, options: Options): void {
 export function adviceFor(
   disk: Disk,
   options: Options,
-  members: readonly Known[] = attempt(() => membersInDatabase(disk, options)) ??
+  members: readonly PartialMember[] = attempt(() => membersInDatabase(disk, options)) ??
     membersInSnapshot(disk, options),
 ): string {
   if (members.length === 1) return ONLY_MEMBER;
   const metadata = attempt(() => metadataOf(disk, memberPaths(options).wal));
   const id = metadata === undefined ? undefined : decodeMetadata(metadata).nodeID;
-  const own =
-    members.find((one) => one.id === id) ?? members.find(({ name }) => name === options.name);
-  const name = own?.name ?? options.name ?? "NAME";
-  const peerUrls = own?.peerUrls ?? options.initialCluster?.get(name) ?? ["URL"];
-  const known = id ?? own?.id;
+  const local =
+    members.find((member) => member.id === id) ?? members.find(({ name }) => name === options.name);
+  const name = local?.name ?? options.name ?? "NAME";
+  const peerUrls = local?.peerUrls ?? options.initialCluster?.get(name) ?? ["URL"];
+  const memberId = id ?? local?.id;
   return (
     "if a majority of the members is running, replace this one: " +
-    `"etcdctl member remove ${known === undefined ? "ID" : idText(known)}", ` +
+    `"etcdctl member remove ${memberId === undefined ? "ID" : idText(memberId)}", ` +
     `"etcdctl member add ${name} --peer-urls=${peerUrls.join(",")}", ` +
     `then remove ${options.dataDir} and start this member with --initial-cluster-state=existing; do ` +
     "not restore a backup on it alone, because it would diverge from the others; if it is the only " +
@@ -57,11 +57,11 @@ export function adviceFor(
   );
 }
 
-function membersInDatabase(disk: Disk, options: DataDirOptions): Known[] {
+function membersInDatabase(disk: Disk, options: DataDirOptions): PartialMember[] {
   let file: File | undefined;
   try {
     file = disk.open(memberPaths(options).database, { mode: "read" });
-    const members: Known[] = [];
+    const members: PartialMember[] = [];
     new FileRecords(openDatabase(file)).forEach(Bucket.members, (_, value) => {
       members.push(attempt(() => decodeMember(value)) ?? { id: UNKNOWN_ID });
     });
@@ -72,7 +72,7 @@ function membersInDatabase(disk: Disk, options: DataDirOptions): Known[] {
 }
 
 /** Reads the member IDs from the newest readable `.snap` file. */
-function membersInSnapshot(disk: Disk, options: DataDirOptions): Known[] {
+function membersInSnapshot(disk: Disk, options: DataDirOptions): PartialMember[] {
   const { snap } = memberPaths(options);
   for (const name of attempt(() => listSnapshots(disk, snap)) ?? []) {
     const found = attempt(() => readSnapshot(disk, `${snap}/${name}`));

@@ -7,13 +7,13 @@ import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
 import { boot, defragmentAtStart } from "./boot.ts";
 
-const atOnce = (...args: Parameters<typeof defragmentAtStart>): void =>
+const defragmentSync = (...args: Parameters<typeof defragmentAtStart>): void =>
   Job.finish(defragmentAtStart(...args));
 
 const RECORDS = 2000;
 
 /** Returns a database that mostly consists of free pages. */
-function bench() {
+function fragmentedDatabase() {
   const world = new SimWorld(3);
   const { clock, disk } = world.machine(1n).start();
   disk.makeDirectory("/data");
@@ -55,12 +55,12 @@ function bench() {
 }
 
 test("with free space below the threshold, startup logs that it skips defragmentation", () => {
-  const { open, lines } = bench();
+  const { open, lines } = fragmentedDatabase();
   const backend = open();
   const { sizeBytes, sizeInUseBytes } = backend;
   const freeBytes = sizeBytes - sizeInUseBytes;
   assert.ok(freeBytes > 1e6);
-  atOnce(
+  defragmentSync(
     backend,
     { bootstrapDefragThresholdBytes: freeBytes + 1 },
     {
@@ -78,20 +78,20 @@ test("with free space below the threshold, startup logs that it skips defragment
 });
 
 test("threshold 0: nothing is done", () => {
-  const { open, lines } = bench();
+  const { open, lines } = fragmentedDatabase();
   const backend = open();
   const { sizeBytes } = backend;
-  atOnce(backend, { bootstrapDefragThresholdBytes: 0 }, silentLogger);
+  defragmentSync(backend, { bootstrapDefragThresholdBytes: 0 }, silentLogger);
   assert.equal(backend.sizeBytes, sizeBytes);
   assert.deepEqual(lines, []);
 });
 
 test("free space at the threshold: the file shrinks and keeps its content", () => {
-  const { open, close, lines, disk } = bench();
+  const { open, close, lines, disk } = fragmentedDatabase();
   let backend = open();
   const { sizeBytes, sizeInUseBytes } = backend;
   const options = { bootstrapDefragThresholdBytes: sizeBytes - sizeInUseBytes };
-  atOnce(backend, options, silentLogger);
+  defragmentSync(backend, options, silentLogger);
   for (let start = 0; start < 2; start++) {
     assert.ok(backend.sizeBytes < sizeBytes / 4, `${backend.sizeBytes}`);
     assert.ok(backend.sizeInUseBytes <= backend.sizeBytes);
@@ -118,7 +118,7 @@ test("free space at the threshold: the file shrinks and keeps its content", () =
 });
 
 test("without disk space for a copy, startup logs a warning and continues", () => {
-  const { open, disk } = bench();
+  const { open, disk } = fragmentedDatabase();
   const backend = open();
   const { sizeBytes } = backend;
   disk.availableBytes = 1000;
@@ -126,19 +126,19 @@ test("without disk space for a copy, startup logs a warning and continues", () =
   const warn = (_message: string, fields: Fields = {}) => {
     warnings.push(fields);
   };
-  atOnce(backend, { bootstrapDefragThresholdBytes: 1 }, { ...silentLogger, warn });
+  defragmentSync(backend, { bootstrapDefragThresholdBytes: 1 }, { ...silentLogger, warn });
   assert.equal(backend.sizeBytes, sizeBytes);
   assert.match(String(warnings[0]?.["error"]), /not enough disk space for a copy/);
 });
 
 test("a full disk: the error is logged and the database is unchanged", () => {
-  const { open, close, disk } = bench();
+  const { open, close, disk } = fragmentedDatabase();
   for (const operation of ["open", "truncate", "sync", "rename"] as const) {
     const backend = open();
     const { sizeBytes } = backend;
     disk.failAt(operation, 1, "ENOSPC");
     assert.throws(
-      () => atOnce(backend, { bootstrapDefragThresholdBytes: 1 }, silentLogger),
+      () => defragmentSync(backend, { bootstrapDefragThresholdBytes: 1 }, silentLogger),
       /no space left/,
     );
     assert.equal(backend.sizeBytes, sizeBytes);
@@ -154,7 +154,7 @@ test("bootstrap commits the schema before any entry is applied", () => {
     boot({
       world: world.machine(1n).start(),
       log: silentLogger,
-      options: memberOptions({ backendCalmIntervalMs: 5000 }),
+      options: memberOptions({ backendSmallBatchIntervalMs: 5000 }),
       onFatal: (error) => assert.fail(error),
     }),
   );

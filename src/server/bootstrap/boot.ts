@@ -51,43 +51,47 @@ import {
 import { Wal, type WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata, encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
-import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memory-room.ts";
-import { QUOTA_KEYS } from "../admission/quota-keys.ts";
-import { reclaimableBytes } from "../admission/store-room.ts";
+import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memory-admission.ts";
+import { reclaimableBytes } from "../admission/quota-admission.ts";
+import { QUOTA_KEY_PREFIX } from "../admission/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { CHECKSUM_FORMAT, type ChecksumSample } from "../health/checksum-history.ts";
 import { quarantineDataDir } from "../health/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
-import { uncommittedBytesMax } from "../replication/proposals.ts";
-import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
+import { maxUncommittedBytes } from "../replication/proposals.ts";
+import {
+  discardCheckpoint,
+  openCheckpoint,
+  writePartialCheckpoint,
+} from "../snapshots/index-checkpointer.ts";
 import { correctMembers } from "../snapshots/logged-members.ts";
 import { advise } from "./advice.ts";
 import { checkLearners } from "./join.ts";
 import {
   type BackendOptionName,
-  checkBeginning,
   checkHasDatabase,
   checkIsNew,
-  checkRest,
-  openingBackend,
-  takeReceivedDatabase,
+  checkWalMatches,
+  checkWalStart,
+  installReceivedDatabase,
+  openBackendSteps,
 } from "./log-and-database.ts";
 import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
-const MESSAGE_BYTES_MAX = 1024 * 1024;
-const INFLIGHT_MESSAGES_MAX = 512;
+const MAX_MESSAGE_BYTES = 1024 * 1024;
+const MAX_INFLIGHT_MESSAGES = 512;
 /**
  * etcd has no such limit. Without it, a follower that is far behind would be sent 512 MiB in one
  * step, most of which the transport would drop.
  */
-const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
+const MAX_INFLIGHT_BYTES = 16 * 1024 * 1024;
 /** Estimated time to sort and checkpoint one key during startup. */
-const SAVING_MS_PER_KEY = 0.005;
+const CHECKPOINT_MS_PER_KEY = 0.005;
 /** Corruption can surface as any of these errors before a checksum is verified. */
-const SIGNS_OF_DAMAGE = [
+const CORRUPTION_SYMPTOMS = [
   CorruptionError,
   InvariantError,
   ProtoError,
@@ -104,12 +108,12 @@ const PROGRESS_MS = 1000;
  * one then resumes from the checkpoint. Writing it can take as long again, and must finish before
  * the kill.
  */
-const SAVED_AFTER_MS = 5000;
-const SAVED_AGAIN_FACTOR = 3;
+const FIRST_CHECKPOINT_MS = 5000;
+const CHECKPOINT_BACKOFF_FACTOR = 3;
 
 export interface Booted {
   /** Routes the callbacks of `backend` and `state`, which exist before the member does, to it. */
-  connect(listeners: StoreListeners & { readonly accounts: AuthStoreListener }): void;
+  connect(listeners: StoreListeners & { readonly authListener: AuthStoreListener }): void;
   /** Returns the corruption that a background check found before `connect`, if any. */
   readonly corruption: () => CorruptionError | undefined;
   readonly memberId: bigint;
@@ -157,7 +161,7 @@ export type BootOptions = Pick<
   | "maxRequestBytes"
 >;
 
-interface BootParts {
+interface BootDeps {
   readonly world: Pick<World, "clock" | "disk" | "random">;
   readonly log: Logger;
   readonly options: BootOptions;
@@ -182,29 +186,29 @@ interface BootHooks extends StoreListeners {
  *
  * @throws UnusableDataError with recovery advice for this member, or another Error
  */
-export function* boot(parts: BootParts): Generator<undefined, Booted> {
-  const { world, options } = parts;
+export function* boot(deps: BootDeps): Generator<undefined, Booted> {
+  const { world, options } = deps;
   try {
-    return yield* booting(parts);
+    return yield* bootSteps(deps);
   } catch (error) {
-    const fault = isSignOfDamage(error)
+    const failure = mayBeCorruption(error)
       ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
       : error;
-    advise(fault, world.disk, options);
-    throw fault;
+    advise(failure, world.disk, options);
+    throw failure;
   }
 }
 
-function isSignOfDamage(error: unknown): boolean {
-  return SIGNS_OF_DAMAGE.some((kind) => error instanceof kind);
+function mayBeCorruption(error: unknown): boolean {
+  return CORRUPTION_SYMPTOMS.some((kind) => error instanceof kind);
 }
 
-function* booting(parts: BootParts): Generator<undefined, Booted> {
-  const { world, options, log } = parts;
+function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
+  const { world, options, log } = deps;
   const hooks: BootHooks = {
     isAwaited: () => false,
     onChanges: () => {},
-    onFatal: parts.onFatal,
+    onFatal: deps.onFatal,
     onCorruption: (error) => {
       hooks.corruption ??= error;
     },
@@ -220,13 +224,13 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   };
   const { hasWal, walDirectory } = dataDir;
   const recorded = hasWal ? yield* newestSnapshotsSteps(world.disk, walDirectory) : [];
-  const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
-  if (!hasTaken && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
+  const wasInstalled = installReceivedDatabase(walOptions, dataDir, recorded);
+  if (!wasInstalled && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
   const snapshot = recorded.at(-1);
   let loaded: Loaded | undefined;
   try {
     if (!dataDir.isQuarantined)
-      loaded = yield* loadDatabase(parts, hooks, dataDir, snapshot?.index ?? 0);
+      loaded = yield* loadDatabase(deps, hooks, dataDir, snapshot?.index ?? 0);
   } catch (error) {
     const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
     if (!isCorrupted || snapshot === undefined) throw error;
@@ -239,22 +243,22 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
     delete hooks.corruption;
   }
   const isRepairing = loaded === undefined;
-  loaded ??= yield* loadPlaceholder(parts, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
+  loaded ??= yield* loadPlaceholder(deps, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
   const { backend, state } = loaded;
   const isRestart =
-    isRepairing || (hasWal && !(yield* canBeginAgain(walOptions, backend, options, recorded)));
+    isRepairing || (hasWal && !(yield* canBootstrapAgain(walOptions, backend, options, recorded)));
   const booted = isRestart
-    ? yield* restart(parts, walOptions, { backend, state, dataDir, isRepairing }, recorded)
-    : begin(parts, walOptions, { backend, dataDir });
+    ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, recorded)
+    : bootstrap(deps, walOptions, { backend, dataDir });
   return {
     ...booted,
     ...loaded,
     dataDir,
     isRepairing,
     corruption: () => hooks.corruption,
-    connect({ accounts, ...listeners }) {
+    connect({ authListener, ...listeners }) {
       Object.assign(hooks, listeners);
-      state.authStore.listener = accounts;
+      state.authStore.listener = authListener;
     },
   };
 }
@@ -262,11 +266,11 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
 type Loaded = Pick<Booted, "backend" | "state" | "readBytes">;
 
 function openBackend(
-  { world, log, options }: BootParts,
+  { world, log, options }: BootDeps,
   hooks: BootHooks,
   path: string,
 ): Generator<undefined, Backend> {
-  return openingBackend({
+  return openBackendSteps({
     ...world,
     log,
     options,
@@ -278,28 +282,28 @@ function openBackend(
 
 /** @throws CorruptionError, DatabaseCorruptedError, or an error that does not prove corruption */
 function* loadDatabase(
-  parts: BootParts,
+  deps: BootDeps,
   hooks: BootHooks,
   dataDir: DataDir,
   snapshotIndex: number,
 ): Generator<undefined, Loaded> {
-  const { options, log } = parts;
-  const backend = yield* openBackend(parts, hooks, dataDir.databasePath);
+  const { options, log } = deps;
+  const backend = yield* openBackend(deps, hooks, dataDir.databasePath);
   try {
     if (backend.appliedIndex < snapshotIndex && backend.hasInvalidMeta) {
       throw new CorruptionError("the meta page of its last commit is invalid");
     }
     checkVersion(backend, dataDir.databasePath);
     yield* defragmentAtStart(backend, options, log);
-    const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
+    const restoring = { ...deps, backend, dataDir, state: stateOptionsOf(deps, backend, hooks) };
     const { state, readBytes } = yield* restore(restoring);
     // An overestimate would make auto-maintenance compact recent history and reject puts.
     backend.estimateSizeInUse(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
-    if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
+    if (deps.memory !== undefined) logMemory(deps.memory, state.mvcc, log);
     return { backend, state, readBytes };
   } catch (error) {
-    if (!isSignOfDamage(error)) throw error;
+    if (!mayBeCorruption(error)) throw error;
     // A bug could throw the same errors, and must not cause a healthy database to be quarantined.
     const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
     backend.freeze();
@@ -309,21 +313,21 @@ function* loadDatabase(
 }
 
 function* loadPlaceholder(
-  parts: BootParts,
+  deps: BootDeps,
   hooks: BootHooks,
   dataDir: DataDir,
   snapshot: WalSnapshot,
 ): Generator<undefined, Loaded> {
-  parts.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
+  deps.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
     "corrupted-database": dataDir.corruptedPath,
   });
-  const backend = yield* openBackend(parts, hooks, placeholderPath(dataDir));
-  fillPlaceholder(backend, parts.world.disk, dataDir, snapshot);
-  return { backend, state: State.open(stateOptionsOf(parts, backend, hooks)), readBytes: 0 };
+  const backend = yield* openBackend(deps, hooks, placeholderPath(dataDir));
+  fillPlaceholder(backend, deps.world.disk, dataDir, snapshot);
+  return { backend, state: State.open(stateOptionsOf(deps, backend, hooks)), readBytes: 0 };
 }
 
 function stateOptionsOf(
-  { world, log, options, memory }: BootParts,
+  { world, log, options, memory }: BootDeps,
   backend: Backend,
   hooks: BootHooks,
 ): StateOptions {
@@ -333,13 +337,13 @@ function stateOptionsOf(
     quotaBytes: options.quotaBackendBytes,
     reclaimableBytes:
       options.autoMaintenance === "on" ? (mvcc) => reclaimableBytes(backend, mvcc) : undefined,
-    pinnedPrefixes: [QUOTA_KEYS, THROTTLE_PREFIX],
+    pinnedPrefixes: [QUOTA_KEY_PREFIX, THROTTLE_PREFIX],
     minLeaseTtl: minLeaseTtlSeconds(options),
     maxLearners: options.maxLearners,
     compactionBatchLimit: options.compactionBatchLimit,
     serverVersion: ETCD_VERSION,
     hashKey: drawHashKey(world.random),
-    savesMemory: memory !== undefined && isTight(memory, backend),
+    savesMemory: memory !== undefined && isMemoryTight(memory, backend),
     isAwaited: (high, low) => hooks.isAwaited(high, low),
     sliceKeys: options.sliceKeys,
     onChanges: (changes) => hooks.onChanges(changes),
@@ -350,12 +354,12 @@ function stateOptionsOf(
 /**
  * Reports whether two copies of the keys might not fit in memory. Their records are an upper bound.
  */
-function isTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
+function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
   const { usedBytes, limitBytes } = memory.read();
   return limitBytes - usedBytes < 2 * sizeInUseBytes;
 }
 
-interface Restoring extends Pick<BootParts, "world" | "log" | "memory"> {
+interface RestoreDeps extends Pick<BootDeps, "world" | "log" | "memory"> {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly state: StateOptions;
@@ -366,67 +370,67 @@ type StateRead = Pick<Booted, "state" | "readBytes">;
 /**
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
  */
-function* restore(parts: Restoring): Generator<undefined, StateRead> {
-  const { world, log, backend, dataDir } = parts;
-  const saved = findSavedIndex(world.disk, dataDir, backend.savedIndex);
-  if (saved !== undefined) {
+function* restore(deps: RestoreDeps): Generator<undefined, StateRead> {
+  const { world, log, backend, dataDir } = deps;
+  const checkpoint = openCheckpoint(world.disk, dataDir, backend.savedIndex);
+  if (checkpoint !== undefined) {
     try {
-      return yield* restoreWith(parts, () => saved.next());
+      return yield* restoreWith(deps, () => checkpoint.next());
     } catch (error) {
       log.warn("failed to load the index checkpoint; rebuilding the index from all records", {
         error,
       });
     } finally {
-      saved.close();
+      checkpoint.close();
     }
   }
-  discardSavedIndex({ backend, disk: world.disk, dataDir });
-  return yield* restoreWith(parts, undefined);
+  discardCheckpoint({ backend, disk: world.disk, dataDir });
+  return yield* restoreWith(deps, undefined);
 }
 
 function* restoreWith(
-  parts: Restoring,
-  saved: CheckpointSource | undefined,
+  deps: RestoreDeps,
+  checkpoint: CheckpointSource | undefined,
 ): Generator<undefined, StateRead> {
-  const { world, log, backend, state, memory } = parts;
+  const { world, log, backend, state, memory } = deps;
   const { clock, disk, random } = world;
-  const opening = State.opening(state, saved);
+  const loader = State.opening(state, checkpoint);
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
   let loggedMs = beganMs;
-  let saveAtMs = SAVED_AFTER_MS;
+  let saveAtMs = FIRST_CHECKPOINT_MS;
   let first = 0;
-  while (!opening.step(STEP_RECORDS)) {
+  while (!loader.step(STEP_RECORDS)) {
     const nowMs = clock.monotonicMs();
     const tookMs = nowMs - beganMs;
-    const revision = opening.state.mvcc.currentRevision;
-    if (opening.recordCount === 0) first = revision;
+    const revision = loader.state.mvcc.currentRevision;
+    if (loader.recordCount === 0) first = revision;
     const leftMs = (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - first);
     if (nowMs - loggedMs >= PROGRESS_MS) {
       loggedMs = nowMs;
       // Take the lower of two estimates. The one based on revisions is too high after an import of
       // large values, and the one based on bytes is too high after an import of small values.
-      const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, opening.readBytes) - 1);
+      const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, loader.readBytes) - 1);
       const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
       const left = { remaining: durationText(1000 * seconds) };
-      const fields = { records: opening.recordCount, ...(revision > first ? left : {}) };
+      const fields = { records: loader.recordCount, ...(revision > first ? left : {}) };
       log.info("restoring kvstore", fields);
-      if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
+      if (loader.recordCount > 0) forecast?.update(tookMs / (tookMs + leftMs));
     }
     // Checkpoint only if that is faster than finishing. Small keys take as long to write as to
     // read.
-    const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
-    if (tookMs >= saveAtMs && leftMs > savingMs && opening.canCheckpoint) {
-      yield* savingPart(opening, { ...parts, disk, random });
-      saveAtMs = SAVED_AGAIN_FACTOR * (clock.monotonicMs() - beganMs);
+    const checkpointMs = Math.min(tookMs, CHECKPOINT_MS_PER_KEY * loader.state.mvcc.index.keyCount);
+    if (tookMs >= saveAtMs && leftMs > checkpointMs && loader.canCheckpoint) {
+      yield* writePartialCheckpoint(loader, { ...deps, disk, random });
+      saveAtMs = CHECKPOINT_BACKOFF_FACTOR * (clock.monotonicMs() - beganMs);
     }
     yield;
   }
-  if (saved === undefined) backend.checkRecordsSum(opening.recordsSum);
-  const { recordCount, readBytes } = opening;
-  const fields = { records: recordCount, "with-saved-index": saved !== undefined };
+  if (checkpoint === undefined) backend.checkRecordsSum(loader.recordsSum);
+  const { recordCount, readBytes } = loader;
+  const fields = { records: recordCount, checkpoint: checkpoint !== undefined };
   log.info("read the records that the key index lacked", fields);
-  return { state: opening.state, readBytes };
+  return { state: loader.state, readBytes };
 }
 
 /** @throws Error if the database has a newer storage version, which this version could misread */
@@ -442,7 +446,7 @@ function checkVersion(backend: Backend, path: string): void {
   );
 }
 
-type Agreement = Pick<
+type BootedRaft = Pick<
   Booted,
   "memberId" | "clusterId" | "wal" | "raft" | "snapshotIndex" | "remotes" | "founders" | "restored"
 >;
@@ -451,7 +455,7 @@ type Agreement = Pick<
  * Reports whether a crash interrupted the first startup of a new cluster's member. Nothing was
  * committed, so it can be bootstrapped again. A joining member gets its log from the leader anyway.
  */
-function* canBeginAgain(
+function* canBootstrapAgain(
   { disk, directory }: WalOptions,
   backend: Backend,
   options: BootOptions,
@@ -463,16 +467,16 @@ function* canBeginAgain(
   const { contents } = yield* readLogSteps(disk, directory, NO_SNAPSHOT);
   const { metadata, hardState, snapshots } = contents;
   if ((hardState !== undefined && hardState.term > 0) || snapshots.length > 1) return false;
-  const own = initialMembers(options).find((member) => member.name === options.name);
-  return own?.id === decodeMetadata(metadata).nodeID;
+  const local = initialMembers(options).find((member) => member.name === options.name);
+  return local?.id === decodeMetadata(metadata).nodeID;
 }
 
-function begin(
-  parts: BootParts,
+function bootstrap(
+  deps: BootDeps,
   walOptions: WalOptions,
   { backend, dataDir }: Pick<Booted, "backend" | "dataDir">,
-): Agreement {
-  const { options, log } = parts;
+): BootedRaft {
+  const { options, log } = deps;
   checkIsNew(backend.appliedIndex, dataDir);
   log.info("bootstrapping cluster");
   // Create the buckets now, because etcd's tools cannot read a database without them.
@@ -482,7 +486,7 @@ function begin(
   const clusterId = joined?.clusterId ?? clusterIdOf(members.map((member) => member.id));
   const memberId = joined?.memberId ?? members.find(({ name }) => name === options.name)!.id;
   const wal = Wal.create(walOptions, encodeMetadata({ nodeID: memberId, clusterID: clusterId }));
-  const raft = newRaft(parts, memberId, NEW, []);
+  const raft = newRaft(deps, memberId, EMPTY_RAFT_STATE, []);
   if (joined === undefined) {
     raft.bootstrap(members.map((member) => ({ id: member.id, context: encodeMember(member) })));
   }
@@ -512,7 +516,7 @@ export function initialMembers(
 }
 
 function* restart(
-  parts: BootParts,
+  deps: BootDeps,
   walOptions: WalOptions,
   {
     backend,
@@ -521,10 +525,10 @@ function* restart(
     isRepairing,
   }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
   recorded: readonly WalSnapshot[],
-): Generator<undefined, Agreement> {
-  const { log, world, options } = parts;
+): Generator<undefined, BootedRaft> {
+  const { log, world, options } = deps;
   const { appliedIndex } = backend;
-  const snapshot = checkBeginning(recorded, appliedIndex, state, dataDir);
+  const snapshot = checkWalStart(recorded, appliedIndex, state, dataDir);
   dataDir.checkSnapshots(recorded);
   const { voters, learners } = state.members.confState();
   const hasFollowers = voters.length + learners.length > 1;
@@ -535,7 +539,7 @@ function* restart(
   };
   const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
-  checkRest(contents, appliedIndex, state, dataDir);
+  checkWalMatches(contents, appliedIndex, state, dataDir);
   if (!wasLastAppliedByQuorate(backend)) {
     const { maxLearners } = options;
     const entries = [...contents.omitted, ...contents.entries];
@@ -551,7 +555,7 @@ function* restart(
     correctMembers({ ...members, disk: world.disk, log, state, dataDir });
   }
   checkLearners(state.members.all(), options.maxLearners);
-  const hardState = contents.hardState ?? NEW.hardState;
+  const hardState = contents.hardState ?? EMPTY_RAFT_STATE.hardState;
   const { base } = contents;
   const commit = Math.max(hardState.commit, base.index);
   const confState = state.members.confState();
@@ -561,7 +565,7 @@ function* restart(
     base,
     applied: Math.max(appliedIndex, snapshot.index),
   };
-  const raft = newRaft(parts, nodeID, restored, contents.entries as Entry[]);
+  const raft = newRaft(deps, nodeID, restored, contents.entries as Entry[]);
   log.info("restarting local member", {
     "cluster-id": idText(clusterID),
     "local-member-id": idText(nodeID),
@@ -575,7 +579,7 @@ function* restart(
     snapshotIndex: snapshot.index,
     remotes: [],
     founders: [],
-    restored: restoredMark(
+    restored: restoredChecksum(
       world.disk,
       dataDir,
       !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
@@ -583,7 +587,7 @@ function* restart(
   };
 }
 
-interface Restored {
+interface RaftInitialState {
   readonly hardState: { readonly term: number; readonly vote: bigint; readonly commit: number };
   readonly confState: {
     readonly voters: bigint[];
@@ -597,7 +601,7 @@ interface Restored {
   readonly applied: number;
 }
 
-const NEW: Restored = {
+const EMPTY_RAFT_STATE: RaftInitialState = {
   hardState: { term: 0, vote: 0n, commit: 0 },
   confState: { voters: [], learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false },
   base: { index: 0, term: 0 },
@@ -605,9 +609,9 @@ const NEW: Restored = {
 };
 
 function newRaft(
-  { world, options, log }: BootParts,
+  { world, options, log }: BootDeps,
   id: bigint,
-  { hardState, confState, base, applied }: Restored,
+  { hardState, confState, base, applied }: RaftInitialState,
   entries: readonly Entry[],
 ): Raft {
   const { random } = world;
@@ -617,10 +621,10 @@ function newRaft(
     heartbeatTicks: 1,
     preVote: options.preVote,
     checkQuorum: true,
-    maxSizePerMessageBytes: MESSAGE_BYTES_MAX,
-    maxInflightCount: INFLIGHT_MESSAGES_MAX,
-    maxInflightBytes: INFLIGHT_BYTES_MAX,
-    maxUncommittedBytes: uncommittedBytesMax(options),
+    maxSizePerMessageBytes: MAX_MESSAGE_BYTES,
+    maxInflightCount: MAX_INFLIGHT_MESSAGES,
+    maxInflightBytes: MAX_INFLIGHT_BYTES,
+    maxUncommittedBytes: maxUncommittedBytes(options),
     randomBelow: (bound) => random.below(bound),
     log: log.named("raft"),
     restored: {
@@ -638,7 +642,7 @@ function newRaft(
 // compare it, because members restored from different backups must not form a cluster. It is a
 // separate file, because later backups would include it if it were in the database.
 
-const NAME = "quorate-restored";
+const RESTORED_FILE_NAME = "quorate-restored";
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;
 const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
 
@@ -657,27 +661,27 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
  * `state` is given, it is the freshly restored state, and its checksum is written to the file
  * first.
  */
-function restoredMark(
+function restoredChecksum(
   disk: Disk,
   dataDir: DataDir,
   state: State | undefined,
 ): ChecksumSample | undefined {
   const directory = dirname(dataDir.snapDirectory);
-  const path = `${directory}/${NAME}`;
+  const path = `${directory}/${RESTORED_FILE_NAME}`;
   if (state !== undefined) {
     const { currentRevision: revision } = state.mvcc;
-    const mark = {
+    const sample = {
       format: CHECKSUM_FORMAT,
       index: state.appliedIndex,
       revision,
       fingerprint: hashOf(state),
     };
     if (disk.exists(path)) disk.remove(path);
-    writeSmall(disk, path, `${JSON.stringify(mark)}\n`);
+    writeSmall(disk, path, `${JSON.stringify(sample)}\n`);
     disk.syncDirectory(directory);
-    return mark;
+    return sample;
   }
-  return disk.exists(path) ? parse(readSmall(disk, path)) : undefined;
+  return disk.exists(path) ? parseRestoredFile(readSmall(disk, path)) : undefined;
 }
 
 /** Hashes everything that comes from the backup: keys, leases, users, roles and alarms. */
@@ -691,10 +695,10 @@ function hashOf({ mvcc, records }: State): number {
   return hash;
 }
 
-function parse(text: string): ChecksumSample | undefined {
+function parseRestoredFile(text: string): ChecksumSample | undefined {
   try {
-    const mark = JSON.parse(text) as ChecksumSample & { readonly format: number };
-    return mark.format === CHECKSUM_FORMAT ? mark : undefined;
+    const sample = JSON.parse(text) as ChecksumSample & { readonly format: number };
+    return sample.format === CHECKSUM_FORMAT ? sample : undefined;
   } catch {
     // Treat a corrupted file as missing.
     return undefined;

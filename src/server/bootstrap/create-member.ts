@@ -11,15 +11,14 @@ import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission } from "../admission/admission.ts";
 import { CallerLimiter } from "../admission/caller-limits.ts";
-import { MemoryRoom, type ProcessMemory } from "../admission/memory-room.ts";
+import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
 import { PrefixQuotas } from "../admission/prefix-quotas.ts";
+import { QuotaAdmission } from "../admission/quota-admission.ts";
 import { SpaceAlarm } from "../admission/space-alarm.ts";
-import { StoreRoom } from "../admission/store-room.ts";
 import { Throttles } from "../admission/throttles.ts";
-import { NO_NETWORK } from "../ask-peer.ts";
 import { Authentication } from "../auth/authentication.ts";
-import { JudgedCalls } from "../auth/judged-calls.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
+import { Reauthorizer } from "../auth/reauthorizer.ts";
 import { BackupSource } from "../backup/backup-source.ts";
 import {
   Backups,
@@ -50,6 +49,7 @@ import type { Member } from "../member/member.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { NO_NETWORK } from "../peer-http.ts";
 import { AppliedWait } from "../replication/applied-wait.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
@@ -59,8 +59,8 @@ import { Reads, type ReadWaiter } from "../replication/reads.ts";
 import { RequestIds } from "../replication/request-ids.ts";
 import { Timeouts } from "../replication/timeouts.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { IndexSaver } from "../snapshots/index-saver.ts";
-import { SnapshotInstall } from "../snapshots/install.ts";
+import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
+import { SnapshotInstaller } from "../snapshots/install.ts";
 import { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import { SnapshotReceiver } from "../snapshots/receiver.ts";
 import { isForRepair, SnapshotSender } from "../snapshots/sender.ts";
@@ -80,7 +80,7 @@ export interface MemberDeps extends MemberOwner {
   readonly log: Logger;
   readonly options: MemberOptions;
   /** Called after a batch of responses, so that the connections can flush them. */
-  readonly onAnswered: () => void;
+  readonly onResponsesSent: () => void;
   /** Verifies a backup. Default: a test restore on this thread. */
   readonly testRestore?: TestRestore;
   /** Default: the backup directory is assumed to be responsive. */
@@ -88,7 +88,7 @@ export interface MemberDeps extends MemberOwner {
   /** If omitted, password logins fail. */
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
-  readonly program?: () => ProcessStats;
+  readonly processStats?: () => ProcessStats;
   /** If omitted, memory is unlimited. */
   readonly memory?: ProcessMemory;
 }
@@ -127,7 +127,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     isJustRestored: booted.restored?.index === raft.lastIndex,
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
-  const quotaAdmission = new StoreRoom({ options, state, backend });
+  const quotaAdmission = new QuotaAdmission({ options, state, backend });
   const proposals: Proposals = new Proposals({
     ...env,
     raft,
@@ -137,8 +137,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     admission: {
       check: (field, bytes, start, end, entryBytes, mustWait) =>
         admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
-      hasRoom: (bytes, waitedMs) => quotaAdmission.has(bytes, waitedMs),
-      raiseNoSpace: (then) => spaceAlarm.refuse(then),
+      hasSpace: (bytes, waitedMs) => quotaAdmission.hasSpace(bytes, waitedMs),
+      raiseNoSpace: (then) => spaceAlarm.raiseThen(then),
     },
   });
   const reads = new Reads({ ...env, raft, state, wake });
@@ -178,22 +178,22 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     store: watch,
     progressNotifyMs: options.watchProgressNotifyMs,
   });
-  const judgedCalls = new JudgedCalls({ clock, state });
+  const reauthorizer = new Reauthorizer({ clock, state });
   const auth = new Authentication({
     ...env,
     random,
     state,
     proposals,
     hasher: deps.hasher,
-    onRightsLost: () => judgedCalls.begin(),
+    onPermissionsReduced: () => reauthorizer.recheckAll(),
   });
   const usage = new UsageMonitor({ ...env, state, backend, wal, watch });
   const events = new EventLog(clock, members);
-  const memory = new MemoryRoom({ ...env, mvcc, memory: deps.memory });
+  const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
   const spaceAlarm = new SpaceAlarm({ ...env, state, proposals });
   const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
   prefixQuotas.refresh();
-  const throttles = new Throttles({ ...env, state, proposals, systemUser: () => auth.self });
+  const throttles = new Throttles({ ...env, state, proposals, systemUser: () => auth.systemUser });
   const callerLimiter = new CallerLimiter({ ...env, auth });
   const admission = new Admission({
     metrics,
@@ -224,14 +224,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     confirmRead,
     isLeader,
     term: () => raft.term,
-    self: () => auth.self,
+    systemUser: () => auth.systemUser,
   });
   const isPrimary = (): boolean => leaseClock.isPrimary;
   const leaseForwarding = new LeaseForwarding({ ...env, network, raft, members, isPrimary });
   const leaseIds = new RequestIds(memberId, clock.wallMs());
   const nextLeaseId = (): bigint => {
     for (;;) {
-      const id = BigInt.asUintN(63, leaseIds.whole(leaseIds.nextLow()));
+      const id = BigInt.asUintN(63, leaseIds.toBigInt(leaseIds.nextLow()));
       if (id !== 0n && !state.leases.exists(id)) return id;
     }
   };
@@ -239,7 +239,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   // --- Snapshots
 
   const { readBytes, snapshotIndex } = booted;
-  const indexSaver = new IndexSaver({ ...env, disk, random, dataDir, state, backend, readBytes });
+  const checkpointer = new IndexCheckpointer({
+    ...env,
+    disk,
+    random,
+    dataDir,
+    state,
+    backend,
+    readBytes,
+  });
   const snapshots = new LogSnapshots({
     ...env,
     raft,
@@ -259,10 +267,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     raft,
     state,
     backend,
-    indexSaver,
+    checkpointer,
     wake,
   });
-  const install = new SnapshotInstall({
+  const installer = new SnapshotInstaller({
     ...env,
     disk,
     dataDir,
@@ -274,10 +282,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     replaced: (index) => {
       consistency.marks.clear();
       scrubber.start();
-      indexSaver.replaced();
-      snapshots.replaced(index);
-      peers.replaced();
-      publisher.replaced();
+      checkpointer.onSnapshotInstalled();
+      snapshots.onSnapshotInstalled(index);
+      peers.onSnapshotInstalled();
+      publisher.onSnapshotInstalled();
       compactor.wake();
       callbacks.applied();
     },
@@ -288,7 +296,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     network,
     dataDir,
     raft,
-    install,
+    installer,
     step: (message) => {
       if (isForRepair(message)) repair?.received(message.snapshot!.metadata!);
       else raft.step(message);
@@ -311,8 +319,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   const check = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members })
     : undefined;
-  const timeoutReason = (sinceMs: number) => timeouts.reason(sinceMs);
-  const membership = new Membership({ ...env, raft, members, check, timeoutReason, wake });
+  const timeoutError = (sinceMs: number) => timeouts.reason(sinceMs);
+  const membership = new Membership({
+    ...env,
+    raft,
+    members,
+    check,
+    timeoutError,
+    wake,
+  });
   const promotion = new LearnerPromotion({
     ...env,
     network,
@@ -329,9 +344,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     ...env,
     state,
     backend,
-    indexSaver,
+    checkpointer: checkpointer,
     sleepMs: options.compactionSleepMs,
-    hasWaitingWrites: () => proposals.areWaitingForRoom || memory.awaitsCompaction,
+    hasWaitingWrites: () => proposals.areWaitingForSpace || memory.awaitsCompaction,
   });
   const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
     ...env,
@@ -345,11 +360,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     quotaAdmission,
     memory,
     onPeriodicCheck: () => {
-      const stats = deps.program?.();
+      const stats = deps.processStats?.();
       if (stats !== undefined) health.sampleRequests(stats.requests);
       usage.sample(stats);
       throttles.deleteExpired();
-      prefixQuotas.noteLevels();
+      prefixQuotas.sampleUsage();
     },
   });
   const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
@@ -412,7 +427,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     quarantine,
     repair,
     consistency,
-    processStats: deps.program,
+    processStats: deps.processStats,
   });
 
   const diagnostics = new Diagnostics({
@@ -454,7 +469,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     electionMs: options.electionMs,
     ownUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing: booted.isRepairing,
-    answer: (request, respond) => peerRequests.handle(request, respond),
+    handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: () => lifecycle.removed(),
   });
   const applier = new Applier({
@@ -470,7 +485,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     listener: {
       termStarted: () => publisher.checkVersion(),
       becameLeader: () => leaseClock.promote(),
-      clusterVersionSet: () => publisher.followVersion(),
+      clusterVersionSet: () => publisher.syncStorageVersion(),
       compactionScheduled: () => {
         compactor.wake();
         events.compacted(mvcc.compactRevision);
@@ -478,7 +493,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       quotaExceeded: () => spaceAlarm.raise(),
       membershipChanged: (outcome) => {
         sender.configurationChanged(outcome.index);
-        peers.changed(outcome);
+        peers.onConfChange(outcome);
         membership.settle(outcome);
         events.membershipChanged(outcome);
       },
@@ -491,7 +506,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     backend,
     time,
     applier,
-    install,
+    installer,
     peers,
     reads,
     quarantine,
@@ -509,8 +524,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       },
       entryApplied: () => consistency.onApplied(),
       batchApplied: () => {
-        reads.answerApplied();
-        applied.answerApplied();
+        reads.notifyApplied();
+        applied.notifyApplied();
         try {
           watchScheduler.deliver();
         } catch (error) {
@@ -519,11 +534,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         prefixQuotas.refresh();
         throttles.refresh();
         maintenance.checkAfterApply();
-        spaceAlarm.endRemoved();
-        deps.onAnswered();
+        spaceAlarm.disarmRemoved();
+        deps.onResponsesSent();
       },
       advanced: () => {
-        snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.handedCommit));
+        snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.submittedCommit));
         membership.advanced();
         if (raft.lead === 0n && !status.isQuarantined) leadership.campaignIfAlone();
       },
@@ -551,11 +566,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     leaseForwarding,
     watchScheduler,
     publisher,
-    install,
+    installer,
     snapshots,
     scrubber,
     compactor,
-    indexSaver,
+    checkpointer,
     corruption,
     consistency,
     usage,
@@ -573,8 +588,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       peers.tick();
       reads.expire();
       membership.expire();
-      memory.check();
-      loop.ticked();
+      memory.update();
+      loop.onTick();
     },
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
@@ -583,7 +598,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     loop,
     peers,
     leadership,
-    indexSaver,
+    checkpointer,
     consistency,
     quarantine,
     repair,
@@ -593,7 +608,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     onChanges: (changes) => watch.onChanges(changes),
     onFatal: fatal,
     onCorruption: (error) => lifecycle.corrupted(error),
-    accounts: auth,
+    authListener: auth,
   });
 
   return {
@@ -623,7 +638,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     proposals,
     reads,
     auth,
-    judgedCalls,
+    reauthorizer,
     admission,
     callerLimiter,
     throttles,

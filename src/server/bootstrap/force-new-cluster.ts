@@ -34,12 +34,12 @@ import { changeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import {
   type BackendOptionName,
-  checkEnd,
-  openingBackend,
-  takeReceivedDatabase,
+  checkWalEnd,
+  installReceivedDatabase,
+  openBackendSteps,
 } from "./log-and-database.ts";
 
-interface ForceParts {
+interface ForceDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
@@ -53,8 +53,8 @@ type ForceOptions = Pick<MemberOptions, "dataDir" | BackendOptionName | "maxLear
 };
 
 /** Rejects with an Error if the log or the database cannot be used. */
-export async function forceNewCluster(parts: ForceParts): Promise<void> {
-  const { clock, disk, log, options } = parts;
+export async function forceNewCluster(deps: ForceDeps): Promise<void> {
+  const { clock, disk, log, options } = deps;
   const walDir = options.walDir === "" ? undefined : options.walDir;
   const dataDir = DataDir.open(disk, log, { ...options, walDir });
   const onFatal = (error: Error): never => {
@@ -63,7 +63,7 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
   const walOptions = { disk, clock, log, directory: dataDir.walDirectory };
   const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
   // Otherwise the membership would come from an older database, or be empty.
-  takeReceivedDatabase(walOptions, dataDir, recorded);
+  installReceivedDatabase(walOptions, dataDir, recorded);
   // Opening the backend would create an empty database, which ends the quarantine.
   if (dataDir.isQuarantined) {
     throw new Error(
@@ -72,7 +72,7 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
         '"etcdctl runbook corrupted-member"',
     );
   }
-  const backend = Job.finish(openingBackend({ ...parts, path: dataDir.databasePath, onFatal }));
+  const backend = Job.finish(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = recorded.at(-1);
     if (snapshot === undefined) return;
@@ -88,17 +88,20 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
         });
       }
       // Appending after a gap would corrupt the WAL.
-      checkEnd(lastIndex, backend.appliedIndex, dataDir);
+      checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
       const state = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
       const commit = Math.max(state.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
-      const kept = Math.max(commit, entries.at(-1)?.index ?? 0);
+      const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);
       const members = membersAt(backend, entries);
-      const changes = changesToOne(members, nodeID, state.term, kept);
-      const hasRest = entries.length < contents.entries.length;
-      const forced = changes.length === 0 && hasRest ? [empty(state.term, kept + 1)] : changes;
-      const last = kept + forced.length;
+      const changes = changesToSingleMember(members, nodeID, state.term, lastKeptIndex);
+      const hasDiscarded = entries.length < contents.entries.length;
+      const forced =
+        changes.length === 0 && hasDiscarded
+          ? [emptyEntry(state.term, lastKeptIndex + 1)]
+          : changes;
+      const last = lastKeptIndex + forced.length;
       await append(wal, forced, { ...state, commit: last });
       const removed = [...members.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);
@@ -122,14 +125,14 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
  */
 function withoutOwnRemoval(
   entries: readonly Entry[],
-  self: bigint,
+  localId: bigint,
   commit: number,
   log: Logger,
 ): readonly Entry[] {
   const at = entries.findIndex((entry) => {
     if (entry.index <= commit || entry.type !== EntryType.EntryConfChange) return false;
     const change = changeOf(entry);
-    return change.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === self;
+    return change.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === localId;
   });
   if (at < 0) return entries;
   log.info("discarding uncommitted WAL entries", {
@@ -161,28 +164,28 @@ function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<big
  * Returns the changes that leave only this member, as a voter. It is added or promoted first,
  * because raft cannot have a configuration without voters.
  */
-function changesToOne(
+function changesToSingleMember(
   members: ReadonlyMap<bigint, boolean>,
-  self: bigint,
+  localId: bigint,
   term: number,
   commit: number,
 ): Entry[] {
   const changes: ConfChangeInit[] = [];
-  const isLearner = members.get(self);
+  const isLearner = members.get(localId);
   if (isLearner === true) {
     changes.push({
       type: ConfChangeType.ConfChangeAddNode,
-      nodeId: self,
-      context: encodePromotion(self),
+      nodeId: localId,
+      context: encodePromotion(localId),
     });
   } else if (isLearner === undefined) {
     const peerUrls = ["http://localhost:2380"];
-    const member = { id: self, peerUrls, isLearner: false, name: "", clientUrls: [] };
+    const member = { id: localId, peerUrls, isLearner: false, name: "", clientUrls: [] };
     const context = encodeMember(member);
-    changes.push({ type: ConfChangeType.ConfChangeAddNode, nodeId: self, context });
+    changes.push({ type: ConfChangeType.ConfChangeAddNode, nodeId: localId, context });
   }
   for (const id of [...members.keys()].sort((a, b) => (a < b ? -1 : 1))) {
-    if (id === self) continue;
+    if (id === localId) continue;
     changes.push({ type: ConfChangeType.ConfChangeRemoveNode, nodeId: id });
   }
   return changes.map((change, at) => ({
@@ -194,7 +197,7 @@ function changesToOne(
 }
 
 /** Returns an empty entry, which replaces one that was not committed. */
-function empty(term: number, index: number): Entry {
+function emptyEntry(term: number, index: number): Entry {
   return { type: EntryType.EntryNormal, term, index, data: new Uint8Array(0) };
 }
 

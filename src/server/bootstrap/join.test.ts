@@ -3,8 +3,8 @@ import { test } from "node:test";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
-import { encodePeerMembers } from "../ask-peer.ts";
-import { joinCluster, refuseIfBootstrapped } from "./join.ts";
+import { encodePeerMembers } from "../peer-http.ts";
+import { checkNotBootstrapped, joinCluster } from "./join.ts";
 
 function member(
   id: bigint,
@@ -39,7 +39,7 @@ interface World {
 }
 
 function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: World) {
-  const answerTo = (path: string): PeerResponse => {
+  const respondTo = (path: string): PeerResponse => {
     const headers = { "x-etcd-cluster-id": "cc" };
     if (path === "/members") return { status: 200, headers, body: encodePeerMembers(existing) };
     const versions = { etcdserver: "3.7.5", etcdcluster: clusterVersion };
@@ -53,7 +53,7 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: Wo
       done: (response: PeerResponse | Error) => void,
     ): void {
       if (world.down?.includes(url) === true) done(new Error("connection refused"));
-      else done(answerTo(request.path));
+      else done(respondTo(request.path));
     },
   };
 }
@@ -111,7 +111,7 @@ test("joining fails if the cluster version is not compatible", async () => {
 });
 
 test("joining fails if the cluster has more learners than this member allows", async () => {
-  const learners = EXISTING.map((one) => ({ ...one, isLearner: one.id > 1n }));
+  const learners = EXISTING.map((record) => ({ ...record, isLearner: record.id > 1n }));
   await assert.rejects(join({ existing: learners }), {
     message: "membership: too many learner members in cluster",
   });
@@ -119,14 +119,14 @@ test("joining fails if the cluster has more learners than this member allows", a
 });
 
 test("a member of a new cluster that has run before does not start with an empty log", async () => {
-  const existing = CONFIGURED.map((one) => ({ ...one, clientUrls: ["http://c"] }));
-  const asking = (world: World) =>
-    refuseIfBootstrapped({ network: network(world), name: "m3", members: CONFIGURED });
-  await assert.rejects(asking({ existing }), {
+  const existing = CONFIGURED.map((record) => ({ ...record, clientUrls: ["http://c"] }));
+  const check = (world: World) =>
+    checkNotBootstrapped({ network: network(world), name: "m3", members: CONFIGURED });
+  await assert.rejects(check({ existing }), {
     message: "member 5d has already been bootstrapped",
   });
-  await asking({ existing: CONFIGURED });
-  await asking({ existing, down: ["http://1", "http://2"] });
+  await check({ existing: CONFIGURED });
+  await check({ existing, down: ["http://1", "http://2"] });
 });
 
 test("members with identical URLs are matched without waiting for DNS", async () => {

@@ -9,11 +9,15 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
-import { askPeer, decodePeerMembers } from "../ask-peer.ts";
-import { askVersions, clusterVersionOf, type MemberVersions } from "../cluster/version-monitor.ts";
+import {
+  clusterVersionOf,
+  fetchVersions,
+  type MemberVersions,
+} from "../cluster/version-monitor.ts";
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
+import { decodePeerMembers, requestPeer } from "../peer-http.ts";
 
-interface JoinParts {
+interface JoinDeps {
   readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly name: string;
@@ -38,22 +42,22 @@ interface RemoteCluster {
 }
 
 /** Rejects with an Error that says why this member cannot join. */
-export async function joinCluster(parts: JoinParts): Promise<JoinedCluster> {
-  const { name, log, options } = parts;
-  const cluster = await askForCluster(parts, MEMBERS_TIMEOUT_MS, (address, error) =>
+export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
+  const { name, log, options } = deps;
+  const cluster = await fetchCluster(deps, MEMBERS_TIMEOUT_MS, (address, error) =>
     log.warn("failed to get cluster response", { address, error }),
   );
   if (cluster instanceof Error) {
     throw new Error(`cannot fetch cluster info from peer urls: ${cluster.message}`);
   }
-  const ids = await matchMembers(parts, cluster.members);
+  const ids = await matchMembers(deps, cluster.members);
   const memberId = ids.get(name)!;
-  if (!(await isCompatible(parts, cluster, memberId))) {
+  if (!(await isCompatible(deps, cluster, memberId))) {
     throw new Error("incompatible with current running cluster");
   }
   checkLearners(cluster.members, options.maxLearners);
-  const own = cluster.members.find(({ id }) => id === memberId);
-  if (own !== undefined && own.clientUrls.length > 0) {
+  const local = cluster.members.find(({ id }) => id === memberId);
+  if (local !== undefined && local.clientUrls.length > 0) {
     // Only warn, because operators commonly wipe a corrupted data directory, which works in etcd if
     // the leader has changed since.
     log.warn("this member has run before and is rejoining without its data", {
@@ -67,15 +71,15 @@ export async function joinCluster(parts: JoinParts): Promise<JoinedCluster> {
 }
 
 /** Rejects with an Error if the others know that this member has run before. */
-export async function refuseIfBootstrapped(
-  parts: Pick<JoinParts, "network" | "name" | "members">,
+export async function checkNotBootstrapped(
+  deps: Pick<JoinDeps, "network" | "name" | "members">,
 ): Promise<void> {
-  const cluster = await askForCluster(parts, BOOTSTRAP_TIMEOUT_MS, () => {});
-  const own = parts.members.find(({ name }) => name === parts.name);
-  if (cluster instanceof Error || own === undefined) return;
-  const known = cluster.members.find(({ id }) => id === own.id);
+  const cluster = await fetchCluster(deps, BOOTSTRAP_TIMEOUT_MS, () => {});
+  const local = deps.members.find(({ name }) => name === deps.name);
+  if (cluster instanceof Error || local === undefined) return;
+  const known = cluster.members.find(({ id }) => id === local.id);
   if (known === undefined || known.clientUrls.length === 0) return;
-  throw new Error(`member ${idText(own.id)} has already been bootstrapped`);
+  throw new Error(`member ${idText(local.id)} has already been bootstrapped`);
 }
 
 /**
@@ -88,14 +92,14 @@ export function checkLearners(members: readonly MemberRecord[], maxLearners: num
 }
 
 /** Returns the response of the first member that responds. */
-function askForCluster(
-  { network, name, members }: Pick<JoinParts, "network" | "name" | "members">,
+function fetchCluster(
+  { network, name, members }: Pick<JoinDeps, "network" | "name" | "members">,
   timeoutMs: number,
   onFailure: (address: string, error: Error) => void,
 ): Promise<RemoteCluster | Error> {
   const others = members.filter((member) => member.name !== name);
   return new Promise((resolve) => {
-    askPeer<RemoteCluster>(
+    requestPeer<RemoteCluster>(
       {
         network,
         urls: others.flatMap(({ peerUrls }) => peerUrls).sort(),
@@ -104,8 +108,8 @@ function askForCluster(
         onFailure: (url, error) => onFailure(`${url}/members`, error),
       },
       (result) => {
-        const vain = "could not retrieve cluster information from the given URLs";
-        if (result instanceof Error) resolve(new Error(vain));
+        const message = "could not retrieve cluster information from the given URLs";
+        if (result instanceof Error) resolve(new Error(message));
         else if (result.members.length > 0) resolve(result);
         else resolve(new Error("failed to get raft cluster member(s) from the given URLs"));
       },
@@ -125,12 +129,12 @@ function readCluster({ headers, body }: PeerResponse): RemoteCluster {
 
 /** Matches the cluster's members with the configured ones by their URLs. */
 async function matchMembers(
-  { members, sameUrls }: JoinParts,
+  { members, sameUrls }: JoinDeps,
   existing: readonly MemberRecord[],
 ): Promise<Map<string, bigint>> {
   const shown = existing.map(({ id, peerUrls }) => `${idText(id)}=${peerUrls.join(",")}`);
-  const fail = (why: string): never => {
-    throw new Error(`error validating peerURLs {${shown.join(" ")}}: ${why}`);
+  const fail = (detail: string): never => {
+    throw new Error(`error validating peerURLs {${shown.join(" ")}}: ${detail}`);
   };
   if (existing.length !== members.length) fail("member count is unequal");
   const ids = new Map<string, bigint>();
@@ -166,21 +170,21 @@ async function matchMembers(
  * one.
  */
 async function isCompatible(
-  { network, log, options }: JoinParts,
+  { network, log, options }: JoinDeps,
   { members }: RemoteCluster,
   memberId: bigint,
 ): Promise<boolean> {
   const timeoutMs = requestTimeoutMs(options);
   const clusterVersion = undefined;
-  const question = { network, log, members, memberId, clusterVersion, timeoutMs };
+  const query = { network, log, members, memberId, clusterVersion, timeoutMs };
   const versions = await new Promise<readonly MemberVersions[]>((resolve) =>
-    askVersions(question, resolve),
+    fetchVersions(query, resolve),
   );
-  const isDowngrading = await askDowngrade({ network, log }, members, memberId, timeoutMs);
-  const own = clusterVersionOf(ETCD_VERSION)!;
-  const highest = isDowngrading ? nextMinor(own) : own;
+  const isDowngrading = await fetchDowngradeEnabled({ network, log }, members, memberId, timeoutMs);
+  const local = clusterVersionOf(ETCD_VERSION)!;
+  const highest = isDowngrading ? nextMinor(local) : local;
   const lowest = isDowngrading ? highest : MIN_CLUSTER_VERSION;
-  let hasOne = false;
+  let hasCompatible = false;
   for (const { id, versions: remoteVersions } of versions) {
     if (id === memberId || remoteVersions === undefined) continue;
     const fields = {
@@ -202,14 +206,14 @@ async function isCompatible(
       log.warn(text, { ...fields, "maximum-cluster-version-supported": highest });
       return false;
     }
-    hasOne = true;
+    hasCompatible = true;
   }
-  return hasOne;
+  return hasCompatible;
 }
 
 /** Reports whether a downgrade is in progress according to the first member that responds. */
-async function askDowngrade(
-  { network, log }: Pick<JoinParts, "network" | "log">,
+async function fetchDowngradeEnabled(
+  { network, log }: Pick<JoinDeps, "network" | "log">,
   members: readonly MemberRecord[],
   memberId: bigint,
   timeoutMs: number,
@@ -221,7 +225,7 @@ async function askDowngrade(
     const onFailure = (url: string, error: Error): void =>
       log.warn("failed to reach the peer URL", { address: url + request.path, ...remote, error });
     const response = await new Promise<{ isEnabled: boolean } | Error>((resolve) =>
-      askPeer({ network, urls, request, read: readTruth, onFailure }, resolve),
+      requestPeer({ network, urls, request, read: readBoolean, onFailure }, resolve),
     );
     if (!(response instanceof Error)) return response.isEnabled;
     log.warn("failed to get downgrade enabled status", { ...remote, error: response });
@@ -230,7 +234,7 @@ async function askDowngrade(
 }
 
 /** @throws Error if the response is not a boolean */
-function readTruth({ status, body }: PeerResponse): { isEnabled: boolean } {
+function readBoolean({ status, body }: PeerResponse): { isEnabled: boolean } {
   const text = Buffer.from(body).toString("utf8").trim();
   if (status !== 200 || !/^(true|false)$/.test(text))
     throw new Error(`expected true or false: ${text}`);

@@ -20,16 +20,16 @@ import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
-import { fitMemory, type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
+import { type MemberOptions, READ_AT_START_BYTES, scaleToMemory } from "../options.ts";
 
-type Places = Pick<DataDir, "databasePath" | "walDirectory">;
+type DataPaths = Pick<DataDir, "databasePath" | "walDirectory">;
 
 /**
  * Finishes installing a snapshot from the leader if a crash interrupted it after the WAL was reset.
  * Returns false if there is nothing to install. `recorded` lists the WAL's snapshot records, and is
  * empty if there is no WAL.
  */
-export function takeReceivedDatabase(
+export function installReceivedDatabase(
   { disk, log }: WalOptions,
   dataDir: DataDir,
   recorded: readonly WalSnapshot[],
@@ -37,14 +37,14 @@ export function takeReceivedDatabase(
   const index = recorded.at(-1)?.index ?? 0;
   if (index === 0 || !disk.exists(dataDir.receivedDatabasePath(index))) return false;
   const path = dataDir.databasePath;
-  const has = dataDir.hadDatabase ? appliedIndexOf({ disk, path }) : 0;
-  if (has >= index) return false;
+  const appliedIndex = dataDir.hadDatabase ? appliedIndexOf({ disk, path }) : 0;
+  if (appliedIndex >= index) return false;
   log.info("Recovering from snapshot backend", { path: dataDir.receivedDatabasePath(index) });
   return dataDir.useReceivedDatabase(index);
 }
 
 /** etcd's error text for a database that is too old for its log. Tools search for it. */
-const ETCD_WORDS = "failed to find database snapshot file (snap: snapshot file doesn't exist)";
+const ETCD_ERROR_TEXT = "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 
 /**
  * Checks that the database exists, unless the WAL can rebuild it. Called before an empty database
@@ -59,13 +59,13 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
   if (snapshot === undefined || snapshot.index === 0) return;
   throw new UnusableDataError(
     `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
-      `after entry ${snapshot.index}; ${ETCD_WORDS}`,
+      `after entry ${snapshot.index}; ${ETCD_ERROR_TEXT}`,
     "restore the missing database file",
   );
 }
 
 /** @throws UnusableDataError if the database has applied entries although there is no WAL */
-export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }: Places): void {
+export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }: DataPaths): void {
   if (appliedIndex === 0) return;
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but there is no ` +
@@ -79,11 +79,11 @@ export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }:
  *
  * @throws UnusableDataError if there is none, or if the database is older than it
  */
-export function checkBeginning(
+export function checkWalStart(
   recorded: readonly WalSnapshot[],
   appliedIndex: number,
   state: State,
-  { databasePath, walDirectory }: Places,
+  { databasePath, walDirectory }: DataPaths,
 ): WalSnapshot {
   const snapshot = recorded.at(-1);
   if (snapshot === undefined) {
@@ -98,7 +98,7 @@ export function checkBeginning(
     throw new UnusableDataError(
       `the database ${databasePath} has applied entries up to ${appliedIndex} only, but the log ` +
         `in ${walDirectory} begins after entry ${snapshot.index}: the database is older than ` +
-        `the log; ${ETCD_WORDS}`,
+        `the log; ${ETCD_ERROR_TEXT}`,
       "restore the database that belongs to this log",
     );
   }
@@ -106,16 +106,16 @@ export function checkBeginning(
 }
 
 /** @throws UnusableDataError if the WAL is older than the database or belongs to another cluster */
-export function checkRest(
+export function checkWalMatches(
   contents: WalContents,
   appliedIndex: number,
   state: State,
-  places: Places,
+  paths: DataPaths,
 ): void {
-  checkEnd(contents.lastIndex, appliedIndex, places);
-  const { databasePath, walDirectory } = places;
+  checkWalEnd(contents.lastIndex, appliedIndex, paths);
+  const { databasePath, walDirectory } = paths;
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
-  if (isChanging(contents, appliedIndex) || !isForeign(state, nodeID)) return;
+  if (hasUnappliedConfChange(contents, appliedIndex) || !isForeign(state, nodeID)) return;
   throw new UnusableDataError(
     `the log in ${walDirectory} belongs to member ${idText(nodeID)} of cluster ${idText(clusterID)}, ` +
       `which is not in the database ${databasePath}: they belong to different clusters`,
@@ -124,10 +124,10 @@ export function checkRest(
 }
 
 /** @throws Error if the database has applied more than the log contains */
-export function checkEnd(
+export function checkWalEnd(
   lastIndex: number,
   appliedIndex: number,
-  { databasePath, walDirectory }: Places,
+  { databasePath, walDirectory }: DataPaths,
 ): void {
   if (appliedIndex <= lastIndex) return;
   throw new UnusableDataError(
@@ -138,7 +138,7 @@ export function checkEnd(
 }
 
 /** Reports whether there are unapplied conf changes, one of which may add this member. */
-function isChanging({ entries }: WalContents, appliedIndex: number): boolean {
+function hasUnappliedConfChange({ entries }: WalContents, appliedIndex: number): boolean {
   return entries.some(({ index, type }) => index > appliedIndex && type !== EntryType.EntryNormal);
 }
 
@@ -155,18 +155,18 @@ function isForeign({ members }: State, id: bigint): boolean {
  * killed, so a long one continues in the background. Until it ends, the size of the records
  * approximates the bytes in use.
  */
-const WAITS_FOR_FREE_MS = 5000;
+const FREELIST_SCAN_WAIT_MS = 5000;
 
 export type BackendOptionName =
   | "bootstrapDefragThresholdBytes"
   | "backendBatchIntervalMs"
-  | "backendCalmIntervalMs"
+  | "backendSmallBatchIntervalMs"
   | "backendBatchLimit"
   | "memoryBytes"
   | "readAtStartBytes";
 
 /** @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error */
-export function openingBackend(parts: {
+export function openBackendSteps(deps: {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
@@ -175,7 +175,7 @@ export function openingBackend(parts: {
   readonly onFatal: (error: Error) => void;
   readonly onCorruption?: BackendOptions["onCorruption"];
 }): Generator<undefined, Backend> {
-  const { clock, disk, log, options, path, onFatal, onCorruption } = parts;
+  const { clock, disk, log, options, path, onFatal, onCorruption } = deps;
   return Backend.openSteps({
     clock,
     disk,
@@ -184,11 +184,12 @@ export function openingBackend(parts: {
     onCorruption,
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
-    smallBatchIntervalMs: options.backendCalmIntervalMs,
+    smallBatchIntervalMs: options.backendSmallBatchIntervalMs,
     batchLimit: options.backendBatchLimit,
-    overloadBytes: fitMemory(options, OVERLOAD_BYTES),
+    overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
     backgroundScanMinBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
     // With a threshold, the number of free pages decides whether the start defragments.
-    freelistScanWaitMs: options.bootstrapDefragThresholdBytes > 0 ? Infinity : WAITS_FOR_FREE_MS,
+    freelistScanWaitMs:
+      options.bootstrapDefragThresholdBytes > 0 ? Infinity : FREELIST_SCAN_WAIT_MS,
   });
 }

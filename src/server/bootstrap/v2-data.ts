@@ -45,7 +45,7 @@ export function findV2Keys(dump: Uint8Array | undefined, entries: readonly WalEn
     const { method, path } = request;
     if (method === "PUT" || method === "POST") paths.add(path);
     else if (method === "DELETE" && (!paths.delete(path) || request.isRecursive)) {
-      for (const one of paths) if (one.startsWith(`${path}/`)) paths.delete(one);
+      for (const other of paths) if (other.startsWith(`${path}/`)) paths.delete(other);
     }
   }
   return [...paths]

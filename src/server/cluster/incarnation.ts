@@ -41,8 +41,8 @@ import {
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import { askAll, askPeer, decodePeerMembers } from "../ask-peer.ts";
-import { RefusingSink } from "../snapshots/receiver.ts";
+import { decodePeerMembers, requestAll, requestPeer } from "../peer-http.ts";
+import { RejectingSink } from "../snapshots/receiver.ts";
 
 /** Short, because restored members cannot elect a leader until they have admitted each other. */
 const PROBE_INTERVAL_MS = 200;
@@ -136,7 +136,7 @@ class IncarnationGuard implements Network {
       snapshot: (message) =>
         this.#checkSender(message.from)
           ? handlers.snapshot(message)
-          : new RefusingSink(new Error(PREVIOUS_INCARNATION)),
+          : new RejectingSink(new Error(PREVIOUS_INCARNATION)),
     });
   }
 
@@ -231,12 +231,12 @@ class IncarnationGuard implements Network {
   #probe(): void {
     const unknown = this.#unknownSender;
     this.#unknownSender = undefined;
-    askAll(
+    requestAll(
       this.#unverifiedPeers(),
       (id, done: (suspect: bigint | undefined) => void) => this.#verify(id, done),
       (results) => {
         const suspects = [...results, unknown].filter((id) => id !== undefined);
-        this.#askForVouches(suspects, () => {
+        this.#requestVouches(suspects, () => {
           this.#probeTimer = undefined;
           // An idle probe after an unknown sender limits the rate at which it can trigger probes.
           if (results.length > 0 || unknown !== undefined) this.#scheduleProbe(PROBE_INTERVAL_MS);
@@ -253,7 +253,7 @@ class IncarnationGuard implements Network {
       done(undefined);
       return;
     }
-    this.#askMembers(id, (view) => {
+    this.#fetchMembers(id, (view) => {
       if (view === undefined) {
         done(undefined);
         return;
@@ -269,19 +269,19 @@ class IncarnationGuard implements Network {
     });
   }
 
-  #askForVouches(suspects: readonly bigint[], done: () => void): void {
+  #requestVouches(suspects: readonly bigint[], done: () => void): void {
     const witnesses = suspects.length === 0 ? [] : [...this.#admitted];
-    askAll(
+    requestAll(
       witnesses,
-      (witness, answered: (result: undefined) => void) =>
-        this.#askMembers(witness, (view) => {
+      (witness, onDone: (result: undefined) => void) =>
+        this.#fetchMembers(witness, (view) => {
           for (const id of suspects) {
             const member = view?.find((one) => one.id === id);
             // For a member that we do not know, being listed is enough, because it may be a new
             // voter whose vote is required before it can publish.
             if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);
           }
-          answered(undefined);
+          onDone(undefined);
         }),
       () => {
         this.#warnOfRejected(suspects.filter((id) => !this.#admitted.has(id)));
@@ -291,7 +291,7 @@ class IncarnationGuard implements Network {
   }
 
   /** Gets a peer's view of the membership; undefined if it is unreachable or in another cluster. */
-  #askMembers(id: bigint, done: (view: readonly MemberRecord[] | undefined) => void): void {
+  #fetchMembers(id: bigint, done: (view: readonly MemberRecord[] | undefined) => void): void {
     const read = ({ headers, body }: PeerResponse): MemberRecord[] => {
       const isOurs = headers["x-etcd-cluster-id"] === idText(this.#deps.clusterId);
       if (!isOurs) throw new Error("cluster ID mismatch");
@@ -299,7 +299,7 @@ class IncarnationGuard implements Network {
     };
     const request = { method: "GET", path: "/members", timeoutMs: PROBE_TIMEOUT_MS } as const;
     const urls = this.#peers.get(id) ?? [];
-    askPeer({ network: this.#network, urls, request, read }, (result) => {
+    requestPeer({ network: this.#network, urls, request, read }, (result) => {
       if (!this.#isClosed) done(result instanceof Error ? undefined : result);
     });
   }

@@ -31,9 +31,9 @@ function stoppingLeader() {
     options: { electionMs: 1000, tickMs: 100, initialElectionTickAdvance: true, name: "m1" },
     wake() {},
   });
-  const state = { ...cluster, targets, raft, hasEnded: false };
-  leadership.handOver(() => {
-    state.hasEnded = true;
+  const state = { ...cluster, targets, raft, isDone: false };
+  leadership.transferForShutdown(() => {
+    state.isDone = true;
   });
   return state;
 }
@@ -41,35 +41,35 @@ function stoppingLeader() {
 test("at shutdown, the leader transfers to the longest-connected voter and waits for it", () => {
   const leader = stoppingLeader();
   leader.clock.pass(1000);
-  assert.deepEqual([leader.targets, leader.hasEnded], [[TWO], false]);
+  assert.deepEqual([leader.targets, leader.isDone], [[TWO], false]);
   leader.raft.lead = TWO;
   // It keeps running briefly to forward proposals.
   leader.clock.pass(100);
-  assert.equal(leader.hasEnded, false);
+  assert.equal(leader.isDone, false);
   leader.clock.pass(200);
-  assert.equal(leader.hasEnded, true);
+  assert.equal(leader.isDone, true);
 });
 
 test("if the next leader stops too, another member takes over", () => {
   const leader = stoppingLeader();
   leader.activeSinceMs.delete(TWO);
   leader.clock.pass(100);
-  assert.deepEqual([leader.targets, leader.hasEnded], [[TWO, THREE], false]);
+  assert.deepEqual([leader.targets, leader.isDone], [[TWO, THREE], false]);
 });
 
 test("if all other members stop too, the leader does not wait for a timeout", () => {
   const leader = stoppingLeader();
   leader.activeSinceMs.clear();
   leader.clock.pass(100);
-  assert.equal(leader.hasEnded, true);
+  assert.equal(leader.isDone, true);
 });
 
 test("shutdown proceeds if a member other than the transferee is elected", () => {
   const leader = stoppingLeader();
   leader.raft.lead = 0n;
   leader.clock.pass(100);
-  assert.equal(leader.hasEnded, false);
+  assert.equal(leader.isDone, false);
   leader.raft.lead = THREE;
   leader.clock.pass(300);
-  assert.equal(leader.hasEnded, true);
+  assert.equal(leader.isDone, true);
 });

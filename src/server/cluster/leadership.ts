@@ -18,7 +18,7 @@ const timedOut: RpcError = new RpcError(
   "etcdserver: request timed out, leader transfer took too long",
 );
 
-interface LeadershipParts {
+interface LeadershipDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly network: Pick<Network, "activeSinceMs">;
@@ -42,12 +42,12 @@ interface LeadershipParts {
 const FORWARDING_TICKS = 2;
 
 export class Leadership {
-  readonly #parts: LeadershipParts;
+  readonly #deps: LeadershipDeps;
   #timer: Timer | undefined;
   #waitingForPeers: Timer | undefined;
 
-  constructor(parts: LeadershipParts) {
-    this.#parts = parts;
+  constructor(deps: LeadershipDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -55,7 +55,7 @@ export class Leadership {
    * conf changes are unapplied, so this is retried after each Ready cycle.
    */
   campaignIfAlone(): void {
-    const { raft, members, memberId } = this.#parts;
+    const { raft, members, memberId } = this.#deps;
     if (raft.role !== "follower" || raft.applied < raft.commit) return;
     const { voters } = members.confState();
     if (voters.length === 1 && voters[0] === memberId) raft.campaign();
@@ -74,7 +74,7 @@ export class Leadership {
    * With it, the election of any other member counts as success.
    */
   #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
-    const { clock, log, network, raft, members, memberId, options, wake } = this.#parts;
+    const { clock, log, network, raft, members, memberId, options, wake } = this.#deps;
     const target = members.find(to);
     if (target === undefined || target.isLearner) {
       done(Errors.BadLeaderTransferee);
@@ -119,8 +119,8 @@ export class Leadership {
    * voter also shuts down, tries the next, so that stopping a whole cluster does not wait for a
    * timeout.
    */
-  handOver(done: () => void): void {
-    const { clock, log, raft, members, memberId, options } = this.#parts;
+  transferForShutdown(done: () => void): void {
+    const { clock, log, raft, members, memberId, options } = this.#deps;
     const fields = {
       "local-member-id": idText(memberId),
       "current-leader-member-id": idText(raft.lead),
@@ -136,7 +136,7 @@ export class Leadership {
       done();
       return;
     }
-    const ended = (error: RpcError | null): void => {
+    const finish = (error: RpcError | null): void => {
       if (error === null) {
         this.#timer = clock.after(FORWARDING_TICKS * options.tickMs, done);
         return;
@@ -147,16 +147,16 @@ export class Leadership {
     };
     const moveToNext = (): void => {
       // The quarantine may have ended since the last contact, so such a voter is a last resort.
-      const healthy = voters.filter((id) => !this.#parts.isQuarantined(id));
+      const healthy = voters.filter((id) => !this.#deps.isQuarantined(id));
       const target = this.#longestConnected(healthy) ?? this.#longestConnected(voters);
-      if (target === undefined) ended(Errors.Unhealthy);
-      else this.#move(target, ended, moveToNext);
+      if (target === undefined) finish(Errors.Unhealthy);
+      else this.#move(target, finish, moveToNext);
     };
     moveToNext();
   }
 
   #longestConnected(voters: readonly bigint[]): bigint | undefined {
-    const { network, memberId } = this.#parts;
+    const { network, memberId } = this.#deps;
     let longest: bigint | undefined;
     let earliestMs = Number.POSITIVE_INFINITY;
     for (const id of voters) {
@@ -174,7 +174,7 @@ export class Leadership {
    * can be skipped.
    */
   startElection(): void {
-    const { clock, options } = this.#parts;
+    const { clock, options } = this.#deps;
     if (options.initialElectionTickAdvance === false) return;
     const untilMs = clock.monotonicMs() + PEERS_WAIT_MS;
     const check = (): void => {
@@ -187,12 +187,12 @@ export class Leadership {
   }
 
   #activePeers(): number {
-    const { network, members } = this.#parts;
+    const { network, members } = this.#deps;
     return members.all().filter(({ id }) => network.activeSinceMs(id) !== undefined).length;
   }
 
   #skipTicks(): void {
-    const { log, raft, memberId, options, wake } = this.#parts;
+    const { log, raft, memberId, options, wake } = this.#deps;
     const electionTicks = Math.floor(options.electionMs / options.tickMs);
     const ticks = electionTicks - 2;
     log.info("initialized peer connections; fast-forwarding election ticks", {

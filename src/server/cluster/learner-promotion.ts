@@ -14,8 +14,8 @@ import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
-import { decodePeerMembers } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
+import { decodePeerMembers } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { MembersDone, Membership } from "./membership.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
@@ -29,7 +29,7 @@ const RETRY_MS = 100;
 export const NOT_LEARNER_TEXT = "membership: can only promote a learner member";
 
 /** A promotion that was forwarded to the leader. */
-interface Forwarded {
+interface ForwardedPromotion {
   readonly id: bigint;
   readonly token: string | undefined;
   readonly untilMs: number;
@@ -37,10 +37,10 @@ interface Forwarded {
   /** The member was a learner when the client asked for its promotion. */
   readonly wasLearner: boolean;
   /** True after an attempt without a usable response, which may have succeeded. */
-  isUnknown: boolean;
+  isInDoubt: boolean;
 }
 
-interface LearnerPromotionParts {
+interface LearnerPromotionDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly memberId: bigint;
@@ -56,22 +56,22 @@ interface LearnerPromotionParts {
 export class LearnerPromotion {
   readonly successes: Counter = new Counter();
   readonly failures: Family<Counter> = new Family(["Reason"], () => new Counter());
-  readonly #parts: LearnerPromotionParts;
+  readonly #deps: LearnerPromotionDeps;
   #isStopped = false;
 
-  constructor(parts: LearnerPromotionParts) {
-    this.#parts = parts;
+  constructor(deps: LearnerPromotionDeps) {
+    this.#deps = deps;
   }
 
   /** Promotes a learner. `token` is the caller's; the leader checks its permission again. */
   promote(id: bigint, done: MembersDone, token?: string): void {
-    const { clock, members, options } = this.#parts;
+    const { clock, members, options } = this.#deps;
     const wasLearner = members.find(id)?.isLearner === true;
     const untilMs = clock.monotonicMs() + requestTimeoutMs(options);
-    this.#promoteHere(id, (result) => {
+    this.#promoteLocally(id, (result) => {
       if (!(result instanceof RpcError)) this.successes.add();
       else if (result === Errors.NotLeader) {
-        this.#askLeader({ id, token, untilMs, done, wasLearner, isUnknown: false });
+        this.#forward({ id, token, untilMs, done, wasLearner, isInDoubt: false });
         return;
       } else this.failures.with(result.message).add();
       done(result);
@@ -82,24 +82,24 @@ export class LearnerPromotion {
     this.#isStopped = true;
   }
 
-  #promoteHere(id: bigint, done: MembersDone): void {
-    const { applied, check, membership } = this.#parts;
+  #promoteLocally(id: bigint, done: MembersDone): void {
+    const { applied, check, membership } = this.#deps;
     applied.wait((isApplied) => {
-      const refusal = isApplied ? this.#refuseUnready(id) : Errors.TimeoutWaitAppliedIndex;
-      const error = refusal ?? check?.refusePromotion(id) ?? null;
+      const rejection = isApplied ? this.#checkReady(id) : Errors.TimeoutWaitAppliedIndex;
+      const error = rejection ?? check?.checkPromotion(id) ?? null;
       if (error !== null) done(error);
       else membership.promote(id, done);
     });
   }
 
-  #refuseUnready(id: bigint): RpcError | null {
-    const { raft, log } = this.#parts;
+  #checkReady(id: bigint): RpcError | null {
+    const { raft, log } = this.#deps;
     if (!raft.isLeader) return Errors.NotLeader;
     const { progress, id: ownId } = raft.status();
     const learner = progress.get(id);
     if (learner === undefined) return Errors.MemberNotFound;
-    const own = progress.get(ownId)?.match ?? 0;
-    const ratio = own === 0 ? 1 : learner.match / own;
+    const leaderMatch = progress.get(ownId)?.match ?? 0;
+    const ratio = leaderMatch === 0 ? 1 : learner.match / leaderMatch;
     if (ratio >= READY_RATIO) return null;
     log.error("rejecting promote learner: learner is not ready", {
       "learner-ready-percent": ratio,
@@ -112,60 +112,61 @@ export class LearnerPromotion {
    * Sends the request to the leader, and retries until there is a final response or the request
    * times out.
    */
-  #askLeader(asked: Forwarded): void {
-    const { clock, raft, members, memberId, options } = this.#parts;
-    const leftMs = asked.untilMs - clock.monotonicMs();
+  #forward(forwarded: ForwardedPromotion): void {
+    const { clock, raft, members, memberId, options } = this.#deps;
+    const leftMs = forwarded.untilMs - clock.monotonicMs();
     const leader = members.find(raft.lead);
     if (this.#isStopped || leftMs <= 0) {
-      const late = leader === undefined ? Errors.NoLeader : Errors.Timeout;
-      asked.done(this.#isStopped ? Errors.Stopped : late);
+      const timeoutError = leader === undefined ? Errors.NoLeader : Errors.Timeout;
+      forwarded.done(this.#isStopped ? Errors.Stopped : timeoutError);
     } else if (leader === undefined) {
-      clock.after(Math.min(options.electionMs, leftMs), () => this.#askLeader(asked));
+      clock.after(Math.min(options.electionMs, leftMs), () => this.#forward(forwarded));
     } else if (leader.id === memberId) {
-      this.#promoteHere(asked.id, (result) => {
-        if (result === Errors.NotLeader) this.#askLater(asked);
-        else this.#answer(asked, result);
+      this.#promoteLocally(forwarded.id, (result) => {
+        if (result === Errors.NotLeader) this.#retryLater(forwarded);
+        else this.#complete(forwarded, result);
       });
     } else {
-      this.#ask([...leader.peerUrls], leftMs, asked);
+      this.#send([...leader.peerUrls], leftMs, forwarded);
     }
   }
 
-  #askLater(asked: Forwarded): void {
-    this.#parts.clock.after(RETRY_MS, () => this.#askLeader(asked));
+  #retryLater(forwarded: ForwardedPromotion): void {
+    this.#deps.clock.after(RETRY_MS, () => this.#forward(forwarded));
   }
 
-  #ask(urls: string[], timeoutMs: number, asked: Forwarded): void {
-    const { network, log } = this.#parts;
+  #send(urls: string[], timeoutMs: number, forwarded: ForwardedPromotion): void {
+    const { network, log } = this.#deps;
     const url = urls.shift();
     if (url === undefined) {
-      this.#askLater(asked);
+      this.#retryLater(forwarded);
       return;
     }
-    const path = `/members/promote/${asked.id}`;
-    const headers = asked.token === undefined ? {} : { authorization: asked.token };
+    const path = `/members/promote/${forwarded.id}`;
+    const headers = forwarded.token === undefined ? {} : { authorization: forwarded.token };
     network.request(url, { method: "POST", path, headers, timeoutMs }, (response) => {
       const result = response instanceof Error ? response : resultOf(response);
       if (result instanceof Error) {
         log.debug("failed to forward the promotion of a learner", {
           "remote-peer-url": url,
-          "member-id": idText(asked.id),
+          "member-id": idText(forwarded.id),
           error: result,
         });
-        asked.isUnknown = true;
-        this.#ask(urls, timeoutMs, asked);
-      } else this.#answer(asked, result);
+        forwarded.isInDoubt = true;
+        this.#send(urls, timeoutMs, forwarded);
+      } else this.#complete(forwarded, result);
     });
   }
 
-  #answer(asked: Forwarded, result: readonly MemberRecord[] | RpcError): void {
-    const { id, done } = asked;
-    const { members } = this.#parts;
-    const isDone = asked.wasLearner && asked.isUnknown && result === Errors.MemberNotLearner;
+  #complete(forwarded: ForwardedPromotion, result: readonly MemberRecord[] | RpcError): void {
+    const { id, done } = forwarded;
+    const { members } = this.#deps;
+    const isDone =
+      forwarded.wasLearner && forwarded.isInDoubt && result === Errors.MemberNotLearner;
     if (!isDone) done(result);
     else if (members.find(id)?.isLearner === false) done(members.all());
     // This member has not applied the promotion yet.
-    else this.#askLater(asked);
+    else this.#retryLater(forwarded);
   }
 }
 

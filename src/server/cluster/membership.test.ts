@@ -209,9 +209,9 @@ test("a follower forwards to the leader, and retries when the response is not us
 test("a promotion whose response was lost succeeds and happens once", () => {
   const cluster = withLearner(1000);
   cluster.lead = TWO;
-  const refusal = Buffer.from("membership: can only promote a learner member\n");
-  const refused = () => ({ status: 412, headers: {}, body: refusal });
-  cluster.responses = [() => new Error("read: connection reset by peer"), refused, refused];
+  const rejectionBody = Buffer.from("membership: can only promote a learner member\n");
+  const rejected = () => ({ status: 412, headers: {}, body: rejectionBody });
+  cluster.responses = [() => new Error("read: connection reset by peer"), rejected, rejected];
   const response = newResponse();
   cluster.promotion.promote(FOUR, response.done);
   cluster.clock.pass(100);

@@ -31,7 +31,7 @@ import type { ReconfigCheck } from "./reconfig-check.ts";
 /** Called once, with the resulting members sorted by ID, or with an error. */
 export type MembersDone = (result: readonly MemberRecord[] | RpcError) => void;
 
-interface MembershipParts {
+interface MembershipDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly memberId: bigint;
@@ -41,12 +41,12 @@ interface MembershipParts {
   readonly check: ReconfigCheck | undefined;
   readonly options: { readonly electionMs: number };
   /** Returns the error for a request that began at `sinceMs` and has timed out. */
-  readonly timeoutReason: (sinceMs: number) => RpcError;
+  readonly timeoutError: (sinceMs: number) => RpcError;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
-interface Pending {
+interface PendingChange {
   readonly change: ConfChange;
   readonly proposedAtMs: number;
   readonly done: MembersDone;
@@ -63,19 +63,19 @@ const NO_CONTEXT = new Uint8Array(0);
 const dropped = new RpcError(Code.Unknown, "raft proposal dropped");
 
 export class Membership {
-  readonly #parts: MembershipParts;
+  readonly #deps: MembershipDeps;
   readonly #ids: RequestIds;
   readonly #timeoutMs: number;
   /** Pending changes by the lower 48 bits of their request ids, oldest first. */
-  readonly #pending = new Map<number, Pending>();
+  readonly #pending = new Map<number, PendingChange>();
   /** Responses of applied changes, to be sent when raft has advanced. */
   #responses: (() => void)[] = [];
   #isStopped = false;
 
-  constructor(parts: MembershipParts) {
-    this.#parts = parts;
-    this.#ids = new RequestIds(parts.memberId, parts.clock.wallMs());
-    this.#timeoutMs = requestTimeoutMs(parts.options);
+  constructor(deps: MembershipDeps) {
+    this.#deps = deps;
+    this.#ids = new RequestIds(deps.memberId, deps.clock.wallMs());
+    this.#timeoutMs = requestTimeoutMs(deps.options);
   }
 
   /**
@@ -87,13 +87,13 @@ export class Membership {
     isLearner: boolean,
     done: (result: readonly MemberRecord[] | RpcError, added: MemberRecord) => void,
   ): void {
-    const { clock, check } = this.#parts;
+    const { clock, check } = this.#deps;
     const sorted = [...peerUrls].sort();
     const id = memberIdOf(sorted, String(Math.floor(clock.wallMs() / 1000)));
     const added: MemberRecord = { id, peerUrls: sorted, isLearner, name: "", clientUrls: [] };
-    const refusal = check?.refuseAddition(added) ?? null;
-    if (refusal !== null) {
-      done(refusal, added);
+    const rejection = check?.checkAddition(added) ?? null;
+    if (rejection !== null) {
+      done(rejection, added);
       return;
     }
     const type = isLearner ? "ConfChangeAddLearnerNode" : "ConfChangeAddNode";
@@ -101,9 +101,9 @@ export class Membership {
   }
 
   remove(id: bigint, done: MembersDone): void {
-    const { check, members } = this.#parts;
-    const refusal = check?.refuseRemoval(id) ?? null;
-    if (refusal !== null) done(refusal);
+    const { check, members } = this.#deps;
+    const rejection = check?.checkRemoval(id) ?? null;
+    if (rejection !== null) done(rejection);
     else if (members.isLastVoter(id)) done(Errors.MemberNotEnoughStarted);
     else this.#propose("ConfChangeRemoveNode", id, NO_CONTEXT, done);
   }
@@ -122,7 +122,7 @@ export class Membership {
 
   /** Prepares the response to an applied or rejected change, if this member proposed it. */
   settle(outcome: ConfChangeOutcome): void {
-    const { log, members, memberId } = this.#parts;
+    const { log, members, memberId } = this.#deps;
     if (outcome.isReplay) return;
     if (outcome.error !== null) {
       log.error("Validation on configuration change failed", {
@@ -156,9 +156,9 @@ export class Membership {
 
   /** Called on every tick: retries, and fails requests that have timed out. */
   expire(): void {
-    const before = this.#parts.clock.monotonicMs() - this.#timeoutMs;
+    const before = this.#deps.clock.monotonicMs() - this.#timeoutMs;
     for (const [low, pending] of this.#pending) {
-      if (pending.proposedAtMs <= before) this.#fail(low, this.#reason(pending));
+      if (pending.proposedAtMs <= before) this.#fail(low, this.#timeoutError(pending));
       else if (!pending.isProposed) this.#proposeToRaft(low, pending);
     }
   }
@@ -182,23 +182,23 @@ export class Membership {
       return;
     }
     const low = this.#ids.nextLow();
-    const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.whole(low) };
-    const proposedAtMs = this.#parts.clock.monotonicMs();
-    const pending: Pending = { change, proposedAtMs, done, isProposed: false };
+    const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(low) };
+    const proposedAtMs = this.#deps.clock.monotonicMs();
+    const pending: PendingChange = { change, proposedAtMs, done, isProposed: false };
     this.#pending.set(low, pending);
     this.#proposeToRaft(low, pending);
   }
 
-  #proposeToRaft(low: number, pending: Pending): void {
-    const result = this.#parts.raft.proposeConfChange(pending.change);
+  #proposeToRaft(low: number, pending: PendingChange): void {
+    const result = this.#deps.raft.proposeConfChange(pending.change);
     if (result === "unavailable") return;
     pending.isProposed = true;
-    if (result === "ok") this.#parts.wake();
+    if (result === "ok") this.#deps.wake();
     else this.#fail(low, dropped);
   }
 
-  #reason({ proposedAtMs }: Pending): RpcError {
-    return this.#parts.timeoutReason(proposedAtMs);
+  #timeoutError({ proposedAtMs }: PendingChange): RpcError {
+    return this.#deps.timeoutError(proposedAtMs);
   }
 
   #fail(low: number, error: RpcError): void {

@@ -13,12 +13,12 @@ import type { State } from "../../state/state.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { NO_NETWORK } from "../ask-peer.ts";
 import type { MemberOptions } from "../options.ts";
+import { NO_NETWORK } from "../peer-http.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import { VersionMonitor } from "./version-monitor.ts";
 
-interface PublisherParts {
+interface PublisherDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly options: MemberOptions;
@@ -39,7 +39,7 @@ const RETRY_MS = 100;
 const REPEAT_ELECTIONS = 1 / 2;
 
 export class Publisher {
-  readonly #parts: PublisherParts;
+  readonly #deps: PublisherDeps;
   #state: "waiting" | "publishing" | "published" = "waiting";
   readonly #monitor: VersionMonitor;
   #retry: Timer | undefined;
@@ -47,9 +47,9 @@ export class Publisher {
   #attempt = 0;
   #isStopped = false;
 
-  constructor(parts: PublisherParts) {
-    this.#parts = parts;
-    this.#monitor = new VersionMonitor({ network: NO_NETWORK, ...parts });
+  constructor(deps: PublisherDeps) {
+    this.#deps = deps;
+    this.#monitor = new VersionMonitor({ network: NO_NETWORK, ...deps });
   }
 
   /** Called when a leader is known. */
@@ -58,7 +58,7 @@ export class Publisher {
   }
 
   /** Called when a snapshot has replaced the state, which may or may not include the attributes. */
-  replaced(): void {
+  onSnapshotInstalled(): void {
     if (this.#state !== "publishing") return;
     if (this.#isInState()) this.#published();
     else this.#publish();
@@ -72,8 +72,8 @@ export class Publisher {
   }
 
   /** Called when the cluster version may have changed. */
-  followVersion(): void {
-    this.#monitor.followStorageVersion();
+  syncStorageVersion(): void {
+    this.#monitor.syncStorageVersion();
   }
 
   stop(): void {
@@ -82,8 +82,8 @@ export class Publisher {
     this.#monitor.stop();
   }
 
-  #publish(repeatMs = this.#parts.options.electionMs * REPEAT_ELECTIONS): void {
-    const { options, memberId, proposals, log } = this.#parts;
+  #publish(repeatMs = this.#deps.options.electionMs * REPEAT_ELECTIONS): void {
+    const { options, memberId, proposals, log } = this.#deps;
     this.#state = "publishing";
     const attempt = ++this.#attempt;
     this.#publishLater(repeatMs, 2 * repeatMs);
@@ -107,14 +107,14 @@ export class Publisher {
     if (this.#state === "published") return;
     this.#state = "published";
     this.#retry?.cancel();
-    const { clusterId, log } = this.#parts;
+    const { clusterId, log } = this.#deps;
     const fields = { ...this.#fields(), "cluster-id": idText(clusterId) };
     log.info("published local member to cluster through raft", fields);
-    this.#parts.onPublished();
+    this.#deps.onPublished();
   }
 
   #fields(): Fields {
-    const { options, memberId } = this.#parts;
+    const { options, memberId } = this.#deps;
     return {
       "local-member-id": idText(memberId),
       "local-member-attributes": `{Name:${options.name} ClientURLs:[${options.clientUrls.join(" ")}]}`,
@@ -123,13 +123,13 @@ export class Publisher {
   }
 
   #isInState(): boolean {
-    const { options, memberId, state } = this.#parts;
-    const own = state.members.find(memberId);
-    return own?.name === options.name && own.clientUrls.join() === options.clientUrls.join();
+    const { options, memberId, state } = this.#deps;
+    const local = state.members.find(memberId);
+    return local?.name === options.name && local.clientUrls.join() === options.clientUrls.join();
   }
 
   #publishLater(delayMs: number, repeatMs?: number): void {
     this.#retry?.cancel();
-    this.#retry = this.#parts.clock.after(delayMs, () => this.#publish(repeatMs));
+    this.#retry = this.#deps.clock.after(delayMs, () => this.#publish(repeatMs));
   }
 }

@@ -14,7 +14,7 @@ import type { RpcError } from "../../wire/status.ts";
  */
 const HEALTHY_MS = 5000;
 
-interface ReconfigCheckParts {
+interface ReconfigCheckDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly members: Members;
@@ -24,22 +24,22 @@ interface ReconfigCheckParts {
 }
 
 export class ReconfigCheck {
-  readonly #parts: ReconfigCheckParts;
+  readonly #deps: ReconfigCheckDeps;
 
-  constructor(parts: ReconfigCheckParts) {
-    this.#parts = parts;
+  constructor(deps: ReconfigCheckDeps) {
+    this.#deps = deps;
   }
 
   /** Returns why a member may not be added now, or null. */
-  refuseAddition(added: MemberRecord): RpcError | null {
-    const { memberId } = this.#parts;
+  checkAddition(added: MemberRecord): RpcError | null {
+    const { memberId } = this.#deps;
     const fields = {
       "local-member-id": idText(memberId),
-      "requested-member-add": showMember(added),
+      "requested-member-add": formatMember(added),
     };
     if (!added.isLearner && !this.#hasEnoughToAdd()) {
       const text = "rejecting member add request; not enough healthy members";
-      return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
+      return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
     }
     const voters = this.#voters();
     // Count the new member as down. A single member may always add a second one.
@@ -47,19 +47,19 @@ export class ReconfigCheck {
     const text =
       "rejecting member add request; local member has not been connected to majority peers, " +
       "reconfigure breaks active quorum";
-    return this.#refuse(text, fields, Errors.Unhealthy);
+    return this.#reject(text, fields, Errors.Unhealthy);
   }
 
   /** Returns why a member may not be removed now, or null. */
-  refuseRemoval(id: bigint): RpcError | null {
-    const { memberId, members, network } = this.#parts;
+  checkRemoval(id: bigint): RpcError | null {
+    const { memberId, members, network } = this.#deps;
     if (members.find(id)?.isLearner === true) return null;
     const voters = this.#voters();
     const others = voters.filter((voter) => voter.id !== id);
     const fields = { "local-member-id": idText(memberId), "requested-member-remove": idText(id) };
-    if (!this.#hasQuorum("remove", startedOf(others), others.length)) {
+    if (!this.#hasQuorum("remove", countStarted(others), others.length)) {
       const text = "rejecting member remove request; not enough healthy members";
-      return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
+      return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
     }
     // Removing a member that is down does not reduce the number of healthy ones.
     if (id !== memberId && network.activeSinceMs(id) === undefined) return null;
@@ -68,24 +68,24 @@ export class ReconfigCheck {
     const text =
       "rejecting member remove request; local member has not been connected to all peers, " +
       "reconfigure breaks active quorum";
-    return this.#refuse(text, { ...fields, "active-peers": active }, Errors.Unhealthy);
+    return this.#reject(text, { ...fields, "active-peers": active }, Errors.Unhealthy);
   }
 
   /** Returns why a learner may not become a voter now, or null. */
-  refusePromotion(id: bigint): RpcError | null {
+  checkPromotion(id: bigint): RpcError | null {
     const voters = this.#voters();
-    if (this.#hasQuorum("promote", startedOf(voters) + 1, voters.length + 1)) return null;
+    if (this.#hasQuorum("promote", countStarted(voters) + 1, voters.length + 1)) return null;
     const fields = {
-      "local-member-id": idText(this.#parts.memberId),
+      "local-member-id": idText(this.#deps.memberId),
       "requested-member-remove-id": idText(id),
     };
     const text = "rejecting member promote request; not enough healthy members";
-    return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
+    return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
   }
 
   /** Returns how many of `members` are healthy, including this one. */
   #connected(members: readonly MemberRecord[]): number {
-    const { clock, network, memberId } = this.#parts;
+    const { clock, network, memberId } = this.#deps;
     const beforeMs = clock.monotonicMs() - HEALTHY_MS;
     const isConnected = ({ id }: MemberRecord): boolean => {
       const sinceMs = network.activeSinceMs(id);
@@ -96,14 +96,14 @@ export class ReconfigCheck {
 
   #hasEnoughToAdd(): boolean {
     const voters = this.#voters();
-    const started = startedOf(voters);
+    const started = countStarted(voters);
     // Allows a cluster that was restored with one member to grow again.
     if (started === 1 && voters.length === 1) return true;
     return this.#hasQuorum("add", started, voters.length + 1);
   }
 
   #hasQuorum(what: string, started: number, members: number): boolean {
-    const { log, clusterId, memberId } = this.#parts;
+    const { log, clusterId, memberId } = this.#deps;
     const quorum = quorumOf(members);
     if (started >= quorum) return true;
     log.warn(`rejecting member ${what}; started member will be less than quorum`, {
@@ -116,22 +116,22 @@ export class ReconfigCheck {
   }
 
   #voters(): MemberRecord[] {
-    return this.#parts.members.all().filter((member) => !member.isLearner);
+    return this.#deps.members.all().filter((member) => !member.isLearner);
   }
 
-  #refuse(text: string, fields: Readonly<Record<string, unknown>>, error: RpcError): RpcError {
-    this.#parts.log.warn(text, { ...fields, error: error.message });
+  #reject(text: string, fields: Readonly<Record<string, unknown>>, error: RpcError): RpcError {
+    this.#deps.log.warn(text, { ...fields, error: error.message });
     return error;
   }
 }
 
 /** Counts the members that have published a name, that is, have run at least once. */
-function startedOf(members: readonly MemberRecord[]): number {
+function countStarted(members: readonly MemberRecord[]): number {
   return members.filter((member) => member.name !== "").length;
 }
 
 /** Formats a member as Go prints the structure. */
-function showMember({ id, peerUrls, isLearner, name, clientUrls }: MemberRecord): string {
+function formatMember({ id, peerUrls, isLearner, name, clientUrls }: MemberRecord): string {
   return (
     `{ID:${idText(id)} RaftAttributes:{PeerURLs:[${peerUrls.join(" ")}] IsLearner:${isLearner}} ` +
     `Attributes:{Name:${name} ClientURLs:[${clientUrls.join(" ")}]}}`

@@ -11,7 +11,7 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { VersionMonitor } from "./version-monitor.ts";
 
-const OWN = 0x11n;
+const LOCAL = 0x11n;
 
 class Fixture {
   readonly clock: ManualClock = new ManualClock();
@@ -24,7 +24,7 @@ class Fixture {
   constructor(...others: string[]) {
     const { clock, applied } = this;
     for (const [at, url] of ["http://own", ...others].entries()) {
-      const id = OWN + BigInt(at);
+      const id = LOCAL + BigInt(at);
       const context = Buffer.from(`{"id":${id},"peerURLs":["${url}"]}`);
       const change = { type: 0, nodeId: id, context, id: 1n } as const;
       const index = applied.state.appliedIndex + 1;
@@ -37,12 +37,15 @@ class Fixture {
       }));
     }
     this.monitor = new VersionMonitor({
-      ...{ clock, log: silentLogger, memberId: OWN, state: applied.state },
+      clock,
+      log: silentLogger,
+      memberId: LOCAL,
+      state: applied.state,
       options: { electionMs: 1000, downgradeCheckMs: 5000 },
       proposals: {
         propose: (field, bytes, _start, _end, waiter) => waiter.settle(applied.apply(field, bytes)),
       },
-      network: { request: (url, _request, done) => done(this.#answer(url)) },
+      network: { request: (url, _request, done) => done(this.#respond(url)) },
       isLeader: () => this.isLeader,
     });
   }
@@ -56,7 +59,7 @@ class Fixture {
     this.applied.apply(RequestField.DowngradeInfoSet, request);
   }
 
-  #answer(url: string): PeerResponse | Error {
+  #respond(url: string): PeerResponse | Error {
     const etcdserver = this.versions.get(url);
     if (etcdserver === undefined) return new Error("connection refused");
     const body = Buffer.from(JSON.stringify({ etcdserver, etcdcluster: "3.7.0" }));

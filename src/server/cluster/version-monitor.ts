@@ -18,14 +18,14 @@ import {
   encodeDowngradeInfoSetRequest,
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { askAll, askPeer } from "../ask-peer.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
+import { requestAll, requestPeer } from "../peer-http.ts";
 import type { Proposer, Waiter } from "../replication/proposals.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */
 const INTERVAL_MS = 4000;
 
-interface VersionMonitorParts {
+interface VersionMonitorDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
@@ -37,17 +37,17 @@ interface VersionMonitorParts {
 }
 
 export class VersionMonitor {
-  readonly #parts: VersionMonitorParts;
+  readonly #deps: VersionMonitorDeps;
   /** True while members are being queried or a proposal is pending. */
   #isBusy = false;
-  #isEnding = false;
+  #isCheckingDowngrade = false;
   #timers: Timer[] = [];
   #isStopped = false;
 
-  constructor(parts: VersionMonitorParts) {
-    this.#parts = parts;
+  constructor(deps: VersionMonitorDeps) {
+    this.#deps = deps;
     this.#repeat(0, INTERVAL_MS, () => this.check());
-    const { downgradeCheckMs } = parts.options;
+    const { downgradeCheckMs } = deps.options;
     if (downgradeCheckMs > 0) this.#repeat(1, downgradeCheckMs, () => this.#checkDowngrade());
   }
 
@@ -55,26 +55,26 @@ export class VersionMonitor {
    * Checks the cluster version: called when a leader's first entry was applied, and periodically.
    */
   check(): void {
-    this.followStorageVersion();
-    if (!this.#parts.isLeader() || this.#isBusy) return;
+    this.syncStorageVersion();
+    if (!this.#deps.isLeader() || this.#isBusy) return;
     this.#isBusy = true;
-    this.#ask((versions) => {
+    this.#queryVersions((versions) => {
       this.#isBusy = false;
-      const wanted = this.#decide(this.#lowest(versions));
-      if (wanted !== undefined && this.#parts.isLeader()) this.#setVersion(wanted);
+      const newVersion = this.#decide(this.#lowest(versions));
+      if (newVersion !== undefined && this.#deps.isLeader()) this.#setVersion(newVersion);
     });
   }
 
   /** Called when the cluster version may have changed: updates the storage version. */
-  followStorageVersion(): void {
-    const { state, log } = this.#parts;
+  syncStorageVersion(): void {
+    const { state, log } = this.#deps;
     const { clusterVersion, downgrade } = state.members;
     if (clusterVersion === undefined || compareMinor(clusterVersion, "3.6") < 0) return;
-    const present = state.storageVersion;
-    if (present === clusterVersion) return;
+    const current = state.storageVersion;
+    if (current === clusterVersion) return;
     log.info("cluster version differs from storage version.", {
       "cluster-version": clusterVersion,
-      "storage-version": present ?? "3.5.0",
+      "storage-version": current ?? "3.5.0",
     });
     state.setStorageVersion(clusterVersion);
     log.info("updated storage version", { "new-storage-version": clusterVersion });
@@ -92,27 +92,27 @@ export class VersionMonitor {
 
   // ---
 
-  #repeat(at: number, everyMs: number, task: () => void): void {
-    this.#timers[at] = this.#parts.clock.after(everyMs, () => {
+  #repeat(at: number, intervalMs: number, task: () => void): void {
+    this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
       task();
-      this.#repeat(at, everyMs, task);
+      this.#repeat(at, intervalMs, task);
     });
   }
 
-  #ask(done: (versions: readonly MemberVersions[]) => void): void {
-    const { network, log, memberId, state, options } = this.#parts;
+  #queryVersions(done: (versions: readonly MemberVersions[]) => void): void {
+    const { network, log, memberId, state, options } = this.#deps;
     const { members } = state;
     const timeoutMs = requestTimeoutMs(options);
     const { clusterVersion } = members;
-    const question = { network, log, memberId, clusterVersion, timeoutMs, members: members.all() };
-    askVersions(question, (versions) => {
+    const query = { network, log, memberId, clusterVersion, timeoutMs, members: members.all() };
+    fetchVersions(query, (versions) => {
       if (!this.#isStopped) done(versions);
     });
   }
 
   /** Returns the lowest version that any member runs, or undefined if one of them is unknown. */
   #lowest(all: readonly MemberVersions[]): string | undefined {
-    const { log } = this.#parts;
+    const { log } = this.#deps;
     let lowest: string | undefined;
     for (const { id, versions } of all) {
       if (versions === undefined) return undefined;
@@ -136,7 +136,7 @@ export class VersionMonitor {
 
   /** Returns the new cluster version, or undefined if it should not change. */
   #decide(lowest: string | undefined): string | undefined {
-    const { clusterVersion, downgrade } = this.#parts.state.members;
+    const { clusterVersion, downgrade } = this.#deps.state.members;
     if (clusterVersion === undefined) return lowest ?? MIN_CLUSTER_VERSION;
     if (lowest === undefined) return undefined;
     if (!downgrade.enabled) return compareMinor(clusterVersion, lowest) < 0 ? lowest : undefined;
@@ -148,18 +148,18 @@ export class VersionMonitor {
     ] as const) {
       if (isMinorBelow(target, version)) continue;
       const text = `Cannot downgrade from ${name} to downgrade-target`;
-      this.#parts.log.error(text, { "downgrade-target": target, [name]: version });
+      this.#deps.log.error(text, { "downgrade-target": target, [name]: version });
       const error = "invalid downgrade target";
-      this.#parts.log.error("Failed to monitor cluster version", { error });
+      this.#deps.log.error("Failed to monitor cluster version", { error });
       return undefined;
     }
     return target;
   }
 
-  #setVersion(wanted: string): void {
-    const { state, log } = this.#parts;
+  #setVersion(newVersion: string): void {
+    const { state, log } = this.#deps;
     const { clusterVersion } = state.members;
-    const version = minorOf(wanted);
+    const version = minorOf(newVersion);
     if (clusterVersion === undefined) {
       log.info("setting up initial cluster version using v3 API", { "cluster-version": version });
     } else {
@@ -169,24 +169,24 @@ export class VersionMonitor {
       });
     }
     this.#isBusy = true;
-    const body = encodeClusterVersionSetRequest({ ver: wanted });
+    const body = encodeClusterVersionSetRequest({ ver: newVersion });
     this.#propose(RequestField.ClusterVersionSet, body, (error) => {
       this.#isBusy = false;
       if (error !== undefined) log.warn("failed to update cluster version", { error });
       else log.info("cluster version is updated", { "cluster-version": version });
-      this.followStorageVersion();
+      this.syncStorageVersion();
     });
   }
 
   /** Ends the downgrade when all members run its target version. */
   #checkDowngrade(): void {
-    const { isLeader, state, log } = this.#parts;
+    const { isLeader, state, log } = this.#deps;
     const { downgrade } = state.members;
-    if (!isLeader() || !downgrade.enabled || this.#isEnding) return;
-    this.#isEnding = true;
-    this.#ask((versions) => {
-      this.#isEnding = false;
-      if (!this.#runAll(versions, downgrade.targetVersion)) return;
+    if (!isLeader() || !downgrade.enabled || this.#isCheckingDowngrade) return;
+    this.#isCheckingDowngrade = true;
+    this.#queryVersions((versions) => {
+      this.#isCheckingDowngrade = false;
+      if (!this.#allRunVersion(versions, downgrade.targetVersion)) return;
       const fields = { "cluster-version": downgrade.targetVersion };
       log.info("the cluster has been downgraded", fields);
       const body = encodeDowngradeInfoSetRequest({ enabled: false, ver: "" });
@@ -196,12 +196,12 @@ export class VersionMonitor {
     });
   }
 
-  #runAll(all: readonly MemberVersions[], target: string): boolean {
+  #allRunVersion(all: readonly MemberVersions[], target: string): boolean {
     for (const { id, versions } of all) {
       const version = clusterVersionOf(versions?.etcdserver ?? "");
       if (version === undefined) return false;
       if (compareMinor(version, target) === 0) continue;
-      this.#parts.log.warn("remotes server has mismatching etcd version", {
+      this.#deps.log.warn("remotes server has mismatching etcd version", {
         "remote-member-id": idText(id),
         "current-server-version": version,
         "target-version": target,
@@ -216,7 +216,7 @@ export class VersionMonitor {
       settle: ({ error }) => done(error?.message),
       fail: ({ message }) => done(message),
     };
-    this.#parts.proposals.propose(field, body, 0, body.length, waiter);
+    this.#deps.proposals.propose(field, body, 0, body.length, waiter);
   }
 }
 
@@ -241,7 +241,7 @@ interface Versions {
   readonly etcdcluster: string;
 }
 
-interface VersionQuestion {
+interface VersionQuery {
   readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly members: readonly MemberRecord[];
@@ -257,15 +257,15 @@ export interface MemberVersions {
   readonly versions: Versions | undefined;
 }
 
-export function askVersions(
-  question: VersionQuestion,
+export function fetchVersions(
+  query: VersionQuery,
   done: (versions: readonly MemberVersions[]) => void,
 ): void {
-  const { network, log, members, memberId, timeoutMs } = question;
-  const askOne = (member: MemberRecord, onVersions: (result: MemberVersions) => void): void => {
+  const { network, log, members, memberId, timeoutMs } = query;
+  const fetchOne = (member: MemberRecord, onVersions: (result: MemberVersions) => void): void => {
     const { id, peerUrls: urls } = member;
     if (id === memberId) {
-      const etcdcluster = question.clusterVersion ?? "not_decided";
+      const etcdcluster = query.clusterVersion ?? "not_decided";
       onVersions({ id, versions: { etcdserver: ETCD_VERSION, etcdcluster } });
       return;
     }
@@ -273,13 +273,13 @@ export function askVersions(
     const request = { method: "GET", path: "/version", timeoutMs } as const;
     const onFailure = (url: string, error: Error): void =>
       log.warn("failed to reach the peer URL", { address: `${url}/version`, ...remote, error });
-    askPeer({ network, urls, request, read: readVersions, onFailure }, (result) => {
+    requestPeer({ network, urls, request, read: readVersions, onFailure }, (result) => {
       const isMissing = result instanceof Error;
       if (isMissing) log.warn("failed to get version", { ...remote, error: result });
       onVersions({ id, versions: isMissing ? undefined : result });
     });
   };
-  askAll(members, askOne, done);
+  requestAll(members, fetchOne, done);
 }
 
 /** @throws SyntaxError if the response is not usable */
@@ -294,6 +294,6 @@ function readVersions({ status, body }: PeerResponse): Versions {
 
 /** Returns "3.7.0" for "3.7.5", or undefined if `version` is not a version. */
 export function clusterVersionOf(version: string): string | undefined {
-  const parts = /^(\d+)\.(\d+)\.(\d+)(?:[-+].*)?$/.exec(version);
-  return parts === null ? undefined : `${parts[1]}.${parts[2]}.0`;
+  const match = /^(\d+)\.(\d+)\.(\d+)(?:[-+].*)?$/.exec(version);
+  return match === null ? undefined : `${match[1]}.${match[2]}.0`;
 }

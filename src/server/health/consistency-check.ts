@@ -19,7 +19,7 @@ import { quorumOf } from "../../raft/quorum.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
+import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
 import {
   CHECKSUM_FORMAT,
   ChecksumHistory,
@@ -250,7 +250,7 @@ export class ConsistencyCheck {
     const path = `${CHECKSUMS_PATH}?index=${this.marks.settled?.index ?? 0}`;
     const request = { method: "GET", path, timeoutMs } as const;
     const probeOne = (member: MemberRecord, onResponse: (result: ProbeResult) => void): void =>
-      askPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {
+      requestPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {
         const response = result instanceof Error ? "unreachable" : (result.body ?? "unsupported");
         if (result instanceof Error) this.probeErrors.set(member.id, result.message);
         if (response !== "unreachable") {
@@ -258,7 +258,7 @@ export class ConsistencyCheck {
         }
         onResponse({ member, response });
       });
-    askAll(members, probeOne, (results) => {
+    requestAll(members, probeOne, (results) => {
       if (!this.#isStopped) done(results);
     });
   }

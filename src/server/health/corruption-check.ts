@@ -32,9 +32,9 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
-import { askAll, askPeer } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { faultOf } from "../replication/fault.ts";
+import { requestAll, requestPeer } from "../peer-http.ts";
+import { toInternalError } from "../replication/internal-error.ts";
 import type { Proposer } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -236,10 +236,10 @@ export class CorruptionCheck {
       return {};
     };
     const requestOne = (member: MemberRecord, onResult: (caughtUp: MemberRecord[]) => void): void =>
-      askPeer({ network, urls: member.peerUrls, request, read }, (result) =>
+      requestPeer({ network, urls: member.peerUrls, request, read }, (result) =>
         onResult(result instanceof Error ? [] : [member]),
       );
-    askAll(members, requestOne, (caughtUp) => {
+    requestAll(members, requestOne, (caughtUp) => {
       if (!this.#isStopped) done(caughtUp.flat());
     });
   }
@@ -578,7 +578,7 @@ function fetchHashes(query: HashQuery, done: (hashes: PeerHash[]) => void): void
         "remote-peer-endpoint": url,
         error,
       });
-    askPeer({ network, urls, request, read, onFailure }, (response) => {
+    requestPeer({ network, urls, request, read, onFailure }, (response) => {
       onHash({
         id,
         urls,
@@ -587,7 +587,7 @@ function fetchHashes(query: HashQuery, done: (hashes: PeerHash[]) => void): void
     });
   };
   const others = members.filter(({ id, peerUrls }) => id !== memberId && peerUrls.length > 0);
-  askAll(others, requestOne, done);
+  requestAll(others, requestOne, done);
 }
 
 /** Returns the error with which a healthy member rejected the request, if any. */
@@ -649,7 +649,7 @@ export function hashKv(
     try {
       return isCancelled() || job.step(HASH_STEP_SIZE);
     } catch (error) {
-      failure = faultOf(log, error);
+      failure = toInternalError(log, error);
       return true;
     }
   };

@@ -34,10 +34,10 @@ import {
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
-import type { MemoryRoom } from "../admission/memory-room.ts";
+import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
-import { askVersions } from "../cluster/version-monitor.ts";
+import { fetchVersions } from "../cluster/version-monitor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
@@ -91,7 +91,7 @@ interface HealthDeps {
     ConsistencyCheck,
     "probePeers" | "hasDiverged" | "lastResponses" | "own" | "probeErrors"
   >;
-  readonly memory: Pick<MemoryRoom, "stats">;
+  readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
 }
 
@@ -238,12 +238,15 @@ export class Health {
     const { state } = this.#deps;
     const { clusterVersion } = state.members;
     const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unsupported");
-    askVersions({ ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS }, (all) => {
-      for (const { id, versions } of all) {
-        if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
-      }
-      done();
-    });
+    fetchVersions(
+      { ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS },
+      (all) => {
+        for (const { id, versions } of all) {
+          if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
+        }
+        done();
+      },
+    );
   }
 
   /** Returns a member's response to the latest round of probes, or undefined if it failed. */
@@ -362,11 +365,11 @@ export class Health {
 
   #prefixQuotas(): Resource[] {
     const { prefixQuotas, clock } = this.#deps;
-    return prefixQuotas.states.flatMap(({ prefix, quota, room }): Resource[] => {
+    return prefixQuotas.states.flatMap(({ prefix, quota, tracker }): Resource[] => {
       if (typeof quota === "string") return [];
       const scope = printable(Buffer.from(prefix, "latin1").toString());
-      const now = { atMs: clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };
-      const earlier = room.earlier ?? now;
+      const now = { atMs: clock.monotonicMs(), bytes: tracker.bytes(), keys: tracker.keys() };
+      const earlier = tracker.baseline ?? now;
       const windowMs = now.atMs - earlier.atMs;
       const evaluate = (level: "bytes" | "keys", limit: number): Resource[] => {
         if (!Number.isFinite(limit)) return [];
@@ -376,7 +379,7 @@ export class Health {
         const unit = level === "bytes" ? "bytes" : "count";
         return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
       };
-      return [...evaluate("bytes", quota.bytesMax), ...evaluate("keys", quota.keysMax)];
+      return [...evaluate("bytes", quota.maxBytes), ...evaluate("keys", quota.maxKeys)];
     });
   }
 }

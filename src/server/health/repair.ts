@@ -27,7 +27,7 @@ import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { askPeer, methodNotAllowed, plainText } from "../ask-peer.ts";
+import { methodNotAllowed, plainText, requestPeer } from "../peer-http.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 
@@ -134,7 +134,7 @@ export class Repair {
       const text = Buffer.from(response.body).toString().trim();
       throw new Error(response.status === 404 ? "not a Quorate member" : text);
     };
-    askPeer({ network, urls: peer.peerUrls, request, read }, (result) => {
+    requestPeer({ network, urls: peer.peerUrls, request, read }, (result) => {
       if (this.#isStopped || this.#received !== undefined) return;
       done(result instanceof Error ? result : null);
     });

@@ -4,7 +4,7 @@
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
-import type { MemoryStats } from "../admission/memory-room.ts";
+import type { MemoryStats } from "../admission/memory-admission.ts";
 import { timeToLimitMs } from "../usage/usage.ts";
 import type { RequestTotals } from "./request-window.ts";
 

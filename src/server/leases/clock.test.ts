@@ -14,7 +14,7 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
 import { proposalDropped, type Waiter } from "../replication/proposals.ts";
-import { LeaseClock, type LeaseTimer, LeaseTimers, TimerStart } from "./clock.ts";
+import { LeaseClock, type LeaseTimer, LeaseTimerStarter, LeaseTimers } from "./clock.ts";
 
 const ID = 7n;
 const TTL_SECONDS = 10;
@@ -39,7 +39,7 @@ function newClock(
     options: { name: "m1", clientUrls: [] },
     confirmRead: () => true,
     isLeader,
-    self: () => NO_USER,
+    systemUser: () => NO_USER,
     propose: (field, bytes, _start, _end, waiter) => {
       if (field === RequestField.LeaseRevoke) revokes.push(waiter);
       else {
@@ -120,7 +120,7 @@ test("a new leader starts lease timers incrementally and staggers their expiry",
   const timers = new LeaseTimers();
   const perSecond = new Map<number, number>();
   let added = 0;
-  const start = new TimerStart(state.leases, timers, 1000, (timer: LeaseTimer) => {
+  const start = new LeaseTimerStarter(state.leases, timers, 1000, (timer: LeaseTimer) => {
     const second = Math.floor(timer.expiryMs / 1000);
     perSecond.set(second, (perSecond.get(second) ?? 0) + 1);
     timers.add(timer);

@@ -44,13 +44,13 @@ const REVOKES_PER_SECOND = 1000;
 /** Delay before retrying a renewal whose checkpoint reset could not be committed. */
 const RESET_RETRY_MS = 50;
 /** This many revokes may always be in flight, as in etcd. */
-const REVOKES_OUTSTANDING_MIN = 16;
+const MIN_OUTSTANDING_REVOKES = 16;
 /**
  * A revoke takes two round trips, so reaching the full rate over a slow link needs more of them in
  * flight. They may delete only a limited number of keys, because client writes queue behind them.
  */
-const REVOKES_OUTSTANDING_MAX = 256;
-const REVOKED_KEYS_OUTSTANDING_MAX = 4096;
+const MAX_OUTSTANDING_REVOKES = 256;
+const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
 /**
  * Minimum time between two checks for expired leases, so that several revokes share a WAL write.
  */
@@ -65,7 +65,7 @@ class LeaseMetrics {
   readonly ttlSeconds: Histogram = new Histogram(exponentialBounds(1, 2, 24));
 }
 
-interface LeaseClockParts extends CheckpointParts {
+interface LeaseClockDeps extends CheckpointDeps {
   readonly log: Logger;
   readonly leases: Leases;
   readonly electionMs: number;
@@ -77,12 +77,12 @@ interface LeaseClockParts extends CheckpointParts {
   readonly isLeader: () => boolean;
   readonly propose: Proposals["propose"];
   /** Returns the member's own identity, which may revoke any lease. */
-  readonly self: () => AuthInfo;
+  readonly systemUser: () => AuthInfo;
 }
 
 export class LeaseClock implements LeaseListener {
   readonly metrics: LeaseMetrics = new LeaseMetrics();
-  readonly #parts: LeaseClockParts;
+  readonly #deps: LeaseClockDeps;
   readonly #clock: Clock;
   readonly #leases: Leases;
   readonly #timers = new LeaseTimers();
@@ -90,7 +90,7 @@ export class LeaseClock implements LeaseListener {
   /** Timers with renewals that arrived after the lease expired. */
   readonly #expired = new Set<LeaseTimer>();
   /** Defined after a promotion, until all timers have been started. */
-  #start: TimerStart | undefined;
+  #starter: LeaseTimerStarter | undefined;
   #isPrimary = false;
   /** The revokes in flight, with the number of keys that each deletes, and the total. */
   readonly #outstanding = new Map<LeaseTimer, number>();
@@ -100,12 +100,12 @@ export class LeaseClock implements LeaseListener {
   #lastPaceMs = Number.NEGATIVE_INFINITY;
   #isStopped = false;
 
-  constructor(parts: LeaseClockParts) {
-    this.#parts = parts;
-    this.#clock = parts.clock;
-    this.#leases = parts.leases;
-    this.#checkpoints = new LeaseCheckpoints(parts);
-    parts.leases.listener = this;
+  constructor(deps: LeaseClockDeps) {
+    this.#deps = deps;
+    this.#clock = deps.clock;
+    this.#leases = deps.leases;
+    this.#checkpoints = new LeaseCheckpoints(deps);
+    deps.leases.listener = this;
   }
 
   /**
@@ -114,7 +114,7 @@ export class LeaseClock implements LeaseListener {
    * the leader.
    */
   get isPrimary(): boolean {
-    return this.#isPrimary && this.#parts.isLeader();
+    return this.#isPrimary && this.#deps.isLeader();
   }
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */
@@ -122,13 +122,15 @@ export class LeaseClock implements LeaseListener {
     this.demote();
     this.#isPrimary = true;
     if (this.#leases.count > 0) this.#checkpoints.declare();
-    const firstMs = this.#clock.monotonicMs() + this.#parts.electionMs;
-    const start = new TimerStart(this.#leases, this.#timers, firstMs, (timer) => this.#add(timer));
-    this.#start = start;
-    const job = { step: () => this.#start !== start || start.step() };
+    const firstMs = this.#clock.monotonicMs() + this.#deps.electionMs;
+    const start = new LeaseTimerStarter(this.#leases, this.#timers, firstMs, (timer) =>
+      this.#add(timer),
+    );
+    this.#starter = start;
+    const job = { step: () => this.#starter !== start || start.step() };
     this.#clock.jobs.internal.run(job, { operation: "lease timer startup", peer: null }, () => {
-      if (this.#start !== start) return;
-      this.#start = undefined;
+      if (this.#starter !== start) return;
+      this.#starter = undefined;
       this.#arm();
     });
     this.#arm();
@@ -140,7 +142,7 @@ export class LeaseClock implements LeaseListener {
     this.#isPrimary = false;
     this.#timer?.cancel();
     this.#timerAtMs = Number.POSITIVE_INFINITY;
-    this.#start = undefined;
+    this.#starter = undefined;
     const waiting = Array.from(this.#expired, (timer) => timer.waiting.splice(0)).flat();
     this.#expired.clear();
     this.#timers.clear();
@@ -219,9 +221,9 @@ export class LeaseClock implements LeaseListener {
   /** Returns a lease's timer, starting it first if necessary. */
   #find(id: bigint): LeaseTimer | undefined {
     const timer = this.#timers.find(id);
-    if (timer !== undefined || this.#start === undefined) return timer;
+    if (timer !== undefined || this.#starter === undefined) return timer;
     const lease = this.#leases.find(id);
-    return lease === undefined ? undefined : this.#start.start(lease);
+    return lease === undefined ? undefined : this.#starter.start(lease);
   }
 
   #add(timer: LeaseTimer): void {
@@ -251,7 +253,7 @@ export class LeaseClock implements LeaseListener {
     if (atMs >= this.#timerAtMs) return;
     this.#timer?.cancel();
     this.#timerAtMs = atMs;
-    const delayMs = Math.min(Math.max(0, atMs - this.#clock.monotonicMs()), TIMER_MS_MAX);
+    const delayMs = Math.min(Math.max(0, atMs - this.#clock.monotonicMs()), MAX_TIMER_MS);
     this.#timer = this.#clock.after(delayMs, this.#run);
   }
 
@@ -268,65 +270,65 @@ export class LeaseClock implements LeaseListener {
       this.#outstanding.set(timer, timer.lease.slots.size);
       this.#outstandingKeys += timer.lease.slots.size;
     }
-    if (expired.length > 0) this.#confirm(expired);
+    if (expired.length > 0) this.#confirmAndRevoke(expired);
     // At the limit, the next response to a revoke arms the timer.
     if (this.#mayRevoke) this.#arm();
   };
 
   get #mayRevoke(): boolean {
-    const isSmall = this.#outstandingKeys < REVOKED_KEYS_OUTSTANDING_MAX;
-    return this.#outstanding.size < (isSmall ? REVOKES_OUTSTANDING_MAX : REVOKES_OUTSTANDING_MIN);
+    const isSmall = this.#outstandingKeys < MAX_OUTSTANDING_REVOKED_KEYS;
+    return this.#outstanding.size < (isSmall ? MAX_OUTSTANDING_REVOKES : MIN_OUTSTANDING_REVOKES);
   }
 
   /**
    * Confirms leadership first, because a deposed leader must not revoke leases that the new leader
    * has renewed.
    */
-  #confirm(expired: LeaseTimer[]): void {
+  #confirmAndRevoke(expired: LeaseTimer[]): void {
     const waiter: ReadWaiter = {
       ready: () => {
         for (const timer of expired) this.#revoke(timer);
       },
       fail: () => {
-        for (const timer of expired) this.#ended(timer);
+        for (const timer of expired) this.#onRevokeDone(timer);
       },
     };
-    if (this.#parts.confirmRead(waiter)) waiter.ready();
+    if (this.#deps.confirmRead(waiter)) waiter.ready();
   }
 
   #revoke(timer: LeaseTimer): void {
-    const { log, propose, self } = this.#parts;
+    const { log, propose, systemUser } = this.#deps;
     const { id } = timer.lease;
     if (!this.isPrimary || this.#timers.find(id) !== timer) {
-      this.#ended(timer);
+      this.#onRevokeDone(timer);
       return;
     }
     const body = encodeLeaseRevokeRequest({ id });
     const waiter: Waiter = {
       settle: ({ error }) => {
         if (error === null) this.metrics.expired.add();
-        this.#ended(timer);
+        this.#onRevokeDone(timer);
       },
       fail: (error: RpcError) => {
         const fields = { "lease-id": leaseText(id), error: error.message };
         log.warn("failed to revoke lease", fields);
-        if (mayStillApply(error)) this.#settled(timer);
-        else this.#ended(timer);
+        if (mayStillApply(error)) this.#releaseSlot(timer);
+        else this.#onRevokeDone(timer);
       },
     };
-    propose(RequestField.LeaseRevoke, body, 0, body.length, waiter, self());
+    propose(RequestField.LeaseRevoke, body, 0, body.length, waiter, systemUser());
   }
 
   /** Called when a revoke has completed. If the lease still exists, schedules a retry. */
-  #ended(timer: LeaseTimer): void {
+  #onRevokeDone(timer: LeaseTimer): void {
     if (this.#timers.find(timer.lease.id) === timer) {
-      this.#timers.retryAt(timer, this.#clock.monotonicMs() + this.#parts.retryMs);
+      this.#timers.retryAt(timer, this.#clock.monotonicMs() + this.#deps.retryMs);
     }
-    this.#settled(timer);
+    this.#releaseSlot(timer);
   }
 
   /** Frees the revoke's in-flight slot. */
-  #settled(timer: LeaseTimer): void {
+  #releaseSlot(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
     this.#outstanding.delete(timer);
     this.#arm();
@@ -336,7 +338,7 @@ export class LeaseClock implements LeaseListener {
 /**
  * Caps a timer's delay, because longer ones overflow the runtime's timers. The timer is rearmed.
  */
-const TIMER_MS_MAX = 24 * 3600 * 1000;
+const MAX_TIMER_MS = 24 * 3600 * 1000;
 
 /** Formats a lease ID as etcd logs it. */
 function leaseText(id: bigint): string {
@@ -361,17 +363,17 @@ const GAP_MS_PER_LEASE = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
 
-export class TimerStart implements Job {
+export class LeaseTimerStarter implements Job {
   readonly #leases: Leases;
   readonly #timers: LeaseTimers;
   readonly #add: (timer: LeaseTimer) => void;
-  readonly #left: Iterator<Lease>;
+  readonly #remaining: Iterator<Lease>;
   /** The expiry time of a lease with no remaining TTL. */
   readonly #firstMs: number;
   /** How many leases expire in each second. */
   readonly #counts = new Map<number, number>();
   /** Maps each full second to a later one that may have capacity. */
-  readonly #later = new Map<number, number>();
+  readonly #nextFreeSecond = new Map<number, number>();
 
   constructor(
     leases: Leases,
@@ -381,14 +383,14 @@ export class TimerStart implements Job {
   ) {
     this.#leases = leases;
     this.#timers = timers;
-    this.#left = leases.all()[Symbol.iterator]();
+    this.#remaining = leases.all()[Symbol.iterator]();
     this.#firstMs = firstMs;
     this.#add = add;
   }
 
   step(): boolean {
     for (let left = STEP_LEASES; left > 0; left--) {
-      const { value: lease, done } = this.#left.next();
+      const { value: lease, done } = this.#remaining.next();
       if (done === true) return true;
       // The lease may have been revoked since the iteration began, or started already.
       if (this.#leases.find(lease.id) !== lease) continue;
@@ -408,16 +410,20 @@ export class TimerStart implements Job {
 
   /** Postpones an expiry so that no second has more than `EXPIRIES_PER_SECOND` of them. */
   #spread(expiryMs: number): number {
-    const wanted = Math.floor(expiryMs / 1000);
-    let second = wanted;
-    for (let next = this.#later.get(second); next !== undefined; next = this.#later.get(second)) {
+    const requested = Math.floor(expiryMs / 1000);
+    let second = requested;
+    for (
+      let next = this.#nextFreeSecond.get(second);
+      next !== undefined;
+      next = this.#nextFreeSecond.get(second)
+    ) {
       second = next;
     }
     const count = (this.#counts.get(second) ?? 0) + 1;
     this.#counts.set(second, count);
-    if (count === EXPIRIES_PER_SECOND) this.#later.set(second, second + 1);
+    if (count === EXPIRIES_PER_SECOND) this.#nextFreeSecond.set(second, second + 1);
     // Path compression: the next lease with the same expiry skips the full seconds.
-    if (second > wanted) this.#later.set(wanted, second);
+    if (second > requested) this.#nextFreeSecond.set(requested, second);
     return Math.max(expiryMs, second * 1000);
   }
 }
@@ -443,17 +449,17 @@ export class TimerStart implements Job {
 /** Maximum interval between shared checkpoints, which etcd members also apply. */
 const SHARED_INTERVAL_MS = 300_000;
 /** Minimum interval between checkpoints. Leases with less time left are not checkpointed. */
-const INTERVAL_MIN_MS = 2000;
-const PER_ENTRY_MAX = 1000;
+const MIN_CHECKPOINT_INTERVAL_MS = 2000;
+const MAX_CHECKPOINTS_PER_ENTRY = 1000;
 /** Minimum time between two batches, so that checkpoints share a log entry. */
 const CHECKPOINT_PACE_MS = 500;
 
-interface Due {
+interface ScheduledCheckpoint {
   readonly atMs: number;
   readonly timer: LeaseTimer;
 }
 
-interface CheckpointParts {
+interface CheckpointDeps {
   readonly clock: Clock;
   readonly propose: Proposals["propose"];
   readonly term: () => number;
@@ -467,15 +473,15 @@ interface CheckpointParts {
 }
 
 class LeaseCheckpoints {
-  readonly #parts: CheckpointParts;
+  readonly #deps: CheckpointDeps;
   /**
    * One item per lease that needs checkpoints. Items made stale by a renewal are fixed up lazily.
    */
-  readonly #heap = new Heap<Due>((a, b) => a.atMs < b.atMs);
+  readonly #heap = new Heap<ScheduledCheckpoint>((a, b) => a.atMs < b.atMs);
   #lastRunMs = Number.NEGATIVE_INFINITY;
 
-  constructor(parts: CheckpointParts) {
-    this.#parts = parts;
+  constructor(deps: CheckpointDeps) {
+    this.#deps = deps;
   }
 
   get nextMs(): number {
@@ -493,8 +499,8 @@ class LeaseCheckpoints {
   schedule(timer: LeaseTimer, nowMs: number): void {
     const isScheduled = timer.checkpointMs > 0;
     const leftMs = timer.expiryMs - nowMs;
-    const longestMs = this.#parts.sharesCheckpoints ? SHARED_INTERVAL_MS : Number.POSITIVE_INFINITY;
-    const gapMs = Math.max(leftMs / 2, INTERVAL_MIN_MS);
+    const longestMs = this.#deps.sharesCheckpoints ? SHARED_INTERVAL_MS : Number.POSITIVE_INFINITY;
+    const gapMs = Math.max(leftMs / 2, MIN_CHECKPOINT_INTERVAL_MS);
     const atMs = nowMs + Math.min(gapMs, timer.checkpointGapMs, longestMs);
     timer.checkpointMs = atMs < timer.expiryMs ? atMs : 0;
     // An existing heap item is usually due earlier, and is moved to the new time when it is popped.
@@ -505,9 +511,12 @@ class LeaseCheckpoints {
     if (this.nextMs > nowMs) return;
     this.#lastRunMs = nowMs;
     const checkpoints: { id: bigint; remainingTTL: number }[] = [];
-    while (checkpoints.length < PER_ENTRY_MAX && (this.#heap.peek()?.atMs ?? Infinity) <= nowMs) {
+    while (
+      checkpoints.length < MAX_CHECKPOINTS_PER_ENTRY &&
+      (this.#heap.peek()?.atMs ?? Infinity) <= nowMs
+    ) {
       const { timer } = this.#heap.pop()!;
-      if (timer.isGone || timer.checkpointMs === 0) continue;
+      if (timer.isRemoved || timer.checkpointMs === 0) continue;
       if (timer.checkpointMs > nowMs) {
         this.#heap.push({ atMs: timer.checkpointMs, timer });
         continue;
@@ -522,7 +531,7 @@ class LeaseCheckpoints {
     }
     // If this fails, the next leader gives these leases more time than necessary.
     if (checkpoints.length === 0) return;
-    const { sharesCheckpoints } = this.#parts;
+    const { sharesCheckpoints } = this.#deps;
     this.#write(
       sharesCheckpoints ? { checkpoints } : { quorateCheckpoints: checkpoints },
       () => {},
@@ -537,7 +546,7 @@ class LeaseCheckpoints {
   reset(timer: LeaseTimer, done: (isWritten: boolean) => void): void {
     const { checkpointCount } = timer;
     const checkpoints = [{ id: timer.lease.id, remainingTTL: 0 }];
-    const isShared = this.#parts.sharesCheckpoints || hasSharedCheckpoint(timer.lease);
+    const isShared = this.#deps.sharesCheckpoints || hasSharedCheckpoint(timer.lease);
     this.#write(isShared ? { checkpoints } : { quorateCheckpoints: checkpoints }, (isWritten) => {
       // A private reset does not clear a shared checkpoint that was applied in the meantime.
       const isCleared = isWritten && (isShared || !hasSharedCheckpoint(timer.lease));
@@ -553,7 +562,7 @@ class LeaseCheckpoints {
   }
 
   #write(request: LeaseCheckpointRequestInit, done: (isWritten: boolean) => void): void {
-    const { propose, term, memberId, options } = this.#parts;
+    const { propose, term, memberId, options } = this.#deps;
     const body = encodeLeaseCheckpointRequest({ ...request, quorateTerm: term() });
     const waiter = { settle: () => done(true), fail: () => done(false) };
     if (request.checkpoints !== undefined) {
@@ -594,7 +603,7 @@ export class LeaseTimer {
   checkpointCount: number;
   /** How many of those checkpoints have been cleared by a committed reset. */
   resetCount = 0;
-  isGone = false;
+  isRemoved = false;
   /** Renewals that arrived after the expiry and are waiting for the revoke to be applied. */
   readonly waiting: Renewal[] = [];
 
@@ -614,12 +623,12 @@ export class LeaseTimer {
 /**
  * Removed timers are purged from the heap when they exceed both this count and half of the heap.
  */
-const GONE_MAX = 1000;
+const MAX_REMOVED_TIMERS = 1000;
 
 export class LeaseTimers {
   readonly #byId = new ShardedMap<bigint, LeaseTimer>();
   readonly #heap = new Heap<LeaseTimer>((a, b) => a.dueMs < b.dueMs);
-  #goneCount = 0;
+  #removedCount = 0;
 
   /** When the next lease must be checked. */
   get nextMs(): number {
@@ -638,11 +647,11 @@ export class LeaseTimers {
   remove(id: bigint): LeaseTimer | undefined {
     const timer = this.#byId.get(id);
     if (timer === undefined) return undefined;
-    timer.isGone = true;
+    timer.isRemoved = true;
     this.#byId.delete(id);
-    if (++this.#goneCount > GONE_MAX && this.#goneCount > this.#heap.size / 2) {
-      this.#heap.retain((other) => !other.isGone);
-      this.#goneCount = 0;
+    if (++this.#removedCount > MAX_REMOVED_TIMERS && this.#removedCount > this.#heap.size / 2) {
+      this.#heap.retain((other) => !other.isRemoved);
+      this.#removedCount = 0;
     }
     return timer;
   }
@@ -652,8 +661,8 @@ export class LeaseTimers {
     const expired: LeaseTimer[] = [];
     while (expired.length < limit && this.nextMs <= nowMs) {
       const timer = this.#heap.pop()!;
-      if (timer.isGone) {
-        this.#goneCount--;
+      if (timer.isRemoved) {
+        this.#removedCount--;
       } else if (timer.expiryMs > nowMs) {
         timer.dueMs = timer.expiryMs;
         this.#heap.push(timer);
@@ -673,6 +682,6 @@ export class LeaseTimers {
   clear(): void {
     this.#byId.clear();
     this.#heap.clear();
-    this.#goneCount = 0;
+    this.#removedCount = 0;
   }
 }

@@ -3,15 +3,15 @@ import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
-import { plainText } from "../ask-peer.ts";
-import { LeaseForwarding, type LeaseForwardingParts } from "./forwarding.ts";
+import { plainText } from "../peer-http.ts";
+import { LeaseForwarding, type LeaseForwardingDeps } from "./forwarding.ts";
 
 test("a client with thousands of renewals does not delay those of others", () => {
-  const asked: ((response: PeerResponse) => void)[] = [];
+  const pending: ((response: PeerResponse) => void)[] = [];
   // The leader is etcd, which does not support batches.
   const network: Pick<Network, "request"> = {
     request: (_url, { path }, done) => {
-      if (path === "/leases") asked.push(done);
+      if (path === "/leases") pending.push(done);
       else done(plainText(404, "404 page not found"));
     },
   };
@@ -24,25 +24,25 @@ test("a client with thousands of renewals does not delay those of others", () =>
     memberId: 1n,
     options: { electionMs: 1000 },
     isPrimary: () => false,
-  } as unknown as LeaseForwardingParts);
+  } as unknown as LeaseForwardingDeps);
   let renewed = 0;
-  let refused = 0;
+  let rejected = 0;
   const renewal = {
     handleLocally: () => assert.fail("this member does not lead"),
     renewed: () => renewed++,
-    fail: () => refused++,
+    fail: () => rejected++,
   };
   for (let count = 0; count < 60_000; count++) forwarding.renew(7n, "runaway:1", renewal);
   clock.pass(100);
-  const atOnce = asked.length;
-  assert.ok(atOnce < 1000, `${atOnce} connections to the leader`);
-  assert.ok(refused > 0);
+  const concurrent = pending.length;
+  assert.ok(concurrent < 1000, `${concurrent} connections to the leader`);
+  assert.ok(rejected > 0);
   const ttls: number[] = [];
   forwarding.renew(1n, "honest:1", { ...renewal, renewed: (ttl) => ttls.push(ttl) });
   const body = encodeLeaseKeepAliveResponse({ id: 1n, ttl: 10 });
-  for (const done of asked.splice(0)) done({ status: 200, headers: {}, body });
+  for (const done of pending.splice(0)) done({ status: 200, headers: {}, body });
   clock.pass(0);
-  for (const done of asked.splice(0)) done({ status: 200, headers: {}, body });
+  for (const done of pending.splice(0)) done({ status: 200, headers: {}, body });
   assert.deepEqual(ttls, [10]);
-  assert.equal(renewed, 2 * atOnce - 1);
+  assert.equal(renewed, 2 * concurrent - 1);
 });

@@ -21,12 +21,12 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { askPeer } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
+import { requestPeer } from "../peer-http.ts";
 import {
   decodeRenewalBatch,
   encodeRenewalBatch,
-  RENEWAL_BATCH_MAX,
+  MAX_RENEWAL_BATCH_SIZE,
   RENEWAL_BATCH_PATH,
   RETRY_TTL,
 } from "./renewal-batch.ts";
@@ -35,15 +35,15 @@ import {
  * Maximum HTTP requests in flight. With an etcd leader that is 100 ms away, this is enough to renew
  * 15,000 leases with a TTL of 10 s.
  */
-const IN_PROGRESS_MAX = 512;
+const MAX_IN_FLIGHT = 512;
 /** Bounds the work per event-loop iteration, because each request may open a TLS connection. */
-const REQUESTS_PER_TURN = 16;
+const REQUESTS_PER_ITERATION = 16;
 /** Bounds the renewals per event-loop iteration to a few milliseconds. */
-const RENEWALS_PER_TURN = 2 * RENEWAL_BATCH_MAX;
+const RENEWALS_PER_ITERATION = 2 * MAX_RENEWAL_BATCH_SIZE;
 /**
  * Maximum queued requests. Above it, the oldest request of the client with the most is rejected.
  */
-const WAITING_MAX = 50_000;
+const MAX_QUEUED = 50_000;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 50;
 /**
@@ -52,7 +52,7 @@ const RETRY_MS = 50;
  */
 const ATTEMPT_ELECTIONS = 2;
 
-export interface LeaseForwardingParts {
+export interface LeaseForwardingDeps {
   readonly clock: Clock;
   readonly network: Pick<Network, "request">;
   readonly raft: Raft;
@@ -102,34 +102,34 @@ const HEADER_TAG = (1 << 3) | 2;
  * means that this member has become the leader, so the caller must handle the request itself.
  */
 export interface RemoteRenewal {
-  here(): void;
+  handleLocally(): void;
   /** The lease was renewed for this many seconds; 0 if it does not exist. */
   renewed(ttlSeconds: number): void;
   fail(error: RpcError): void;
 }
 
 interface RemoteTimeToLive {
-  here(): void;
+  handleLocally(): void;
   /**
    * Receives the leader's encoded LeaseTimeToLiveResponse without its header, or undefined if the
    * lease does not exist. It is not decoded, because it may contain a million keys.
    */
-  answered(response: Uint8Array | undefined): void;
+  received(response: Uint8Array | undefined): void;
   fail(error: RpcError): void;
 }
 
 export class LeaseForwarding {
-  readonly #parts: LeaseForwardingParts;
+  readonly #deps: LeaseForwardingDeps;
   /** Queued requests, by client. */
   readonly #waiting = new FairQueue<LeaseRequest>();
-  #inProgress = 0;
+  #inFlight = 0;
   #isScheduled = false;
   /** The last term whose leader turned out not to support batches. */
   #unbatchedTerm = -1;
   #isStopped = false;
 
-  constructor(parts: LeaseForwardingParts) {
-    this.#parts = parts;
+  constructor(deps: LeaseForwardingDeps) {
+    this.#deps = deps;
   }
 
   /** `client` is the address of the client's connection. */
@@ -147,25 +147,25 @@ export class LeaseForwarding {
   }
 
   #newDeadlineMs(): number {
-    return this.#parts.clock.monotonicMs() + requestTimeoutMs(this.#parts.options);
+    return this.#deps.clock.monotonicMs() + requestTimeoutMs(this.#deps.options);
   }
 
   #enqueue(request: LeaseRequest): void {
     this.#waiting.add(request.client, request);
-    if (this.#waiting.size > WAITING_MAX) {
+    if (this.#waiting.size > MAX_QUEUED) {
       this.#waiting.evict()!.caller.fail(Errors.RequestTooManyRequests);
     }
     this.#schedule();
   }
 
   get #canSend(): boolean {
-    return this.#inProgress < IN_PROGRESS_MAX && this.#waiting.size > 0;
+    return this.#inFlight < MAX_IN_FLIGHT && this.#waiting.size > 0;
   }
 
   #schedule(): void {
     if (this.#isScheduled || !this.#canSend) return;
     this.#isScheduled = true;
-    this.#parts.clock.endOfTurn(() => {
+    this.#deps.clock.endOfTurn(() => {
       this.#isScheduled = false;
       this.#dispatch();
       this.#schedule();
@@ -173,16 +173,16 @@ export class LeaseForwarding {
   }
 
   #dispatch(): void {
-    const batchMax = this.#parts.raft.term === this.#unbatchedTerm ? 1 : RENEWAL_BATCH_MAX;
+    const maxBatchSize = this.#deps.raft.term === this.#unbatchedTerm ? 1 : MAX_RENEWAL_BATCH_SIZE;
     let batch: ForwardedRenewal[] = [];
     let requestCount = 0;
-    for (let count = 0; count < RENEWALS_PER_TURN; count++) {
-      if (!this.#canSend || requestCount === REQUESTS_PER_TURN) break;
+    for (let count = 0; count < RENEWALS_PER_ITERATION; count++) {
+      if (!this.#canSend || requestCount === REQUESTS_PER_ITERATION) break;
       const request = this.#waiting.nextOldest()!;
       if (request.kind === "timeToLive") {
         this.#send([request], () => timeToLiveExchange(request));
         requestCount++;
-      } else if (batch.push(request) === batchMax) {
+      } else if (batch.push(request) === maxBatchSize) {
         this.#sendRenewals(batch);
         batch = [];
         requestCount++;
@@ -192,7 +192,7 @@ export class LeaseForwarding {
   }
 
   #sendRenewals(renewals: readonly ForwardedRenewal[]): void {
-    const { term } = this.#parts.raft;
+    const { term } = this.#deps.raft;
     const onUnsupported = (): void => {
       this.#unbatchedTerm = term;
     };
@@ -206,7 +206,7 @@ export class LeaseForwarding {
     requests: readonly Request[],
     exchangeFor: (live: readonly Request[]) => Exchange,
   ): void {
-    const { clock, raft, members, memberId, network, options, isPrimary } = this.#parts;
+    const { clock, raft, members, memberId, network, options, isPrimary } = this.#deps;
     const startMs = clock.monotonicMs();
     const leader = members.find(raft.lead);
     const live: Request[] = [];
@@ -216,7 +216,7 @@ export class LeaseForwarding {
       else request.caller.fail(leader === undefined ? Errors.NoLeader : Errors.Timeout);
     }
     if (live.length === 0) return;
-    this.#inProgress++;
+    this.#inFlight++;
     const leftMs = live.reduce((ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs), 0);
     if (leader === undefined) {
       this.#finish(live, Math.min(options.electionMs, leftMs));
@@ -225,15 +225,18 @@ export class LeaseForwarding {
       const headers = { "content-type": "application/protobuf" };
       const timeoutMs = Math.min(leftMs, ATTEMPT_ELECTIONS * options.electionMs);
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
-      askPeer({ network, urls: leader.peerUrls, request, read }, (deliver: Delivery | Error) => {
-        // Discard a response that arrived while this member was paused, because the lease may have
-        // expired since.
-        const isLate = clock.monotonicMs() - startMs >= timeoutMs;
-        this.#finish(isLate || deliver instanceof Error ? live : deliver());
-      });
+      requestPeer(
+        { network, urls: leader.peerUrls, request, read },
+        (deliver: Delivery | Error) => {
+          // Discard a response that arrived while this member was paused, because the lease may
+          // have expired since.
+          const isLate = clock.monotonicMs() - startMs >= timeoutMs;
+          this.#finish(isLate || deliver instanceof Error ? live : deliver());
+        },
+      );
     } else if (isPrimary()) {
       this.#finish([]);
-      for (const { caller } of live) caller.here();
+      for (const { caller } of live) caller.handleLocally();
     } else {
       // This member was elected, but has not applied all entries of earlier terms yet.
       this.#finish(live);
@@ -243,12 +246,12 @@ export class LeaseForwarding {
   /** Ends an attempt. If there are `retries`, it counts as in progress until they are requeued. */
   #finish(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
     const release = (): void => {
-      this.#inProgress--;
+      this.#inFlight--;
       for (const request of retries) this.#enqueue(request);
       this.#schedule();
     };
     if (retries.length === 0) release();
-    else this.#parts.clock.after(delayMs, release);
+    else this.#deps.clock.after(delayMs, release);
   }
 }
 
@@ -293,7 +296,7 @@ function timeToLiveExchange({ id, keys, caller }: ForwardedTimeToLive): Exchange
     read: (response) => {
       const timeToLive = readResponse(response, timeToLiveIn);
       return () => {
-        caller.answered(timeToLive);
+        caller.received(timeToLive);
         return [];
       };
     },

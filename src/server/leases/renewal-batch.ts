@@ -8,7 +8,7 @@
 
 export const RENEWAL_BATCH_PATH = "/quorate/leases";
 /** Maximum leases per request. The leader renews this many in about a millisecond. */
-export const RENEWAL_BATCH_MAX = 1024;
+export const MAX_RENEWAL_BATCH_SIZE = 1024;
 /** The leader could not complete this renewal in time, or is no longer the leader. */
 export const RETRY_TTL = -1n;
 
@@ -21,10 +21,10 @@ export function encodeRenewalBatch(numbers: readonly bigint[]): Uint8Array {
   return bytes;
 }
 
-/** Returns undefined unless `bytes` holds between 1 and `RENEWAL_BATCH_MAX` numbers. */
+/** Returns undefined unless `bytes` holds between 1 and `MAX_RENEWAL_BATCH_SIZE` numbers. */
 export function decodeRenewalBatch(bytes: Uint8Array): bigint[] | undefined {
   const length = bytes.length / NUMBER_BYTES;
-  if (!Number.isInteger(length) || length < 1 || length > RENEWAL_BATCH_MAX) return undefined;
+  if (!Number.isInteger(length) || length < 1 || length > MAX_RENEWAL_BATCH_SIZE) return undefined;
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   return Array.from({ length }, (_, at) => view.getBigInt64(NUMBER_BYTES * at, true));
 }

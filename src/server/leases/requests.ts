@@ -14,13 +14,13 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { writeUint32 } from "../../wire/protobuf/writer.ts";
-import { plainText } from "../ask-peer.ts";
+import { plainText } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { LeaseClock } from "./clock.ts";
 import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";
 
 /** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
-const REQUEST_BYTES_MAX = 64 * 1024;
+const MAX_REQUEST_BYTES = 64 * 1024;
 /**
  * How long a batch waits for renewals that need a log entry to be applied. An expired lease may
  * wait much longer for its revocation, and must not hold up the renewals of other clients.
@@ -33,26 +33,26 @@ const TIMEOUT = "waiting for node to catch up its applied index has timed out";
 
 /** The tag of the only field of LeaseInternalResponse, and the longest tag and length. */
 const RESPONSE_TAG = (1 << 3) | 2;
-const WRAPPER_BYTES_MAX = 6;
+const MAX_WRAPPER_BYTES = 6;
 
 type Body = Uint8Array | undefined;
 type Respond = (response: PeerResponse) => void;
 
 /** Handles POST /leases, whose body is a LeaseKeepAliveRequest. */
-export function answerLeaseRenewal(
-  parts: { readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
+export function handleLeaseRenewal(
+  deps: { readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
   body: Body,
   respond: Respond,
 ): void {
   const request = decoded(body, decodeLeaseKeepAliveRequest, respond);
   if (request === undefined) return;
   const { id } = request;
-  parts.applied.wait((isApplied) => {
+  deps.applied.wait((isApplied) => {
     if (!isApplied) {
       respond(plainText(408, TIMEOUT));
       return;
     }
-    parts.leaseClock.renew(id, {
+    deps.leaseClock.renew(id, {
       renewed: (ttl) => {
         if (ttl === 0) respond(plainText(404, NOT_FOUND));
         else respond(protobuf(encodeLeaseKeepAliveResponse({ id, ttl })));
@@ -63,8 +63,8 @@ export function answerLeaseRenewal(
 }
 
 /** Handles POST /quorate/leases; see renewal-batch.ts. */
-export function answerRenewalBatch(
-  parts: { readonly clock: Clock; readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
+export function handleRenewalBatch(
+  deps: { readonly clock: Clock; readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
   body: Body,
   respond: Respond,
 ): void {
@@ -73,7 +73,7 @@ export function answerRenewalBatch(
     respond(plainText(400, "error unmarshalling request"));
     return;
   }
-  parts.applied.wait((isApplied) => {
+  deps.applied.wait((isApplied) => {
     if (!isApplied) {
       respond(plainText(408, TIMEOUT));
       return;
@@ -86,13 +86,13 @@ export function answerRenewalBatch(
       const headers = { "content-type": "application/octet-stream" };
       respond({ status: 200, headers, body: encodeRenewalBatch(ttls) });
     };
-    const timer = parts.clock.after(BATCH_WAIT_MS, finish);
+    const timer = deps.clock.after(BATCH_WAIT_MS, finish);
     for (const [at, id] of ids.entries()) {
       const settle = (ttl: bigint): void => {
         ttls[at] = ttl;
         if (--pendingCount === 0) finish();
       };
-      parts.leaseClock.renew(id, {
+      deps.leaseClock.renew(id, {
         renewed: (ttl) => settle(BigInt(ttl)),
         notPrimary: () => settle(RETRY_TTL),
       });
@@ -101,8 +101,8 @@ export function answerRenewalBatch(
 }
 
 /** Handles POST /leases/internal, whose body is a LeaseInternalRequest. */
-export function answerTimeToLive(
-  parts: {
+export function handleTimeToLive(
+  deps: {
     readonly clock: Clock;
     readonly state: State;
     readonly leaseClock: LeaseClock;
@@ -113,19 +113,19 @@ export function answerTimeToLive(
 ): void {
   const request = decoded(body, decodeLeaseInternalRequest, respond);
   if (request === undefined) return;
-  const asked = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
-  parts.applied.wait((isApplied) => {
-    if (isApplied) timeToLive(parts, asked, respond);
+  const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
+  deps.applied.wait((isApplied) => {
+    if (isApplied) timeToLive(deps, inner, respond);
     else respond(plainText(408, TIMEOUT));
   });
 }
 
 function timeToLive(
-  parts: { readonly clock: Clock; readonly state: State; readonly leaseClock: LeaseClock },
+  deps: { readonly clock: Clock; readonly state: State; readonly leaseClock: LeaseClock },
   { id, keys: wantsKeys }: LeaseTimeToLiveRequest,
   respond: Respond,
 ): void {
-  const { clock, state, leaseClock } = parts;
+  const { clock, state, leaseClock } = deps;
   const lease = state.leases.find(id);
   if (lease === undefined) {
     respond(plainText(404, NOT_FOUND));
@@ -138,10 +138,10 @@ function timeToLive(
   const ttl = Math.floor(leaseClock.remainingSeconds(lease));
   const head = encodeLeaseTimeToLiveResponse({ header: {}, id, ttl, grantedTTL: lease.ttl });
   if (!wantsKeys) {
-    respond(protobuf(internalResponse(head, new Uint8Array(WRAPPER_BYTES_MAX + head.length))));
+    respond(protobuf(internalResponse(head, new Uint8Array(MAX_WRAPPER_BYTES + head.length))));
     return;
   }
-  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
+  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, MAX_WRAPPER_BYTES + head.length);
   clock.jobs.clients.run(keys, { operation: "lease keys for a peer", peer: null }, () => {
     respond(protobuf(internalResponse(head, keys.bytes)));
   });
@@ -151,12 +151,12 @@ function timeToLive(
  * Completes a LeaseInternalResponse. `bytes` has space for the wrapper and `head` before the keys.
  */
 function internalResponse(head: Uint8Array, bytes: Uint8Array): Uint8Array {
-  const length = bytes.length - WRAPPER_BYTES_MAX;
-  const wrapper = new Uint8Array(WRAPPER_BYTES_MAX);
+  const length = bytes.length - MAX_WRAPPER_BYTES;
+  const wrapper = new Uint8Array(MAX_WRAPPER_BYTES);
   wrapper[0] = RESPONSE_TAG;
   const wrapperBytes = writeUint32(wrapper, 1, length);
-  bytes.set(head, WRAPPER_BYTES_MAX);
-  const start = WRAPPER_BYTES_MAX - wrapperBytes;
+  bytes.set(head, MAX_WRAPPER_BYTES);
+  const start = MAX_WRAPPER_BYTES - wrapperBytes;
   bytes.set(wrapper.subarray(0, wrapperBytes), start);
   return bytes.subarray(start);
 }
@@ -167,7 +167,7 @@ function decoded<Request>(
   respond: Respond,
 ): Request | undefined {
   const bytes = body ?? new Uint8Array(0);
-  if (bytes.length > REQUEST_BYTES_MAX) {
+  if (bytes.length > MAX_REQUEST_BYTES) {
     respond(plainText(413, "request body too large"));
     return undefined;
   }

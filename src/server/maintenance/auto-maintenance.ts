@@ -31,8 +31,8 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
+import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
 import type { Proposer, Waiter } from "../replication/proposals.ts";
 import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 import { Retention } from "./retention.ts";
@@ -438,8 +438,10 @@ export function queryRetention(
     { id, peerUrls: urls }: MemberRecord,
     onNeeds: (needs: PeerRetentionNeeds) => void,
   ) =>
-    askPeer({ network, urls, request, read }, (response) => onNeeds(needsOf(query, id, response)));
-  askAll(others, queryOne, (all) => done(all.reduce(mergeNeeds, NO_NEEDS)));
+    requestPeer({ network, urls, request, read }, (response) =>
+      onNeeds(needsOf(query, id, response)),
+    );
+  requestAll(others, queryOne, (all) => done(all.reduce(mergeNeeds, NO_NEEDS)));
 }
 
 function mergeNeeds(left: PeerRetentionNeeds, right: PeerRetentionNeeds): PeerRetentionNeeds {

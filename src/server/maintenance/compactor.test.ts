@@ -5,7 +5,7 @@ import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { IndexSaver } from "../snapshots/index-saver.ts";
+import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { Compactor } from "./compactor.ts";
 
 /** Returns the longest pause of a compaction whose steps take a millisecond each. */
@@ -32,8 +32,11 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const now = (task?: () => void): void => task?.();
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
-  const indexSaver = { mayChangeKeys: () => true, mayDelete: () => true } as unknown as IndexSaver;
-  const deps = { clock, state, backend, indexSaver, log: silentLogger };
+  const checkpointer = {
+    mayChangeKeys: () => true,
+    mayDelete: () => true,
+  } as unknown as IndexCheckpointer;
+  const deps = { clock, state, backend, checkpointer, log: silentLogger };
   new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).wake();
   tasks.shift()!();
   backend.writtenBytes = shares.written * quotaBytes;

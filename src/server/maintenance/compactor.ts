@@ -15,7 +15,7 @@ import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
-import type { IndexSaver } from "../snapshots/index-saver.ts";
+import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { LOW_WATERMARK } from "./policy.ts";
 
 /**
@@ -55,7 +55,7 @@ export class Compactor {
   readonly #backend: Backend;
   readonly #sleepMs: number;
   readonly #hasWaitingWrites: () => boolean;
-  readonly #indexSaver: IndexSaver;
+  readonly #checkpointer: IndexCheckpointer;
   #timer: Timer | undefined;
   #isRunning = false;
   #isStopped = false;
@@ -74,7 +74,7 @@ export class Compactor {
     sleepMs: number;
     /** Reports whether writes are waiting for the space that compaction frees. */
     hasWaitingWrites: () => boolean;
-    indexSaver: IndexSaver;
+    checkpointer: IndexCheckpointer;
   }) {
     this.#clock = deps.clock;
     this.#log = deps.log;
@@ -82,7 +82,7 @@ export class Compactor {
     this.#backend = deps.backend;
     this.#sleepMs = deps.sleepMs;
     this.#hasWaitingWrites = deps.hasWaitingWrites;
-    this.#indexSaver = deps.indexSaver;
+    this.#checkpointer = deps.checkpointer;
   }
 
   /** Called when a compaction was scheduled, or when a restart has interrupted one. */
@@ -109,11 +109,11 @@ export class Compactor {
     if (job !== this.#job) this.#begin(job);
     if (job !== undefined) {
       const isUrgent = this.#hasWaitingWrites();
-      if (job.fromKey !== undefined && !this.#indexSaver.mayChangeKeys(job, isUrgent)) {
+      if (job.fromKey !== undefined && !this.#checkpointer.mayChangeKeys(job, isUrgent)) {
         this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
         return;
       }
-      job.mayDelete = this.#indexSaver.mayDelete(job, isUrgent);
+      job.mayDelete = this.#checkpointer.mayDelete(job, isUrgent);
     }
     const beganMs = this.#clock.monotonicMs();
     let result = compaction.step();

@@ -13,8 +13,8 @@ import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { MemoryRoom } from "../admission/memory-room.ts";
-import type { StoreRoom } from "../admission/store-room.ts";
+import type { MemoryAdmission } from "../admission/memory-admission.ts";
+import type { QuotaAdmission } from "../admission/quota-admission.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposer } from "../replication/proposals.ts";
 import { largestPrefixesText } from "../usage/usage.ts";
@@ -47,8 +47,8 @@ interface SchedulerDeps {
   readonly watch: Pick<WatchableStore, "oldestNeeded">;
   readonly proposals: Proposer;
   readonly usage: Pick<UsageMonitor, "now">;
-  readonly quotaAdmission: Pick<StoreRoom, "usedBytes">;
-  readonly memory: Pick<MemoryRoom, "maxHistoryRecords">;
+  readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
+  readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;
   /** Called before each periodic check, for housekeeping that shares this timer. */
   readonly onPeriodicCheck: () => void;
 }

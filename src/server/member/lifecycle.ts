@@ -19,7 +19,7 @@ import type { Quarantine } from "../health/quarantine.ts";
 import type { Repair } from "../health/repair.ts";
 import type { Loop } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";
-import type { IndexSaver } from "../snapshots/index-saver.ts";
+import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 
 /** Delay between a member's removal and its shutdown, as in etcd. */
 const REMOVED_DELAY_MS = 1000;
@@ -64,7 +64,7 @@ interface LifecycleDeps {
   readonly loop: Loop;
   readonly peers: Peers;
   readonly leadership: Leadership;
-  readonly indexSaver: IndexSaver;
+  readonly checkpointer: IndexCheckpointer;
   readonly consistency: ConsistencyCheck;
   readonly quarantine: Quarantine;
   readonly repair: Repair | undefined;
@@ -88,20 +88,20 @@ export class Lifecycle {
    */
   start(): void {
     const { peers, initialPeers, bootCorruption, consistency } = this.#deps;
-    peers.isHearing = false;
+    peers.isParticipating = false;
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.corrupted(corruption);
-    consistency.compareRestored((refusal) => {
+    consistency.compareRestored((reason) => {
       if (this.#isStopping) return;
-      if (refusal === null) this.#joinConsensus();
-      else this.fatal(Object.assign(new Error(refusal), { stack: undefined }));
+      if (reason === null) this.#joinConsensus();
+      else this.fatal(Object.assign(new Error(reason), { stack: undefined }));
     });
   }
 
   #joinConsensus(): void {
     const { clock, tickMs, onTick, peers, repair, loop, owner, services, leadership } = this.#deps;
-    peers.isHearing = true;
+    peers.isParticipating = true;
     this.#tick = every(clock, tickMs, onTick);
     if (this.#isQuarantined) {
       // There is nothing to publish: the member is ready to report that it is unavailable.
@@ -121,7 +121,7 @@ export class Lifecycle {
     if (this.#isStopping) return;
     this.#isStopping = true;
     if (this.#isQuarantined) this.#stopNow(done);
-    else this.#deps.leadership.handOver(() => this.#stopNow(done));
+    else this.#deps.leadership.transferForShutdown(() => this.#stopNow(done));
   }
 
   /**
@@ -139,7 +139,7 @@ export class Lifecycle {
     if (this.#isStopped) return;
     this.#isStopped = true;
     this.#endActivity();
-    const { clock, backend, wal, loop, indexSaver } = this.#deps;
+    const { clock, backend, wal, loop, checkpointer } = this.#deps;
     const close = (): void => {
       backend.close(() => {
         wal.close();
@@ -149,7 +149,7 @@ export class Lifecycle {
       });
     };
     if (!this.#isQuarantined) {
-      loop.stop(() => indexSaver.saveLast(close));
+      loop.stop(() => checkpointer.saveFinal(close));
       return;
     }
     // Do not wait for the loop: an error may have interrupted it, or it may be waiting for a

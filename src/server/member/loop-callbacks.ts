@@ -16,7 +16,7 @@ import type { LoopHooks } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import type { SnapshotInstall } from "../snapshots/install.ts";
+import type { SnapshotInstaller } from "../snapshots/install.ts";
 
 interface LoopListener {
   /** Raft's role or leader has changed, and this member is not the leader. */
@@ -39,7 +39,7 @@ interface LoopCallbacksDeps {
   readonly backend: Backend;
   readonly time: CachedTime;
   readonly applier: Applier;
-  readonly install: SnapshotInstall;
+  readonly installer: SnapshotInstaller;
   readonly peers: Peers;
   readonly reads: Reads;
   readonly quarantine: Quarantine;
@@ -64,7 +64,7 @@ export class LoopCallbacks implements LoopHooks {
     this.#deps.peers.send(ready.messages);
   }
 
-  news(ready: Pick<Ready, "softState" | "readStates">): void {
+  onRaftUpdate(ready: Pick<Ready, "softState" | "readStates">): void {
     const { metrics, reads, listener } = this.#deps;
     if (ready.softState !== undefined) {
       const { lead, role } = ready.softState;
@@ -144,12 +144,12 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
-    this.#deps.install.record(snapshot, hardState, done);
+    this.#deps.installer.record(snapshot, hardState, done);
   }
 
   replaceState(index: number, done: Done): void {
     if (this.#deps.quarantine.phase === undefined) {
-      this.#deps.install.replace(index, done);
+      this.#deps.installer.replace(index, done);
       return;
     }
     // Startup installs a recorded snapshot, which also ends the quarantine.

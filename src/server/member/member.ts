@@ -9,11 +9,11 @@ import type { WalMetrics } from "../../storage/wal/wal.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 import type { Admission } from "../admission/admission.ts";
 import type { CallerLimiter } from "../admission/caller-limits.ts";
-import type { MemoryRoom } from "../admission/memory-room.ts";
+import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import type { JudgedCalls } from "../auth/judged-calls.ts";
+import type { Reauthorizer } from "../auth/reauthorizer.ts";
 import type { Backups } from "../backup/backups.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
@@ -73,12 +73,12 @@ export interface Member {
   readonly proposals: Proposals;
   readonly reads: Reads;
   readonly auth: Authentication;
-  readonly judgedCalls: JudgedCalls;
+  readonly reauthorizer: Reauthorizer;
   readonly admission: Admission;
   readonly callerLimiter: CallerLimiter;
   readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
-  readonly memory: MemoryRoom;
+  readonly memory: MemoryAdmission;
 
   readonly leaseClock: LeaseClock;
   readonly leaseForwarding: LeaseForwarding;

@@ -31,7 +31,7 @@ class Peer {
   readError: RpcError | undefined;
 
   /** The error for callers who are not administrators, or null. */
-  refusal: RpcError | null = null;
+  denial: RpcError | null = null;
 
   constructor() {
     this.cluster = new MembershipFixture().has(OWN, "http://1:1");
@@ -53,7 +53,7 @@ class Peer {
       options: { name: "m1", clientUrls: [] },
       term: () => 1,
       propose() {},
-      self: () => NO_USER,
+      systemUser: () => NO_USER,
       isLeader: () => true,
     });
     this.requests = new PeerRequests({
@@ -72,7 +72,7 @@ class Peer {
       sender: undefined as never,
       diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
-      auth: { refuseNonAdminCall: () => this.refusal },
+      auth: { checkAdminCall: () => this.denial },
       consistency: {
         isSuspect: false,
         handleRequest: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
@@ -81,7 +81,7 @@ class Peer {
     state.setStorageVersion("3.7.0");
   }
 
-  ask(request: PeerRequest): PeerResponse {
+  send(request: PeerRequest): PeerResponse {
     let found: PeerResponse | undefined;
     this.requests.handle(request, (response) => {
       found = response;
@@ -93,16 +93,16 @@ class Peer {
   }
 
   /** Sends a request and returns the status and text of the response. */
-  short(method: string, path: string, body?: string | Uint8Array): [number, string] {
+  statusAndText(method: string, path: string, body?: string | Uint8Array): [number, string] {
     const bytes = typeof body === "string" ? Buffer.from(body) : body;
-    const response = this.ask({ method, path, ...(bytes === undefined ? {} : { body: bytes }) });
+    const response = this.send({ method, path, ...(bytes === undefined ? {} : { body: bytes }) });
     return [response.status, Buffer.from(response.body).toString()];
   }
 }
 
 test("GET /members and /version respond as etcd does", () => {
   const peer = new Peer();
-  const { status, headers, body } = peer.ask({ method: "GET", path: "/members" });
+  const { status, headers, body } = peer.send({ method: "GET", path: "/members" });
   assert.equal(status, 200);
   assert.deepEqual(headers, {
     "content-type": "application/json",
@@ -112,7 +112,7 @@ test("GET /members and /version respond as etcd does", () => {
     Buffer.from(body).toString(),
     '[{"id":17,"peerURLs":["http://1:1"],"name":"m17"}]\n',
   );
-  assert.deepEqual(peer.short("GET", "/version"), [
+  assert.deepEqual(peer.statusAndText("GET", "/version"), [
     200,
     `{"etcdserver":"${ETCD_VERSION}","etcdcluster":"not_decided","storage":"3.7.0"}`,
   ]);
@@ -120,20 +120,20 @@ test("GET /members and /version respond as etcd does", () => {
 
 test("invalid requests get etcd's status codes", () => {
   const peer = new Peer();
-  assert.deepEqual(peer.short("GET", "/nothing"), [404, "404 page not found\n"]);
-  const post = peer.ask({ method: "POST", path: "/members" });
+  assert.deepEqual(peer.statusAndText("GET", "/nothing"), [404, "404 page not found\n"]);
+  const post = peer.send({ method: "POST", path: "/members" });
   assert.deepEqual([post.status, post.headers["allow"]], [405, "GET"]);
-  assert.equal(peer.ask({ method: "GET", path: "/members/promote/1" }).headers["allow"], "POST");
+  assert.equal(peer.send({ method: "GET", path: "/members/promote/1" }).headers["allow"], "POST");
   for (const method of ["GET", "PUT", "DELETE"]) {
-    assert.deepEqual(peer.short(method, "/leases"), [405, "Method Not Allowed\n"]);
+    assert.deepEqual(peer.statusAndText(method, "/leases"), [405, "Method Not Allowed\n"]);
   }
 });
 
 test("GET /downgrade/enabled needs a linearizable read", () => {
   const peer = new Peer();
-  assert.deepEqual(peer.short("GET", "/downgrade/enabled"), [200, "false"]);
+  assert.deepEqual(peer.statusAndText("GET", "/downgrade/enabled"), [200, "false"]);
   peer.readError = Errors.Timeout;
-  assert.deepEqual(peer.short("GET", "/downgrade/enabled"), [
+  assert.deepEqual(peer.statusAndText("GET", "/downgrade/enabled"), [
     500,
     "failed linearized read: etcdserver: request timed out\n",
   ]);
@@ -144,7 +144,7 @@ test("promotion: errors have the status codes that etcd's members expect", () =>
   const { cluster } = peer;
   cluster.has(LEARNER, "http://4:4", { isLearner: true });
   cluster.match.set(OWN, 100).set(LEARNER, 50);
-  const promote = (id: bigint | string) => peer.short("POST", `/members/promote/${id}`);
+  const promote = (id: bigint | string) => peer.statusAndText("POST", `/members/promote/${id}`);
   assert.deepEqual(promote("x1"), [404, "member x1 not found in cluster\n"]);
   assert.deepEqual(promote(2n ** 64n), [404, `member ${2n ** 64n} not found in cluster\n`]);
   assert.deepEqual(promote(5n), [404, "membership: ID not found\n"]);
@@ -167,7 +167,7 @@ test("GET /members/hashkv returns the hash of a revision", () => {
   const peer = new Peer();
   peer.cluster.applied.put("k", "v");
   const hash = hashOf(peer.cluster.applied.state, 2);
-  const [status, text] = peer.short("GET", "/members/hashkv", '{"revision":2}');
+  const [status, text] = peer.statusAndText("GET", "/members/hashkv", '{"revision":2}');
   assert.equal(status, 200);
   assert.deepEqual(JSON.parse(text), {
     header: { revision: 2 },
@@ -175,19 +175,19 @@ test("GET /members/hashkv returns the hash of a revision", () => {
     ...(hash.compactRevision === 0 ? {} : { compact_revision: hash.compactRevision }),
     hash_revision: 2,
   });
-  assert.equal(peer.short("GET", "/members/hashkv", "{}")[0], 200);
-  assert.deepEqual(peer.short("GET", "/members/hashkv", '{"revision":3}'), [
+  assert.equal(peer.statusAndText("GET", "/members/hashkv", "{}")[0], 200);
+  assert.deepEqual(peer.statusAndText("GET", "/members/hashkv", '{"revision":3}'), [
     400,
     "mvcc: required revision is a future revision\n",
   ]);
   for (const wrong of ["", "x", "[]x", '{"revision":"2"}', '{"revision":1.5}']) {
-    assert.deepEqual(peer.short("GET", "/members/hashkv", wrong), [
+    assert.deepEqual(peer.statusAndText("GET", "/members/hashkv", wrong), [
       400,
       "error unmarshalling request\n",
     ]);
   }
   const headers = { "x-etcd-cluster-id": "cd" };
-  const other = peer.ask({ method: "GET", path: "/members/hashkv", headers });
+  const other = peer.send({ method: "GET", path: "/members/hashkv", headers });
   assert.equal(other.status, 412);
   assert.equal(Buffer.from(other.body).toString(), "cluster ID mismatch\n");
 });
@@ -196,11 +196,12 @@ test("leases: a leader handles forwarded renewals and remaining times", () => {
   const peer = new Peer();
   const { applied, clock } = peer.cluster;
   applied.grant(7n, 60);
-  const renew = (id: bigint) => peer.short("POST", "/leases", encodeLeaseKeepAliveRequest({ id }));
+  const renew = (id: bigint) =>
+    peer.statusAndText("POST", "/leases", encodeLeaseKeepAliveRequest({ id }));
   const remaining = (id: bigint, keys = true) => {
     const leaseTimeToLiveRequest = { id, keys };
     const body = encodeLeaseInternalRequest({ leaseTimeToLiveRequest });
-    return peer.ask({ method: "POST", path: "/leases/internal", body });
+    return peer.send({ method: "POST", path: "/leases/internal", body });
   };
   assert.deepEqual(renew(7n), [400, "not a primary lessor\n"]);
   assert.equal(remaining(7n).status, 500);
@@ -209,7 +210,7 @@ test("leases: a leader handles forwarded renewals and remaining times", () => {
   assert.equal(remaining(8n).status, 404);
   clock.pass(1000);
   const body = encodeLeaseKeepAliveRequest({ id: 7n });
-  const renewed = peer.ask({ method: "POST", path: "/leases", body });
+  const renewed = peer.send({ method: "POST", path: "/leases", body });
   assert.equal(renewed.headers["content-type"], "application/protobuf");
   const { id, ttl } = decodeLeaseKeepAliveResponse(renewed.body);
   assert.deepEqual([id, ttl], [7n, 60]);
@@ -221,9 +222,15 @@ test("leases: a leader handles forwarded renewals and remaining times", () => {
 test("leases: invalid requests are rejected, and a member that is behind times out", () => {
   const peer = new Peer();
   const broken = Uint8Array.of(0xff);
-  assert.deepEqual(peer.short("POST", "/leases", broken), [400, "error unmarshalling request\n"]);
+  assert.deepEqual(peer.statusAndText("POST", "/leases", broken), [
+    400,
+    "error unmarshalling request\n",
+  ]);
   const long = new Uint8Array(64 * 1024 + 1);
-  assert.deepEqual(peer.short("POST", "/leases/internal", long), [413, "request body too large\n"]);
+  assert.deepEqual(peer.statusAndText("POST", "/leases/internal", long), [
+    413,
+    "request body too large\n",
+  ]);
   peer.cluster.commitIndex = 1000;
   let late: PeerResponse | undefined;
   const body = encodeLeaseKeepAliveRequest({ id: 7n });

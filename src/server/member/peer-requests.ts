@@ -19,7 +19,6 @@ import { idText, type Members } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
-import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "../ask-peer.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import { type LearnerPromotion, NOT_LEARNER_TEXT } from "../cluster/learner-promotion.ts";
 import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
@@ -27,16 +26,17 @@ import { hashKv } from "../health/corruption-check.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../health/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
-import { answerLeaseRenewal, answerRenewalBatch, answerTimeToLive } from "../leases/requests.ts";
+import { handleLeaseRenewal, handleRenewalBatch, handleTimeToLive } from "../leases/requests.ts";
 import { RETENTION_PATH } from "../maintenance/auto-maintenance.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
+import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 import { DIAGNOSTICS_PATH, type Diagnostics } from "../usage/diagnostics.ts";
 
-interface PeerRequestsParts {
+interface PeerRequestsDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly clusterId: bigint;
@@ -46,7 +46,7 @@ interface PeerRequestsParts {
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
   readonly consistency: Pick<ConsistencyCheck, "handleRequest" | "isSuspect">;
-  readonly auth: Pick<Authentication, "refuseNonAdminCall">;
+  readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly applied: AppliedWait;
   readonly memberId: bigint;
   readonly status: { readonly isQuarantined: boolean };
@@ -65,50 +65,52 @@ const QUARANTINE_PATHS: readonly string[] = ["/version", CHECKSUMS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
 export class PeerRequests {
-  readonly #parts: PeerRequestsParts;
+  readonly #deps: PeerRequestsDeps;
   readonly #clusterHeader: Readonly<Record<string, string>>;
 
-  constructor(parts: PeerRequestsParts) {
-    this.#parts = parts;
-    this.#clusterHeader = { [CLUSTER_ID]: idText(parts.clusterId) };
+  constructor(deps: PeerRequestsDeps) {
+    this.#deps = deps;
+    this.#clusterHeader = { [CLUSTER_ID]: idText(deps.clusterId) };
   }
 
   /** Handles a request. Calls `respond` once, usually before it returns. */
   handle(request: PeerRequest, respond: Respond): void {
     const path = request.path.split("?", 1)[0]!;
-    if (this.#parts.status.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
+    if (this.#deps.status.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
       respond(plainText(503, "member is quarantined"));
       return;
     }
     if (path.startsWith(PROMOTE_PREFIX)) {
-      this.#only("POST", request, respond, () => this.#promote(path, request, respond));
+      this.#requireMethod("POST", request, respond, () => this.#promote(path, request, respond));
       return;
     }
     if (path.startsWith(DIAGNOSTICS_PATH)) {
-      const { diagnostics } = this.#parts;
-      this.#only("GET", request, respond, () => diagnostics.handlePeerRequest(request, respond));
+      const { diagnostics } = this.#deps;
+      this.#requireMethod("GET", request, respond, () =>
+        diagnostics.handlePeerRequest(request, respond),
+      );
       return;
     }
     switch (path) {
       case "/version":
-        this.#only("GET", request, respond, () => respond(this.#version()));
+        this.#requireMethod("GET", request, respond, () => respond(this.#version()));
         break;
       case "/members":
-        this.#only("GET", request, respond, () => respond(this.#members()));
+        this.#requireMethod("GET", request, respond, () => respond(this.#members()));
         break;
       case "/members/hashkv":
-        this.#only("GET", request, respond, () => this.#hashKv(request, respond));
+        this.#requireMethod("GET", request, respond, () => this.#hashKv(request, respond));
         break;
       case "/downgrade/enabled":
-        this.#only("GET", request, respond, () => this.#downgradeEnabled(respond));
+        this.#requireMethod("GET", request, respond, () => this.#downgradeEnabled(respond));
         break;
       case CHECKSUMS_PATH:
-        this.#only("GET", request, respond, () =>
-          respond(this.#parts.consistency.handleRequest(request)),
+        this.#requireMethod("GET", request, respond, () =>
+          respond(this.#deps.consistency.handleRequest(request)),
         );
         break;
       case REPAIR_PATH: {
-        const { members, memberId, sender, consistency } = this.#parts;
+        const { members, memberId, sender, consistency } = this.#deps;
         respond(
           handleRepairRequest(request, {
             members,
@@ -120,11 +122,11 @@ export class PeerRequests {
         break;
       }
       case RETENTION_PATH:
-        respond(this.#parts.maintenance.handleRetentionRequest());
+        respond(this.#deps.maintenance.handleRetentionRequest());
         break;
       case RENEWAL_BATCH_PATH:
-        this.#only("POST", request, respond, () =>
-          answerRenewalBatch(this.#parts, request.body, respond),
+        this.#requireMethod("POST", request, respond, () =>
+          handleRenewalBatch(this.#deps, request.body, respond),
         );
         break;
       case "/leases":
@@ -136,7 +138,7 @@ export class PeerRequests {
     }
   }
 
-  #only(method: string, request: PeerRequest, respond: Respond, handle: () => void): void {
+  #requireMethod(method: string, request: PeerRequest, respond: Respond, handle: () => void): void {
     if (request.method === method) handle();
     else respond(methodNotAllowed(method));
   }
@@ -146,29 +148,29 @@ export class PeerRequests {
   }
 
   #version(): PeerResponse {
-    const { members, state } = this.#parts;
+    const { members, state } = this.#deps;
     const etcdcluster = members.clusterVersion ?? "not_decided";
     const storage = state.storageVersion ?? "unknown";
     return jsonResponse(200, JSON.stringify({ etcdserver: ETCD_VERSION, etcdcluster, storage }));
   }
 
   #members(): PeerResponse {
-    return this.#withCluster(jsonResponse(200, encodePeerMembers(this.#parts.members.all())));
+    return this.#withCluster(jsonResponse(200, encodePeerMembers(this.#deps.members.all())));
   }
 
   /**
    * Being a peer is not enough to promote a member. The forwarded token must be an administrator's.
    */
   #promote(path: string, { headers = {} }: PeerRequest, respond: Respond): void {
-    const { promotion, log, auth } = this.#parts;
-    const refusal = auth.refuseNonAdminCall({
+    const { promotion, log, auth } = this.#deps;
+    const denial = auth.checkAdminCall({
       metadata: (name) => headers[name],
       transport: "grpc",
       origin: { commonName: "", remoteAddress: "" },
     });
-    if (refusal !== null) {
-      log.warn("failed to promote a member", { error: refusal.message });
-      respond(this.#withCluster(failedPromotion(refusal)));
+    if (denial !== null) {
+      log.warn("failed to promote a member", { error: denial.message });
+      respond(this.#withCluster(failedPromotion(denial)));
       return;
     }
     const text = path.slice(PROMOTE_PREFIX.length);
@@ -188,7 +190,7 @@ export class PeerRequests {
   }
 
   #downgradeEnabled(respond: Respond): void {
-    const { confirmRead, members } = this.#parts;
+    const { confirmRead, members } = this.#deps;
     const ready = (): void => {
       const body = Buffer.from(String(members.downgrade.enabled));
       const headers = { "content-type": "text/plain" };
@@ -200,7 +202,7 @@ export class PeerRequests {
   }
 
   #hashKv(request: PeerRequest, respond: Respond): void {
-    const { clusterId, log, state } = this.#parts;
+    const { clusterId, log, state } = this.#deps;
     const given = request.headers?.[CLUSTER_ID] ?? "";
     if (given !== "" && given !== idText(clusterId)) {
       respond(plainText(412, "cluster ID mismatch"));
@@ -212,7 +214,7 @@ export class PeerRequests {
       respond(plainText(400, "error unmarshalling request"));
       return;
     }
-    hashKv(this.#parts, revision, (result) => {
+    hashKv(this.#deps, revision, (result) => {
       if (result instanceof RpcError) {
         const error = withoutPrefix(result);
         log.warn("failed to get hashKV", { "requested-revision": revision, error });
@@ -233,10 +235,10 @@ export class PeerRequests {
   }
 
   #lease(path: string, request: PeerRequest, respond: Respond): void {
-    const { leaseClock, applied } = this.#parts;
+    const { leaseClock, applied } = this.#deps;
     if (request.method !== "POST") respond(plainText(405, "Method Not Allowed"));
-    else if (path === "/leases") answerLeaseRenewal({ leaseClock, applied }, request.body, respond);
-    else answerTimeToLive(this.#parts, request.body, respond);
+    else if (path === "/leases") handleLeaseRenewal({ leaseClock, applied }, request.body, respond);
+    else handleTimeToLive(this.#deps, request.body, respond);
   }
 }
 

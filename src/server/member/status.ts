@@ -34,7 +34,7 @@ export class MemberStatus {
   }
 
   /** Like `hasLeader`, but false once the leader has been silent for an election timeout. */
-  get hearsLeader(): boolean {
+  get hasActiveLeader(): boolean {
     return this.#raft.hasActiveLeader;
   }
 

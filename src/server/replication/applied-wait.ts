@@ -7,7 +7,7 @@ import type { Clock, Timer } from "../../io/io.ts";
 /** Timeout of the wait (etcd: applyTimeout). */
 const APPLY_TIMEOUT_MS = 1000;
 
-interface Waiting {
+interface AppliedWaiter {
   readonly index: number;
   readonly done: (isApplied: boolean) => void;
   readonly timer: Timer;
@@ -18,7 +18,7 @@ export class AppliedWait {
   readonly #commitIndex: () => number;
   readonly #appliedIndex: () => number;
   /** Sorted by index, because the commit index never decreases. */
-  #waiting: Waiting[] = [];
+  #waiters: AppliedWaiter[] = [];
 
   constructor(clock: Clock, commitIndex: () => number, appliedIndex: () => number) {
     this.#clock = clock;
@@ -36,29 +36,29 @@ export class AppliedWait {
       done(true);
       return;
     }
-    const waiting: Waiting = {
+    const waiter: AppliedWaiter = {
       index,
       done,
       timer: this.#clock.after(APPLY_TIMEOUT_MS, () => {
-        this.#waiting = this.#waiting.filter((one) => one !== waiting);
+        this.#waiters = this.#waiters.filter((other) => other !== waiter);
         done(false);
       }),
     };
-    this.#waiting.push(waiting);
+    this.#waiters.push(waiter);
   }
 
   /** Releases the waiters whose entries have been applied. */
-  answerApplied(): void {
+  notifyApplied(): void {
     const appliedIndex = this.#appliedIndex();
-    while (this.#waiting.length > 0 && this.#waiting[0]!.index <= appliedIndex) {
-      const { timer, done } = this.#waiting.shift()!;
+    while (this.#waiters.length > 0 && this.#waiters[0]!.index <= appliedIndex) {
+      const { timer, done } = this.#waiters.shift()!;
       timer.cancel();
       done(true);
     }
   }
 
   stop(): void {
-    for (const { timer, done } of this.#waiting.splice(0)) {
+    for (const { timer, done } of this.#waiters.splice(0)) {
       timer.cancel();
       done(false);
     }

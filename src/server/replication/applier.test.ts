@@ -7,7 +7,7 @@ import { type Entry, EntryType } from "../../raft/ready.ts";
 import type { ConfState } from "../../state/members.ts";
 import type { ConfChangeOutcome } from "../../state/state.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { Applier, type ApplierParts } from "./applier.ts";
+import { Applier, type ApplierDeps } from "./applier.ts";
 
 const NO_DATA = new Uint8Array(0);
 const NO_MEMBERS: ConfState = {
@@ -19,17 +19,17 @@ const NO_MEMBERS: ConfState = {
 };
 
 /** An applier with a fake raft whose role and term the test sets. */
-class SmallApplier {
+class Fixture {
   readonly raft = { isLeader: false, term: 1, applyConfChange: () => NO_MEMBERS };
   /** Errors of the rejected membership changes. */
-  readonly refusals: string[] = [];
+  readonly rejections: string[] = [];
   promotions = 0;
   readonly fatal: string[] = [];
   readonly #applied = new AppliedState();
   readonly #applier: Applier;
 
   constructor() {
-    const parts: Partial<Record<keyof ApplierParts, unknown>> = {
+    const deps: Partial<Record<keyof ApplierDeps, unknown>> = {
       clock: new ManualClock(),
       log: silentLogger,
       metrics: new ServerMetrics(),
@@ -41,7 +41,7 @@ class SmallApplier {
       reads: { firstCommitInTerm: () => {} },
       listener: {
         membershipChanged: ({ error }: ConfChangeOutcome) =>
-          this.refusals.push(`${error?.message}`),
+          this.rejections.push(`${error?.message}`),
         termStarted: () => {},
         becameLeader: () => {
           this.promotions++;
@@ -49,7 +49,7 @@ class SmallApplier {
       },
       fatal: (error: Error) => this.fatal.push(error.message),
     };
-    this.#applier = new Applier(parts as unknown as ApplierParts);
+    this.#applier = new Applier(deps as unknown as ApplierDeps);
   }
 
   /** Applies an entry without data; returns how many promotions it caused. */
@@ -65,7 +65,7 @@ class SmallApplier {
 }
 
 test("a leader is promoted by the first empty entry of its term, and by no other", () => {
-  const applier = new SmallApplier();
+  const applier = new Fixture();
   assert.equal(applier.apply(1), 0, "a follower");
   Object.assign(applier.raft, { isLeader: true, term: 2 });
   assert.equal(applier.apply(1), 0, "an entry of the previous leader");
@@ -79,13 +79,13 @@ test("a leader is promoted by the first empty entry of its term, and by no other
 });
 
 test("a configuration change V2, which etcd never proposes, is fatal", () => {
-  const applier = new SmallApplier();
+  const applier = new Fixture();
   applier.apply(1, EntryType.ConfChangeV2);
   assert.match(applier.fatal.join(), /^log entry 1 .*several changes .* cannot apply/);
 });
 
 test("a request of a later version stops the member with a clear error and is not applied", () => {
-  const applier = new SmallApplier();
+  const applier = new Fixture();
   const data = Uint8Array.of(0xc2, 0xb8, 0x02, 0x00); // field 5000, empty
   applier.apply(1, EntryType.Normal, data);
   assert.match(
@@ -96,9 +96,9 @@ test("a request of a later version stops the member with a clear error and is no
 });
 
 test("a malformed membership change is rejected without stopping the member", () => {
-  const applier = new SmallApplier();
+  const applier = new Fixture();
   applier.apply(1, EntryType.ConfChange, Uint8Array.of(0x0a, 0x7f));
   assert.deepEqual(applier.fatal, []);
   assert.equal(applier.appliedIndex, 1);
-  assert.match(applier.refusals.join(), /malformed configuration change/);
+  assert.match(applier.rejections.join(), /malformed configuration change/);
 });

@@ -39,7 +39,7 @@ interface ApplyListener {
   membershipChanged(outcome: ConfChangeOutcome): void;
 }
 
-export interface ApplierParts {
+export interface ApplierDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
@@ -56,16 +56,16 @@ export interface ApplierParts {
 }
 
 export class Applier {
-  readonly #parts: ApplierParts;
+  readonly #deps: ApplierDeps;
   /** The term in which this member was last promoted to primary. */
-  #leadsInTerm = 0;
+  #promotedTerm = 0;
   /** The entry that is partly applied, if any. */
-  #half:
+  #partial:
     | { readonly entry: Entry; readonly outcome: ApplyOutcome; readonly beganMs: number }
     | undefined;
 
-  constructor(parts: ApplierParts) {
-    this.#parts = parts;
+  constructor(deps: ApplierDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -77,7 +77,7 @@ export class Applier {
     if (entry.type === EntryType.ConfChange) this.#applyConfChange(entry);
     else {
       const what = "several changes of the configuration at once";
-      this.#parts.fatal(new UnsupportedEntry(entry.index, what));
+      this.#deps.fatal(new UnsupportedEntry(entry.index, what));
     }
     return true;
   }
@@ -87,71 +87,71 @@ export class Applier {
    * membership and the applied index.
    */
   applyMembership(entry: Entry): void {
-    const { state } = this.#parts;
+    const { state } = this.#deps;
     if (entry.type !== EntryType.Normal) this.apply(entry);
     else if (entry.index > state.appliedIndex) state.records.setApplied(entry.index, entry.term);
   }
 
   /** Applies the next slice. Returns true when the entry is completely applied. */
   applySlice(): boolean {
-    const half = this.#half;
-    assert(half !== undefined, "the apply queue continues an entry, but none is partly applied");
-    const { entry, outcome, beganMs } = half;
+    const partial = this.#partial;
+    assert(partial !== undefined, "the apply queue continues an entry, but none is partly applied");
+    const { entry, outcome, beganMs } = partial;
     stallMeter.label(`apply ${fieldName(outcome.field)}`);
     try {
-      if (!applySlice(this.#parts.state, outcome)) return false;
+      if (!applySlice(this.#deps.state, outcome)) return false;
     } catch (error) {
-      this.#stopBefore(error);
+      this.#failIfUnsupported(error);
       return true;
     }
-    this.#half = undefined;
+    this.#partial = undefined;
     this.#applied(entry, outcome, beganMs);
     return true;
   }
 
   #applyNormal(entry: Entry): boolean {
-    const { clock, state } = this.#parts;
+    const { clock, state } = this.#deps;
     const beganMs = clock.monotonicMs();
     let outcome: ApplyOutcome;
     try {
       outcome = apply(state, entry.index, entry.term, entry.data);
     } catch (error) {
-      this.#stopBefore(error);
+      this.#failIfUnsupported(error);
       return true;
     }
     if (outcome.continuation === null) {
       this.#applied(entry, outcome, beganMs);
       return true;
     }
-    this.#half = { entry, outcome, beganMs };
+    this.#partial = { entry, outcome, beganMs };
     return false;
   }
 
   #applied(entry: Entry, outcome: ApplyOutcome, beganMs: number): void {
-    const { clock, state } = this.#parts;
+    const { clock, state } = this.#deps;
     const nowMs = clock.monotonicMs();
-    this.#parts.time.nowMs = nowMs;
+    this.#deps.time.nowMs = nowMs;
     if (outcome.isReplay) return;
     this.#observe(outcome, entry, nowMs - beganMs);
     if (entry.data.length === 0) {
       this.#applyEmpty(entry);
       return;
     }
-    if (outcome.field === RequestField.ClusterVersionSet) this.#parts.listener.clusterVersionSet();
+    if (outcome.field === RequestField.ClusterVersionSet) this.#deps.listener.clusterVersionSet();
     // During a downgrade, save a snapshot at this entry, so that a member of the older version
     // finds its own version in the snapshot it starts from.
     if (outcome.field === RequestField.ClusterVersionSet && state.members.downgrade.enabled) {
-      this.#parts.snapshots.saveNow(entry.index, entry.term);
+      this.#deps.snapshots.saveNow(entry.index, entry.term);
     }
-    if (outcome.compaction !== null) this.#parts.listener.compactionScheduled();
-    if (outcome.shouldRaiseNoSpace) this.#parts.listener.quotaExceeded();
-    this.#parts.proposals.settle(outcome, nowMs);
+    if (outcome.compaction !== null) this.#deps.listener.compactionScheduled();
+    if (outcome.shouldRaiseNoSpace) this.#deps.listener.quotaExceeded();
+    this.#deps.proposals.settle(outcome, nowMs);
   }
 
   /** Stops the member at an entry that this version cannot apply. Rethrows any other error. */
-  #stopBefore(error: unknown): void {
+  #failIfUnsupported(error: unknown): void {
     if (!(error instanceof UnsupportedEntry)) throw error;
-    this.#parts.fatal(error);
+    this.#deps.fatal(error);
   }
 
   /**
@@ -159,9 +159,9 @@ export class Applier {
    * for conf changes that the leader rejected.
    */
   #applyEmpty({ term }: Entry): void {
-    const { raft, proposals, reads, listener } = this.#parts;
-    if (raft.isLeader && term === raft.term && term !== this.#leadsInTerm) {
-      this.#leadsInTerm = term;
+    const { raft, proposals, reads, listener } = this.#deps;
+    if (raft.isLeader && term === raft.term && term !== this.#promotedTerm) {
+      this.#promotedTerm = term;
       listener.becameLeader();
     }
     // These are idempotent within a term.
@@ -171,7 +171,7 @@ export class Applier {
   }
 
   #observe(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
-    const { metrics, log, warningApplyMs } = this.#parts;
+    const { metrics, log, warningApplyMs } = this.#deps;
     const isOk = outcome.error === null;
     if (outcome.skipped !== null) {
       log.warn("skipped an entry that no member can apply", {
@@ -201,11 +201,11 @@ export class Applier {
   }
 
   #applyConfChange(entry: Entry): void {
-    const { state, raft, listener } = this.#parts;
+    const { state, raft, listener } = this.#deps;
     const change = changeOf(entry);
     listener.membershipChanged(
-      state.applyConfChange(entry.index, entry.term, change, (given) =>
-        raft.applyConfChange(given),
+      state.applyConfChange(entry.index, entry.term, change, (validated) =>
+        raft.applyConfChange(validated),
       ),
     );
   }

@@ -6,7 +6,7 @@ import { type Entry, EntryType } from "../../raft/ready.ts";
 import { ApplyQueue } from "./apply-queue.ts";
 
 /** A clock that advances with each applied slice. The test runs its event-loop iterations. */
-class TurnClock implements Clock {
+class SteppedClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   nowMs = 0;
   #tasks: (() => void)[] = [];
@@ -27,17 +27,17 @@ class TurnClock implements Clock {
     this.#tasks.push(task);
   }
 
-  runTurn(): void {
+  runIteration(): void {
     for (const task of this.#tasks.splice(0)) task();
   }
 }
 
 /** Applies entries whose data is their number of slices. Each slice takes one millisecond. */
-class Bench {
-  readonly clock = new TurnClock();
+class Fixture {
+  readonly clock = new SteppedClock();
   readonly applied: number[] = [];
   /** The applied indexes, with " | " between event-loop iterations: "3 4 | 5". */
-  turns = "";
+  trace = "";
   drained = 0;
   readonly queue: ApplyQueue;
   #slicesLeft = 0;
@@ -54,13 +54,13 @@ class Bench {
         this.clock.nowMs += 1;
         if (--this.#slicesLeft > 0) return false;
         this.applied.push(this.#index);
-        this.turns += ` ${this.#index}`;
+        this.trace += ` ${this.#index}`;
         return true;
       },
       isOverloaded: false,
       whenReady: (task: () => void) => task(),
       applied: () => {
-        this.turns += " |";
+        this.trace += " |";
       },
       nowMs: 0,
     };
@@ -79,49 +79,49 @@ class Bench {
 }
 
 test("small entries are applied immediately and reported together", () => {
-  const bench = new Bench();
-  bench.add(1, 1, 1, 1);
-  assert.deepEqual([bench.turns, bench.queue.isBehind], [" 1 2 3 |", false]);
+  const fixture = new Fixture();
+  fixture.add(1, 1, 1, 1);
+  assert.deepEqual([fixture.trace, fixture.queue.isBehind], [" 1 2 3 |", false]);
 });
 
 test("a large entry is applied over several iterations, and later entries wait in order", () => {
-  const bench = new Bench();
-  bench.add(1, 1, 10, 1);
-  bench.add(4, 1);
-  assert.deepEqual(bench.applied, [1]);
-  assert.ok(bench.queue.isBehind);
-  bench.clock.runTurn();
-  assert.deepEqual(bench.applied, [1], "the queue yields before it continues");
-  while (bench.queue.isBehind) bench.clock.runTurn();
-  assert.equal(bench.turns, " 1 | | 2 3 | 4 |");
-  assert.equal(bench.drained, 1);
-  bench.add(5, 1);
-  assert.deepEqual(bench.applied, [1, 2, 3, 4, 5]);
+  const fixture = new Fixture();
+  fixture.add(1, 1, 10, 1);
+  fixture.add(4, 1);
+  assert.deepEqual(fixture.applied, [1]);
+  assert.ok(fixture.queue.isBehind);
+  fixture.clock.runIteration();
+  assert.deepEqual(fixture.applied, [1], "the queue yields before it continues");
+  while (fixture.queue.isBehind) fixture.clock.runIteration();
+  assert.equal(fixture.trace, " 1 | | 2 3 | 4 |");
+  assert.equal(fixture.drained, 1);
+  fixture.add(5, 1);
+  assert.deepEqual(fixture.applied, [1, 2, 3, 4, 5]);
 });
 
 test("a long run of small entries is also time-sliced", () => {
-  const bench = new Bench();
-  bench.add(1, ...Array<number>(20).fill(1));
-  assert.ok(bench.applied.length < 8, `${bench.applied.length} in one iteration`);
-  while (bench.queue.isBehind) bench.clock.runTurn();
+  const fixture = new Fixture();
+  fixture.add(1, ...Array<number>(20).fill(1));
+  assert.ok(fixture.applied.length < 8, `${fixture.applied.length} in one iteration`);
+  while (fixture.queue.isBehind) fixture.clock.runIteration();
   assert.deepEqual(
-    bench.applied,
+    fixture.applied,
     Array.from({ length: 20 }, (_, at) => at + 1),
   );
 });
 
 test("stop waits only for the partially applied entry", () => {
-  const bench = new Bench();
-  bench.add(1, 20, 1);
+  const fixture = new Fixture();
+  fixture.add(1, 20, 1);
   let isStopped = false;
-  bench.queue.stop(() => (isStopped = true));
+  fixture.queue.stop(() => (isStopped = true));
   assert.ok(!isStopped);
-  for (let turn = 0; turn < 20; turn++) bench.clock.runTurn();
+  for (let turn = 0; turn < 20; turn++) fixture.clock.runIteration();
   assert.ok(isStopped);
-  assert.deepEqual(bench.applied, [1]);
-  const idle = new Bench();
+  assert.deepEqual(fixture.applied, [1]);
+  const idle = new Fixture();
   idle.queue.stop(() => (isStopped = false));
   assert.ok(!isStopped, "stops immediately if no entry is in progress");
   idle.add(1, 20);
-  assert.equal(idle.turns, "", "entries added after stop are ignored");
+  assert.equal(idle.trace, "", "entries added after stop are ignored");
 });

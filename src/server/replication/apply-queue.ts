@@ -13,16 +13,16 @@ import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS, SLICE_STEPS } from "../../io/job-queue.ts";
 import type { Entry } from "../../raft/ready.ts";
-import { fitMemory, type MemberOptions } from "../options.ts";
+import { type MemberOptions, scaleToMemory } from "../options.ts";
 
 /**
  * Maximum number of queued entries. At this limit the loop stops taking entries from Raft, which
  * applies backpressure to the peers.
  */
-const WAITING_MAX = 5000;
-const WAITING_BYTES_MAX = 64 << 20;
+const MAX_QUEUED_ENTRIES = 5000;
+const MAX_QUEUED_BYTES = 64 << 20;
 /** Applied entries are removed from the front of the array in batches of this size. */
-const FORGOTTEN_AT = 1000;
+const TRIM_BATCH_SIZE = 1000;
 
 export interface ApplyHooks {
   /** Applies an entry. Returns false if slices are left, for which the queue calls `applySlice`. */
@@ -50,12 +50,12 @@ export class ApplyQueue {
   readonly #hooks: ApplyHooks;
   /** Called when the queue has become empty. */
   readonly #onDrained: () => void;
-  readonly #waitingBytesMax: number;
-  #waiting: Entry[] = [];
+  readonly #maxQueuedBytes: number;
+  #queued: Entry[] = [];
   #next = 0;
-  #waitingBytes = 0;
+  #queuedBytes = 0;
   /** True while the last entry is only partly applied. */
-  #isHalfDone = false;
+  #isPartial = false;
   #isBehind = false;
   /** The number of entries added in this iteration, and the time at which its slice ends. */
   #added = 0;
@@ -68,7 +68,7 @@ export class ApplyQueue {
     onDrained: () => void,
     options: Pick<MemberOptions, "memoryBytes"> = {},
   ) {
-    this.#waitingBytesMax = fitMemory(options, WAITING_BYTES_MAX);
+    this.#maxQueuedBytes = scaleToMemory(options, MAX_QUEUED_BYTES);
     this.#clock = clock;
     this.#hooks = hooks;
     this.#onDrained = onDrained;
@@ -81,8 +81,8 @@ export class ApplyQueue {
 
   /** True when the queue has reached its limit; the caller should add no more entries. */
   get isFull(): boolean {
-    const count = this.#waiting.length - this.#next;
-    return count >= WAITING_MAX || this.#waitingBytes >= this.#waitingBytesMax;
+    const count = this.#queued.length - this.#next;
+    return count >= MAX_QUEUED_ENTRIES || this.#queuedBytes >= this.#maxQueuedBytes;
   }
 
   /**
@@ -92,18 +92,18 @@ export class ApplyQueue {
   add(entry: Entry): void {
     if (this.#whenStopped !== undefined) return;
     if (this.#isBehind) {
-      this.#waiting.push(entry);
-      this.#waitingBytes += entry.data.length;
+      this.#queued.push(entry);
+      this.#queuedBytes += entry.data.length;
       return;
     }
     if (this.#added++ === 0) this.#untilMs = this.#clock.monotonicMs() + SLICE_MS;
-    this.#isHalfDone = !this.#hooks.apply(entry);
+    this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
-    for (let left = SLICE_STEPS; this.#isHalfDone && left > 0; left--) {
+    for (let left = SLICE_STEPS; this.#isPartial && left > 0; left--) {
       if (this.#clock.monotonicMs() >= this.#untilMs) break;
-      this.#isHalfDone = !this.#hooks.applySlice();
+      this.#isPartial = !this.#hooks.applySlice();
     }
-    if (!this.#isHalfDone && this.#hooks.nowMs < this.#untilMs && !this.#hooks.isOverloaded) return;
+    if (!this.#isPartial && this.#hooks.nowMs < this.#untilMs && !this.#hooks.isOverloaded) return;
     this.#isBehind = true;
     this.#continueLater();
   }
@@ -122,7 +122,7 @@ export class ApplyQueue {
   stop(done: () => void): void {
     assert(this.#whenStopped === undefined, "the apply queue was stopped twice");
     this.#whenStopped = done;
-    if (!this.#isHalfDone) done();
+    if (!this.#isPartial) done();
   }
 
   #continueLater(): void {
@@ -130,34 +130,34 @@ export class ApplyQueue {
   }
 
   readonly #slice = (): void => {
-    if (this.#whenStopped !== undefined && !this.#isHalfDone) return;
+    if (this.#whenStopped !== undefined && !this.#isPartial) return;
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     let stepsLeft = SLICE_STEPS;
-    while (this.#isHalfDone || this.#next < this.#waiting.length) {
-      if (this.#isHalfDone) {
-        this.#isHalfDone = !this.#hooks.applySlice();
+    while (this.#isPartial || this.#next < this.#queued.length) {
+      if (this.#isPartial) {
+        this.#isPartial = !this.#hooks.applySlice();
         if (--stepsLeft === 0) break;
       } else if (this.#whenStopped === undefined && !this.#hooks.isOverloaded) {
-        this.#isHalfDone = !this.#hooks.apply(this.#takeNext());
+        this.#isPartial = !this.#hooks.apply(this.#takeNext());
       } else break;
       if (this.#clock.monotonicMs() >= untilMs) break;
     }
     this.#hooks.applied();
-    if (this.#isHalfDone || this.#next < this.#waiting.length) this.#continueLater();
+    if (this.#isPartial || this.#next < this.#queued.length) this.#continueLater();
     else {
-      this.#waiting = [];
+      this.#queued = [];
       this.#next = 0;
       this.#isBehind = false;
       this.#onDrained();
     }
-    if (!this.#isHalfDone) this.#whenStopped?.();
+    if (!this.#isPartial) this.#whenStopped?.();
   };
 
   #takeNext(): Entry {
-    const entry = this.#waiting[this.#next++]!;
-    this.#waitingBytes -= entry.data.length;
-    if (this.#next >= FORGOTTEN_AT) {
-      this.#waiting = this.#waiting.slice(this.#next);
+    const entry = this.#queued[this.#next++]!;
+    this.#queuedBytes -= entry.data.length;
+    if (this.#next >= TRIM_BATCH_SIZE) {
+      this.#queued = this.#queued.slice(this.#next);
       this.#next = 0;
     }
     return entry;

@@ -2,7 +2,7 @@
 // Each Ready cycle runs these steps:
 //
 //   raft.ready() ─► (leader) send ─► WAL: one write for all new entries ─► (follower) send
-//        ▲                               │ concurrently: apply what is already durable and committed
+//        ▲                               │ meanwhile: apply durable, committed entries
 //        └── advance ◄───────────────────┘
 //
 // This yields group commit: proposals that arrive during a write share the next write, and the
@@ -31,7 +31,7 @@ import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../raft/ready.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
-import { fitMemory, type MemberOptions } from "../options.ts";
+import { type MemberOptions, scaleToMemory } from "../options.ts";
 import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 
 /** Callbacks of the loop; `LoopCallbacks` implements them. */
@@ -46,7 +46,7 @@ export interface LoopHooks extends ApplyHooks {
   /** Replaces the state machine with the recorded snapshot. */
   replaceState(index: number, done: Done): void;
   /** Called when the leader has changed or reads were confirmed. */
-  news(ready: Pick<Ready, "softState" | "readStates">): void;
+  onRaftUpdate(ready: Pick<Ready, "softState" | "readStates">): void;
   /**
    * False while the WAL and the database must be written in strict order, as during a downgrade.
    */
@@ -65,7 +65,7 @@ const OUTPACED_TIMEOUTS = 2;
  * Maximum size of the entries stored while a snapshot is being installed. At this limit, the member
  * stops acknowledging entries until it can apply them.
  */
-const KEPT_BACK_BYTES_MAX = 256 << 20;
+const MAX_WITHHELD_BYTES = 256 << 20;
 
 export class Loop {
   readonly #clock: Clock;
@@ -73,33 +73,33 @@ export class Loop {
   readonly #wal: Wal;
   readonly #hooks: LoopHooks;
   readonly #electionMs: number;
-  readonly #keptBackBytesMax: number;
-  readonly #hold: CommitHold;
+  readonly #maxWithheldBytes: number;
+  readonly #commitDeferral: CommitDeferral;
   readonly #queue: ApplyQueue;
   #current: Ready | undefined;
   /** How many of `#current.committed` were given to the apply queue. */
   #appliedCount = 0;
   #durableIndex: number;
-  #handedCommit = 0;
+  #submittedCommit = 0;
   #isLeader = false;
   /**
    * True if this member is the leader and the only voter, so there are no messages to handle early.
    */
-  #isAlone = false;
+  #isOnlyVoter = false;
   #written = true;
-  #isBeginning = false;
+  #isInAppend = false;
   /** When a follower was first seen to have stored entries that this leader is still writing. */
   #outpacedMs = 0;
   /** True while a recorded snapshot is being installed. */
   #isReplacing = false;
   /** The size of the entries stored since the installation began. */
-  #keptBackBytes = 0;
+  #withheldBytes = 0;
   #scheduled = false;
   #stopped = false;
   #whenIdle: (() => void) | undefined;
   #whenDrained: (() => void) | undefined;
 
-  constructor(parts: {
+  constructor(deps: {
     clock: Clock;
     raft: Raft;
     wal: Wal;
@@ -107,15 +107,15 @@ export class Loop {
     options: Pick<MemberOptions, "electionMs" | "memoryBytes">;
     durableIndex: number;
   }) {
-    this.#clock = parts.clock;
-    this.#raft = parts.raft;
-    this.#wal = parts.wal;
-    this.#hooks = parts.hooks;
-    this.#electionMs = parts.options.electionMs;
-    this.#keptBackBytesMax = fitMemory(parts.options, KEPT_BACK_BYTES_MAX);
-    this.#durableIndex = parts.durableIndex;
-    this.#hold = new CommitHold({ ...parts, wake: this.wake });
-    this.#queue = new ApplyQueue(parts.clock, parts.hooks, this.#onDrained, parts.options);
+    this.#clock = deps.clock;
+    this.#raft = deps.raft;
+    this.#wal = deps.wal;
+    this.#hooks = deps.hooks;
+    this.#electionMs = deps.options.electionMs;
+    this.#maxWithheldBytes = scaleToMemory(deps.options, MAX_WITHHELD_BYTES);
+    this.#durableIndex = deps.durableIndex;
+    this.#commitDeferral = new CommitDeferral({ ...deps, wake: this.wake });
+    this.#queue = new ApplyQueue(deps.clock, deps.hooks, this.#onDrained, deps.options);
   }
 
   /**
@@ -123,19 +123,19 @@ export class Loop {
    */
   readonly wake = (): void => {
     if (this.#scheduled || this.#stopped) return;
-    if (this.#current !== undefined && this.#isAlone) return;
+    if (this.#current !== undefined && this.#isOnlyVoter) return;
     this.#scheduled = true;
-    this.#clock.endOfTurn(this.#turn);
+    this.#clock.endOfTurn(this.#run);
   };
 
   /** Called on every tick. Most ticks produce no Ready. */
-  ticked(): void {
+  onTick(): void {
     if (this.#current !== undefined || this.#raft.hasReady()) this.wake();
   }
 
   /** The commit index last passed to the WAL. A snapshot record must not be ahead of it. */
-  get handedCommit(): number {
-    return this.#handedCommit;
+  get submittedCommit(): number {
+    return this.#submittedCommit;
   }
 
   /** Stops the loop. Calls `done` when the current Ready cycle has ended. */
@@ -175,7 +175,7 @@ export class Loop {
     else next();
   }
 
-  readonly #turn = (): void => {
+  readonly #run = (): void => {
     this.#scheduled = false;
     if (this.#stopped) return;
     if (this.#current === undefined) this.#begin();
@@ -187,31 +187,31 @@ export class Loop {
    * responses.
    */
   #runDuringWrite(ready: Ready): void {
-    if (this.#isLeader && !this.#written) this.#judgeDisk();
+    if (this.#isLeader && !this.#written) this.#checkDiskStall();
     const isInOrder = this.#appliedCount === ready.committed.length;
     const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
-    this.#hold.begin();
+    this.#commitDeferral.begin();
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
-    if (this.#isLeader) this.#hold.taken(false);
+    if (this.#isLeader) this.#commitDeferral.taken(false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
-    if (readStates.length > 0) this.#hooks.news({ softState: undefined, readStates });
+    if (readStates.length > 0) this.#hooks.onRaftUpdate({ softState: undefined, readStates });
     if (messages.length > 0) this.#hooks.send(early);
     for (let at = 0; at < committed.length; at++) this.#queue.add(committed[at]!);
     this.#queue.flush();
   }
 
   /** Transfers leadership if this member's disk is stalled and a follower's is not. */
-  #judgeDisk(): void {
+  #checkDiskStall(): void {
     const nowMs = this.#clock.monotonicMs();
     const { writeStartMs } = this.#wal;
     if (nowMs - writeStartMs <= this.#electionMs) return;
-    const quicker = this.#raft.fasterVoter;
-    if (quicker === 0n) return;
+    const fasterVoter = this.#raft.fasterVoter;
+    if (fasterVoter === 0n) return;
     if (this.#outpacedMs < writeStartMs) this.#outpacedMs = nowMs;
     else if (nowMs - this.#outpacedMs > OUTPACED_TIMEOUTS * this.#electionMs) {
       this.#outpacedMs = nowMs;
-      this.#raft.transferLeadership(quicker);
+      this.#raft.transferLeadership(fasterVoter);
     }
   }
 
@@ -219,23 +219,24 @@ export class Loop {
   #begin(): void {
     this.#hooks.begin();
     while (this.#raft.hasReady() && !this.#stopped) {
-      this.#hold.begin();
+      this.#commitDeferral.begin();
       const ready = this.#raft.ready();
       this.#current = ready;
       // Read the role once per cycle. If it changed during the write, messages could otherwise be
       // sent twice or not at all.
       this.#isLeader = this.#raft.isLeader;
-      this.#isAlone = this.#raft.isOnlyVoterAndLeader;
+      this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#appliedCount = 0;
-      if (this.#isLeader) this.#hold.taken(ready.entries.length > 0);
-      if (ready.hardState !== undefined) this.#handedCommit = ready.hardState.commit;
-      if (ready.softState !== undefined || ready.readStates.length > 0) this.#hooks.news(ready);
+      if (this.#isLeader) this.#commitDeferral.taken(ready.entries.length > 0);
+      if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
+      if (ready.softState !== undefined || ready.readStates.length > 0)
+        this.#hooks.onRaftUpdate(ready);
       if (ready.messages.length > 0 && this.#isLeader) this.#hooks.send(ready);
       // New entries may replace the end of the log; those indexes are not durable until they are
       // written.
       const first = ready.entries[0];
       if (first !== undefined) this.#durableIndex = Math.min(this.#durableIndex, first.index - 1);
-      if (this.#isReplacing) this.#keptBackBytes += payloadBytes(ready.entries);
+      if (this.#isReplacing) this.#withheldBytes += payloadBytes(ready.entries);
       if (ready.snapshot !== undefined) {
         const { snapshot } = ready;
         this.#written = false;
@@ -245,9 +246,9 @@ export class Loop {
       this.#written = true;
       if (ready.entries.length > 0 || ready.hardState !== undefined) {
         this.#written = false;
-        this.#isBeginning = true;
+        this.#isInAppend = true;
         this.#wal.append(ready.entries, ready.hardState, ready.mustSync, this.#onWritten);
-        this.#isBeginning = false;
+        this.#isInAppend = false;
       }
       this.#applyDurable(ready);
       if (!this.#written || !this.#finish(ready)) return;
@@ -268,7 +269,7 @@ export class Loop {
     const last = ready.entries.at(-1);
     if (last !== undefined) this.#durableIndex = last.index;
     this.#written = true;
-    if (this.#isBeginning) return;
+    if (this.#isInAppend) return;
     if (this.#finish(ready)) this.#begin();
   };
 
@@ -288,7 +289,7 @@ export class Loop {
       this.#durableIndex = index;
       if (!this.#stopped) {
         this.#isReplacing = true;
-        this.#hooks.replaceState(index, (problem) => this.#onReplaced(index, problem));
+        this.#hooks.replaceState(index, (replaceError) => this.#onReplaced(index, replaceError));
       }
       if (entries.length > 0) this.#wal.append(entries, undefined, true, this.#onWritten);
       else this.#onWritten(null);
@@ -297,7 +298,7 @@ export class Loop {
 
   #onReplaced(index: number, error: Error | null): void {
     this.#isReplacing = false;
-    this.#keptBackBytes = 0;
+    this.#withheldBytes = 0;
     if (this.#stopped) {
       this.#checkIdle();
       return;
@@ -319,19 +320,19 @@ export class Loop {
     // Apply conf changes first, because elections use the applied configuration.
     const hasConfChange = ready.committed.some(isConfChange);
     if (hasConfChange) this.#applyDurable(ready);
-    const isFull = this.#queue.isFull || this.#keptBackBytes > this.#keptBackBytesMax;
+    const isFull = this.#queue.isFull || this.#withheldBytes > this.#maxWithheldBytes;
     if ((hasConfChange || isFull) && this.#isBehind && !this.#stopped) {
       this.#whenDrained = () => {
-        this.#conclude(ready);
+        this.#advance(ready);
         this.#begin();
       };
       return false;
     }
-    this.#conclude(ready);
+    this.#advance(ready);
     return true;
   }
 
-  #conclude(ready: Ready): void {
+  #advance(ready: Ready): void {
     if (ready.messages.length > 0 && !this.#isLeader) this.#hooks.send(ready);
     this.#applyDurable(ready);
     assert(
@@ -379,53 +380,54 @@ function isConfChange(entry: Entry): boolean {
 /**
  * Maximum delay of a commit index. The leader is under load if entries are at most this far apart.
  */
-const HOLD_MS = 5;
+const MAX_COMMIT_DELAY_MS = 5;
 
-class CommitHold {
+class CommitDeferral {
   readonly #clock: Clock;
   readonly #raft: Raft;
   readonly #wake: () => void;
   /** When the last new entries were sent. */
   #lastMs = Number.NEGATIVE_INFINITY;
   /** True if the last two batches of entries were at most MAX_COMMIT_DELAY_MS apart. */
-  #isLoad = false;
+  #isUnderLoad = false;
   #isArmed = false;
-  #owedSinceMs: number | undefined;
+  #deferredSinceMs: number | undefined;
 
-  constructor(parts: { clock: Clock; raft: Raft; wake: () => void }) {
-    this.#clock = parts.clock;
-    this.#raft = parts.raft;
-    this.#wake = parts.wake;
+  constructor(deps: { clock: Clock; raft: Raft; wake: () => void }) {
+    this.#clock = deps.clock;
+    this.#raft = deps.raft;
+    this.#wake = deps.wake;
   }
 
   /** Decides whether Raft may defer commit indexes. Called before the loop takes its messages. */
   begin(): void {
-    this.#raft.defersCommits = this.#isLoad && this.#clock.monotonicMs() - this.#lastMs <= HOLD_MS;
+    this.#raft.defersCommits =
+      this.#isUnderLoad && this.#clock.monotonicMs() - this.#lastMs <= MAX_COMMIT_DELAY_MS;
   }
 
   /** Called after the loop has taken a leader's messages. */
   taken(hadEntries: boolean): void {
     if (hadEntries) {
       const nowMs = this.#clock.monotonicMs();
-      this.#isLoad = nowMs - this.#lastMs <= HOLD_MS;
+      this.#isUnderLoad = nowMs - this.#lastMs <= MAX_COMMIT_DELAY_MS;
       this.#lastMs = nowMs;
     }
     if (!this.#raft.hasUnsentCommit) {
-      this.#owedSinceMs = undefined;
+      this.#deferredSinceMs = undefined;
       return;
     }
-    this.#owedSinceMs ??= this.#clock.monotonicMs();
-    if (!this.#isArmed) this.#arm(HOLD_MS);
+    this.#deferredSinceMs ??= this.#clock.monotonicMs();
+    if (!this.#isArmed) this.#arm(MAX_COMMIT_DELAY_MS);
   }
 
   #arm(delayMs: number): void {
     this.#isArmed = true;
     this.#clock.after(delayMs, () => {
       this.#isArmed = false;
-      if (this.#owedSinceMs === undefined) return;
-      const restMs = this.#owedSinceMs + HOLD_MS - this.#clock.monotonicMs();
-      if (restMs > 0) {
-        this.#arm(Math.ceil(restMs));
+      if (this.#deferredSinceMs === undefined) return;
+      const remainingMs = this.#deferredSinceMs + MAX_COMMIT_DELAY_MS - this.#clock.monotonicMs();
+      if (remainingMs > 0) {
+        this.#arm(Math.ceil(remainingMs));
         return;
       }
       this.#raft.flushDeferredCommits();

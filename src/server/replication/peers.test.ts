@@ -8,17 +8,17 @@ import { silentLogger } from "../../base/log.ts";
 import type { Network } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { NO_NETWORK } from "../ask-peer.ts";
+import { NO_NETWORK } from "../peer-http.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { HeldProposals, Peers } from "./peers.ts";
 
-const OWN = 1n;
+const LOCAL = 1n;
 
 function messageOf(type: MessageType, fields: Partial<Message>): Message {
-  return { ...newMessage(), type, from: OWN, to: 2n, ...fields };
+  return { ...newMessage(), type, from: LOCAL, to: 2n, ...fields };
 }
 
-class Bench {
+class Fixture {
   readonly stepped: Message[] = [];
   readonly sent: Message[] = [];
   readonly snapshots: Message[] = [];
@@ -50,7 +50,7 @@ class Bench {
       members,
       log: { ...silentLogger, warn: (text) => void this.warnings.push(text) },
       raft: { step: (message: Message) => void this.stepped.push(message) } as never,
-      memberId: OWN,
+      memberId: LOCAL,
       clusterId: 7n,
       tickMs: 100,
       electionMs: 1000,
@@ -58,7 +58,7 @@ class Bench {
       wake: () => {},
       receiver: { stop: () => {} } as never,
       sender: { send: (message: Message) => void this.snapshots.push(message) } as never,
-      answer: () => assert.fail("unexpected peer request"),
+      handleRequest: () => assert.fail("unexpected peer request"),
       onRemoved: () => {},
     });
   }
@@ -66,27 +66,35 @@ class Bench {
 
 describe("Peers", () => {
   it("connects a joining member to its initial peers, and keeps unchanged ones after a snapshot", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     const memberOf = (id: bigint, url = `http://${id}`): MemberRecord => ({
-      ...{ id, peerUrls: [url], name: `m${id}`, clientUrls: [], isLearner: false },
+      id,
+      peerUrls: [url],
+      name: `m${id}`,
+      clientUrls: [],
+      isLearner: false,
     });
-    bench.peers.start([OWN, 2n, 3n, 4n].map((id) => memberOf(id)));
-    assert.deepEqual(bench.links.splice(0), ["add 2 http://2", "add 3 http://3", "add 4 http://4"]);
-    bench.members = [memberOf(OWN), memberOf(2n), memberOf(3n, "http://new"), memberOf(5n)];
-    bench.peers.replaced();
-    assert.deepEqual(bench.links, ["update 3 http://new", "remove 4", "add 5 http://5"]);
+    fixture.peers.start([LOCAL, 2n, 3n, 4n].map((id) => memberOf(id)));
+    assert.deepEqual(fixture.links.splice(0), [
+      "add 2 http://2",
+      "add 3 http://3",
+      "add 4 http://4",
+    ]);
+    fixture.members = [memberOf(LOCAL), memberOf(2n), memberOf(3n, "http://new"), memberOf(5n)];
+    fixture.peers.onSnapshotInstalled();
+    assert.deepEqual(fixture.links, ["update 3 http://new", "remove 4", "add 5 http://5"]);
   });
 
   it("gives raft only messages to this member, and none from removed members", () => {
-    const bench = new Bench();
-    bench.removed.add(9n);
-    const usual = messageOf(MessageType.MsgApp, { from: 2n, to: OWN });
-    bench.peers.message(usual);
-    bench.peers.message(messageOf(MessageType.MsgApp, { from: 9n, to: OWN }));
-    bench.peers.message(messageOf(MessageType.MsgProp, { from: 9n, to: OWN }));
-    bench.peers.message(messageOf(MessageType.MsgApp, { from: 2n, to: 5n }));
-    assert.deepEqual(bench.stepped, [usual]);
-    assert.deepEqual(bench.warnings, [
+    const fixture = new Fixture();
+    fixture.removed.add(9n);
+    const valid = messageOf(MessageType.MsgApp, { from: 2n, to: LOCAL });
+    fixture.peers.message(valid);
+    fixture.peers.message(messageOf(MessageType.MsgApp, { from: 9n, to: LOCAL }));
+    fixture.peers.message(messageOf(MessageType.MsgProp, { from: 9n, to: LOCAL }));
+    fixture.peers.message(messageOf(MessageType.MsgApp, { from: 2n, to: 5n }));
+    assert.deepEqual(fixture.stepped, [valid]);
+    assert.deepEqual(fixture.warnings, [
       "rejected Raft message from removed member",
       "rejected Raft message from removed member",
       "rejected Raft message to mismatch member",
@@ -94,26 +102,26 @@ describe("Peers", () => {
   });
 
   it("ignores a snapshot message without its database", () => {
-    const bench = new Bench();
-    bench.peers.message(messageOf(MessageType.MsgSnap, { from: 2n, to: OWN }));
-    assert.deepEqual(bench.stepped, []);
-    let refusal: Error | null = null;
-    bench.removed.add(9n);
-    const stranger = messageOf(MessageType.MsgSnap, { from: 9n, to: OWN });
-    bench.peers.snapshot(stranger).write(new Uint8Array(1), (error) => {
-      refusal = error;
+    const fixture = new Fixture();
+    fixture.peers.message(messageOf(MessageType.MsgSnap, { from: 2n, to: LOCAL }));
+    assert.deepEqual(fixture.stepped, []);
+    let rejection: Error | null = null;
+    fixture.removed.add(9n);
+    const fromRemoved = messageOf(MessageType.MsgSnap, { from: 9n, to: LOCAL });
+    fixture.peers.snapshot(fromRemoved).write(new Uint8Array(1), (error) => {
+      rejection = error;
     });
-    assert.match(String(refusal), /not for this member/);
+    assert.match(String(rejection), /not for this member/);
   });
 
   it("sends only the highest acknowledgment of a batch, but every rejection", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     const answer = (index: number, reject = false): Message =>
       messageOf(MessageType.MsgAppResp, { index, reject });
     const vote = messageOf(MessageType.MsgVoteResp, { to: 3n });
-    bench.peers.send([answer(5), answer(9), answer(4, true), vote, answer(7)]);
+    fixture.peers.send([answer(5), answer(9), answer(4, true), vote, answer(7)]);
     assert.deepEqual(
-      bench.sent.map(({ type, index }) => [type, index]),
+      fixture.sent.map(({ type, index }) => [type, index]),
       [
         [MessageType.MsgAppResp, 9],
         [MessageType.MsgAppResp, 4],
@@ -123,32 +131,32 @@ describe("Peers", () => {
   });
 
   it("passes snapshot messages to the sender, which adds the database", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     const snapshot = messageOf(MessageType.MsgSnap, {});
     const append = messageOf(MessageType.MsgApp, { index: 3 });
-    bench.peers.send([append, snapshot, append]);
-    assert.deepEqual(bench.snapshots, [snapshot]);
-    assert.deepEqual(bench.sent, [append, append]);
+    fixture.peers.send([append, snapshot, append]);
+    assert.deepEqual(fixture.snapshots, [snapshot]);
+    assert.deepEqual(fixture.sent, [append, append]);
   });
 
   it("warns of late heartbeats, but not across a change of leader", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     const beat = (afterMs: number): void => {
-      bench.clock.pass(afterMs);
-      bench.peers.send([messageOf(MessageType.MsgHeartbeat, {})]);
+      fixture.clock.pass(afterMs);
+      fixture.peers.send([messageOf(MessageType.MsgHeartbeat, {})]);
     };
     beat(0);
     beat(150);
-    assert.equal(bench.metrics.heartbeatSendFailures.value, 0);
+    assert.equal(fixture.metrics.heartbeatSendFailures.value, 0);
     beat(250);
-    assert.equal(bench.metrics.heartbeatSendFailures.value, 1);
-    bench.peers.leaderChanged();
+    assert.equal(fixture.metrics.heartbeatSendFailures.value, 1);
+    fixture.peers.leaderChanged();
     beat(5000);
-    assert.equal(bench.metrics.heartbeatSendFailures.value, 1);
+    assert.equal(fixture.metrics.heartbeatSendFailures.value, 1);
   });
 
   it("reports its configured peer URLs until the log has them", () => {
-    assert.deepEqual(new Bench().peers.peerUrls(), ["http://own"]);
+    assert.deepEqual(new Fixture().peers.peerUrls(), ["http://own"]);
   });
 });
 

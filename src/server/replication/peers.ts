@@ -2,7 +2,7 @@
 // messages, and updates the transport's list of peers as membership changes are applied.
 //
 //   network ─ message ─► check sender and recipient ─► raft.step     Ready ─► send ─► network
-//           ─ snapshot ─► sink (snapshots/receiver.ts)                          └► MsgSnap: sender.ts
+//           ─ snapshot ─► sink (snapshots/receiver.ts)                          └► SnapshotSender
 //           ─ request ──► member/peer-requests.ts
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
@@ -21,10 +21,10 @@ import type { ConfChangeOutcome } from "../../state/state.ts";
 import { ConfChangeType, type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { RefusingSink, type SnapshotReceiver } from "../snapshots/receiver.ts";
+import { RejectingSink, type SnapshotReceiver } from "../snapshots/receiver.ts";
 import { isForRepair, type SnapshotSender } from "../snapshots/sender.ts";
 
-export interface PeersParts {
+export interface PeersDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly network: Network;
@@ -43,7 +43,7 @@ export interface PeersParts {
   readonly sender: SnapshotSender;
   /** True if this member is quarantined, and so accepts snapshots that bypass raft. */
   readonly isRepairing?: boolean;
-  readonly answer: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
+  readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member has been removed from the cluster and must stop permanently. */
   readonly onRemoved: () => void;
 }
@@ -54,24 +54,24 @@ export class Peers implements PeerHandlers {
   readonly version: string = ETCD_VERSION;
   readonly minClusterVersion: string = MIN_CLUSTER_VERSION;
   /** False while this member only serves peer requests and does not participate in Raft. */
-  isHearing = true;
-  readonly #parts: PeersParts;
+  isParticipating = true;
+  readonly #deps: PeersDeps;
   readonly #raft: Raft;
   readonly #members: Members;
   /** The members that the transport knows, with their URLs. */
-  readonly #known = new Map<bigint, readonly string[]>();
+  readonly #peerUrls = new Map<bigint, readonly string[]>();
   /** When the last heartbeat to each member was sent. */
   readonly #heartbeatMs = new Map<bigint, number>();
   readonly #proposals: HeldProposals;
   #isStopped = false;
 
-  constructor(parts: PeersParts) {
-    this.#parts = parts;
-    this.#raft = parts.raft;
-    this.#proposals = new HeldProposals(parts.raft, requestTimeoutMs(parts));
-    this.#members = parts.members;
-    this.memberId = parts.memberId;
-    this.clusterId = parts.clusterId;
+  constructor(deps: PeersDeps) {
+    this.#deps = deps;
+    this.#raft = deps.raft;
+    this.#proposals = new HeldProposals(deps.raft, requestTimeoutMs(deps));
+    this.#members = deps.members;
+    this.memberId = deps.memberId;
+    this.clusterId = deps.clusterId;
   }
 
   /**
@@ -79,52 +79,52 @@ export class Peers implements PeerHandlers {
    * though they are not in its state machine yet.
    */
   start(initialPeers: readonly MemberRecord[]): void {
-    const { network } = this.#parts;
+    const { network } = this.#deps;
     network.listen(this);
     for (const { id, peerUrls } of initialPeers) this.#add(id, peerUrls);
-    this.#follow();
+    this.#addAllMembers();
   }
 
   /**
    * Called when a snapshot has replaced the membership. Connections to unchanged members are kept.
    */
-  replaced(): void {
-    this.#parts.log.info("removing old peers from network");
-    for (const [id, urls] of [...this.#known]) {
+  onSnapshotInstalled(): void {
+    this.#deps.log.info("removing old peers from network");
+    for (const [id, urls] of [...this.#peerUrls]) {
       const peerUrls = this.#members.find(id)?.peerUrls;
       if (peerUrls === undefined) this.#remove(id);
       else if (urls.join() !== peerUrls.join()) this.#update(id, peerUrls);
     }
-    this.#parts.log.info("removed old peers from network");
-    this.#parts.log.info("adding peers from new cluster configuration");
-    this.#follow();
-    this.#parts.log.info("added peers from new cluster configuration");
+    this.#deps.log.info("removed old peers from network");
+    this.#deps.log.info("adding peers from new cluster configuration");
+    this.#addAllMembers();
+    this.#deps.log.info("added peers from new cluster configuration");
   }
 
-  #follow(): void {
+  #addAllMembers(): void {
     for (const { id, peerUrls } of this.#members.all()) this.#add(id, peerUrls);
   }
 
   #add(id: bigint, urls: readonly string[]): void {
-    if (id === this.memberId || this.#known.has(id)) return;
-    this.#known.set(id, urls);
-    this.#parts.network.addPeer(id, urls);
+    if (id === this.memberId || this.#peerUrls.has(id)) return;
+    this.#peerUrls.set(id, urls);
+    this.#deps.network.addPeer(id, urls);
   }
 
   #update(id: bigint, urls: readonly string[]): void {
-    if (!this.#known.has(id)) return;
-    this.#known.set(id, urls);
-    this.#parts.network.updatePeer(id, urls);
+    if (!this.#peerUrls.has(id)) return;
+    this.#peerUrls.set(id, urls);
+    this.#deps.network.updatePeer(id, urls);
   }
 
   #remove(id: bigint): void {
-    this.#known.delete(id);
+    this.#peerUrls.delete(id);
     this.#heartbeatMs.delete(id);
-    this.#parts.network.removePeer(id);
+    this.#deps.network.removePeer(id);
   }
 
   /** Called when a configuration change was applied. */
-  changed({ change, error, isReplay }: ConfChangeOutcome): void {
+  onConfChange({ change, error, isReplay }: ConfChangeOutcome): void {
     if (isReplay || error !== null) return;
     const id = change.nodeId;
     switch (change.type) {
@@ -166,20 +166,20 @@ export class Peers implements PeerHandlers {
   }
 
   #memberRemoved(id: bigint): void {
-    const urls = this.#known.get(id) ?? [];
+    const urls = this.#peerUrls.get(id) ?? [];
     if (id !== this.memberId) this.#remove(id);
     this.#logMember("removed member", {
       "removed-remote-peer-id": idText(id),
       "removed-remote-peer-urls": urls,
     });
-    if (id === this.memberId) this.#parts.onRemoved();
+    if (id === this.memberId) this.#deps.onRemoved();
     // If it was the leader, do not wait for an election timeout, because its messages are now
     // ignored.
     else this.#raft.reportGone(id);
   }
 
   #logMember(text: string, fields: Record<string, unknown>): void {
-    this.#parts.log.info(text, {
+    this.#deps.log.info(text, {
       "cluster-id": idText(this.clusterId),
       "local-member-id": idText(this.memberId),
       ...fields,
@@ -191,33 +191,38 @@ export class Peers implements PeerHandlers {
    */
   send(messages: readonly Message[]): void {
     if (this.#isStopped) return;
-    let best: Message | undefined;
-    let isMixed = false;
+    let highestAck: Message | undefined;
+    let needsFiltering = false;
     for (let at = 0; at < messages.length; at++) {
       const message = messages[at]!;
-      if (message.type === MessageType.MsgSnap) isMixed = true;
+      if (message.type === MessageType.MsgSnap) needsFiltering = true;
       else if (message.type === MessageType.MsgHeartbeat) this.#observeHeartbeat(message.to);
-      else if (isAcknowledgement(message)) {
-        if (best !== undefined) isMixed = true;
-        if (best === undefined || best.to !== message.to || best.index <= message.index) {
-          best = message;
+      else if (isAcknowledgment(message)) {
+        if (highestAck !== undefined) needsFiltering = true;
+        if (
+          highestAck === undefined ||
+          highestAck.to !== message.to ||
+          highestAck.index <= message.index
+        ) {
+          highestAck = message;
         }
       }
     }
-    const { network } = this.#parts;
-    if (!isMixed) {
+    const { network } = this.#deps;
+    if (!needsFiltering) {
       network.send(messages);
       return;
     }
     network.send(
       messages.filter((message) => {
         // Send only the highest acknowledgment, because it implies the others.
-        if (isAcknowledgement(message)) return message === best || message.to !== best?.to;
+        if (isAcknowledgment(message))
+          return message === highestAck || message.to !== highestAck?.to;
         return message.type !== MessageType.MsgSnap;
       }),
     );
     for (const message of messages) {
-      if (message.type === MessageType.MsgSnap) this.#parts.sender.send(message);
+      if (message.type === MessageType.MsgSnap) this.#deps.sender.send(message);
     }
   }
 
@@ -226,7 +231,7 @@ export class Peers implements PeerHandlers {
    * may soon elect another leader.
    */
   #observeHeartbeat(to: bigint): void {
-    const { clock, tickMs, log, metrics } = this.#parts;
+    const { clock, tickMs, log, metrics } = this.#deps;
     const nowMs = clock.monotonicMs();
     const lateMs = nowMs - (this.#heartbeatMs.get(to) ?? nowMs) - 2 * tickMs;
     this.#heartbeatMs.set(to, nowMs);
@@ -248,25 +253,25 @@ export class Peers implements PeerHandlers {
   leaderChanged(): void {
     this.#heartbeatMs.clear();
     this.tick();
-    this.#parts.wake();
+    this.#deps.wake();
   }
 
   /** Releases the proposals that were waiting for a leader. */
   tick(): void {
-    this.#proposals.release(this.#parts.clock.monotonicMs());
+    this.#proposals.release(this.#deps.clock.monotonicMs());
   }
 
   stop(): void {
     this.#isStopped = true;
-    this.#parts.receiver.stop();
-    this.#parts.sender.stop();
-    this.#parts.network.close();
+    this.#deps.receiver.stop();
+    this.#deps.sender.stop();
+    this.#deps.network.close();
   }
 
   // Called by the transport.
 
   peerUrls(): readonly string[] {
-    return this.#members.find(this.memberId)?.peerUrls ?? this.#parts.ownUrls;
+    return this.#members.find(this.memberId)?.peerUrls ?? this.#deps.ownUrls;
   }
 
   isRemoved(id: bigint): boolean {
@@ -274,29 +279,29 @@ export class Peers implements PeerHandlers {
   }
 
   message(message: Message): void {
-    if (!this.isHearing || this.#isStopped || !this.#isForUs(message)) return;
+    if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) return;
     // A snapshot message is only valid together with its database, which arrives through the sink.
     if (message.type === MessageType.MsgSnap) return;
     if (message.type === MessageType.MsgProp) {
-      this.#proposals.offer(message, this.#parts.clock.monotonicMs());
+      this.#proposals.offer(message, this.#deps.clock.monotonicMs());
     } else this.#raft.step(message);
-    this.#parts.wake();
+    this.#deps.wake();
   }
 
   snapshot(message: Message): SnapshotSink {
-    if (!this.isHearing || this.#isStopped || !this.#isForUs(message)) {
-      return new RefusingSink(new Error("the snapshot is not for this member"));
+    if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) {
+      return new RejectingSink(new Error("the snapshot is not for this member"));
     }
-    if (isForRepair(message) && !this.#parts.isRepairing) {
-      return new RefusingSink(new Error("this member is not quarantined"));
+    if (isForRepair(message) && !this.#deps.isRepairing) {
+      return new RejectingSink(new Error("this member is not quarantined"));
     }
-    return this.#parts.receiver.receive(message, this.#known.get(message.from) ?? []);
+    return this.#deps.receiver.receive(message, this.#peerUrls.get(message.from) ?? []);
   }
 
   unreachable(id: bigint): void {
     if (this.#isStopped) return;
     this.#raft.reportUnreachable(id);
-    this.#parts.wake();
+    this.#deps.wake();
   }
 
   refused(id: bigint): void {
@@ -304,16 +309,16 @@ export class Peers implements PeerHandlers {
   }
 
   removed(): void {
-    this.#parts.onRemoved();
+    this.#deps.onRemoved();
   }
 
   request(request: PeerRequest, respond: (response: PeerResponse) => void): void {
-    const { sender, answer } = this.#parts;
-    if (!sender.answer(request, respond)) answer(request, respond);
+    const { sender, handleRequest } = this.#deps;
+    if (!sender.handleFetch(request, respond)) handleRequest(request, respond);
   }
 
   #isForUs({ from, to }: Message): boolean {
-    const { log } = this.#parts;
+    const { log } = this.#deps;
     const fields = { "local-member-id": idText(this.memberId) };
     if (this.#members.isRemoved(from)) {
       const sender = { "removed-member-id": idText(from) };
@@ -329,7 +334,7 @@ export class Peers implements PeerHandlers {
   }
 }
 
-function isAcknowledgement({ type, reject }: Message): boolean {
+function isAcknowledgment({ type, reject }: Message): boolean {
   return type === MessageType.MsgAppResp && !reject;
 }
 
@@ -341,9 +346,9 @@ function isAcknowledgement({ type, reject }: Message): boolean {
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
 /** More than followers forward during an election, at one message per Ready cycle each. */
-const MESSAGES_MAX = 1000;
+const MAX_HELD_MESSAGES = 1000;
 
-interface Held {
+interface HeldMessage {
   readonly message: Message;
   readonly sinceMs: number;
 }
@@ -355,7 +360,7 @@ export class HeldProposals {
    * see the write take effect much later.
    */
   readonly #holdMs: number;
-  #held: Held[] = [];
+  #held: HeldMessage[] = [];
 
   constructor(raft: Pick<Raft, "acceptsProposals" | "step">, holdMs: number) {
     this.#raft = raft;
@@ -366,15 +371,15 @@ export class HeldProposals {
   offer(message: Message, nowMs: number): void {
     this.release(nowMs);
     if (this.#raft.acceptsProposals) this.#raft.step(message);
-    else if (this.#held.length < MESSAGES_MAX) this.#held.push({ message, sinceMs: nowMs });
+    else if (this.#held.length < MAX_HELD_MESSAGES) this.#held.push({ message, sinceMs: nowMs });
   }
 
   /** Passes the held proposals to Raft in order, if it accepts proposals now. */
   release(nowMs: number): void {
     if (this.#held.length === 0) return;
     const held = this.#held.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
-    const isTaken = this.#raft.acceptsProposals;
-    this.#held = isTaken ? [] : held;
-    if (isTaken) for (const { message } of held) this.#raft.step(message);
+    const isAccepted = this.#raft.acceptsProposals;
+    this.#held = isAccepted ? [] : held;
+    if (isAccepted) for (const { message } of held) this.#raft.step(message);
   }
 }

@@ -8,7 +8,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Admission } from "../admission/admission.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { Proposals, UNCOMMITTED_BYTES_MAX, WaiterRing } from "./proposals.ts";
+import { MAX_UNCOMMITTED_BYTES, Proposals, WaiterRing } from "./proposals.ts";
 
 type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
 
@@ -25,13 +25,13 @@ function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
     timeouts: { reason: () => Errors.Timeout },
     admission: {
       check: (...proposal) => admission.checkProposal(...proposal),
-      hasRoom: () => true,
+      hasSpace: () => true,
       raiseNoSpace() {},
     },
     appliedIndex: () => 0,
     wake() {},
   });
-  const memory = { refuse: () => null };
+  const memory = { checkProposal: () => null };
   const admission: Admission = new Admission({ ...options, metrics, proposals, memory } as never);
   return proposals;
 }
@@ -40,12 +40,12 @@ test("with a large apply backlog, only requests that free space are admitted", (
   const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => "ok" as const };
   const proposals = proposalsTo(raft);
   const propose = (field: number): RpcError | null => {
-    let refusal: RpcError | null = null;
+    let rejection: RpcError | null = null;
     const fail = (error: RpcError): void => {
-      refusal = error;
+      rejection = error;
     };
     proposals.propose(field, new Uint8Array(1), 0, 1, { settle() {}, fail });
-    return refusal;
+    return rejection;
   };
   const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
   const expected: readonly (readonly [number, readonly (RpcError | null)[]])[] = [
@@ -53,33 +53,33 @@ test("with a large apply backlog, only requests that free space are admitted", (
     [5001, [Errors.RequestTooManyRequests, null, null, null]],
     [10_001, Array(4).fill(Errors.RequestTooManyRequests)],
   ];
-  for (const [commit, refusals] of expected) {
+  for (const [commit, rejections] of expected) {
     raft.commit = commit;
-    assert.deepEqual([Put, DeleteRange, LeaseRevoke, Compaction].map(propose), refusals);
+    assert.deepEqual([Put, DeleteRange, LeaseRevoke, Compaction].map(propose), rejections);
   }
   raft.commit = 0;
-  raft.uncommittedBytes = UNCOMMITTED_BYTES_MAX;
+  raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES;
   assert.equal(propose(Put), Errors.RequestTooManyRequests, "too many uncommitted bytes");
 });
 
 test("proposals that wait for a leader count as uncommitted", () => {
   const clock = new ManualClock();
-  const uncommittedBytes = UNCOMMITTED_BYTES_MAX - 1000;
+  const uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
   const propose = () => "unavailable" as const;
   const proposals = proposalsTo({ commit: 0, lead: 0n, term: 1, uncommittedBytes, propose }, clock);
-  const refusals: string[] = [];
-  const fail = ({ message }: RpcError): void => void refusals.push(message);
+  const rejections: string[] = [];
+  const fail = ({ message }: RpcError): void => void rejections.push(message);
   const put = (): void =>
     proposals.propose(RequestField.Put, new Uint8Array(600), 0, 600, { settle() {}, fail });
   put();
   put();
-  assert.deepEqual(refusals, [Errors.RequestTooManyRequests.message]);
+  assert.deepEqual(rejections, [Errors.RequestTooManyRequests.message]);
   clock.pass(60_000);
   proposals.expire();
   clock.pass(1000);
-  assert.equal(refusals.length, 2, "the first one has timed out");
+  assert.equal(rejections.length, 2, "the first one has timed out");
   put();
-  assert.equal(refusals.length, 2);
+  assert.equal(rejections.length, 2);
 });
 
 test("a proposal lost in a leader change fails soon after the new leader's first commit", () => {
@@ -127,38 +127,38 @@ describe("WaiterRing", () => {
     );
     fc.assert(
       fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, isFar) => {
-        const room = new WaiterRing<object>();
+        const ring = new WaiterRing<object>();
         const model = new Map<number, object>();
         let id = isFar ? 2 ** 47 + 123 : 0;
         for (const step of steps) {
           if (step.kind === "add") {
             const waiter = {};
             id += step.gap;
-            room.add(id, waiter);
+            ring.add(id, waiter);
             model.set(id, waiter);
           } else {
             const ids = [...model.keys()];
             const taken = ids[step.at % Math.max(1, ids.length)] ?? id + 1;
-            assert.equal(room.take(taken), model.get(taken));
+            assert.equal(ring.take(taken), model.get(taken));
             model.delete(taken);
-            assert.equal(room.take(taken), undefined);
+            assert.equal(ring.take(taken), undefined);
           }
-          assert.equal(room.size, model.size);
-          assert.equal(room.oldest(), model.keys().next().value);
-          assert.deepEqual(room.ids(), [...model.keys()]);
-          for (const [at, waiter] of model) assert.equal(room.get(at), waiter);
+          assert.equal(ring.size, model.size);
+          assert.equal(ring.oldest(), model.keys().next().value);
+          assert.deepEqual(ring.ids(), [...model.keys()]);
+          for (const [at, waiter] of model) assert.equal(ring.get(at), waiter);
         }
       }),
     );
   });
 
   it("finds no waiter before the first id or after the last", () => {
-    const room = new WaiterRing<string>();
-    assert.equal(room.get(5), undefined);
-    room.add(5000, "a");
-    assert.equal(room.get(5000 - 1024), undefined);
-    assert.equal(room.get(5000 + 1024), undefined);
-    assert.equal(room.take(5000), "a");
-    assert.equal(room.oldest(), undefined);
+    const ring = new WaiterRing<string>();
+    assert.equal(ring.get(5), undefined);
+    ring.add(5000, "a");
+    assert.equal(ring.get(5000 - 1024), undefined);
+    assert.equal(ring.get(5000 + 1024), undefined);
+    assert.equal(ring.take(5000), "a");
+    assert.equal(ring.oldest(), undefined);
   });
 });

@@ -17,11 +17,11 @@ import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { fitMemory, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { type MemberOptions, requestTimeoutMs, scaleToMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { DueResponses } from "./due-responses.ts";
-import { faultOf } from "./fault.ts";
+import { toInternalError } from "./internal-error.ts";
 import { RequestIds } from "./request-ids.ts";
+import { ResponseQueue } from "./response-queue.ts";
 import type { Timeouts } from "./timeouts.ts";
 
 /** Waits for an entry to be applied. Exactly one of `settle` and `fail` is called, once. */
@@ -38,11 +38,11 @@ export interface Waiter {
  * Maximum total size of uncommitted entries, including held ones. Without it, clients could exhaust
  * memory during a disk stall or a few seconds without a leader.
  */
-export const UNCOMMITTED_BYTES_MAX: number = 512 * 1024 * 1024;
+export const MAX_UNCOMMITTED_BYTES: number = 512 * 1024 * 1024;
 
 /** Scales that limit to the member's memory. Two requests of the maximum size always fit. */
-export function uncommittedBytesMax(options: ProposalSizes): number {
-  return Math.max(fitMemory(options, UNCOMMITTED_BYTES_MAX), 2 * options.maxRequestBytes);
+export function maxUncommittedBytes(options: ProposalSizes): number {
+  return Math.max(scaleToMemory(options, MAX_UNCOMMITTED_BYTES), 2 * options.maxRequestBytes);
 }
 
 type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
@@ -51,17 +51,17 @@ type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
  * Maximum number of requests waiting for a leader and, separately, waiting for space. Further
  * requests are rejected immediately.
  */
-const HELD_MAX = 5000;
+const MAX_HELD_PROPOSALS = 5000;
 /** How often to check for free space. A compaction frees some with each commit. */
-const ROOM_RETRY_MS = 5;
+const SPACE_RETRY_MS = 5;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
-const ROOM_WAIT_MAX_MS = 4000;
+const MAX_SPACE_WAIT_MS = 4000;
 
 /**
  * Grace period, in election timeouts, before a proposal that is missing from a new leader's log is
  * considered lost. After a leadership transfer, the old leader may still be forwarding it.
  */
-const LOST_ELECTIONS = 0.5;
+const LOST_GRACE_ELECTIONS = 0.5;
 
 /** The leader's log has too many uncommitted entries. */
 export const proposalDropped: RpcError = new RpcError(Code.Unknown, "raft proposal dropped");
@@ -91,7 +91,7 @@ interface Failure {
   readonly error: RpcError;
 }
 
-interface Held {
+interface HeldProposal {
   readonly low: number;
   readonly data: Uint8Array;
 }
@@ -121,7 +121,7 @@ interface ProposalAdmission {
     mustWait: boolean,
   ): RpcError | null;
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
-  hasRoom(bytes: number, waitedMs: number): boolean;
+  hasSpace(bytes: number, waitedMs: number): boolean;
   /** Raises the NOSPACE alarm, then calls `then`. */
   raiseNoSpace(then: () => void): void;
 }
@@ -135,34 +135,34 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #metrics: ServerMetrics;
   readonly #appliedIndex: () => number;
   readonly #wake: () => void;
-  readonly #uncommittedBytesMax: number;
+  readonly #maxUncommittedBytes: number;
   readonly #timeoutMs: number;
   readonly #electionMs: number;
   readonly #timeouts: Pick<Timeouts, "reason">;
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
   readonly #waiting = new WaiterRing<Waiter>();
-  readonly #failures: DueResponses<Failure>;
+  readonly #failures: ResponseQueue<Failure>;
   readonly #admission: ProposalAdmission;
   /**
    * Requests waiting for a leader or for the end of a leadership transfer, and their total size.
    */
-  #leaderless: Held[] = [];
-  #leaderlessBytes = 0;
+  #awaitingLeader: HeldProposal[] = [];
+  #awaitingLeaderBytes = 0;
   /** Requests waiting for compaction to free space, in arrival order. */
-  #roomless: Held[] = [];
-  #roomlessBytes = 0;
-  #roomTimer: Timer | undefined;
+  #awaitingSpace: HeldProposal[] = [];
+  #awaitingSpaceBytes = 0;
+  #spaceTimer: Timer | undefined;
   /** The term of the leader that receives new proposals. */
   #term = 0;
   /** Requests that were proposed to an earlier leader, and the time at which they count as lost. */
-  #doubtful: readonly number[] = [];
+  #inDoubt: readonly number[] = [];
   #lostMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
   #stopped = false;
 
-  constructor(parts: {
+  constructor(deps: {
     clock: Clock;
     log: Logger;
     raft: Consensus;
@@ -174,19 +174,19 @@ export class Proposals implements Proposer, ProposalLoad {
     appliedIndex: () => number;
     wake: () => void;
   }) {
-    this.#clock = parts.clock;
-    this.#log = parts.log;
-    this.#raft = parts.raft;
-    this.#metrics = parts.metrics;
-    this.#appliedIndex = parts.appliedIndex;
-    this.#wake = parts.wake;
-    this.#uncommittedBytesMax = uncommittedBytesMax(parts.options);
-    this.#timeoutMs = requestTimeoutMs(parts.options);
-    this.#electionMs = parts.options.electionMs;
-    this.#timeouts = parts.timeouts;
-    this.#admission = parts.admission;
-    this.#ids = new RequestIds(parts.memberId, parts.clock.wallMs());
-    this.#failures = new DueResponses(parts.clock);
+    this.#clock = deps.clock;
+    this.#log = deps.log;
+    this.#raft = deps.raft;
+    this.#metrics = deps.metrics;
+    this.#appliedIndex = deps.appliedIndex;
+    this.#wake = deps.wake;
+    this.#maxUncommittedBytes = maxUncommittedBytes(deps.options);
+    this.#timeoutMs = requestTimeoutMs(deps.options);
+    this.#electionMs = deps.options.electionMs;
+    this.#timeouts = deps.timeouts;
+    this.#admission = deps.admission;
+    this.#ids = new RequestIds(deps.memberId, deps.clock.wallMs());
+    this.#failures = new ResponseQueue(deps.clock);
   }
 
   get pendingCount(): number {
@@ -194,14 +194,14 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /** True while writes are waiting for a compaction. */
-  get areWaitingForRoom(): boolean {
-    return this.#roomless.length > 0;
+  get areWaitingForSpace(): boolean {
+    return this.#awaitingSpace.length > 0;
   }
 
   /**
    * Proposes `bytes[start, end)`, the encoded request, as field `field` of InternalRaftRequest. The
    * bytes are copied. `waiter` gets the result, possibly before this returns. Every member checks
-   * the permissions of `who` when it applies the entry.
+   * the permissions of `authInfo` when it applies the entry.
    */
   readonly propose = (
     field: number,
@@ -209,18 +209,18 @@ export class Proposals implements Proposer, ProposalLoad {
     start: number,
     end: number,
     waiter: Waiter,
-    who: AuthInfo = NO_USER,
+    authInfo: AuthInfo = NO_USER,
   ): void => {
     const low = this.#ids.nextLow();
     const { high } = this.#ids;
-    const { username, authRevision } = who;
+    const { username, authRevision } = authInfo;
     const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
     const mustWait = this.#mustWait(field, sizeBytes, bytes, start, end);
-    const refusal = this.#stopped
+    const rejection = this.#stopped
       ? Errors.Stopped
       : this.#admission.check(field, bytes, start, end, sizeBytes, mustWait);
-    if (refusal !== null) {
-      waiter.fail(refusal);
+    if (rejection !== null) {
+      waiter.fail(rejection);
       return;
     }
     const data = this.#slab.allocate(sizeBytes);
@@ -228,13 +228,13 @@ export class Proposals implements Proposer, ProposalLoad {
     waiter.proposedAtMs = this.#clock.monotonicMs();
     this.#waiting.add(low, waiter);
     if (!mustWait) {
-      this.#count(waiter, sizeBytes);
+      this.#trackProposed(waiter, sizeBytes);
       this.#proposeToRaft(data, low);
       return;
     }
-    this.#roomless.push({ low, data });
-    this.#roomlessBytes += sizeBytes;
-    this.#roomTimer ??= this.#clock.after(ROOM_RETRY_MS, this.#admitRoomless);
+    this.#awaitingSpace.push({ low, data });
+    this.#awaitingSpaceBytes += sizeBytes;
+    this.#spaceTimer ??= this.#clock.after(SPACE_RETRY_MS, this.#retryAwaitingSpace);
   };
 
   /** Reports whether the request adds data that does not fit until a compaction frees space. */
@@ -245,39 +245,40 @@ export class Proposals implements Proposer, ProposalLoad {
     start: number,
     end: number,
   ): boolean {
-    const hasRoom =
-      this.#roomless.length === 0 && this.#admission.hasRoom(this.#proposedBytes + sizeBytes, 0);
-    return !hasRoom && costOf(field, bytes, start, end) > 0;
+    const hasSpace =
+      this.#awaitingSpace.length === 0 &&
+      this.#admission.hasSpace(this.#proposedBytes + sizeBytes, 0);
+    return !hasSpace && costOf(field, bytes, start, end) > 0;
   }
 
   /** Proposes the waiting requests that fit now, and rejects those that have waited too long. */
-  readonly #admitRoomless = (): void => {
-    this.#roomTimer = undefined;
+  readonly #retryAwaitingSpace = (): void => {
+    this.#spaceTimer = undefined;
     const nowMs = this.#clock.monotonicMs();
-    const held = this.#roomless;
+    const held = this.#awaitingSpace;
     let count = 0;
     for (; count < held.length; count++) {
       const { low, data } = held[count]!;
       const waiter = this.#waiting.get(low);
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
-      const hasRoom =
+      const hasSpace =
         this.#raft.lead !== 0n &&
-        this.#admission.hasRoom(this.#proposedBytes + data.length, waitedMs);
-      if (!hasRoom && waitedMs < ROOM_WAIT_MAX_MS) break;
-      this.#roomlessBytes -= data.length;
+        this.#admission.hasSpace(this.#proposedBytes + data.length, waitedMs);
+      if (!hasSpace && waitedMs < MAX_SPACE_WAIT_MS) break;
+      this.#awaitingSpaceBytes -= data.length;
       if (waiter === undefined) continue;
-      if (hasRoom) {
-        this.#count(waiter, data.length);
+      if (hasSpace) {
+        this.#trackProposed(waiter, data.length);
         this.#proposeToRaft(data, low);
       } else this.#admission.raiseNoSpace(() => this.#fail(low, Errors.NoSpace));
     }
     held.splice(0, count);
     if (held.length > 0 && !this.#stopped) {
-      this.#roomTimer = this.#clock.after(ROOM_RETRY_MS, this.#admitRoomless);
+      this.#spaceTimer = this.#clock.after(SPACE_RETRY_MS, this.#retryAwaitingSpace);
     }
   };
 
-  #count(waiter: Waiter, sizeBytes: number): void {
+  #trackProposed(waiter: Waiter, sizeBytes: number): void {
     waiter.entryBytes = sizeBytes;
     this.#proposedBytes += sizeBytes;
   }
@@ -298,18 +299,19 @@ export class Proposals implements Proposer, ProposalLoad {
    * Reports whether the queues can accept an entry. `mustWait` is true if it would wait for space.
    */
   hasCapacity(entryBytes: number, mustWait: boolean): boolean {
-    const heldBytes = this.#raft.uncommittedBytes + this.#roomlessBytes + this.#leaderlessBytes;
-    if (heldBytes + entryBytes > this.#uncommittedBytesMax) return false;
-    return !mustWait || this.#roomless.length < HELD_MAX;
+    const heldBytes =
+      this.#raft.uncommittedBytes + this.#awaitingSpaceBytes + this.#awaitingLeaderBytes;
+    if (heldBytes + entryBytes > this.#maxUncommittedBytes) return false;
+    return !mustWait || this.#awaitingSpace.length < MAX_HELD_PROPOSALS;
   }
 
   #proposeToRaft(data: Uint8Array, low: number): void {
     const result = this.#raft.propose(data);
     if (result === "ok") {
       this.#wake();
-    } else if (result === "unavailable" && this.#leaderless.length < HELD_MAX) {
-      this.#leaderless.push({ low, data });
-      this.#leaderlessBytes += data.length;
+    } else if (result === "unavailable" && this.#awaitingLeader.length < MAX_HELD_PROPOSALS) {
+      this.#awaitingLeader.push({ low, data });
+      this.#awaitingLeaderBytes += data.length;
     } else {
       this.#fail(low, result === "dropped" ? proposalDropped : Errors.NoLeader);
     }
@@ -319,14 +321,14 @@ export class Proposals implements Proposer, ProposalLoad {
   leaderKnown(): void {
     if (this.#raft.term !== this.#term) {
       this.#term = this.#raft.term;
-      const held = new Set([...this.#leaderless, ...this.#roomless].map(({ low }) => low));
-      this.#doubtful = this.#waiting.ids().filter((low) => !held.has(low));
+      const held = new Set([...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low));
+      this.#inDoubt = this.#waiting.ids().filter((low) => !held.has(low));
       this.#lostMs = Number.POSITIVE_INFINITY;
     }
-    if (this.#leaderless.length === 0) return;
-    const held = this.#leaderless;
-    this.#leaderless = [];
-    this.#leaderlessBytes = 0;
+    if (this.#awaitingLeader.length === 0) return;
+    const held = this.#awaitingLeader;
+    this.#awaitingLeader = [];
+    this.#awaitingLeaderBytes = 0;
     for (const { low, data } of held)
       if (this.#waiting.get(low) !== undefined) this.#proposeToRaft(data, low);
   }
@@ -337,7 +339,7 @@ export class Proposals implements Proposer, ProposalLoad {
    */
   firstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostMs !== Number.POSITIVE_INFINITY) return;
-    this.#lostMs = this.#clock.monotonicMs() + LOST_ELECTIONS * this.#electionMs;
+    this.#lostMs = this.#clock.monotonicMs() + LOST_GRACE_ELECTIONS * this.#electionMs;
   }
 
   /** Passes the result to the waiting caller, if the entry was proposed by this member. */
@@ -356,7 +358,7 @@ export class Proposals implements Proposer, ProposalLoad {
     try {
       waiter.settle(outcome);
     } catch (error) {
-      waiter.fail(faultOf(this.#log, error));
+      waiter.fail(toInternalError(this.#log, error));
     }
   }
 
@@ -374,24 +376,24 @@ export class Proposals implements Proposer, ProposalLoad {
    */
   expire(): void {
     // A transfer may have failed, or the leader may have been lost and found between two Readys.
-    if (this.#leaderless.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
+    if (this.#awaitingLeader.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
     const before = this.#clock.monotonicMs() - this.#timeoutMs;
     const failures: Failure[] = [];
     for (let low = this.#waiting.oldest(); low !== undefined; low = this.#waiting.oldest()) {
       const waiter = this.#waiting.get(low)!;
       if (waiter.proposedAtMs! > before) break;
-      const isHeld = low === this.#leaderless[0]?.low;
+      const isHeld = low === this.#awaitingLeader[0]?.low;
       const error = isHeld ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
-      if (isHeld) this.#leaderlessBytes -= this.#leaderless.shift()!.data.length;
+      if (isHeld) this.#awaitingLeaderBytes -= this.#awaitingLeader.shift()!.data.length;
       this.#take(low);
       failures.push({ waiter, error });
     }
     if (this.#clock.monotonicMs() >= this.#lostMs) {
-      for (const low of this.#doubtful) {
+      for (const low of this.#inDoubt) {
         const waiter = this.#take(low);
         if (waiter !== undefined) failures.push({ waiter, error: Errors.TimeoutDueToLeaderFail });
       }
-      this.#doubtful = [];
+      this.#inDoubt = [];
     }
     this.#metrics.proposalsFailed.add(failures.length);
     this.#failures.add(failures, ({ waiter, error }) => waiter.fail(error));
@@ -399,8 +401,8 @@ export class Proposals implements Proposer, ProposalLoad {
 
   stop(): void {
     this.#stopped = true;
-    this.#roomTimer?.cancel();
-    for (const { waiter, error } of this.#failures.takeRest()) waiter.fail(error);
+    this.#spaceTimer?.cancel();
+    for (const { waiter, error } of this.#failures.drain()) waiter.fail(error);
     for (const low of this.#waiting.ids()) this.#fail(low, Errors.Stopped);
   }
 
@@ -421,10 +423,10 @@ export class Proposals implements Proposer, ProposalLoad {
 // so one slow request keeps all later slots in use. The request timeout bounds that.
 
 /** Initial number of slots, more than a busy member has clients. The ring grows by doubling. */
-const SLOTS_MIN = 1024;
+const INITIAL_SLOTS = 1024;
 
 export class WaiterRing<Waiter> {
-  #slots: (Waiter | undefined)[] = emptySlots(SLOTS_MIN);
+  #slots: (Waiter | undefined)[] = emptySlots(INITIAL_SLOTS);
   /** No id below this one has a waiter. */
   #tail = 0;
   #newest = -1;
@@ -438,7 +440,7 @@ export class WaiterRing<Waiter> {
   add(id: number, waiter: Waiter): void {
     assert(id > this.#newest, "a proposal id is not greater than the last one", id, this.#newest);
     if (this.#size === 0) this.#tail = id;
-    if (id - this.#tail >= this.#slots.length) this.#makeRoom(id);
+    if (id - this.#tail >= this.#slots.length) this.#ensureCapacity(id);
     this.#newest = id;
     this.#slots[id & (this.#slots.length - 1)] = waiter;
     this.#size++;
@@ -475,7 +477,7 @@ export class WaiterRing<Waiter> {
   }
 
   /** Frees completed slots at the tail, and grows the ring if `id` still does not fit. */
-  #makeRoom(id: number): void {
+  #ensureCapacity(id: number): void {
     const tail = this.oldest()!;
     let length = this.#slots.length;
     while (id - tail >= length) length *= 2;
@@ -505,14 +507,14 @@ const CHUNK_BYTES = 256 * 1024;
  * Maximum size of an entry in a shared chunk. Larger ones get their own memory, so that they do not
  * waste the rest of a chunk.
  */
-const SHARED_BYTES_MAX = CHUNK_BYTES / 8;
+const MAX_SLAB_ENTRY_BYTES = CHUNK_BYTES / 8;
 
 class EntrySlab {
   #chunk = new ArrayBuffer(CHUNK_BYTES);
   #used = 0;
 
   allocate(sizeBytes: number): Uint8Array {
-    if (sizeBytes > SHARED_BYTES_MAX) return new Uint8Array(sizeBytes);
+    if (sizeBytes > MAX_SLAB_ENTRY_BYTES) return new Uint8Array(sizeBytes);
     if (this.#used + sizeBytes > CHUNK_BYTES) {
       this.#chunk = new ArrayBuffer(CHUNK_BYTES);
       this.#used = 0;

@@ -5,17 +5,21 @@ import { RecordingLog } from "../../../test/support/net/peers.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { SLICE_STEPS } from "../../io/job-queue.ts";
-import { RESPONSES_PER_STEP } from "./due-responses.ts";
 import { Reads } from "./reads.ts";
+import { RESPONSES_PER_STEP } from "./response-queue.ts";
 
-const AT_ONCE = SLICE_STEPS * RESPONSES_PER_STEP;
+const PER_SLICE = SLICE_STEPS * RESPONSES_PER_STEP;
 
 test("reads in a later slice wait for a partially applied entry to finish", () => {
   const clock = new ManualClock();
   const state = { readableIndex: 5 };
   let context: Uint8Array = new Uint8Array(0);
   const reads = new Reads({
-    ...{ clock, state, log: silentLogger, options: { electionMs: 1000 }, wake() {} },
+    clock,
+    state,
+    log: silentLogger,
+    options: { electionMs: 1000 },
+    wake() {},
     metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
     raft: {
       isOnlyVoterAndLeader: false,
@@ -26,25 +30,25 @@ test("reads in a later slice wait for a partially applied entry to finish", () =
       readIndex: (bytes) => (context = bytes),
     },
   });
-  const answered: number[] = [];
-  const count = 2 * AT_ONCE;
+  const released: number[] = [];
+  const count = 2 * PER_SLICE;
   for (let at = 0; at < count; at++) {
-    reads.wait({ ready: () => answered.push(at), fail() {} });
+    reads.wait({ ready: () => released.push(at), fail() {} });
   }
   reads.begin();
   reads.confirmed([{ index: 5, context }]);
-  assert.equal(answered.length, AT_ONCE);
+  assert.equal(released.length, PER_SLICE);
 
   state.readableIndex = -1;
   clock.pass(0);
-  reads.answerApplied();
-  assert.equal(answered.length, AT_ONCE);
+  reads.notifyApplied();
+  assert.equal(released.length, PER_SLICE);
 
   state.readableIndex = 6;
-  reads.answerApplied();
+  reads.notifyApplied();
   clock.pass(0);
   assert.deepEqual(
-    answered,
+    released,
     Array.from({ length: count }, (_, at) => at),
   );
 });

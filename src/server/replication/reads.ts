@@ -18,8 +18,8 @@ import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { DueResponses } from "./due-responses.ts";
-import { faultOf } from "./fault.ts";
+import { toInternalError } from "./internal-error.ts";
+import { ResponseQueue } from "./response-queue.ts";
 
 export interface ReadWaiter {
   ready(): void;
@@ -41,7 +41,7 @@ interface Round {
    * The ids sent to raft for this round. Raft may silently drop a request, so there can be several.
    */
   readonly contexts: Set<bigint>;
-  lastAskedMs: number;
+  lastSentMs: number;
 }
 
 /** Delay before a ReadIndex request is resent (etcd: readIndexRetryTime). */
@@ -68,9 +68,9 @@ export class Reads implements ReadBarrier {
    * index 0 are only waiting for a partially applied entry to finish.
    */
   #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
-  readonly #due: DueResponses<ReadWaiter>;
+  readonly #responses: ResponseQueue<ReadWaiter>;
 
-  constructor(parts: {
+  constructor(deps: {
     clock: Clock;
     log: Logger;
     raft: Consensus;
@@ -79,21 +79,21 @@ export class Reads implements ReadBarrier {
     state: Pick<State, "readableIndex">;
     wake: () => void;
   }) {
-    this.#clock = parts.clock;
-    this.#log = parts.log;
-    this.#raft = parts.raft;
-    this.#metrics = parts.metrics;
-    this.#state = parts.state;
-    this.#wake = parts.wake;
-    this.#timeoutMs = requestTimeoutMs(parts.options);
-    this.#due = new DueResponses(parts.clock);
+    this.#clock = deps.clock;
+    this.#log = deps.log;
+    this.#raft = deps.raft;
+    this.#metrics = deps.metrics;
+    this.#state = deps.state;
+    this.#wake = deps.wake;
+    this.#timeoutMs = requestTimeoutMs(deps.options);
+    this.#responses = new ResponseQueue(deps.clock);
     // Use new IDs after a restart, because responses to old ones may still arrive.
-    this.#nextContext = BigInt(Math.floor(parts.clock.wallMs())) << 8n;
+    this.#nextContext = BigInt(Math.floor(deps.clock.wallMs())) << 8n;
   }
 
   /** True if a linearizable read may be served right now. */
   get isReady(): boolean {
-    return this.#confirmsItself && this.#state.readableIndex >= this.#raft.commit;
+    return this.#isSoleLeader && this.#state.readableIndex >= this.#raft.commit;
   }
 
   /**
@@ -108,7 +108,7 @@ export class Reads implements ReadBarrier {
    * True if this member is the only voter and has committed an entry in its term. Before that, the
    * commit index may be behind acknowledged writes, because it is not synced on its own.
    */
-  get #confirmsItself(): boolean {
+  get #isSoleLeader(): boolean {
     const raft = this.#raft;
     return raft.isOnlyVoterAndLeader && raft.termAt(raft.commit) === raft.term;
   }
@@ -122,7 +122,7 @@ export class Reads implements ReadBarrier {
 
   /** Calls `waiter` when the read may be served, or with the error. */
   wait(waiter: ReadWaiter): void {
-    if (this.#confirmsItself) {
+    if (this.#isSoleLeader) {
       this.#awaitApplied(this.#raft.commit, [waiter]);
       return;
     }
@@ -144,18 +144,18 @@ export class Reads implements ReadBarrier {
       startedAtMs: nowMs,
       waiters: this.#next,
       contexts: new Set(),
-      lastAskedMs: nowMs,
+      lastSentMs: nowMs,
     };
     this.#next = [];
-    this.#ask(this.#round);
+    this.#requestReadIndex(this.#round);
   }
 
-  #ask(round: Round): void {
+  #requestReadIndex(round: Round): void {
     const id = this.#nextContext++;
     const context = new Uint8Array(8);
     new DataView(context.buffer).setBigUint64(0, id);
     round.contexts.add(id);
-    round.lastAskedMs = this.#clock.monotonicMs();
+    round.lastSentMs = this.#clock.monotonicMs();
     this.#raft.readIndex(context);
     this.#wake();
   }
@@ -176,20 +176,20 @@ export class Reads implements ReadBarrier {
 
   #awaitApplied(index: number, waiters: ReadWaiter[]): void {
     if (this.#state.readableIndex >= index) {
-      this.#due.add(waiters, this.#answer);
+      this.#responses.add(waiters, this.#release);
     } else {
       this.#unapplied.push({ index, waiters });
     }
   }
 
   /** Releases the reads whose index has been applied. */
-  answerApplied(): void {
+  notifyApplied(): void {
     while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
-      this.#due.add(this.#unapplied.shift()!.waiters, this.#answer);
+      this.#responses.add(this.#unapplied.shift()!.waiters, this.#release);
     }
   }
 
-  readonly #answer = (waiter: ReadWaiter): void => {
+  readonly #release = (waiter: ReadWaiter): void => {
     if (this.#state.readableIndex < 0) {
       this.#postpone(waiter);
       return;
@@ -197,7 +197,7 @@ export class Reads implements ReadBarrier {
     try {
       waiter.ready();
     } catch (error) {
-      waiter.fail(faultOf(this.#log, error));
+      waiter.fail(toInternalError(this.#log, error));
     }
   };
 
@@ -209,7 +209,7 @@ export class Reads implements ReadBarrier {
   }
 
   #failAll(waiters: readonly ReadWaiter[], error: RpcError): void {
-    this.#due.add(waiters, (waiter) => waiter.fail(error));
+    this.#responses.add(waiters, (waiter) => waiter.fail(error));
   }
 
   leaderChanged(): void {
@@ -224,7 +224,7 @@ export class Reads implements ReadBarrier {
   firstCommitInTerm(): void {
     if (this.#round === undefined) return;
     this.#log.info("first commit in current term: resending ReadIndex request");
-    this.#ask(this.#round);
+    this.#requestReadIndex(this.#round);
   }
 
   /** Called on every tick. Resends slow ReadIndex requests and fails reads that have timed out. */
@@ -240,18 +240,18 @@ export class Reads implements ReadBarrier {
       this.#metrics.slowReadIndexes.add();
       this.#failAll(round.waiters, Errors.Timeout);
       this.#startRound();
-    } else if (nowMs - round.lastAskedMs >= RETRY_MS) {
+    } else if (nowMs - round.lastSentMs >= RETRY_MS) {
       this.#log.warn("waiting for ReadIndex response took too long, retrying", {
         "sent-request-id": this.#nextContext - 1n,
         "retry-timeout": durationText(RETRY_MS),
       });
-      this.#ask(round);
+      this.#requestReadIndex(round);
     }
   }
 
   stop(): void {
     const all = [
-      ...this.#due.takeRest(),
+      ...this.#responses.drain(),
       ...this.#next,
       ...(this.#round?.waiters ?? []),
       ...this.#unapplied.flatMap((group) => group.waiters),

@@ -23,7 +23,7 @@ export class RequestIds {
   }
 
   /** Returns the whole id as a bigint, which is slower; not for hot paths. */
-  whole(low: number): bigint {
+  toBigInt(low: number): bigint {
     return (BigInt(this.high) << 48n) | BigInt(low);
   }
 }

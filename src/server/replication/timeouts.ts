@@ -7,7 +7,7 @@ import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 
-interface TimeoutsParts {
+interface TimeoutsDeps {
   readonly clock: Clock;
   readonly network: Pick<Network, "activeSinceMs">;
   readonly raft: Raft;
@@ -17,22 +17,22 @@ interface TimeoutsParts {
 }
 
 export class Timeouts {
-  readonly #parts: TimeoutsParts;
+  readonly #deps: TimeoutsDeps;
   /** When this member last became leader. */
   #electedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(parts: TimeoutsParts) {
-    this.#parts = parts;
+  constructor(deps: TimeoutsDeps) {
+    this.#deps = deps;
   }
 
   /** Called when this member has become leader. */
   elected(): void {
-    this.#electedMs = this.#parts.clock.monotonicMs();
+    this.#electedMs = this.#deps.clock.monotonicMs();
   }
 
   /** Returns the error for a request that began at `sinceMs`. */
   reason(sinceMs: number): RpcError {
-    const { raft, memberId, options } = this.#parts;
+    const { raft, memberId, options } = this.#deps;
     const lostMs = this.#electedMs - 2 * options.electionMs;
     if (sinceMs > lostMs && sinceMs < this.#electedMs) return Errors.TimeoutDueToLeaderFail;
     const { lead } = raft;
@@ -43,14 +43,14 @@ export class Timeouts {
   }
 
   #hasQuorum(sinceMs: number): boolean {
-    const { members, memberId } = this.#parts;
+    const { members, memberId } = this.#deps;
     const { voters } = members.confState();
     const count = voters.filter((id) => id === memberId || this.#isConnected(id, sinceMs)).length;
     return count > voters.length / 2;
   }
 
   #isConnected(id: bigint, sinceMs: number): boolean {
-    const activeMs = this.#parts.network.activeSinceMs(id);
+    const activeMs = this.#deps.network.activeSinceMs(id);
     return activeMs !== undefined && activeMs < sinceMs;
   }
 }

@@ -33,17 +33,17 @@ import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { discardSavedIndex, findSavedIndex, savedIndexPath } from "./index-saver.ts";
+import { checkpointPath, discardCheckpoint, openCheckpoint } from "./index-checkpointer.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
 import { correctMembers } from "./logged-members.ts";
 
 /** Records read per step: about half a millisecond. */
 const STEP_RECORDS = 250;
 /** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
-const KEPT_MS = 60_000;
+const PRELOAD_TTL_MS = 60_000;
 const PURPOSE = { operation: "snapshot installation", peer: null };
 
-interface SnapshotInstallParts {
+interface SnapshotInstallerDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly options: MemberOptions;
@@ -61,27 +61,30 @@ interface SnapshotInstallParts {
   readonly replaced: (index: number) => void;
 }
 
-interface Prepared {
+interface PreparedSnapshot {
   readonly store: Store;
   readonly keys: KeySpaceLoader;
   /** True if the leader's index checkpoint was used. */
-  readonly isSaved: boolean;
+  readonly usedCheckpoint: boolean;
 }
 
 /**
  * The key index of an incoming database. The database is not needed until `keys.step` is called.
  */
-class LeaderKeys {
+class IncomingIndex {
   readonly keys: KeySpaceLoader;
   readonly savedIndex: number;
   /** Set once the database has arrived. */
   store: Store | undefined;
-  readonly #saved: PartsReader | undefined;
+  readonly #checkpoint: PartsReader | undefined;
 
-  constructor(state: State, savedIndex: number, saved: PartsReader | undefined) {
-    this.savedIndex = saved === undefined ? 0 : savedIndex;
-    this.#saved = saved;
-    this.keys = state.prepareReplacement(new FileRecords(this), saved && (() => saved.next()));
+  constructor(state: State, savedIndex: number, checkpoint: PartsReader | undefined) {
+    this.savedIndex = checkpoint === undefined ? 0 : savedIndex;
+    this.#checkpoint = checkpoint;
+    this.keys = state.prepareReplacement(
+      new FileRecords(this),
+      checkpoint && (() => checkpoint.next()),
+    );
   }
 
   get db(): Store["db"] {
@@ -89,36 +92,36 @@ class LeaderKeys {
   }
 
   close(): void {
-    this.#saved?.close();
+    this.#checkpoint?.close();
   }
 }
 
-export class SnapshotInstall {
-  readonly #parts: SnapshotInstallParts;
+export class SnapshotInstaller {
+  readonly #deps: SnapshotInstallerDeps;
   /** The index of the database that is still being received, and the timer that discards it. */
-  #ahead: LeaderKeys | undefined;
-  #aheadTimer: Timer | undefined;
+  #preloaded: IncomingIndex | undefined;
+  #preloadTimer: Timer | undefined;
   #isStopped = false;
 
-  constructor(parts: SnapshotInstallParts) {
-    this.#parts = parts;
+  constructor(deps: SnapshotInstallerDeps) {
+    this.#deps = deps;
   }
 
   /** Starts loading the checkpoint of a database that is still being received. */
-  indexArrived(savedIndex: number): void {
-    const { state, disk, dataDir, clock } = this.#parts;
-    this.#discardAhead();
-    let ahead: LeaderKeys | undefined;
+  checkpointArrived(savedIndex: number): void {
+    const { state, disk, dataDir, clock } = this.#deps;
+    this.#discardPreloaded();
+    let preloaded: IncomingIndex | undefined;
     const step = (): boolean => {
-      if (this.#isStopped || this.#ahead !== ahead) return true;
+      if (this.#isStopped || this.#preloaded !== preloaded) return true;
       try {
-        if (ahead !== undefined) return ahead.keys.loadAhead();
-        const saved = new PartsReader(disk, savedIndexPath(dataDir, savedIndex));
-        this.#ahead = ahead = new LeaderKeys(state, savedIndex, saved);
+        if (preloaded !== undefined) return preloaded.keys.loadAhead();
+        const checkpoint = new PartsReader(disk, checkpointPath(dataDir, savedIndex));
+        this.#preloaded = preloaded = new IncomingIndex(state, savedIndex, checkpoint);
         return false;
       } catch {
         // `replace` loads it again and logs the error.
-        this.#takeAhead()?.close();
+        this.#takePreloaded()?.close();
         return true;
       }
     };
@@ -127,29 +130,29 @@ export class SnapshotInstall {
 
   /** Called when a transfer has completed or failed. Raft may ignore the snapshot either way. */
   transferEnded(): void {
-    if (this.#ahead === undefined) return;
-    this.#aheadTimer ??= this.#parts.clock.after(KEPT_MS, () => this.#discardAhead());
+    if (this.#preloaded === undefined) return;
+    this.#preloadTimer ??= this.#deps.clock.after(PRELOAD_TTL_MS, () => this.#discardPreloaded());
   }
 
   /** Drops the index of a database that was never installed, and removes its file. */
-  #discardAhead(): void {
-    const { backend, disk, dataDir } = this.#parts;
-    const ahead = this.#takeAhead();
-    ahead?.close();
-    if (ahead === undefined || ahead.savedIndex === backend.savedIndex) return;
-    removeQuietly(disk, savedIndexPath(dataDir, ahead.savedIndex));
+  #discardPreloaded(): void {
+    const { backend, disk, dataDir } = this.#deps;
+    const preloaded = this.#takePreloaded();
+    preloaded?.close();
+    if (preloaded === undefined || preloaded.savedIndex === backend.savedIndex) return;
+    removeQuietly(disk, checkpointPath(dataDir, preloaded.savedIndex));
   }
 
-  #takeAhead(): LeaderKeys | undefined {
-    const ahead = this.#ahead;
-    this.#aheadTimer?.cancel();
-    this.#ahead = this.#aheadTimer = undefined;
-    return ahead;
+  #takePreloaded(): IncomingIndex | undefined {
+    const preloaded = this.#preloaded;
+    this.#preloadTimer?.cancel();
+    this.#preloaded = this.#preloadTimer = undefined;
+    return preloaded;
   }
 
   /** Records the snapshot and resets the WAL to it. An error is fatal. */
   record(snapshot: Snapshot, hardState: HardState, done: Done): void {
-    const { dataDir, wal, log, backend, metrics, snapshots } = this.#parts;
+    const { dataDir, wal, log, backend, metrics, snapshots } = this.#deps;
     const { index, term, confState } = snapshot.metadata!;
     const fields = {
       "current-snapshot-index": backend.appliedIndex,
@@ -179,7 +182,7 @@ export class SnapshotInstall {
 
   /** Replaces the state with the recorded snapshot. An error is fatal unless `stop` was called. */
   replace(index: number, done: Done): void {
-    const { dataDir, backend, state, watch, log, metrics } = this.#parts;
+    const { dataDir, backend, state, watch, log, metrics } = this.#deps;
     const path = dataDir.receivedDatabasePath(index);
     const isFree = (): boolean => state.mvcc.pins.count === 0;
     log.info("restoring mvcc store");
@@ -203,30 +206,30 @@ export class SnapshotInstall {
   /** Drops the preloaded index and aborts a running `replace`, which the next startup completes. */
   stop(): void {
     this.#isStopped = true;
-    this.#takeAhead()?.close();
+    this.#takePreloaded()?.close();
   }
 
   /** Opens the received database and loads its keys, leases and auth data, in time slices. */
-  #prepare(path: string, done: (prepared: Prepared | Error) => void): void {
-    const { state, disk, clock, options, log } = this.#parts;
+  #prepare(path: string, done: (prepared: PreparedSnapshot | Error) => void): void {
+    const { state, disk, clock, options, log } = this.#deps;
     const backgroundScanMinBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;
     const opening = openStoreSteps({ disk, path, backgroundScanMinBytes });
     let store: Store | undefined;
-    let reading: LeaderKeys | undefined;
+    let incoming: IncomingIndex | undefined;
     let failure: Error | undefined;
     const step = (): boolean => {
       try {
         if (this.#isStopped) throw new Error("the member is stopping");
         store ??= opening.next().value;
         if (store === undefined) return false;
-        reading ??= this.#keysOf(store);
-        reading.store = store;
-        return reading.keys.step(options.sliceKeys ?? STEP_RECORDS);
+        incoming ??= this.#keysOf(store);
+        incoming.store = store;
+        return incoming.keys.step(options.sliceKeys ?? STEP_RECORDS);
       } catch (error) {
-        if (reading !== undefined && reading.savedIndex !== 0 && !this.#isStopped) {
+        if (incoming !== undefined && incoming.savedIndex !== 0 && !this.#isStopped) {
           log.warn("failed to load the leader's index checkpoint", { error });
-          reading.close();
-          reading = new LeaderKeys(state, 0, undefined);
+          incoming.close();
+          incoming = new IncomingIndex(state, 0, undefined);
           return false;
         }
         failure = error as Error;
@@ -234,9 +237,9 @@ export class SnapshotInstall {
       }
     };
     clock.jobs.internal.run({ step }, PURPOSE, () => {
-      reading?.close();
+      incoming?.close();
       if (failure === undefined) {
-        done({ store: store!, keys: reading!.keys, isSaved: reading!.savedIndex !== 0 });
+        done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.savedIndex !== 0 });
         return;
       }
       store?.retire();
@@ -244,21 +247,21 @@ export class SnapshotInstall {
     });
   }
 
-  #keysOf(store: Store): LeaderKeys {
-    const { state, disk, dataDir } = this.#parts;
+  #keysOf(store: Store): IncomingIndex {
+    const { state, disk, dataDir } = this.#deps;
     const { savedIndex } = contentsOf(store);
-    const saved = findSavedIndex(disk, dataDir, savedIndex);
-    const isLoaded = saved !== undefined && this.#ahead?.savedIndex === savedIndex;
-    if (!isLoaded) return new LeaderKeys(state, savedIndex, saved);
-    saved.close();
-    return this.#takeAhead()!;
+    const checkpoint = openCheckpoint(disk, dataDir, savedIndex);
+    const isLoaded = checkpoint !== undefined && this.#preloaded?.savedIndex === savedIndex;
+    if (!isLoaded) return new IncomingIndex(state, savedIndex, checkpoint);
+    checkpoint.close();
+    return this.#takePreloaded()!;
   }
 
-  #reopen(index: number, { keys, isSaved }: Prepared): void {
-    const { log, state, watch, replaced, backend, disk, dataDir, options } = this.#parts;
+  #reopen(index: number, { keys, usedCheckpoint }: PreparedSnapshot): void {
+    const { log, state, watch, replaced, backend, disk, dataDir, options } = this.#deps;
     const before = watch.revision;
     state.replace(keys);
-    if (!isSaved) discardSavedIndex(this.#parts);
+    if (!usedCheckpoint) discardCheckpoint(this.#deps);
     if (!wasLastAppliedByQuorate(backend)) {
       const members = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;

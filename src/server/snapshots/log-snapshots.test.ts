@@ -3,13 +3,16 @@ import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RaftLog } from "../../raft/log.ts";
 import { EntryType } from "../../raft/ready.ts";
-import { type LogSnapshotParts, LogSnapshots } from "./log-snapshots.ts";
+import { type LogSnapshotDeps, LogSnapshots } from "./log-snapshots.ts";
 
 const ENTRIES = 1000;
 
 function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?: number): number {
   const confState = {
-    ...{ voters: [1n, 2n, 3n], learners: [], votersOutgoing: [], learnersNext: [] },
+    voters: [1n, 2n, 3n],
+    learners: [],
+    votersOutgoing: [],
+    learnersNext: [],
     autoLeave: false,
   };
   const data = new Uint8Array(dataBytes);
@@ -29,14 +32,14 @@ function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?
     },
   };
   const options = { snapshotCount: 1e6, snapshotCatchupEntries: 500, maxSnapshots: 5, maxWals: 5 };
-  const parts = {
+  const deps = {
     clock: new ManualClock(),
     wal: { sizeBytes: 0, purge() {} },
     raft,
     options: { ...options, memoryBytes },
     snapshotIndex: 0,
   };
-  new LogSnapshots(parts as unknown as LogSnapshotParts).recordIfDue(ENTRIES);
+  new LogSnapshots(deps as unknown as LogSnapshotDeps).recordIfDue(ENTRIES);
   return ENTRIES - compacted;
 }
 
@@ -62,18 +65,18 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
     compactIndexForSize: () => 0,
   };
   const options = { snapshotCount: 100, snapshotCatchupEntries: 5, maxSnapshots: 5, maxWals: 5 };
-  const parts = { clock: new ManualClock(), raft, wal, options, snapshotIndex: 0 };
+  const deps = { clock: new ManualClock(), raft, wal, options, snapshotIndex: 0 };
   const confState = { voters: [1n], learners: [] };
   Object.assign(raft, { status: () => ({ confState }), compact() {} });
-  const snapshots = new LogSnapshots(parts as unknown as LogSnapshotParts);
+  const snapshots = new LogSnapshots(deps as unknown as LogSnapshotDeps);
   const saved: number[] = [];
   snapshots.saveNow = (index) => {
     saved.push(index);
     snapshots.recorded(index);
-    snapshots.replaced(index);
+    snapshots.onSnapshotInstalled(index);
   };
   Object.assign(wal, { release() {} });
-  Object.assign(parts, { dataDir: { removeDatabasesBefore() {} } });
+  Object.assign(deps, { dataDir: { removeDatabasesBefore() {} } });
   const values = 300 * 1024 * 1024;
   for (const [index, sizeBytes] of [
     [50, 1e6],
@@ -96,14 +99,14 @@ test("no snapshot is recorded at an index that a snapshot from the leader has su
     autoLeave: false,
   };
   const log = new RaftLog({ index: 115, term: 9, confState }, []);
-  const parts = {
+  const deps = {
     clock: new ManualClock(),
     wal: { sizeBytes: 0, purge() {} },
     raft: { termAt: log.term.bind(log) },
     options: { snapshotCount: 10, maxWals: 5 },
     snapshotIndex: 47,
   };
-  const snapshots = new LogSnapshots(parts as unknown as LogSnapshotParts);
+  const snapshots = new LogSnapshots(deps as unknown as LogSnapshotDeps);
   snapshots.saveNow = (index, term) => assert.fail(`recorded index ${index} with term ${term}`);
   snapshots.recordIfDue(59);
 });

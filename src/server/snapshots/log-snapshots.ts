@@ -18,7 +18,7 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import type { LogSnapshot } from "../../storage/snapshot/snapshots.ts";
 import type { DumpedMembership } from "../../storage/snapshot/v2-store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import { fitMemory } from "../options.ts";
+import { scaleToMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
 /** Maximum number of applied entries between in-memory compactions (etcd: memorySnapshotCount). */
@@ -29,14 +29,14 @@ const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
  * Limits the memory for catch-up entries. With only etcd's count limit (5,000), 1.5 MB values would
  * take 7.5 GB on every member. A follower that is further behind gets a snapshot.
  */
-const CATCHUP_BYTES_MAX = 512 * 1024 * 1024;
+const MAX_CATCHUP_BYTES = 512 * 1024 * 1024;
 /**
  * A follower that is receiving a snapshot needs every entry written during the transfer, which can
  * take minutes. Otherwise it would need another snapshot, indefinitely. Those entries may use this
  * fraction of memory, up to 2 GiB because V8's heap has its own limit.
  */
-const RESTORING_SHARE = 1 / 8;
-const RESTORING_BYTES_MAX = 2 * 1024 ** 3;
+const RESTORING_MEMORY_RATIO = 1 / 8;
+const MAX_RESTORING_BYTES = 2 * 1024 ** 3;
 /**
  * With only etcd's count limit (10,000), 1 MB entries would take 10 GB of disk, and startup would
  * read them all.
@@ -54,7 +54,7 @@ interface LogSnapshotOptions {
   readonly maxWals: number;
 }
 
-export interface LogSnapshotParts {
+export interface LogSnapshotDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly raft: Raft;
@@ -71,10 +71,10 @@ export interface LogSnapshotParts {
 export class LogSnapshots {
   /** While true, no new snapshot is recorded, so the WAL is not truncated. */
   isSuspended = false;
-  readonly #parts: LogSnapshotParts;
+  readonly #deps: LogSnapshotDeps;
   #lastInMemory: number;
   /** The size of the WAL at the last in-memory compaction. */
-  #cutSizeBytes = 0;
+  #compactedAtBytes = 0;
   #lastOnDisk: number;
   /** The size of the log at the last snapshot. */
   #lastSizeBytes = 0;
@@ -84,12 +84,12 @@ export class LogSnapshots {
   #purgeTimer: Timer | undefined;
   #isStopped = false;
 
-  constructor(parts: LogSnapshotParts) {
-    this.#parts = parts;
-    this.#lastInMemory = parts.snapshotIndex;
-    this.#lastOnDisk = parts.snapshotIndex;
+  constructor(deps: LogSnapshotDeps) {
+    this.#deps = deps;
+    this.#lastInMemory = deps.snapshotIndex;
+    this.#lastOnDisk = deps.snapshotIndex;
     // This also tells the WAL how many segments to keep before it may recycle old ones.
-    if (parts.options.maxWals > 0) parts.wal.purge(parts.options.maxWals);
+    if (deps.options.maxWals > 0) deps.wal.purge(deps.options.maxWals);
     this.#schedulePurge();
   }
 
@@ -101,16 +101,16 @@ export class LogSnapshots {
   /** Called when the WAL has been reset to the leader's snapshot at `index`. */
   recorded(index: number): void {
     this.#isReplacing = true;
-    const { wal } = this.#parts;
+    const { wal } = this.#deps;
     this.#lastInMemory = this.#lastOnDisk = index;
     this.#lastSizeBytes = wal.sizeBytes;
     wal.release(index);
   }
 
   /** Called when the database that came with this snapshot has replaced the member's own. */
-  replaced(index: number): void {
+  onSnapshotInstalled(index: number): void {
     this.#isReplacing = false;
-    this.#parts.dataDir.removeDatabasesBefore(index + 1);
+    this.#deps.dataDir.removeDatabasesBefore(index + 1);
   }
 
   /**
@@ -118,7 +118,7 @@ export class LogSnapshots {
    * `index` must be applied, and the WAL must contain a commit index of at least `index`.
    */
   recordIfDue(index: number): void {
-    const { raft, wal } = this.#parts;
+    const { raft, wal } = this.#deps;
     const term = raft.termAt(index);
     // Raft discards its log as soon as it accepts a snapshot from the leader, which can be before
     // the older entries are applied. Their terms and configuration are then unknown.
@@ -126,12 +126,12 @@ export class LogSnapshots {
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, term);
     const count = index - this.#lastInMemory;
-    const isLarge = count > 0 && wal.sizeBytes - this.#cutSizeBytes > MEMORY_SNAPSHOT_BYTES;
-    if (isDue || isLarge || count > MEMORY_SNAPSHOT_ENTRIES) this.#cutMemory(index);
+    const isLarge = count > 0 && wal.sizeBytes - this.#compactedAtBytes > MEMORY_SNAPSHOT_BYTES;
+    if (isDue || isLarge || count > MEMORY_SNAPSHOT_ENTRIES) this.#compactMemory(index);
   }
 
   #isDue(index: number): boolean {
-    const { options, wal } = this.#parts;
+    const { options, wal } = this.#deps;
     const count = index - this.#lastOnDisk;
     if (count > options.snapshotCount) return true;
     const sizeBytes = wal.sizeBytes - this.#lastSizeBytes;
@@ -143,10 +143,10 @@ export class LogSnapshots {
     this.#purgeTimer?.cancel();
   }
 
-  #cutMemory(index: number): void {
-    const { raft, wal, options } = this.#parts;
+  #compactMemory(index: number): void {
+    const { raft, wal, options } = this.#deps;
     this.#lastInMemory = index;
-    this.#cutSizeBytes = wal.sizeBytes;
+    this.#compactedAtBytes = wal.sizeBytes;
     const { confState } = raft.status();
     raft.createSnapshot(index, confState);
     // A single member has no followers that must catch up; a member that joins later starts with a
@@ -155,8 +155,8 @@ export class LogSnapshots {
     const { maxCompactIndex } = raft;
     const catchupIndex = Math.min(index - options.snapshotCatchupEntries, maxCompactIndex);
     const limitBytes = Number.isFinite(maxCompactIndex)
-      ? Math.min(RESTORING_SHARE * (options.memoryBytes ?? Infinity), RESTORING_BYTES_MAX)
-      : fitMemory(options, CATCHUP_BYTES_MAX);
+      ? Math.min(RESTORING_MEMORY_RATIO * (options.memoryBytes ?? Infinity), MAX_RESTORING_BYTES)
+      : scaleToMemory(options, MAX_CATCHUP_BYTES);
     const catchupBytes = options.catchupBytes ?? limitBytes;
     const compactIndex = hasFollowers
       ? raft.compactIndexForSize(catchupIndex, index, catchupBytes)
@@ -171,17 +171,17 @@ export class LogSnapshots {
   saveNow(index: number, term: number): void {
     if (this.#isSaving) return;
     this.#isSaving = true;
-    const { backend, raft, log } = this.#parts;
+    const { backend, raft, log } = this.#deps;
     const { confState } = raft.status();
     log.info("triggering snapshot", {
       "local-member-applied-index": index,
       "local-member-snapshot-index": this.#lastOnDisk,
-      "local-member-snapshot-count": this.#parts.options.snapshotCount,
+      "local-member-snapshot-count": this.#deps.options.snapshotCount,
     });
     this.#lastOnDisk = index;
-    this.#lastSizeBytes = this.#parts.wal.sizeBytes;
+    this.#lastSizeBytes = this.#deps.wal.sizeBytes;
     const snapshot = { index, term, confState };
-    const members = this.#parts.state.members;
+    const members = this.#deps.state.members;
     const membership = {
       members: members.all(),
       removed: members.removed(),
@@ -191,7 +191,7 @@ export class LogSnapshots {
   }
 
   #save(snapshot: LogSnapshot, membership: DumpedMembership): void {
-    const { dataDir, wal, log, metrics, clock, fatal } = this.#parts;
+    const { dataDir, wal, log, metrics, clock, fatal } = this.#deps;
     // Never record an older snapshot after a newer one, because startup uses the last record.
     const isOutdated = (): boolean => {
       if (snapshot.index >= this.#lastOnDisk) return false;
@@ -224,7 +224,7 @@ export class LogSnapshots {
   }
 
   #schedulePurge(): void {
-    const { clock, wal, backend, dataDir, options } = this.#parts;
+    const { clock, wal, backend, dataDir, options } = this.#deps;
     this.#purgeTimer = clock.after(PURGE_INTERVAL_MS, () => {
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Raft ignores a snapshot that arrives too late, which leaves a whole database unused.

@@ -101,7 +101,7 @@ test("a follower corrects the membership in a snapshot that another program wrot
     const options = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
     const cluster = SmallCluster.started(1, 3, options);
     const leader = cluster.leader!;
-    const follower = cluster.running.find((one) => one !== leader)!;
+    const follower = cluster.running.find((other) => other !== leader)!;
     cluster.world.network.isolate(BigInt(cluster.numberOf(follower)));
     const members = leader.members.all();
     for (const member of members) {

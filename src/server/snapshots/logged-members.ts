@@ -6,7 +6,7 @@
 //   3.4             did not delete removed members. They would count as voters, which can prevent
 //                   the cluster from electing a leader (etcd #13196, #20967).
 //   3.5.1 – 3.5.19  never updated a member. Promoted learners are still learners, so one member of
-//                   two would accept writes alone (#19557). Changed peer URLs and names are missing.
+//                   two would accept writes alone (#19557). New peer URLs and names are missing.
 //
 // Later versions load the membership from the database, and so does Quorate. We therefore compare
 // the two whenever another program wrote the database last.
@@ -25,11 +25,11 @@ import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { changeOf } from "../conf-change.ts";
 
-const NOBODY: DumpedMembership = { members: [], removed: [], version: undefined };
+const NO_MEMBERS: DumpedMembership = { members: [], removed: [], version: undefined };
 /** The path of a member's name and client URLs in the v2 store. */
 const ATTRIBUTES = /^\/0\/members\/([0-9a-f]+)\/attributes$/;
 
-interface LoggedMembersParts {
+interface LoggedMembersDeps {
   readonly disk: Disk;
   readonly snapDirectory: string;
   /** The snapshot that `entries` follow. */
@@ -45,13 +45,13 @@ export function correctMembers({
   log,
   state,
   dataDir,
-  ...parts
-}: Omit<LoggedMembersParts, "snapDirectory"> & {
+  ...deps
+}: Omit<LoggedMembersDeps, "snapDirectory"> & {
   readonly log: Logger;
   readonly state: Pick<State, "members">;
   readonly dataDir: Pick<DataDir, "snapDirectory">;
 }): void {
-  const logged = loggedMembers({ ...parts, snapDirectory: dataDir.snapDirectory });
+  const logged = loggedMembers({ ...deps, snapDirectory: dataDir.snapDirectory });
   if (logged === undefined) return;
   const corrections = state.members.corrections(logged);
   state.members.correct(corrections);
@@ -67,9 +67,9 @@ export function correctMembers({
  *
  * @throws SnapError if the `.snap` file is corrupted
  */
-export function loggedMembers(parts: LoggedMembersParts): Members | undefined {
-  const { entries, appliedIndex, maxLearners } = parts;
-  const dumped = dumpedMembers(parts);
+export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
+  const { entries, appliedIndex, maxLearners } = deps;
+  const dumped = dumpedMembers(deps);
   if (dumped === undefined) return undefined;
   const encoder = new TextEncoder();
   const records = {
@@ -89,7 +89,7 @@ export function loggedMembers(parts: LoggedMembersParts): Members | undefined {
   members.restore();
   for (const entry of entries) {
     if (entry.index > appliedIndex) break;
-    if (entry.type === EntryType.EntryNormal) publish(members, entry.data);
+    if (entry.type === EntryType.EntryNormal) applyAttributes(members, entry.data);
     else {
       const change = changeOf(entry);
       if (members.validate(change) === null) members.apply(change);
@@ -103,8 +103,8 @@ export function dumpedMembers({
   disk,
   snapDirectory,
   snapshot,
-}: Pick<LoggedMembersParts, "disk" | "snapDirectory" | "snapshot">): DumpedMembership | undefined {
-  if (snapshot.index === 0) return NOBODY;
+}: Pick<LoggedMembersDeps, "disk" | "snapDirectory" | "snapshot">): DumpedMembership | undefined {
+  if (snapshot.index === 0) return NO_MEMBERS;
   const dump = readV2Dump(disk, snapDirectory, snapshot.index);
   try {
     return dump === undefined ? undefined : decodeV2Store(dump);
@@ -116,7 +116,7 @@ export function dumpedMembers({
 }
 
 /** Applies a v2 request that sets a member's name and client URLs. Ignores all other requests. */
-function publish(members: Members, data: Uint8Array): void {
+function applyAttributes(members: Members, data: Uint8Array): void {
   const { path = "", value = "" } = decodeLegacyRequest(data) ?? {};
   const id = ATTRIBUTES.exec(path)?.[1];
   if (id === undefined) return;

@@ -9,7 +9,7 @@ import { ServerMetrics } from "../server-metrics.ts";
 import { SnapshotReceiver } from "./receiver.ts";
 
 /** The receiver syncs after each chunk of this size. */
-const PIECE = new Uint8Array(4 << 20);
+const CHUNK = new Uint8Array(4 << 20);
 
 /** Begins a transfer whose syncs end only when the test calls an element of `syncs`. */
 function transfer() {
@@ -22,9 +22,15 @@ function transfer() {
   disk.open = (path, options) =>
     Object.assign(open(path, options), { sync: syncs.push.bind(syncs) });
   const receiver = new SnapshotReceiver({
-    ...{ clock, disk, network, dataDir, log, memberId: 1n, raft: { commit: 0 } },
+    clock,
+    disk,
+    network,
+    dataDir,
+    log,
+    memberId: 1n,
+    raft: { commit: 0 },
     metrics: new ServerMetrics(),
-    install: { indexArrived: () => {}, transferEnded: () => {} },
+    installer: { checkpointArrived: () => {}, transferEnded: () => {} },
     step: () => assert.fail("raft got the snapshot"),
   });
   const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;
@@ -32,7 +38,7 @@ function transfer() {
   const results: (Error | null)[] = [];
   const done: Done = (error) => results.push(error);
   const write = (): void => {
-    sink.write(PIECE, done);
+    sink.write(CHUNK, done);
     world.runFor(1000);
   };
   const files = (): string[] => disk.list(dataDir.snapDirectory);

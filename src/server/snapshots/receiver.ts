@@ -17,8 +17,13 @@ import { contentsOf, openWithoutFreelist, type Store } from "../../storage/store
 import { Verification } from "../../storage/verify.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { type FetchParts, type FetchSource, fetchRest, IndexFetch } from "./fetched-pieces.ts";
-import type { SnapshotInstall } from "./install.ts";
+import {
+  CheckpointFetcher,
+  type FetchDeps,
+  type FetchSource,
+  resumeDatabase,
+} from "./chunked-fetch.ts";
+import type { SnapshotInstaller } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
@@ -27,36 +32,36 @@ import { isForRepair } from "./sender.ts";
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
-interface SnapshotReceiverParts extends FetchParts {
+interface SnapshotReceiverDeps extends FetchDeps {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
-  readonly install: Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
+  readonly installer: Pick<SnapshotInstaller, "checkpointArrived" | "transferEnded">;
   /** Passes the message to Raft, or to the repair that requested it. */
   readonly step: (message: Message) => void;
 }
 
 export class SnapshotReceiver {
-  readonly #parts: SnapshotReceiverParts;
+  readonly #deps: SnapshotReceiverDeps;
   #count = 0;
   #last: FileSink | undefined;
   #isStopped = false;
 
-  constructor(parts: SnapshotReceiverParts) {
-    this.#parts = parts;
+  constructor(deps: SnapshotReceiverDeps) {
+    this.#deps = deps;
   }
 
   /** `urls` are the sender's peer URLs. */
   receive(message: Message, urls: readonly string[]): SnapshotSink {
     const index = message.snapshot?.metadata?.index ?? 0;
-    if (index === 0) return new RefusingSink(new Error("the snapshot message has no index"));
+    if (index === 0) return new RejectingSink(new Error("the snapshot message has no index"));
     try {
       this.#last?.stopFetching();
       const isStopped = (): boolean => this.#isStopped;
-      this.#last = new FileSink(this.#parts, { message, urls }, this.#count++, isStopped);
+      this.#last = new FileSink(this.#deps, { message, urls }, this.#count++, isStopped);
       return this.#last;
     } catch (error) {
-      return new RefusingSink(error as Error);
+      return new RejectingSink(error as Error);
     }
   }
 
@@ -68,7 +73,7 @@ export class SnapshotReceiver {
 }
 
 /** Rejects a whole transfer. */
-export class RefusingSink implements SnapshotSink {
+export class RejectingSink implements SnapshotSink {
   readonly #reason: Error;
 
   constructor(reason: Error) {
@@ -87,10 +92,10 @@ export class RefusingSink implements SnapshotSink {
 }
 
 class FileSink implements SnapshotSink {
-  readonly #parts: SnapshotReceiverParts;
+  readonly #deps: SnapshotReceiverDeps;
   readonly #message: Message;
   readonly #source: FetchSource;
-  readonly #indexFetch: IndexFetch;
+  readonly #checkpointFetcher: CheckpointFetcher;
   readonly #index: number;
   readonly #isStopped: () => boolean;
   readonly #path: string;
@@ -103,59 +108,59 @@ class FileSink implements SnapshotSink {
   /** Remembered because a later fsync would not report the error again. */
   #syncError: Error | null = null;
   #afterSync: (() => void) | undefined;
-  #isOver = false;
+  #isFinished = false;
   /** Fetches the rest after the connection broke. */
-  #rest: { stop(): void } | undefined;
+  #resumed: { stop(): void } | undefined;
 
   constructor(
-    parts: SnapshotReceiverParts,
+    deps: SnapshotReceiverDeps,
     { message, urls }: { message: Message; urls: readonly string[] },
     number: number,
     isStopped: () => boolean,
   ) {
-    this.#parts = parts;
+    this.#deps = deps;
     this.#message = message;
     this.#source = { urls, secret: message.context };
     const index = message.snapshot!.metadata!.index;
     this.#index = index;
     this.#isStopped = isStopped;
-    const { disk, dataDir, clock } = parts;
+    const { disk, dataDir, clock } = deps;
     this.#beganMs = clock.monotonicMs();
     this.#path = `${dataDir.snapDirectory}/tmp-${index}-${number}.snap.db`;
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
-    this.#indexFetch = new IndexFetch(parts, this.#source, (number) =>
-      parts.install.indexArrived(number),
+    this.#checkpointFetcher = new CheckpointFetcher(deps, this.#source, (number) =>
+      deps.installer.checkpointArrived(number),
     );
   }
 
   /** Cancels the checkpoint fetch and any resumed transfer. */
   stopFetching(): void {
-    this.#indexFetch.stop();
-    this.#rest?.stop();
+    this.#checkpointFetcher.stop();
+    this.#resumed?.stop();
   }
 
   write(bytes: Uint8Array, done: Done): void {
     assert(!this.#isWriting, "a snapshot chunk arrived before the previous one was written");
-    if (this.#isOver) {
+    if (this.#isFinished) {
       done(new Error("the transfer has ended"));
       return;
     }
     this.#isWriting = true;
     const written = (error: Error | null): void => {
       this.#isWriting = false;
-      if (this.#isOver) this.#fetchRest();
+      if (this.#isFinished) this.#resume();
       else if (error !== null) {
-        this.#isOver = true;
+        this.#isFinished = true;
         this.#warn(error);
         this.#discard();
       }
       done(error);
     };
     // The leader does not announce the size, so check the free space every few megabytes.
-    const problem = this.#syncedBytes === this.#sizeBytes ? this.#roomError() : null;
-    if (problem !== null) {
-      written(problem);
+    const spaceError = this.#syncedBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
+    if (spaceError !== null) {
+      written(spaceError);
       return;
     }
     this.#file.write(bytes, this.#sizeBytes, (error) => {
@@ -187,8 +192,8 @@ class FileSink implements SnapshotSink {
     else task();
   }
 
-  #roomError(): Error | null {
-    const { disk, dataDir } = this.#parts;
+  #checkDiskSpace(): Error | null {
+    const { disk, dataDir } = this.#deps;
     const what = "the next chunk of the leader's database";
     try {
       checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
@@ -199,28 +204,28 @@ class FileSink implements SnapshotSink {
   }
 
   end(done: Done): void {
-    if (this.#isOver) {
+    if (this.#isFinished) {
       done(new Error("the transfer has ended"));
       return;
     }
-    this.#isOver = true;
+    this.#isFinished = true;
     this.#save(done);
   }
 
   #save(done: Done): void {
-    const refuse = (error: Error): void => {
-      this.#parts.log.warn("failed to save incoming database snapshot", { error });
+    const reject = (error: Error): void => {
+      this.#deps.log.warn("failed to save incoming database snapshot", { error });
       this.#discard();
       done(error);
     };
-    const { clock, metrics } = this.#parts;
+    const { clock, metrics } = this.#deps;
     const syncBeganMs = clock.monotonicMs();
     const synced = (error: Error | null): void => {
       const nowMs = clock.monotonicMs();
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
-      if (error !== null) refuse(error);
-      else this.#indexFetch.finish(() => this.#accept(done, refuse));
+      if (error !== null) reject(error);
+      else this.#checkpointFetcher.finish(() => this.#accept(done, reject));
     };
     this.#whenSynced(() => {
       if (this.#syncError === null) this.#file.sync(synced);
@@ -229,40 +234,40 @@ class FileSink implements SnapshotSink {
   }
 
   abort(error: Error): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isFinished) return;
+    this.#isFinished = true;
     this.#warn(error);
-    if (!this.#isWriting) this.#fetchRest();
+    if (!this.#isWriting) this.#resume();
   }
 
   #warn(error: Error): void {
-    this.#parts.log.warn("failed to receive a database snapshot", { path: this.#path, error });
+    this.#deps.log.warn("failed to receive a database snapshot", { path: this.#path, error });
   }
 
-  #fetchRest(): void {
+  #resume(): void {
     if (this.#isStopped()) {
       this.#discard();
       return;
     }
     const from = { file: this.#file, positionBytes: this.#sizeBytes };
     const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
-    this.#parts.log.info("fetching the rest of the database snapshot", fields);
-    this.#rest = fetchRest(this.#parts, this.#source, from, (isComplete) => {
+    this.#deps.log.info("fetching the rest of the database snapshot", fields);
+    this.#resumed = resumeDatabase(this.#deps, this.#source, from, (isComplete) => {
       if (isComplete) this.#save(() => {});
       else this.#discard();
     });
   }
 
-  #accept(done: Done, refuse: (error: Error) => void): void {
+  #accept(done: Done, reject: (error: Error) => void): void {
     if (this.#isObsolete) {
       this.#skip(done);
       return;
     }
     this.#file.close();
     this.#verify((error) => {
-      if (error !== null) refuse(error);
+      if (error !== null) reject(error);
       else if (this.#isObsolete) this.#skip(done);
-      else this.#putInPlace(done, refuse);
+      else this.#commitFile(done, reject);
     });
   }
 
@@ -272,18 +277,18 @@ class FileSink implements SnapshotSink {
    * lose later writes.
    */
   get #isObsolete(): boolean {
-    return this.#index <= this.#parts.raft.commit && !isForRepair(this.#message);
+    return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);
   }
 
   #skip(done: Done): void {
     this.#discard();
-    if (!this.#isStopped()) this.#parts.step(this.#message);
+    if (!this.#isStopped()) this.#deps.step(this.#message);
     done(null);
   }
 
   /** Verifies the whole database, because there is no rollback once Raft has the snapshot. */
   #verify(done: Done): void {
-    const { disk, clock } = this.#parts;
+    const { disk, clock } = this.#deps;
     let store: Store;
     try {
       store = openWithoutFreelist({ disk, path: this.#path });
@@ -314,14 +319,14 @@ class FileSink implements SnapshotSink {
     }
   }
 
-  #putInPlace(done: Done, refuse: (error: Error) => void): void {
-    const { disk, dataDir, log, step } = this.#parts;
+  #commitFile(done: Done, reject: (error: Error) => void): void {
+    const { disk, dataDir, log, step } = this.#deps;
     const path = dataDir.receivedDatabasePath(this.#index);
-    this.#parts.install.transferEnded();
+    this.#deps.installer.transferEnded();
     try {
       disk.rename(this.#path, path);
       disk.syncDirectory(dataDir.snapDirectory, (error) => {
-        if (error !== null) refuse(error);
+        if (error !== null) reject(error);
         else if (this.#isStopped()) done(new Error("the member is stopping"));
         else {
           log.info("saved database snapshot to disk", { path, bytes: this.#sizeBytes });
@@ -330,20 +335,20 @@ class FileSink implements SnapshotSink {
         }
       });
     } catch (error) {
-      refuse(error as Error);
+      reject(error as Error);
     }
   }
 
   #discard(): void {
-    this.#indexFetch.stop();
-    this.#parts.install.transferEnded();
+    this.#checkpointFetcher.stop();
+    this.#deps.installer.transferEnded();
     this.#whenSynced(() => {
       try {
         this.#file.close();
       } catch {
         // The file was already closed.
       }
-      removeQuietly(this.#parts.disk, this.#path);
+      removeQuietly(this.#deps.disk, this.#path);
     });
   }
 }

@@ -17,22 +17,22 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { plainText } from "../ask-peer.ts";
-import { Offer, parseFetch, TRANSFER_SECRET_BYTES } from "./fetched-pieces.ts";
-import type { IndexSaver } from "./index-saver.ts";
+import { plainText } from "../peer-http.ts";
+import { OutgoingSnapshot, parseFetch, TRANSFER_SECRET_BYTES } from "./chunked-fetch.ts";
+import type { IndexCheckpointer } from "./index-checkpointer.ts";
 
 /**
  * Maximum number of concurrent transfers, because each pins a commit and reads the whole database
  * (etcd: maxInFlightMsgSnap).
  */
-const IN_FLIGHT_MAX = 16;
+const MAX_IN_FLIGHT = 16;
 /**
  * Maximum attempts to pin a commit that includes the latest conf change. The first retry usually
  * succeeds.
  */
-const ATTEMPTS_MAX = 10;
+const MAX_ATTEMPTS = 10;
 
-interface SnapshotSenderParts {
+interface SnapshotSenderDeps {
   readonly log: Logger;
   readonly clock: Clock;
   readonly random: Random;
@@ -42,26 +42,26 @@ interface SnapshotSenderParts {
   readonly raft: Raft;
   readonly state: State;
   readonly backend: Backend;
-  readonly indexSaver: Pick<IndexSaver, "saveForFollower">;
+  readonly checkpointer: Pick<IndexCheckpointer, "saveForFollower">;
   readonly memberId: bigint;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
 export class SnapshotSender {
-  readonly #parts: SnapshotSenderParts;
+  readonly #deps: SnapshotSenderDeps;
   readonly #random: Random;
   /** The databases being sent, by recipient. */
-  readonly #offers = new Map<string, Offer>();
+  readonly #outgoing = new Map<string, OutgoingSnapshot>();
   /** The transfers in progress, including those that are still being prepared. */
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
   #configurationIndex = 0;
   #isStopped = false;
 
-  constructor(parts: SnapshotSenderParts) {
-    this.#parts = parts;
-    this.#random = parts.random.fork("snapshot transfer secrets");
+  constructor(deps: SnapshotSenderDeps) {
+    this.#deps = deps;
+    this.#random = deps.random.fork("snapshot transfer secrets");
   }
 
   configurationChanged(index: number): void {
@@ -69,13 +69,13 @@ export class SnapshotSender {
   }
 
   send(message: Message): void {
-    if (this.#inFlight.size >= IN_FLIGHT_MAX) {
-      if (!isForRepair(message)) this.#parts.raft.reportSnapshot(message.to, false);
+    if (this.#inFlight.size >= MAX_IN_FLIGHT) {
+      if (!isForRepair(message)) this.#deps.raft.reportSnapshot(message.to, false);
       return;
     }
     this.#inFlight.add(message);
-    this.#parts.indexSaver.saveForFollower(() => {
-      if (!this.#isStopped) this.#pin(message, ATTEMPTS_MAX);
+    this.#deps.checkpointer.saveForFollower(() => {
+      if (!this.#isStopped) this.#pin(message, MAX_ATTEMPTS);
     });
   }
 
@@ -83,7 +83,7 @@ export class SnapshotSender {
   sendForRepair(to: bigint): void {
     const message = newMessage();
     message.type = MessageType.MsgSnap;
-    message.from = this.#parts.memberId;
+    message.from = this.#deps.memberId;
     message.to = to;
     this.send(message);
   }
@@ -93,30 +93,30 @@ export class SnapshotSender {
   }
 
   /** Handles a follower's chunk request. Returns false for any other request. */
-  answer(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
-    const asked = parseFetch(request);
-    if (asked === undefined) return false;
-    const offer = this.#offers.get(asked.member);
-    if (offer === undefined) respond(plainText(404, "404 page not found"));
-    else offer.answer(asked, respond);
+  handleFetch(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
+    const fetchRequest = parseFetch(request);
+    if (fetchRequest === undefined) return false;
+    const outgoing = this.#outgoing.get(fetchRequest.member);
+    if (outgoing === undefined) respond(plainText(404, "404 page not found"));
+    else outgoing.handleFetch(fetchRequest, respond);
     return true;
   }
 
   stop(): void {
     this.#isStopped = true;
-    for (const offer of this.#offers.values()) offer.stop();
+    for (const outgoing of this.#outgoing.values()) outgoing.stop();
   }
 
   #ended(message: Message, isOk: boolean): void {
     this.#inFlight.delete(message);
     if (this.#isStopped || isForRepair(message)) return;
-    const { raft, wake } = this.#parts;
+    const { raft, wake } = this.#deps;
     raft.reportSnapshot(message.to, isOk);
     wake();
   }
 
   #pin(message: Message, attempts: number): void {
-    const { backend, log } = this.#parts;
+    const { backend, log } = this.#deps;
     const failed = (error: Error): void => {
       log.warn("failed to verify the database for a snapshot", { error });
       this.#ended(message, false);
@@ -128,7 +128,7 @@ export class SnapshotSender {
         // longer known.
         database.close();
         this.#pin(message, attempts - 1);
-      } else if (this.#configurationIndex > index || !this.#complete(message, database)) {
+      } else if (this.#configurationIndex > index || !this.#fillMetadata(message, database)) {
         database.close();
         this.#ended(message, false);
       } else {
@@ -139,13 +139,13 @@ export class SnapshotSender {
   }
 
   /** Fills in the metadata. Returns false if the snapshot can no longer be sent. */
-  #complete(message: Message, database: BackendSnapshot): boolean {
-    const { raft, state } = this.#parts;
+  #fillMetadata(message: Message, database: BackendSnapshot): boolean {
+    const { raft, state } = this.#deps;
     const index = database.appliedIndex;
     const term = isForRepair(message) ? database.term : raft.termAt(index);
     // A repair must not supersede a transfer whose result raft is waiting for.
     const isWanted = isForRepair(message)
-      ? !this.#offers.has(idText(message.to))
+      ? !this.#outgoing.has(idText(message.to))
       : raft.isLeader && raft.term === message.term && term >= 0;
     if (!isWanted) return false;
     const { members } = state;
@@ -162,7 +162,7 @@ export class SnapshotSender {
   }
 
   #transfer(message: Message, index: number, database: BackendSnapshot): void {
-    const { log, memberId, network } = this.#parts;
+    const { log, memberId, network } = this.#deps;
     log.info("sending merged snapshot", {
       from: idText(memberId),
       to: idText(message.to),
@@ -170,21 +170,21 @@ export class SnapshotSender {
       bytes: database.sizeBytes,
     });
     const to = idText(message.to);
-    const before = this.#offers.get(to);
+    const previous = this.#outgoing.get(to);
     const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
     message.context = secret;
-    const offer = new Offer(this.#parts, { database, secret }, (isOk) => {
+    const outgoing = new OutgoingSnapshot(this.#deps, { database, secret }, (isOk) => {
       // A newer transfer has superseded this one, so Raft is no longer waiting for its result.
-      if (this.#offers.get(to) !== offer) {
+      if (this.#outgoing.get(to) !== outgoing) {
         this.#inFlight.delete(message);
         return;
       }
-      this.#offers.delete(to);
+      this.#outgoing.delete(to);
       this.#ended(message, isOk);
     });
-    this.#offers.set(to, offer);
-    before?.stop();
-    network.sendSnapshot(message, offer.source, (isOk) => offer.sent(isOk));
+    this.#outgoing.set(to, outgoing);
+    previous?.stop();
+    network.sendSnapshot(message, outgoing.source, (isOk) => outgoing.sent(isOk));
   }
 }
 

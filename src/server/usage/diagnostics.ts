@@ -23,10 +23,10 @@ import {
 } from "../../wire/generated/messages/quorate.ts";
 import { displayName } from "../../wire/health-report.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { askPeer, plainText } from "../ask-peer.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
+import { plainText, requestPeer } from "../peer-http.ts";
 import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "./client-activity.ts";
 import { type EventLog, MAX_EVENTS_PER_KIND } from "./event-log.ts";
 import type { UsageMonitor } from "./usage-monitor.ts";
@@ -44,7 +44,7 @@ interface DiagnosticsDeps {
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
   readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "find">;
-  readonly auth: Pick<Authentication, "refuseNonAdminCall">;
+  readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly usage: UsageMonitor;
   readonly events: EventLog;
   readonly autoMaintenance: Pick<AutoMaintenance, "events">;
@@ -82,13 +82,16 @@ export class Diagnostics {
       headers: token === undefined || !needsAdmin(report) ? {} : { authorization: token },
       timeoutMs: PEER_TIMEOUT_MS,
     };
-    askPeer({ network, urls: member.peerUrls, request: peerRequest, read: readBody }, (result) => {
-      if (!(result instanceof Error)) done(result);
-      else {
-        const text = `etcdserver: failed to query ${displayName(member)}: ${result.message}`;
-        done(new RpcError(Code.Unavailable, text));
-      }
-    });
+    requestPeer(
+      { network, urls: member.peerUrls, request: peerRequest, read: readBody },
+      (result) => {
+        if (!(result instanceof Error)) done(result);
+        else {
+          const text = `etcdserver: failed to query ${displayName(member)}: ${result.message}`;
+          done(new RpcError(Code.Unavailable, text));
+        }
+      },
+    );
   }
 
   /** Handles a peer's request for a path under `DIAGNOSTICS_PATH`. */
@@ -106,7 +109,7 @@ export class Diagnostics {
       transport: "grpc",
       origin: { commonName: "", remoteAddress: "" },
     } as const;
-    const denial = needsAdmin(report) ? auth.refuseNonAdminCall(caller) : null;
+    const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
     if (denial !== null) respond(plainText(403, denial.message));
     else this.#encode(report, (body) => respond({ status: 200, headers: {}, body }));
   }

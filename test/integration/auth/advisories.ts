@@ -4,7 +4,10 @@
 
 import assert from "node:assert/strict";
 import type { Logger } from "../../../src/base/log.ts";
-import { METHOD_RIGHTS, type Right } from "../../../src/server/admission/method-rights.ts";
+import {
+  METHOD_PERMISSIONS,
+  type MethodPermission,
+} from "../../../src/server/admission/method-permissions.ts";
 import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
@@ -49,7 +52,7 @@ const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [
 /** Injects a bug that lets anyone call the method. */
 function unprotect(path: string): () => () => void {
   return () => {
-    const table = METHOD_RIGHTS as Map<string, Right>;
+    const table = METHOD_PERMISSIONS as Map<string, MethodPermission>;
     const right = table.get(path)!;
     table.set(path, "anyone");
     return () => void table.set(path, right);
@@ -83,7 +86,7 @@ export const advisories: readonly Advisory[] = [
       "a cluster method were unprotected": unprotect(Paths.Cluster.MemberPromote),
       "MemberList were unprotected": unprotect(Paths.Cluster.MemberList),
       "peer requests needed no token": () =>
-        replace(Authentication.prototype, "refuseNonAdminCall", () => () => null),
+        replace(Authentication.prototype, "checkAdminCall", () => () => null),
     },
   },
   {

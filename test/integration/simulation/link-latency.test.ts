@@ -5,8 +5,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Api } from "../../../src/api/api.ts";
 import { silentLogger } from "../../../src/base/log.ts";
-import { plainText } from "../../../src/server/ask-peer.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { plainText } from "../../../src/server/peer-http.ts";
 import {
   encodeAuthRoleAddRequest,
   encodeAuthUserAddRequest,

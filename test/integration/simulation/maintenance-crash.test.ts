@@ -37,7 +37,7 @@ function startMember(world: SimWorld, io: World, config: MemberOptions): Member 
     log: silentLogger,
     options: config,
     onFatal: () => {},
-    onAnswered: () => {},
+    onResponsesSent: () => {},
     onReady: () => {
       isReady = true;
     },

@@ -506,7 +506,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
     assert.ok(cluster.awaitResponses());
     const ttls: number[] = [];
     const renewal = {
-      here: () => assert.fail("the follower handled the renewal itself"),
+      handleLocally: () => assert.fail("the follower handled the renewal itself"),
       renewed: (ttl: number) => ttls.push(ttl),
       fail: (error: { message: string }) => assert.fail(error.message),
     };
@@ -519,8 +519,8 @@ test("a lease lives as long as a client renews it, on any member", () => {
     const responses: (LeaseTimeToLiveResponse | undefined)[] = [];
     for (const keys of [false, true]) {
       follower.leaseForwarding.timeToLive(7n, keys, "client", {
-        here: () => assert.fail("the follower handled the request itself"),
-        answered: (response) => responses.push(response && decodeLeaseTimeToLiveResponse(response)),
+        handleLocally: () => assert.fail("the follower handled the request itself"),
+        received: (response) => responses.push(response && decodeLeaseTimeToLiveResponse(response)),
         fail: (error) => assert.fail(error.message),
       });
     }
@@ -553,7 +553,7 @@ test("a renewal that was forwarded to a failed leader reaches the new leader", (
   cluster.world.network.isolate(BigInt(cluster.numberOf(leader)));
   const responses: (number | string)[] = [];
   follower.leaseForwarding.renew(7n, "client", {
-    here: () => responses.push("here"),
+    handleLocally: () => responses.push("here"),
     renewed: (ttl) => responses.push(ttl),
     fail: ({ message }) => responses.push(message),
   });

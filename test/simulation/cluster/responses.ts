@@ -3,7 +3,7 @@
 // and the response. A serializable read may return any committed revision.
 
 import { retryElsewhere } from "../../../src/server/admission/admission.ts";
-import { quarantined } from "../../../src/server/replication/fault.ts";
+import { quarantined } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {

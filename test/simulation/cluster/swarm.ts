@@ -225,7 +225,7 @@ function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial
     maxSnapshots: random.pick([1, 2, 5]),
     maxWals: random.pick([1, 2, 5]),
     backendBatchIntervalMs: random.pick([5, 30, 100]),
-    backendCalmIntervalMs: random.pick([undefined, 1000]),
+    backendSmallBatchIntervalMs: random.pick([undefined, 1000]),
     backendBatchLimit: random.pick([1, 10, 1000]),
     compactionBatchLimit: random.pick([1, 5, 1000]),
     compactionSleepMs: random.pick([1, 10]),

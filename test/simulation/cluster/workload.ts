@@ -1,7 +1,7 @@
 // The client workload. Each client runs a closed loop: pick a random operation, wait for the
 // response, and pause. Every written value is unique, so a wrong value identifies its write.
 
-import { QUOTA_KEYS } from "../../../src/server/admission/quota-keys.ts";
+import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
 import {
   decodeRangeRequest,
   encodeDeleteRangeRequest,
@@ -200,7 +200,7 @@ export class Workload {
 
   /** Sets or removes the quota on the workload's key prefix. */
   #setQuota(client: SimClient, done: (result: Result) => void): void {
-    const key = bytes(QUOTA_KEYS + QUOTA_PREFIX);
+    const key = bytes(QUOTA_KEY_PREFIX + QUOTA_PREFIX);
     const limits = client.random.pick(["", ":1", ":5", "500", ":60", "400K", "400K:60"]);
     if (limits === "") {
       const deletion = encodeDeleteRangeRequest({ key });

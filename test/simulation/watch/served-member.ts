@@ -30,7 +30,7 @@ export class ServedMember {
       options,
       hasher: new SimHasher(io.clock),
       onFatal: (error) => assert.fail(error),
-      onAnswered: () => {},
+      onResponsesSent: () => {},
       onReady: () => {
         this.#isReady = true;
       },

@@ -3,7 +3,7 @@
 import { latin1 } from "../../../base/latin1.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
-import { METHOD_RIGHTS } from "../../../server/admission/method-rights.ts";
+import { METHOD_PERMISSIONS } from "../../../server/admission/method-permissions.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
 import { PermissionTree } from "../../../state/auth/permission-tree.ts";
 import { coversKeys } from "../../../state/auth/permissions.ts";
@@ -109,7 +109,7 @@ interface AccessDecision {
 function methodOf(text: string): string {
   const plain = (name: string): string => name.toLowerCase().replaceAll("-", "");
   const wanted = plain(text);
-  const found = [...METHOD_RIGHTS.keys()].find((path) => {
+  const found = [...METHOD_PERMISSIONS.keys()].find((path) => {
     const [service = "", name = ""] = path.slice(1).split("/");
     const full = `${service.split(".").at(-1)}/${name}`;
     return wanted === plain(name) || wanted === plain(full) || wanted === plain(path);
@@ -128,7 +128,7 @@ async function evaluate(
   range: PermissionRange | undefined,
 ): Promise<AccessDecision> {
   const options = session.callOptions;
-  const required = METHOD_RIGHTS.get(path)!;
+  const required = METHOD_PERMISSIONS.get(path)!;
   const yes = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: true, reason });
   const no = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: false, reason });
   if (!(await auth.authStatus(options)).enabled) return yes("authentication is not enabled");

@@ -11,7 +11,7 @@ import { Kv } from "../../../../client/rpc/kv.ts";
 import {
   type PrefixQuota,
   parseQuota,
-  QUOTA_KEYS,
+  QUOTA_KEY_PREFIX,
 } from "../../../../server/admission/quota-keys.ts";
 import {
   encodeQuotasResponse,
@@ -74,7 +74,7 @@ export const quotaRemove: CommandBody<CtlSession> = {
       throw badArguments("quota remove command needs a prefix");
     }
     const kv = new Kv(await session.client());
-    const key = bytesOf(QUOTA_KEYS + prefix);
+    const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
     const response = await kv.deleteRange({ key }, session.callOptions);
     if (response.deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
     session.show(
@@ -100,7 +100,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
     if (codeOf(error) === Code.NotFound) return;
     session.console.err(`warning: failed to check the current usage: ${errorText(error)}\n`);
   }
-  if (usage === undefined || (usage.liveBytes <= quota.bytesMax && usage.keys <= quota.keysMax))
+  if (usage === undefined || (usage.liveBytes <= quota.maxBytes && usage.keys <= quota.maxKeys))
     return;
   session.console.err(
     `${keyText(prefix)} already has ${countOf(usage.keys, "key")} and ${humanSize(usage.liveBytes)}, ` +
@@ -114,7 +114,7 @@ export const quotaSet: CommandBody<CtlSession> = {
 the whole cluster. A put that would exceed it fails with an error that names the prefix. Existing
 keys are not deleted, and history does not count toward the quota.
 
-The quota is stored in the key "${QUOTA_KEYS}<prefix>", which is subject to permissions and
+The quota is stored in the key "${QUOTA_KEY_PREFIX}<prefix>", which is subject to permissions and
 is included in backups and mirrors like any other key.`,
   example: `  etcdctl quota set /events/ 200M:50000
   etcdctl quota set /jobs/ :1000`,
@@ -125,8 +125,8 @@ is included in backups and mirrors like any other key.`,
       if (prefix === undefined || limits === undefined || args.length > 2) {
         throw badArguments("quota set command needs a prefix and BYTES[K|M|G][:KEYS] or :KEYS");
       }
-      const key = bytesOf(QUOTA_KEYS + prefix);
-      const quota = parseQuota(latin1(key, QUOTA_KEYS.length, key.length), limits);
+      const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
+      const quota = parseQuota(latin1(key, QUOTA_KEY_PREFIX.length, key.length), limits);
       if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
       if (!yes.value) await confirmIfExceeded(session, quota);
       const kv = new Kv(await session.client());

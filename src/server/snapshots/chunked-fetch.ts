@@ -33,33 +33,33 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { readMetas } from "../../storage/bolt/meta.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { askPeer, plainText } from "../ask-peer.ts";
-import { savedIndexPath } from "./index-saver.ts";
+import { plainText, requestPeer } from "../peer-http.ts";
+import { checkpointPath } from "./index-checkpointer.ts";
 
 const INDEX_PATH = "/quorate/index";
 const DATABASE_PATH = "/quorate/database";
 /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
-const NUMBER = "x-quorate-generation";
-const SIZE = "x-quorate-size";
-const SECRET = "x-quorate-secret";
+const GENERATION_HEADER = "x-quorate-generation";
+const SIZE_HEADER = "x-quorate-size";
+const SECRET_HEADER = "x-quorate-secret";
 export const TRANSFER_SECRET_BYTES = 16;
-const PIECE_BYTES = 1 << 20;
+const CHUNK_BYTES = 1 << 20;
 /**
  * How long the leader waits for a follower to resume after the connection broke. A follower notices
  * the break within five seconds. This must be short, because a follower that has restarted is
  * waiting for a new snapshot.
  */
-const AWAITED_MS = 7000;
+const RESUME_TIMEOUT_MS = 7000;
 /** How long the leader keeps the database open after each chunk request. */
-const KEPT_MS = 30_000;
+const IDLE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
-const RETRIES_MAX = 40;
+const MAX_RETRIES = 40;
 /** How long a complete database waits for its checkpoint. The leader times out after a minute. */
-const INDEX_MS = 20_000;
+const CHECKPOINT_TIMEOUT_MS = 20_000;
 /** Leaves the last free disk space to the WAL and the database itself. */
-const ROOM_BYTES_MIN = 4 * WAL_RESERVE_BYTES;
+const MIN_FREE_BYTES = 4 * WAL_RESERVE_BYTES;
 /** The suffix of an incomplete file. */
-const PART = ".part";
+const PARTIAL_SUFFIX = ".part";
 
 // The leader's side.
 
@@ -68,7 +68,7 @@ interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch
 }
 
 /** A database that is being sent to a follower, with its index checkpoint. */
-export class Offer {
+export class OutgoingSnapshot {
   /** What the transport sends. The database stays open while the follower fetches the rest. */
   readonly source: SnapshotSource;
   readonly #clock: Clock;
@@ -79,15 +79,15 @@ export class Offer {
   readonly #done: (isOk: boolean) => void;
   #timer: Timer | undefined;
   /** True once the follower has requested a chunk, which shows that it can resume. */
-  #isAsked = false;
+  #canResume = false;
   #isClosed = false;
   #isStopped = false;
-  #isOver = false;
+  #isFinished = false;
   #readCount = 0;
 
   /** `done` is called when the follower no longer needs the database. */
   constructor(
-    { clock, disk, dataDir }: Pick<FetchParts, "clock" | "disk" | "dataDir">,
+    { clock, disk, dataDir }: Pick<FetchDeps, "clock" | "disk" | "dataDir">,
     { database, secret }: { database: BackendSnapshot; secret: Uint8Array },
     done: (isOk: boolean) => void,
   ) {
@@ -109,7 +109,7 @@ export class Offer {
       },
     };
     try {
-      const file = disk.open(savedIndexPath(dataDir, savedIndex), { mode: "read" });
+      const file = disk.open(checkpointPath(dataDir, savedIndex), { mode: "read" });
       this.#index = file;
       this.#readable.set(INDEX_PATH, {
         number: savedIndex,
@@ -124,8 +124,8 @@ export class Offer {
 
   /** Called when the transport has closed the source and knows the result. */
   sent(isOk: boolean): void {
-    if (isOk || !this.#isAsked || this.#isStopped) this.#end(isOk);
-    else this.#keep(AWAITED_MS);
+    if (isOk || !this.#canResume || this.#isStopped) this.#end(isOk);
+    else this.#keepOpenFor(RESUME_TIMEOUT_MS);
   }
 
   /** Aborts the source. The transfer ends when the transport has closed it. */
@@ -134,35 +134,38 @@ export class Offer {
     if (this.#isClosed) this.#end(false);
   }
 
-  answer({ name, from, secret }: FetchRequest, respond: (response: PeerResponse) => void): void {
+  handleFetch(
+    { name, from, secret }: FetchRequest,
+    respond: (response: PeerResponse) => void,
+  ): void {
     if (secret.length !== this.#secret.length || !timingSafeEqual(secret, this.#secret)) {
       respond(plainText(404, "404 page not found"));
       return;
     }
-    this.#isAsked = true;
+    this.#canResume = true;
     const file = this.#readable.get(name);
-    if (this.#isOver || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
+    if (this.#isFinished || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
       respond(plainText(404, "404 page not found"));
       return;
     }
-    if (this.#timer !== undefined) this.#keep(KEPT_MS);
+    if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
     this.#readCount++;
-    file.prefetch(from, PIECE_BYTES, () => {
-      respond(pieceOf(file, from));
+    file.prefetch(from, CHUNK_BYTES, () => {
+      respond(readChunk(file, from));
       this.#readCount--;
-      if (this.#isOver) this.#close();
+      if (this.#isFinished) this.#close();
     });
   }
 
-  #keep(durationMs: number): void {
+  #keepOpenFor(durationMs: number): void {
     this.#timer?.cancel();
     // Reporting a failure is harmless if the follower has finished, because Raft then knows that.
     this.#timer = this.#clock.after(durationMs, () => this.#end(false));
   }
 
   #end(isOk: boolean): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isFinished) return;
+    this.#isFinished = true;
     this.#timer?.cancel();
     this.#close();
     this.#done(isOk);
@@ -175,11 +178,14 @@ export class Offer {
   }
 }
 
-function pieceOf(file: Readable, from: number): PeerResponse {
+function readChunk(file: Readable, from: number): PeerResponse {
   try {
-    const piece = new Uint8Array(Math.min(PIECE_BYTES, file.sizeBytes - from));
-    const body = piece.subarray(0, file.read(from, piece));
-    const headers = { [NUMBER]: String(file.number), [SIZE]: String(file.sizeBytes) };
+    const chunk = new Uint8Array(Math.min(CHUNK_BYTES, file.sizeBytes - from));
+    const body = chunk.subarray(0, file.read(from, chunk));
+    const headers = {
+      [GENERATION_HEADER]: String(file.number),
+      [SIZE_HEADER]: String(file.sizeBytes),
+    };
     return { status: 200, headers, body };
   } catch (error) {
     return plainText(500, (error as Error).message);
@@ -197,13 +203,13 @@ interface FetchRequest {
 export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest | undefined {
   const [name = "", query] = path.split("?", 2);
   if (method !== "GET" || (name !== INDEX_PATH && name !== DATABASE_PATH)) return undefined;
-  const asked = new URLSearchParams(query);
-  const from = Number(asked.get("from") ?? -1);
-  const secret = Buffer.from(headers?.[SECRET] ?? "", "hex");
+  const params = new URLSearchParams(query);
+  const from = Number(params.get("from") ?? -1);
+  const secret = Buffer.from(headers?.[SECRET_HEADER] ?? "", "hex");
   // A fractional offset is invalid.
   return {
     name,
-    member: asked.get("member") ?? "",
+    member: params.get("member") ?? "",
     from: Number.isInteger(from) ? from : -1,
     secret,
   };
@@ -211,7 +217,7 @@ export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest
 
 // The follower's side.
 
-export interface FetchParts {
+export interface FetchDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly network: Network;
@@ -225,82 +231,82 @@ export interface FetchSource {
   readonly secret: Uint8Array;
 }
 
-interface Piece {
+interface Chunk {
   readonly number: number;
   readonly bytes: Uint8Array;
   readonly positionBytes: number;
 }
 
 /** Fetches chunks until the end of the file, resuming after connection errors. */
-class Fetch {
-  readonly #parts: FetchParts;
+class ChunkFetcher {
+  readonly #deps: FetchDeps;
   readonly #source: FetchSource;
   readonly #name: string;
-  readonly #take: (piece: Piece, done: Done) => void;
+  readonly #writeChunk: (chunk: Chunk, done: Done) => void;
   readonly #done: (isComplete: boolean) => void;
   #positionBytes: number;
   #retries = 0;
-  #isTaking = false;
-  #isOver = false;
+  #isWriting = false;
+  #isFinished = false;
 
   constructor(
-    parts: FetchParts,
+    deps: FetchDeps,
     from: { readonly source: FetchSource; readonly name: string; readonly at: number },
-    take: (piece: Piece, done: Done) => void,
+    writeChunk: (chunk: Chunk, done: Done) => void,
     done: (isComplete: boolean) => void,
   ) {
-    this.#parts = parts;
+    this.#deps = deps;
     this.#source = from.source;
     this.#name = from.name;
     this.#positionBytes = from.at;
-    this.#take = take;
+    this.#writeChunk = writeChunk;
     this.#done = done;
     this.#next();
   }
 
   stop(): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
-    if (!this.#isTaking) this.#done(false);
+    if (this.#isFinished) return;
+    this.#isFinished = true;
+    if (!this.#isWriting) this.#done(false);
   }
 
   #end(isComplete: boolean): void {
-    this.#isOver = true;
+    this.#isFinished = true;
     this.#done(isComplete);
   }
 
   #next(): void {
-    const { network, memberId, clock } = this.#parts;
+    const { network, memberId, clock } = this.#deps;
     const path = `${this.#name}?member=${idText(memberId)}&from=${this.#positionBytes}`;
     const { urls, secret } = this.#source;
-    const headers = { [SECRET]: Buffer.from(secret).toString("hex") };
+    const headers = { [SECRET_HEADER]: Buffer.from(secret).toString("hex") };
     const request = { method: "GET", path, headers };
     const read = (response: PeerResponse): PeerResponse => response;
-    askPeer({ network, urls, request, read }, (response) => {
-      if (this.#isOver) return;
+    requestPeer({ network, urls, request, read }, (response) => {
+      if (this.#isFinished) return;
       if (!(response instanceof Error)) this.#received(response);
-      else if (this.#retries++ === RETRIES_MAX) this.#end(false);
+      else if (this.#retries++ === MAX_RETRIES) this.#end(false);
       else {
         clock.after(RETRY_MS, () => {
-          if (!this.#isOver) this.#next();
+          if (!this.#isFinished) this.#next();
         });
       }
     });
   }
 
   #received({ status, headers, body }: PeerResponse): void {
-    const number = Number(headers[NUMBER]);
+    const number = Number(headers[GENERATION_HEADER]);
     if (status !== 200 || !Number.isSafeInteger(number) || body.length === 0) {
       this.#end(false);
       return;
     }
     this.#retries = 0;
-    this.#isTaking = true;
-    this.#take({ number, bytes: body, positionBytes: this.#positionBytes }, (error) => {
-      this.#isTaking = false;
+    this.#isWriting = true;
+    this.#writeChunk({ number, bytes: body, positionBytes: this.#positionBytes }, (error) => {
+      this.#isWriting = false;
       this.#positionBytes += body.length;
-      const isComplete = this.#positionBytes >= Number(headers[SIZE]);
-      if (this.#isOver || error !== null) this.#end(false);
+      const isComplete = this.#positionBytes >= Number(headers[SIZE_HEADER]);
+      if (this.#isFinished || error !== null) this.#end(false);
       else if (isComplete) this.#end(true);
       else this.#next();
     });
@@ -308,32 +314,32 @@ class Fetch {
 }
 
 /** Fetches the index checkpoint while the database is being received. */
-export class IndexFetch {
-  readonly #parts: FetchParts;
-  readonly #fetch: Fetch;
+export class CheckpointFetcher {
+  readonly #deps: FetchDeps;
+  readonly #fetch: ChunkFetcher;
   readonly #arrived: (savedIndex: number) => void;
   #file: File | undefined;
-  #number = 0;
+  #checkpointId = 0;
   #path = "";
-  #isOver = false;
+  #isFinished = false;
   #done: () => void = () => {};
 
   /** `arrived` is called when the file is complete and has been renamed. */
-  constructor(parts: FetchParts, source: FetchSource, arrived: (savedIndex: number) => void) {
-    this.#parts = parts;
+  constructor(deps: FetchDeps, source: FetchSource, arrived: (savedIndex: number) => void) {
+    this.#deps = deps;
     this.#arrived = arrived;
     const from = { source, name: INDEX_PATH, at: 0 };
-    const take = (piece: Piece, done: Done): void => this.#take(piece, done);
-    this.#fetch = new Fetch(parts, from, take, (isComplete) => this.#end(isComplete));
+    const writeChunk = (chunk: Chunk, done: Done): void => this.#writeChunk(chunk, done);
+    this.#fetch = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
   }
 
   /** Calls `done` when the fetch has completed or failed. */
   finish(done: () => void): void {
-    if (this.#isOver) {
+    if (this.#isFinished) {
       done();
       return;
     }
-    const timer = this.#parts.clock.after(INDEX_MS, () => this.stop());
+    const timer = this.#deps.clock.after(CHECKPOINT_TIMEOUT_MS, () => this.stop());
     this.#done = () => {
       timer.cancel();
       done();
@@ -345,17 +351,17 @@ export class IndexFetch {
     this.#fetch.stop();
   }
 
-  #take({ number, bytes, positionBytes }: Piece, done: Done): void {
-    const { disk, dataDir } = this.#parts;
+  #writeChunk({ number, bytes, positionBytes }: Chunk, done: Done): void {
+    const { disk, dataDir } = this.#deps;
     try {
-      if (disk.freeBytes(dataDir.snapDirectory) < ROOM_BYTES_MIN)
+      if (disk.freeBytes(dataDir.snapDirectory) < MIN_FREE_BYTES)
         throw new Error("not enough disk space");
       if (this.#file === undefined) {
-        this.#number = number;
-        this.#path = savedIndexPath(dataDir, number);
+        this.#checkpointId = number;
+        this.#path = checkpointPath(dataDir, number);
         if (disk.exists(this.#path)) throw new Error("the checkpoint already exists");
-        disk.remove(`${this.#path}${PART}`);
-        this.#file = disk.open(`${this.#path}${PART}`, { mode: "create" });
+        disk.remove(`${this.#path}${PARTIAL_SUFFIX}`);
+        this.#file = disk.open(`${this.#path}${PARTIAL_SUFFIX}`, { mode: "create" });
       }
       writeSynced(this.#file, bytes, positionBytes, done);
     } catch (error) {
@@ -364,24 +370,24 @@ export class IndexFetch {
   }
 
   #end(isComplete: boolean): void {
-    const { disk } = this.#parts;
-    const over = (): void => {
-      this.#isOver = true;
+    const { disk } = this.#deps;
+    const complete = (): void => {
+      this.#isFinished = true;
       this.#done();
     };
     try {
       this.#file?.close();
       if (isComplete) {
-        disk.rename(`${this.#path}${PART}`, this.#path);
-        disk.syncDirectory(dirname(this.#path), over);
-        this.#arrived(this.#number);
+        disk.rename(`${this.#path}${PARTIAL_SUFFIX}`, this.#path);
+        disk.syncDirectory(dirname(this.#path), complete);
+        this.#arrived(this.#checkpointId);
         return;
       }
     } catch {
       // The follower continues without the checkpoint.
     }
-    if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PART}`);
-    over();
+    if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PARTIAL_SUFFIX}`);
+    complete();
   }
 }
 
@@ -390,18 +396,23 @@ export class IndexFetch {
  * is never called synchronously. Fails if the leader has since started a transfer of a later
  * transaction, whose pages can differ even at the same applied index.
  */
-export function fetchRest(
-  parts: FetchParts,
+export function resumeDatabase(
+  deps: FetchDeps,
   source: FetchSource,
   { file, positionBytes }: { file: File; positionBytes: number },
   done: (isComplete: boolean) => void,
 ): { stop(): void } {
-  const take = (piece: Piece, taken: Done): void => {
-    if (piece.number !== txidOf(file))
-      taken(new Error("the leader is sending a different snapshot"));
-    else writeSynced(file, piece.bytes, piece.positionBytes, taken);
+  const writeChunk = (chunk: Chunk, written: Done): void => {
+    if (chunk.number !== txidOf(file))
+      written(new Error("the leader is sending a different snapshot"));
+    else writeSynced(file, chunk.bytes, chunk.positionBytes, written);
   };
-  return new Fetch(parts, { source, name: DATABASE_PATH, at: positionBytes }, take, done);
+  return new ChunkFetcher(
+    deps,
+    { source, name: DATABASE_PATH, at: positionBytes },
+    writeChunk,
+    done,
+  );
 }
 
 /**

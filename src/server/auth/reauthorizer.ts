@@ -8,20 +8,20 @@ import type { AuthInfo } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-interface JudgedCallsDeps {
+interface ReauthorizerDeps {
   readonly clock: Clock;
   readonly state: Pick<State, "authStore" | "permissions">;
 }
 
 /** A range of keys: one key if both are equal, all keys from `from` on if `to` is undefined. */
-export interface JudgedRange {
+export interface AuthorizedRange {
   readonly from: string;
   readonly to: string | undefined;
 }
 
-export interface JudgedCall {
+export interface AuthorizedCall {
   /** The ranges that the client reads. */
-  readonly ranges: { readonly size: number; values(): Iterable<JudgedRange> };
+  readonly ranges: { readonly size: number; values(): Iterable<AuthorizedRange> };
   /** "" if the call has no user. */
   readonly username: string;
   fail(error: RpcError): void;
@@ -30,25 +30,25 @@ export interface JudgedCall {
 /** Ranges to check per event-loop iteration, which takes a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
-const rightsLost = new RpcError(
+const permissionsChanged = new RpcError(
   Code.Unavailable,
   "etcdserver: the user's permissions have changed",
 );
 
-export class JudgedCalls {
-  readonly #deps: JudgedCallsDeps;
-  readonly #calls = new Set<JudgedCall>();
-  #left: JudgedCall[] = [];
+export class Reauthorizer {
+  readonly #deps: ReauthorizerDeps;
+  readonly #calls = new Set<AuthorizedCall>();
+  #pending: AuthorizedCall[] = [];
 
-  constructor(deps: JudgedCallsDeps) {
+  constructor(deps: ReauthorizerDeps) {
     this.#deps = deps;
   }
 
-  add(call: JudgedCall): void {
+  add(call: AuthorizedCall): void {
     this.#calls.add(call);
   }
 
-  delete(call: JudgedCall): void {
+  delete(call: AuthorizedCall): void {
     this.#calls.delete(call);
   }
 
@@ -56,30 +56,30 @@ export class JudgedCalls {
    * Re-authorizes all calls. It starts synchronously, before any later entry is applied, so that a
    * call does not deliver changes made after the permission was revoked.
    */
-  begin(): void {
+  recheckAll(): void {
     if (!this.#deps.state.authStore.isEnabled) return;
-    const isUnderWay = this.#left.length > 0;
-    this.#left = [...this.#calls];
-    if (!isUnderWay) this.#judge();
+    const isRunning = this.#pending.length > 0;
+    this.#pending = [...this.#calls];
+    if (!isRunning) this.#checkSlice();
   }
 
-  readonly #judge = (): void => {
+  readonly #checkSlice = (): void => {
     let count = 0;
     while (count < RANGES_PER_SLICE) {
-      const judged = this.#left.pop();
-      if (judged === undefined) return;
-      count += judged.ranges.size;
-      if (this.#calls.has(judged) && !this.#mayGoOn(judged)) judged.fail(rightsLost);
+      const call = this.#pending.pop();
+      if (call === undefined) return;
+      count += call.ranges.size;
+      if (this.#calls.has(call) && !this.#isAuthorized(call)) call.fail(permissionsChanged);
     }
-    this.#deps.clock.endOfTurn(this.#judge);
+    this.#deps.clock.endOfTurn(this.#checkSlice);
   };
 
-  #mayGoOn({ ranges, username }: JudgedCall): boolean {
+  #isAuthorized({ ranges, username }: AuthorizedCall): boolean {
     const { authStore, permissions } = this.#deps.state;
-    const who: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
+    const authInfo: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
     for (const { from, to } of ranges.values()) {
       const rangeEnd = to === undefined ? "\0" : to === from ? "" : to;
-      if (permissions.checkKeys(who, "read", from, rangeEnd) !== null) return false;
+      if (permissions.checkKeys(authInfo, "read", from, rangeEnd) !== null) return false;
     }
     return true;
   }

@@ -29,9 +29,9 @@ import { PartsReader, PartsWriter } from "../../storage/parts-file.ts";
 import { READ_AT_START_BYTES } from "../options.ts";
 
 const PREFIX = "quorate-index-";
-const NUMBERS = 2 ** 48;
+const ID_RANGE = 2 ** 48;
 /** At shutdown and before a transfer, the checkpoint threshold is divided by this factor. */
-const LAST_SHARE = 64;
+const FINAL_THRESHOLD_DIVISOR = 64;
 /** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
 /** The pause after a checkpoint, as a multiple of its duration. This limits the cost to 2%. */
@@ -46,7 +46,7 @@ const KEY_BYTES = 150;
  */
 const READ_BYTES_PER_KEY = 16;
 
-interface IndexSaverParts {
+interface IndexCheckpointerDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly random: Random;
@@ -61,8 +61,8 @@ interface IndexSaverParts {
   readonly readBytes: number;
 }
 
-export class IndexSaver {
-  readonly #parts: IndexSaverParts;
+export class IndexCheckpointer {
+  readonly #deps: IndexCheckpointerDeps;
   readonly #random: Random;
   #timer: Timer | undefined;
   /** When the last checkpoint ended, and how long it took. */
@@ -72,56 +72,56 @@ export class IndexSaver {
   #savedBytes: number;
   #isSaving = false;
   /** The compaction progress that the checkpoint reflects. */
-  #counted: CompactionProgress;
+  #compactionProgress: CompactionProgress;
   /** The revision of the last compaction that waited for a checkpoint. */
   #triedRevision = 0;
   /** The revision of the last compaction that called `mayChangeKeys`. */
   #begunRevision = 0;
   /** Set at shutdown, when the checkpoint may use the whole thread. */
-  #isLast = false;
+  #isFinal = false;
   /** Callbacks waiting for the running checkpoint. */
   readonly #waiting: (() => void)[] = [];
 
-  constructor(parts: IndexSaverParts) {
-    this.#parts = parts;
-    this.#random = parts.random.fork("saved index");
-    this.#savedBytes = parts.backend.writtenBytes - parts.readBytes;
-    this.#counted = parts.state.compaction.counted;
+  constructor(deps: IndexCheckpointerDeps) {
+    this.#deps = deps;
+    this.#random = deps.random.fork("saved index");
+    this.#savedBytes = deps.backend.writtenBytes - deps.readBytes;
+    this.#compactionProgress = deps.state.compaction.counted;
   }
 
   start(): void {
-    this.#completeTable();
+    this.#buildHashTable();
     this.#schedule();
   }
 
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
-  replaced(): void {
-    const { backend, state } = this.#parts;
+  onSnapshotInstalled(): void {
+    const { backend, state } = this.#deps;
     this.#savedBytes = backend.writtenBytes;
-    this.#counted = state.compaction.counted;
-    this.#completeTable();
+    this.#compactionProgress = state.compaction.counted;
+    this.#buildHashTable();
   }
 
   /** Builds the key hash table in the background, which loading a checkpoint defers. */
-  #completeTable(): void {
-    const { clock, state } = this.#parts;
+  #buildHashTable(): void {
+    const { clock, state } = this.#deps;
     const { index } = state.mvcc;
     const step = (): boolean => index.hashMore();
     clock.jobs.internal.run({ step }, { operation: "key hash table", peer: null }, () => {});
   }
 
   #schedule(): void {
-    const { clock } = this.#parts;
+    const { clock } = this.#deps;
     this.#timer = clock.after(INTERVAL_MS, () => {
       this.#schedule();
-      if (this.#isSaving || !this.#isRested(PAUSE_FACTOR)) return;
-      if (this.#missingBytes >= this.#dueBytes) this.#save();
+      if (this.#isSaving || !this.#hasPaused(PAUSE_FACTOR)) return;
+      if (this.#missingBytes >= this.#thresholdBytes) this.#save();
     });
   }
 
-  #isRested(pauseFactor: number): boolean {
-    const restedMs = this.#parts.clock.monotonicMs() - this.#endedMs;
-    return restedMs >= pauseFactor * this.#tookMs;
+  #hasPaused(pauseFactor: number): boolean {
+    const pausedMs = this.#deps.clock.monotonicMs() - this.#endedMs;
+    return pausedMs >= pauseFactor * this.#tookMs;
   }
 
   /**
@@ -130,8 +130,8 @@ export class IndexSaver {
    * long time.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
-    const { savedIndex, sizeInUseBytes } = this.#parts.backend;
-    const isUseful = savedIndex === 0 && sizeInUseBytes >= this.#dueBytes && !isUrgent;
+    const { savedIndex, sizeInUseBytes } = this.#deps.backend;
+    const isUseful = savedIndex === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
     if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();
     this.#begunRevision = revision;
     return isUrgent || !this.#isSaving;
@@ -143,20 +143,20 @@ export class IndexSaver {
    * discards the checkpoint instead of waiting.
    */
   mayDelete({ revision, isScanned: isCounted }: CompactionJob, isUrgent: boolean): boolean {
-    const { backend } = this.#parts;
-    const counted = this.#counted;
+    const { backend } = this.#deps;
+    const progress = this.#compactionProgress;
     if (this.#isSaving && !isUrgent) return false;
-    if (backend.savedIndex === 0 || hasScanned(counted, revision)) return true;
+    if (backend.savedIndex === 0 || hasScanned(progress, revision)) return true;
     if (!isUrgent && !isCounted) return false;
-    const isWorthwhile = backend.sizeInUseBytes >= this.#dueBytes;
-    const isRested = counted.revision === revision || this.#isRested(COMPACTION_PAUSE_FACTOR);
-    const mayTry = this.#triedRevision !== revision && isRested;
+    const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
+    const hasPaused = progress.revision === revision || this.#hasPaused(COMPACTION_PAUSE_FACTOR);
+    const mayTry = this.#triedRevision !== revision && hasPaused;
     if (isWorthwhile && mayTry && !isUrgent) {
       this.#triedRevision = revision;
       this.#save();
       return false;
     }
-    discardSavedIndex(this.#parts);
+    discardCheckpoint(this.#deps);
     return true;
   }
 
@@ -165,9 +165,9 @@ export class IndexSaver {
   }
 
   /** Writes the final checkpoint at shutdown, after the last write. `done` may close the files. */
-  saveLast(done: () => void): void {
-    this.#isLast = true;
-    this.#saveAbove(this.#dueBytes / LAST_SHARE, done);
+  saveFinal(done: () => void): void {
+    this.#isFinal = true;
+    this.#saveAbove(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);
   }
 
   /**
@@ -175,8 +175,11 @@ export class IndexSaver {
    * `done`.
    */
   saveForFollower(done: () => void): void {
-    const { keyCount } = this.#parts.state.mvcc.index;
-    this.#saveAbove(this.#dueBytes / LAST_SHARE + READ_BYTES_PER_KEY * keyCount, done);
+    const { keyCount } = this.#deps.state.mvcc.index;
+    this.#saveAbove(
+      this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
+      done,
+    );
   }
 
   /**
@@ -197,34 +200,34 @@ export class IndexSaver {
 
   /** The size of the records that startup would have to read now. */
   get #missingBytes(): number {
-    const { savedIndex, sizeInUseBytes, writtenBytes } = this.#parts.backend;
+    const { savedIndex, sizeInUseBytes, writtenBytes } = this.#deps.backend;
     return savedIndex === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
   }
 
-  get #dueBytes(): number {
-    return this.#parts.options.readAtStartBytes ?? READ_AT_START_BYTES;
+  get #thresholdBytes(): number {
+    return this.#deps.options.readAtStartBytes ?? READ_AT_START_BYTES;
   }
 
   #save(): void {
-    const { clock, disk, state, dataDir, log } = this.#parts;
-    const saving = state.startIndexCheckpoint();
-    if (saving === undefined || !hasRoom(disk, dataDir, state)) return;
+    const { clock, disk, state, dataDir, log } = this.#deps;
+    const checkpoint = state.startIndexCheckpoint();
+    if (checkpoint === undefined || !hasDiskSpace(disk, dataDir, state)) return;
     this.#isSaving = true;
-    const { writtenBytes } = this.#parts.backend;
+    const { writtenBytes } = this.#deps.backend;
     const beganMs = clock.monotonicMs();
-    const number = 1 + this.#random.below(NUMBERS - 1);
+    const id = 1 + this.#random.below(ID_RANGE - 1);
     const end = (error: Error | null): void => {
       this.#isSaving = false;
       this.#endedMs = clock.monotonicMs();
       this.#tookMs = this.#endedMs - beganMs;
       if (error !== null) log.warn("failed to write the index checkpoint", { error });
-      if (error === null && saving.isValid) this.#use(number, writtenBytes, saving.counted);
-      else removeQuietly(disk, savedIndexPath(dataDir, number));
+      if (error === null && checkpoint.isValid) this.#use(id, writtenBytes, checkpoint.counted);
+      else removeQuietly(disk, checkpointPath(dataDir, id));
       for (const done of this.#waiting.splice(0)) done();
     };
     try {
-      const writer = new PartsWriter(disk, savedIndexPath(dataDir, number));
-      this.#write(saving, writer, [], end);
+      const writer = new PartsWriter(disk, checkpointPath(dataDir, id));
+      this.#write(checkpoint, writer, [], end);
     } catch (error) {
       end(error as Error);
     }
@@ -232,14 +235,14 @@ export class IndexSaver {
 
   /** Encodes a few keys per event-loop iteration, and waits for each section to be written. */
   #write(
-    saving: IndexCheckpointWriter,
+    checkpoint: IndexCheckpointWriter,
     writer: PartsWriter,
     sections: Uint8Array[],
     end: (error: Error | null) => void,
   ): void {
-    const next = (): void => this.#write(saving, writer, sections, end);
+    const next = (): void => this.#write(checkpoint, writer, sections, end);
     const section = sections.shift();
-    if (!saving.isValid) {
+    if (!checkpoint.isValid) {
       writer.close();
       end(null);
     } else if (section !== undefined) {
@@ -251,40 +254,40 @@ export class IndexSaver {
         writer.close();
         end(error);
       });
-    } else if (saving.isDone) writer.finish(end);
+    } else if (checkpoint.isDone) writer.finish(end);
     else {
-      do pushAll(sections, saving.step());
-      while (this.#isLast && sections.length === 0);
-      this.#parts.clock.jobs.internal.enqueue(next);
+      do pushAll(sections, checkpoint.step());
+      while (this.#isFinal && sections.length === 0);
+      this.#deps.clock.jobs.internal.enqueue(next);
     }
   }
 
-  #use(number: number, writtenBytes: number, counted: CompactionProgress): void {
-    const { backend, disk, dataDir } = this.#parts;
+  #use(id: number, writtenBytes: number, progress: CompactionProgress): void {
+    const { backend, disk, dataDir } = this.#deps;
     const before = backend.savedIndex;
-    backend.setSavedIndex(number);
+    backend.setSavedIndex(id);
     this.#savedBytes = writtenBytes;
-    this.#counted = counted;
+    this.#compactionProgress = progress;
     if (before === 0) return;
-    backend.commit(() => removeQuietly(disk, savedIndexPath(dataDir, before)));
+    backend.commit(() => removeQuietly(disk, checkpointPath(dataDir, before)));
   }
 }
 
-function hasRoom(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
+function hasDiskSpace(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
   return disk.freeBytes(snapDirectory) >= mvcc.index.keyCount * KEY_BYTES + 2 * WAL_RESERVE_BYTES;
 }
 
-export function savedIndexPath({ snapDirectory }: DataDir, number: number): string {
-  return `${dirname(snapDirectory)}/${PREFIX}${number.toString(16).padStart(12, "0")}`;
+export function checkpointPath({ snapDirectory }: DataDir, id: number): string {
+  return `${dirname(snapDirectory)}/${PREFIX}${id.toString(16).padStart(12, "0")}`;
 }
 
 /** Stops using the index checkpoint and removes its file. */
-export function discardSavedIndex({
+export function discardCheckpoint({
   backend,
   disk,
   dataDir,
-}: Pick<IndexSaverParts, "backend" | "disk" | "dataDir">): void {
-  if (backend.savedIndex !== 0) removeQuietly(disk, savedIndexPath(dataDir, backend.savedIndex));
+}: Pick<IndexCheckpointerDeps, "backend" | "disk" | "dataDir">): void {
+  if (backend.savedIndex !== 0) removeQuietly(disk, checkpointPath(dataDir, backend.savedIndex));
   backend.setSavedIndex(0);
 }
 
@@ -292,40 +295,40 @@ export function discardSavedIndex({
  * Checkpoints the part of the index that startup has built so far. Without this, a startup that a
  * supervisor kills after a minute would begin at the first record every time and never finish.
  */
-export function* savingPart(
-  opening: StateLoader,
-  parts: Pick<IndexSaverParts, "disk" | "random" | "log" | "backend" | "dataDir">,
+export function* writePartialCheckpoint(
+  loader: StateLoader,
+  deps: Pick<IndexCheckpointerDeps, "disk" | "random" | "log" | "backend" | "dataDir">,
 ): Generator<undefined, void> {
-  const { disk, random, log, backend, dataDir } = parts;
-  const number = 1 + random.fork("part of an index").below(NUMBERS - 1);
-  const path = savedIndexPath(dataDir, number);
+  const { disk, random, log, backend, dataDir } = deps;
+  const id = 1 + random.fork("part of an index").below(ID_RANGE - 1);
+  const path = checkpointPath(dataDir, id);
   let writer: PartsWriter | undefined;
   try {
-    if (!hasRoom(disk, dataDir, opening.state)) throw new Error("not enough disk space");
+    if (!hasDiskSpace(disk, dataDir, loader.state)) throw new Error("not enough disk space");
     writer = new PartsWriter(disk, path);
     const { writeNow } = writer;
-    yield* opening.writeCheckpoint(writeNow.bind(writer));
+    yield* loader.writeCheckpoint(writeNow.bind(writer));
     writer.finishNow();
     const before = backend.savedIndex;
-    backend.setSavedIndex(number);
+    backend.setSavedIndex(id);
     backend.commit(() => {
-      if (before !== 0) removeQuietly(disk, savedIndexPath(dataDir, before));
+      if (before !== 0) removeQuietly(disk, checkpointPath(dataDir, before));
     });
   } catch (error) {
     log.warn("failed to write a partial index checkpoint", { error });
   } finally {
     writer?.close();
-    if (backend.savedIndex !== number) removeQuietly(disk, path);
+    if (backend.savedIndex !== id) removeQuietly(disk, path);
   }
 }
 
 /** Opens the checkpoint that the database refers to, if it exists, and removes all others. */
-export function findSavedIndex(
+export function openCheckpoint(
   disk: Disk,
   dataDir: DataDir,
   savedIndex: number,
 ): PartsReader | undefined {
-  const path = savedIndexPath(dataDir, savedIndex);
+  const path = checkpointPath(dataDir, savedIndex);
   const directory = dirname(path);
   for (const name of disk.list(directory)) {
     const isOther = name.startsWith(PREFIX) && `${directory}/${name}` !== path;

@@ -8,9 +8,12 @@
 
 import { Paths } from "../../wire/generated/services.ts";
 
-export type Right = "anyone" | "messages" | "user" | "admin";
+export type MethodPermission = "anyone" | "messages" | "user" | "admin";
 
-export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>([
+export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map<
+  string,
+  MethodPermission
+>([
   [Paths.KV.Range, "user"],
   [Paths.KV.RangeStream, "user"],
   [Paths.KV.Put, "user"],

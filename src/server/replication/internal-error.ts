@@ -9,7 +9,7 @@ import type { Fields, Logger } from "../../base/log.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /** Clients do not retry on this code, which matters because the request may have taken effect. */
-const faulty: RpcError = new RpcError(
+const INTERNAL_ERROR: RpcError = new RpcError(
   Code.Internal,
   "etcdserver: the request failed because of an internal error; see the member's log",
 );
@@ -25,7 +25,7 @@ export const quarantined: RpcError = new RpcError(
  *
  * @throws InvariantError if `error` is one
  */
-export function faultOf(log: Logger, error: unknown, fields: Fields = {}): RpcError {
+export function toInternalError(log: Logger, error: unknown, fields: Fields = {}): RpcError {
   if (error instanceof InvariantError) throw error;
   if (error instanceof CorruptionError && error.isContained) return quarantined;
   const { message, stack } = error instanceof Error ? error : new Error(String(error));
@@ -34,5 +34,5 @@ export function faultOf(log: Logger, error: unknown, fields: Fields = {}): RpcEr
     error: message,
     stacktrace: stack,
   });
-  return faulty;
+  return INTERNAL_ERROR;
 }

@@ -25,25 +25,25 @@ import type { MemberOptions } from "../options.ts";
  * How long a write waits for a compaction before it may exceed the quota. A compaction can take a
  * second on a busy host. At this delay, a client that writes 100 KB values adds only 400 KB/s.
  */
-const PATIENCE_MS = 250;
+const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */
 const EXCESS_FACTOR = 2;
 /** The quota may be exceeded only if at least this fraction of it is reclaimable history. */
-const EXCESS_HISTORY_MIN = 0.05;
+const MIN_EXCESS_HISTORY = 0.05;
 
-interface StoreRoomParts {
+interface QuotaAdmissionDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction">;
 }
 
-export class StoreRoom {
+export class QuotaAdmission {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #isManaged: boolean;
   readonly #hasRetention: boolean;
 
-  constructor({ state, backend, options }: StoreRoomParts) {
+  constructor({ state, backend, options }: QuotaAdmissionDeps) {
     this.#state = state;
     this.#backend = backend;
     this.#isManaged = options.autoMaintenance === "on";
@@ -56,18 +56,18 @@ export class StoreRoom {
   }
 
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
-  has(bytes: number, waitedMs: number): boolean {
+  hasSpace(bytes: number, waitedMs: number): boolean {
     const { quota, mvcc, alarms, compaction } = this.#state;
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
     if (!this.#isManaged || neededBytes < quotaBytes) return true;
     // While the alarm is active, the put is rejected at apply time anyway.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
-    if (waitedMs < PATIENCE_MS) return false;
+    if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;
     const historyBytes = mvcc.space.total(Column.HistoryBytes);
     return (
-      historyBytes >= EXCESS_HISTORY_MIN * quotaBytes &&
+      historyBytes >= MIN_EXCESS_HISTORY * quotaBytes &&
       neededBytes + this.#backend.heldBytes < EXCESS_FACTOR * quotaBytes
     );
   }

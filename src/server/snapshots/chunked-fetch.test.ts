@@ -7,7 +7,7 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { DataDir } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
-import { fetchRest, Offer, parseFetch } from "./fetched-pieces.ts";
+import { OutgoingSnapshot, parseFetch, resumeDatabase } from "./chunked-fetch.ts";
 
 const secret = Buffer.alloc(16, 7);
 
@@ -24,8 +24,13 @@ test("a transfer can be resumed only from the same database transaction", () => 
   const log = silentLogger;
   const dataDir = DataDir.open(disk, log, { dataDir: "/data", walDir: undefined });
   const backend = Backend.open({
-    ...{ clock, disk, path: dataDir.databasePath, log, onFatal: assert.fail },
-    ...{ batchIntervalMs: 100, batchLimit: 1000 },
+    clock,
+    disk,
+    path: dataDir.databasePath,
+    log,
+    onFatal: assert.fail,
+    batchIntervalMs: 100,
+    batchLimit: 1000,
   });
   const stateWith = (value: number): BackendSnapshot => {
     for (let key = 0; key < 100; key++) {
@@ -34,8 +39,8 @@ test("a transfer can be resumed only from the same database transaction", () => 
     // The applied index does not change, as when a compaction deletes records or the file shrinks.
     backend.setApplied(7, 1);
     let snapshot: BackendSnapshot | undefined;
-    backend.snapshot((made) => {
-      snapshot = made;
+    backend.snapshot((taken) => {
+      snapshot = taken;
     }, assert.ifError);
     assert.ok(world.runUntil(() => snapshot !== undefined, 10_000));
     return snapshot!;
@@ -45,18 +50,27 @@ test("a transfer can be resumed only from the same database transaction", () => 
   first.read(0, whole);
   const positionBytes = 20_000;
   const fetchFrom = (state: BackendSnapshot): { isComplete: boolean; bytes: Uint8Array } => {
-    const offer = new Offer({ clock, disk, dataDir }, { database: state, secret }, () => {});
+    const outgoing = new OutgoingSnapshot(
+      { clock, disk, dataDir },
+      { database: state, secret },
+      () => {},
+    );
     network.request = (_url, request, done) => {
-      offer.answer(parseFetch(request)!, done);
+      outgoing.handleFetch(parseFetch(request)!, done);
     };
     disk.remove("/data/part");
     const file = disk.open("/data/part", { mode: "create" });
     file.writeNow(whole.subarray(0, positionBytes), 0);
     let isComplete: boolean | undefined;
-    const parts = { clock, disk, network, dataDir, memberId: 2n };
-    fetchRest(parts, { urls: ["http://m1:2380"], secret }, { file, positionBytes }, (result) => {
-      isComplete = result;
-    });
+    const deps = { clock, disk, network, dataDir, memberId: 2n };
+    resumeDatabase(
+      deps,
+      { urls: ["http://m1:2380"], secret },
+      { file, positionBytes },
+      (result) => {
+        isComplete = result;
+      },
+    );
     assert.ok(world.runUntil(() => isComplete !== undefined, 10_000));
     return { isComplete: isComplete!, bytes: contentOf(disk, "/data/part") };
   };
@@ -71,14 +85,14 @@ test("a stopped transfer sets no timer, which would keep the process alive", () 
   const empty = { savedIndex: 0, prefetch() {}, read: () => 0, close() {} };
   const database = empty as unknown as BackendSnapshot;
   const results: boolean[] = [];
-  const offer = new Offer({ clock, disk, dataDir }, { database, secret }, (isOk) =>
+  const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, (isOk) =>
     results.push(isOk),
   );
-  offer.answer({ name: "/quorate/index", member: "2", from: 0, secret }, () => {});
+  outgoing.handleFetch({ name: "/quorate/index", member: "2", from: 0, secret }, () => {});
   clock.after = () => assert.fail("a timer was set");
-  offer.stop();
-  offer.source.close();
-  offer.sent(false);
+  outgoing.stop();
+  outgoing.source.close();
+  outgoing.sent(false);
   assert.deepEqual(results, [false]);
 });
 
@@ -88,11 +102,11 @@ test("only a caller with the transfer's secret can read the database", () => {
   const prefetch = (_position: number, _length: number, done: () => void): void => done();
   const fake = { savedIndex: 0, sizeBytes: 10, prefetch, read: () => 10, close() {} };
   const database = fake as unknown as BackendSnapshot;
-  const offer = new Offer({ clock, disk, dataDir }, { database, secret }, () => {});
+  const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, () => {});
   const statusOf = (headers: Record<string, string>): number => {
     let status = 0;
     const request = { method: "GET", path: "/quorate/database?member=2&from=0", headers };
-    offer.answer(parseFetch(request)!, (response) => {
+    outgoing.handleFetch(parseFetch(request)!, (response) => {
       status = response.status;
     });
     return status;

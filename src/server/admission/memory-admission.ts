@@ -29,44 +29,44 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, readDelete, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-const WARNED_SHARE = 0.8;
-const REFUSED_SHARE = 0.9;
+const WARNING_WATERMARK = 0.8;
+const REJECTION_WATERMARK = 0.9;
 /** Hysteresis: clear a state only 5% below its watermark, to avoid flapping and log spam. */
-const CALM_SHARE = 0.05;
+const HYSTERESIS = 0.05;
 /**
  * Reserved for unreferenced buffers, which V8 collects only after they have grown by this much. The
  * reserve is capped at a quarter of the memory in small containers.
  */
 const RESERVED_BYTES: number = 64 << 20;
 /** The fraction of memory allowed for old revisions under pressure, and the size of one. */
-const HISTORY_SHARE = 0.025;
+const HISTORY_MEMORY_RATIO = 0.025;
 const HISTORY_RECORD_BYTES = 20;
 /** Leases without keys may use this fraction of memory before their grants are limited. */
-const EMPTY_LEASE_SHARE = 0.15;
+const EMPTY_LEASE_MEMORY_RATIO = 0.15;
 /** Heap held by a lease without keys, including its expiry timer on the leader. */
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast memory fills when clients create keys at peak throughput. */
 const FILLED_BYTES_PER_MS = 20_000;
 /** Long keys fill memory faster than that, so this much index growth forces a measurement. */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
-const PERIOD_MS_MIN = 500;
-const PERIOD_MS_MAX = 10_000;
+const MIN_PERIOD_MS = 500;
+const MAX_PERIOD_MS = 10_000;
 /** The time to allow for evicted client buffers to become garbage. */
-const TAKE_BACK_MS = 200;
+const EVICTION_DELAY_MS = 200;
 
 /** Measures the process's memory. Implemented by the daemon. */
 export interface ProcessMemory {
-  read(): MemoryUse;
+  read(): MemoryUsage;
   /** Runs a full GC, and returns once the memory has been released to the kernel. */
   collectGarbage(): void;
   /**
    * Sets the budget for client buffers (partial requests and unread responses) to their current
    * size plus `bytes`, which may be negative. Returns true if that evicts any.
    */
-  leaveToClients?(bytes: number): boolean;
+  adjustClientBudget?(bytes: number): boolean;
 }
 
-interface MemoryUse {
+interface MemoryUsage {
   /** Memory that the kernel cannot reclaim, which excludes the page cache. */
   readonly usedBytes: number;
   /** The memory of the host, or the cgroup's limit if that is lower. */
@@ -84,7 +84,7 @@ export interface MemoryStats {
   readonly pressure: "normal" | "high" | "exhausted";
 }
 
-export const memoryShort: RpcError = new RpcError(
+export const memoryExhausted: RpcError = new RpcError(
   Code.ResourceExhausted,
   "etcdserver: not enough memory for new keys and leases: delete keys and compact, or give the member more memory",
 );
@@ -109,7 +109,7 @@ const TOMBSTONE_COPIES = 2;
 const SAMPLE_KEYS = 64;
 const sampled = new Uint32Array(SAMPLE_KEYS);
 
-interface MemoryRoomParts {
+interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
   readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "space">;
@@ -117,153 +117,157 @@ interface MemoryRoomParts {
   readonly memory: ProcessMemory | undefined;
 }
 
-export class MemoryRoom {
+export class MemoryAdmission {
   /** True while new keys and leases are rejected. */
-  isShort = false;
+  isExhausted = false;
   /** The maximum number of old revisions that auto-maintenance should keep. */
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
-  emptyLeasesMax: number = Number.POSITIVE_INFINITY;
+  maxEmptyLeases: number = Number.POSITIVE_INFINITY;
   /** While memory is exhausted, all puts are rejected once there are this many old revisions. */
-  #refusedRecords = 0;
+  #rejectAtRecords = 0;
   /** The number of old revisions at the last tick on which memory was exhausted. */
   #historyRecords = 0;
-  readonly #parts: MemoryRoomParts;
+  readonly #deps: MemoryAdmissionDeps;
   readonly #put = new PutView();
   readonly #deletion = new DeleteView();
   #isWarned = false;
   /** Free memory at the last measurement. */
   #freeBytes = Number.POSITIVE_INFINITY;
   /** True if the previous measurement evicted client buffers. */
-  #isTakenBack = false;
+  #hasEvicted = false;
   #nextMs = Number.NEGATIVE_INFINITY;
   /** The size of the index at the last measurement. */
   #measuredIndexBytes = 0;
 
-  constructor(parts: MemoryRoomParts) {
-    this.#parts = parts;
+  constructor(deps: MemoryAdmissionDeps) {
+    this.#deps = deps;
   }
 
   /**
    * Returns the memory in use, excluding reusable index slots, or undefined if it is not measured.
    */
-  measure(): MemoryUse | undefined {
-    const { memory, mvcc } = this.#parts;
-    const use = memory?.read();
+  measure(): MemoryUsage | undefined {
+    const { memory, mvcc } = this.#deps;
+    const usage = memory?.read();
     const spareBytes = mvcc.index.freeSlotFraction * mvcc.memoryBytes;
-    return use && { ...use, usedBytes: Math.max(0, use.usedBytes - spareBytes) };
+    return usage && { ...usage, usedBytes: Math.max(0, usage.usedBytes - spareBytes) };
   }
 
   /** Returns undefined if memory is not measured. */
   stats(): MemoryStats | undefined {
-    const use = this.measure();
-    if (use === undefined) return undefined;
+    const usage = this.measure();
+    if (usage === undefined) return undefined;
     const headroomBytes = Math.min(
-      REFUSED_SHARE * usableOf(use.limitBytes) - use.usedBytes,
-      REFUSED_SHARE * use.heapLimitBytes - use.heapUsedBytes,
+      REJECTION_WATERMARK * usableOf(usage.limitBytes) - usage.usedBytes,
+      REJECTION_WATERMARK * usage.heapLimitBytes - usage.heapUsedBytes,
     );
-    const pressure = this.isShort ? "exhausted" : this.#isWarned ? "high" : "normal";
-    return { limitBytes: use.limitBytes, headroomBytes, pressure };
+    const pressure = this.isExhausted ? "exhausted" : this.#isWarned ? "high" : "normal";
+    return { limitBytes: usage.limitBytes, headroomBytes, pressure };
   }
 
   /** Called on every tick. */
-  check(): void {
+  update(): void {
     this.#measureIfDue();
-    if (this.isShort) this.#countHistory();
+    if (this.isExhausted) this.#countHistory();
   }
 
   /** Sums over all prefixes, which is too slow to do for every put. */
   #countHistory(): number {
-    this.#historyRecords = this.#parts.mvcc.space.total(Column.HistoryRecords);
+    this.#historyRecords = this.#deps.mvcc.space.total(Column.HistoryRecords);
     return this.#historyRecords;
   }
 
   #measureIfDue(): void {
-    const { clock, memory, mvcc } = this.#parts;
+    const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
     const indexBytes = mvcc.memoryBytes + mvcc.index.longKeyBytes;
     // Once new keys are rejected, further growth comes from other members and changes nothing.
     const hasGrown =
-      !this.isShort && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
+      !this.isExhausted && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
     if (memory === undefined || (nowMs < this.#nextMs && !hasGrown)) return;
     this.#measuredIndexBytes = indexBytes;
-    let use = this.measure()!;
-    const usableBytes = usableOf(use.limitBytes);
-    const isSmall = RESERVED_BYTES > CALM_SHARE * usableBytes;
-    if (this.#mayChange(use) && (isSmall || this.#isTakenBack)) {
+    let usage = this.measure()!;
+    const usableBytes = usableOf(usage.limitBytes);
+    const isSmall = RESERVED_BYTES > HYSTERESIS * usableBytes;
+    if (this.#mayChange(usage) && (isSmall || this.#hasEvicted)) {
       // Measure immediately, because writers can produce as much garbage again within 100 ms.
       memory.collectGarbage();
-      use = this.measure()!;
+      usage = this.measure()!;
     }
-    this.#freeBytes = use.limitBytes - use.usedBytes;
-    const roomBytes = WARNED_SHARE * usableBytes - use.usedBytes;
-    const leftToClients = this.#mayChange(use) ? roomBytes : Math.max(0, roomBytes);
-    if (!this.#isTakenBack && memory.leaveToClients?.(leftToClients)) {
-      this.#isTakenBack = true;
-      this.#nextMs = nowMs + TAKE_BACK_MS;
+    this.#freeBytes = usage.limitBytes - usage.usedBytes;
+    const headroomBytes = WARNING_WATERMARK * usableBytes - usage.usedBytes;
+    const clientBudgetBytes = this.#mayChange(usage) ? headroomBytes : Math.max(0, headroomBytes);
+    if (!this.#hasEvicted && memory.adjustClientBudget?.(clientBudgetBytes)) {
+      this.#hasEvicted = true;
+      this.#nextMs = nowMs + EVICTION_DELAY_MS;
       return;
     }
-    this.#isTakenBack = false;
-    const share = shareOf(use);
-    this.#decide(share, use);
-    const leftMs = ((REFUSED_SHARE - share) * usableBytes) / FILLED_BYTES_PER_MS;
-    const periodMs = this.isShort ? PERIOD_MS_MAX : Math.max(PERIOD_MS_MIN, leftMs);
-    this.#nextMs = nowMs + Math.min(PERIOD_MS_MAX, periodMs);
+    this.#hasEvicted = false;
+    const ratio = utilizationOf(usage);
+    this.#updateState(ratio, usage);
+    const leftMs = ((REJECTION_WATERMARK - ratio) * usableBytes) / FILLED_BYTES_PER_MS;
+    const periodMs = this.isExhausted ? MAX_PERIOD_MS : Math.max(MIN_PERIOD_MS, leftMs);
+    this.#nextMs = nowMs + Math.min(MAX_PERIOD_MS, periodMs);
   }
 
-  #mayChange(use: MemoryUse): boolean {
-    return this.isShort || shareOf(use) >= (this.#isWarned ? REFUSED_SHARE : WARNED_SHARE);
+  #mayChange(usage: MemoryUsage): boolean {
+    return (
+      this.isExhausted ||
+      utilizationOf(usage) >= (this.#isWarned ? REJECTION_WATERMARK : WARNING_WATERMARK)
+    );
   }
 
-  #decide(share: number, use: MemoryUse): void {
-    const { log } = this.#parts;
+  #updateState(ratio: number, usage: MemoryUsage): void {
+    const { log } = this.#deps;
     const isAbove = (limit: number, was: boolean): boolean =>
-      share >= (was ? limit - CALM_SHARE : limit);
+      ratio >= (was ? limit - HYSTERESIS : limit);
     const fields = {
-      used: humanSize(use.usedBytes),
-      limit: humanSize(use.limitBytes),
-      "heap-used": humanSize(use.heapUsedBytes),
-      "heap-limit": humanSize(use.heapLimitBytes),
+      used: humanSize(usage.usedBytes),
+      limit: humanSize(usage.limitBytes),
+      "heap-used": humanSize(usage.heapUsedBytes),
+      "heap-limit": humanSize(usage.heapLimitBytes),
     };
     const wasWarned = this.#isWarned;
-    this.#isWarned = isAbove(WARNED_SHARE, wasWarned);
+    this.#isWarned = isAbove(WARNING_WATERMARK, wasWarned);
     if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
-    const allowed = Math.floor((HISTORY_SHARE * use.limitBytes) / HISTORY_RECORD_BYTES);
+    const allowed = Math.floor((HISTORY_MEMORY_RATIO * usage.limitBytes) / HISTORY_RECORD_BYTES);
     this.maxHistoryRecords = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
-    const leaseBytes = EMPTY_LEASE_SHARE * Math.min(usableOf(use.limitBytes), use.heapLimitBytes);
-    this.emptyLeasesMax = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
-    const wasShort = this.isShort;
-    this.isShort = isAbove(REFUSED_SHARE, wasShort);
-    if (this.isShort && !wasShort) {
-      this.#refusedRecords = Math.max(this.#countHistory(), allowed) + allowed;
+    const leaseBytes =
+      EMPTY_LEASE_MEMORY_RATIO * Math.min(usableOf(usage.limitBytes), usage.heapLimitBytes);
+    this.maxEmptyLeases = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
+    const wasExhausted = this.isExhausted;
+    this.isExhausted = isAbove(REJECTION_WATERMARK, wasExhausted);
+    if (this.isExhausted && !wasExhausted) {
+      this.#rejectAtRecords = Math.max(this.#countHistory(), allowed) + allowed;
       log.warn("memory is full: new keys and leases are rejected", fields);
-    } else if (wasShort && !this.isShort) {
+    } else if (wasExhausted && !this.isExhausted) {
       log.info("memory has recovered: new keys and leases are accepted", fields);
     }
   }
 
   /** True if puts will soon be rejected unless compaction is prioritized. */
   get awaitsCompaction(): boolean {
-    return this.isShort && this.#historyRecords > this.maxHistoryRecords;
+    return this.isExhausted && this.#historyRecords > this.maxHistoryRecords;
   }
 
   /** Returns why a request cannot be proposed, or null. */
-  refuse(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkProposal(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     // A huge deletion would OOM-kill every member that applies it, and again on each replay. Such
     // deletions are rare in transactions, so those are checked only when memory is nearly full.
     const isDeletion = field === RequestField.DeleteRange;
     if (isDeletion || (this.#isWarned && field === RequestField.Txn)) {
       if (this.#deletesTooMuch(isDeletion, bytes, start, end)) return deletionTooLarge;
     }
-    if (!this.isShort) return null;
-    if (field === RequestField.LeaseGrant) return memoryShort;
-    if (field === RequestField.Put) return this.#refusePut(bytes, start, end);
+    if (!this.isExhausted) return null;
+    if (field === RequestField.LeaseGrant) return memoryExhausted;
+    if (field === RequestField.Put) return this.#checkPut(bytes, start, end);
     if (field !== RequestField.Txn) return null;
     let error: RpcError | null = null;
     new TxnWalker(bytes, start, end).visit({
       compare: () => true,
       op: (op, ...part) => {
-        if (op === OpField.Put) error = this.#refusePut(...part);
+        if (op === OpField.Put) error = this.#checkPut(...part);
         return error === null;
       },
     });
@@ -285,7 +289,7 @@ export class MemoryRoom {
 
   /** Estimates the temporary memory that a deletion needs. */
   #deletionBytes(bytes: Uint8Array, start: number, end: number): number {
-    const { index } = this.#parts.mvcc;
+    const { index } = this.#deps.mvcc;
     const deletion = this.#deletion;
     readDelete(bytes, start, end, deletion);
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = deletion;
@@ -300,16 +304,21 @@ export class MemoryRoom {
     return TOMBSTONE_COPIES * count * perKey;
   }
 
-  #refusePut(bytes: Uint8Array, start: number, end: number): RpcError | null {
+  #checkPut(bytes: Uint8Array, start: number, end: number): RpcError | null {
     const put = this.#put;
     readPut(bytes, start, end, put);
-    if (this.#parts.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryShort;
-    return this.#historyRecords >= this.#refusedRecords ? historyTooLong : null;
+    if (this.#deps.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryExhausted;
+    return this.#historyRecords >= this.#rejectAtRecords ? historyTooLong : null;
   }
 }
 
 /** Returns the utilization of the process's memory or of its heap, whichever is higher. */
-function shareOf({ usedBytes, limitBytes, heapUsedBytes, heapLimitBytes }: MemoryUse): number {
+function utilizationOf({
+  usedBytes,
+  limitBytes,
+  heapUsedBytes,
+  heapLimitBytes,
+}: MemoryUsage): number {
   return Math.max(usedBytes / usableOf(limitBytes), heapUsedBytes / heapLimitBytes);
 }
 
@@ -344,11 +353,11 @@ export class MemoryForecast {
   }
 
   /** `ratio` is the fraction of the records that has been read. */
-  check(share: number): void {
+  update(ratio: number): void {
     const { usedBytes, limitBytes } = this.#memory.read();
-    const neededBytes = this.#beganBytes + (usedBytes - this.#beganBytes) / share;
+    const neededBytes = this.#beganBytes + (usedBytes - this.#beganBytes) / ratio;
     // Any earlier, uncollected buffers would dominate the projection.
-    const isNear = usedBytes >= WARNED_SHARE * limitBytes;
+    const isNear = usedBytes >= WARNING_WATERMARK * limitBytes;
     if (this.#isWarned || !isNear || neededBytes < limitBytes) return;
     this.#isWarned = true;
     this.#log.warn(

@@ -8,7 +8,7 @@ import {
   parseWithIds,
 } from "../state/members.ts";
 
-interface Question<Result> {
+interface PeerQuery<Result> {
   readonly network: Pick<Network, "request">;
   readonly urls: readonly string[];
   readonly request: PeerRequest;
@@ -22,11 +22,11 @@ interface Question<Result> {
  * Tries a member's peer URLs in order. Calls `done` once, with the first usable result or with the
  * last error.
  */
-export function askPeer<Result extends object>(
-  question: Question<Result>,
+export function requestPeer<Result extends object>(
+  query: PeerQuery<Result>,
   done: (result: Result | Error) => void,
 ): void {
-  const { network, urls, request, read, onFailure } = question;
+  const { network, urls, request, read, onFailure } = query;
   const next = (at: number, last: Error): void => {
     const url = urls[at];
     if (url === undefined) {
@@ -56,16 +56,16 @@ function readSafely<Result>(
 }
 
 /** Runs `send` for all targets concurrently. `done` receives the results in the same order. */
-export function askAll<Asked, Result>(
-  asked: readonly Asked[],
-  ask: (one: Asked, done: (result: Result) => void) => void,
+export function requestAll<Target, Result>(
+  targets: readonly Target[],
+  ask: (target: Target, done: (result: Result) => void) => void,
   done: (results: Result[]) => void,
 ): void {
-  const results = new Array<Result>(asked.length);
-  let missing = asked.length;
+  const results = new Array<Result>(targets.length);
+  let missing = targets.length;
   if (missing === 0) done(results);
-  asked.forEach((one, at) => {
-    ask(one, (result) => {
+  targets.forEach((target, at) => {
+    ask(target, (result) => {
       results[at] = result;
       missing--;
       if (missing === 0) done(results);

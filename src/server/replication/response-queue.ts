@@ -9,15 +9,15 @@ import { JobQueue } from "../../io/job-queue.ts";
 /** One step takes up to 0.5 ms. */
 export const RESPONSES_PER_STEP = 256;
 
-interface Group<One> {
-  readonly all: readonly One[];
-  readonly respond: (one: One) => void;
+interface Group<Item> {
+  readonly items: readonly Item[];
+  readonly respond: (item: Item) => void;
   next: number;
 }
 
-export class DueResponses<One> implements Job {
+export class ResponseQueue<Item> implements Job {
   readonly #jobs: JobQueue;
-  readonly #groups: Group<One>[] = [];
+  readonly #groups: Group<Item>[] = [];
   #isRunning = false;
 
   constructor(clock: Pick<Clock, "monotonicMs" | "endOfTurn">) {
@@ -25,9 +25,9 @@ export class DueResponses<One> implements Job {
   }
 
   /** Calls `respond` for each item, after all earlier items. This usually happens synchronously. */
-  add(all: readonly One[], respond: (one: One) => void): void {
-    if (all.length === 0) return;
-    this.#groups.push({ all, respond, next: 0 });
+  add(items: readonly Item[], respond: (item: Item) => void): void {
+    if (items.length === 0) return;
+    this.#groups.push({ items, respond, next: 0 });
     if (this.#isRunning) return;
     this.#isRunning = true;
     this.#jobs.run(this, { operation: "queued responses", peer: null }, () => {
@@ -36,17 +36,17 @@ export class DueResponses<One> implements Job {
   }
 
   /** Removes and returns the items that have not been responded to. */
-  takeRest(): One[] {
-    return this.#groups.splice(0).flatMap(({ all, next }) => all.slice(next));
+  drain(): Item[] {
+    return this.#groups.splice(0).flatMap(({ items, next }) => items.slice(next));
   }
 
   step(): boolean {
     for (let left = RESPONSES_PER_STEP; left > 0; left--) {
       const group = this.#groups[0];
       if (group === undefined) return true;
-      const one = group.all[group.next++]!;
-      if (group.next === group.all.length) this.#groups.shift();
-      group.respond(one);
+      const item = group.items[group.next++]!;
+      if (group.next === group.items.length) this.#groups.shift();
+      group.respond(item);
     }
     return this.#groups.length === 0;
   }

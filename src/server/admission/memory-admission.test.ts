@@ -1,0 +1,214 @@
+// @isolate because it measures the heap, which garbage from other test files would distort.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { RecordingLog } from "../../../test/support/net/peers.ts";
+import {
+  encodeDeleteRangeRequest,
+  encodePutRequest,
+} from "../../wire/generated/messages/rpc-kv.ts";
+import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import {
+  deletionTooLarge,
+  historyTooLong,
+  MemoryAdmission,
+  MemoryForecast,
+  memoryExhausted,
+} from "./memory-admission.ts";
+
+const GIB = 2 ** 30;
+
+class Fixture {
+  readonly applied = new AppliedState();
+  readonly clock = new ManualClock();
+  readonly log = new RecordingLog();
+  memory = { usedBytes: 0, limitBytes: GIB, heapUsedBytes: 0, heapLimitBytes: GIB };
+  readonly admission = new MemoryAdmission({
+    clock: this.clock,
+    log: this.log,
+    mvcc: this.applied.state.mvcc,
+    memory: { read: () => this.memory, collectGarbage: () => this.collect() },
+  });
+
+  collect: () => void = () => {};
+
+  measure(usage: Partial<typeof this.memory>): void {
+    this.memory = { ...this.memory, ...usage };
+    for (let n = 0; n < 2; n++) {
+      this.clock.pass(10_000);
+      this.admission.update();
+    }
+  }
+
+  rejects(field: number, body: Uint8Array): boolean {
+    const rejection = this.admission.checkProposal(field, body, 0, body.length);
+    assert.ok(rejection === null || rejection === memoryExhausted);
+    return rejection !== null;
+  }
+
+  rejectsPut(key: string): boolean {
+    return this.rejects(RequestField.Put, encodePutRequest({ key: bytes(key) }));
+  }
+}
+
+test("with memory exhausted, only new keys and leases are rejected", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("old", "1");
+  fixture.measure({ usedBytes: 0.8 * GIB });
+  assert.ok(fixture.log.has("memory is nearly full"));
+  assert.ok(!fixture.rejectsPut("new"));
+  fixture.measure({ usedBytes: 0.9 * GIB });
+  assert.ok(fixture.rejectsPut("new"));
+  assert.ok(!fixture.rejectsPut("old"));
+  assert.ok(fixture.rejects(RequestField.LeaseGrant, new Uint8Array(0)));
+  for (const field of [RequestField.DeleteRange, RequestField.Compaction, RequestField.Alarm]) {
+    assert.ok(!fixture.rejects(field, new Uint8Array(0)));
+  }
+  const putOf = (key: string) => ({ requestPut: { key: bytes(key) } });
+  const update = encodeTxnRequest({ success: [putOf("old")], failure: [putOf("old")] });
+  assert.ok(!fixture.rejects(RequestField.Txn, update));
+  const create = encodeTxnRequest({ success: [putOf("old"), putOf("new")] });
+  assert.ok(fixture.rejects(RequestField.Txn, create));
+  fixture.measure({ usedBytes: 0.5 * GIB });
+  assert.ok(!fixture.rejectsPut("new"));
+});
+
+test("with memory exhausted, updates are rejected if history keeps growing", () => {
+  const fixture = new Fixture();
+  // This limit allows 100 old revisions.
+  fixture.measure({ usedBytes: 1000, limitBytes: 80_000 });
+  assert.equal(fixture.admission.maxHistoryRecords, Number.POSITIVE_INFINITY);
+  fixture.measure({ usedBytes: 59_000 });
+  assert.equal(fixture.admission.maxHistoryRecords, 100);
+  assert.ok(!fixture.admission.awaitsCompaction);
+  for (let n = 0; n < 200; n++) fixture.applied.put("old", "1");
+  fixture.admission.update();
+  assert.ok(fixture.admission.awaitsCompaction);
+  assert.ok(!fixture.rejectsPut("old"));
+  fixture.applied.put("old", "1");
+  fixture.admission.update();
+  const body = encodePutRequest({ key: bytes("old") });
+  assert.equal(
+    fixture.admission.checkProposal(RequestField.Put, body, 0, body.length),
+    historyTooLong,
+  );
+});
+
+test("a deletion of more keys than memory allows is rejected", () => {
+  const fixture = new Fixture();
+  for (let n = 0; n < 100; n++) fixture.applied.put(`/a/${"k".repeat(1000)}/${n}`, "1");
+  fixture.applied.put("/b/1", "1");
+  const rejection = (field: number, body: Uint8Array) =>
+    fixture.admission.checkProposal(field, body, 0, body.length);
+  const all = encodeDeleteRangeRequest({ key: bytes("/"), rangeEnd: bytes("0") });
+  const inTxn = encodeTxnRequest({
+    success: [{ requestDeleteRange: { key: bytes("/"), rangeEnd: bytes("0") } }],
+  });
+  fixture.measure({ usedBytes: GIB - 300_000 });
+  assert.equal(rejection(RequestField.DeleteRange, all), null);
+  assert.equal(rejection(RequestField.Txn, inTxn), null);
+  fixture.measure({ usedBytes: GIB - 200_000 });
+  assert.equal(rejection(RequestField.DeleteRange, all), deletionTooLarge);
+  assert.equal(rejection(RequestField.Txn, inTxn), deletionTooLarge);
+  for (const request of [{ key: bytes("/b/1") }, { key: bytes("/b/"), rangeEnd: bytes("/b0") }]) {
+    assert.equal(rejection(RequestField.DeleteRange, encodeDeleteRangeRequest(request)), null);
+  }
+});
+
+test("fast growth of the index is noticed before the next scheduled measurement", () => {
+  const fixture = new Fixture();
+  fixture.measure({ usedBytes: 0.1 * GIB });
+  for (let n = 0; n < 1500; n++) fixture.applied.put(`${n}${"k".repeat(3000)}`, "1");
+  fixture.memory = { ...fixture.memory, usedBytes: 0.9 * GIB };
+  fixture.clock.pass(100);
+  fixture.admission.update();
+  assert.ok(fixture.rejectsPut("new"));
+});
+
+test("the watermarks also apply to V8's heap limit", () => {
+  const fixture = new Fixture();
+  fixture.measure({ heapUsedBytes: 0.95 * GIB });
+  assert.ok(fixture.rejectsPut("new"));
+});
+
+test("garbage is collected before anything is rejected", () => {
+  const fixture = new Fixture();
+  let count = 0;
+  fixture.collect = () => {
+    count++;
+    fixture.memory = { ...fixture.memory, usedBytes: 0.5 * fixture.memory.limitBytes };
+  };
+  fixture.measure({ usedBytes: 0.95 * GIB });
+  assert.ok(!fixture.rejectsPut("new"));
+  assert.equal(fixture.log.lines.length, 0);
+  assert.equal(count, 1);
+  fixture.measure({ usedBytes: 9.5 * GIB, limitBytes: 10 * GIB });
+  assert.equal(count, 1, "a large heap is not collected");
+  assert.ok(fixture.rejectsPut("new"));
+});
+
+test("client buffers are evicted before new keys are rejected", () => {
+  const fixture = new Fixture();
+  let heldBytes = 3 * GIB;
+  const read = () => ({
+    usedBytes: 6.5 * GIB + heldBytes,
+    limitBytes: 10 * GIB,
+    heapUsedBytes: 0,
+    heapLimitBytes: GIB,
+  });
+  const adjustClientBudget = (bytes: number): boolean => {
+    if (bytes < 0) heldBytes += bytes;
+    return bytes < 0;
+  };
+  const { clock, log } = fixture;
+  const memory = { read, collectGarbage() {}, adjustClientBudget };
+  const admission = new MemoryAdmission({ clock, log, mvcc: fixture.applied.state.mvcc, memory });
+  for (let n = 0; n < 100; n++) {
+    admission.update();
+    clock.pass(100);
+    assert.ok(!admission.isExhausted);
+  }
+});
+
+test("the index slots of deleted keys count as free", () => {
+  const fixture = new Fixture();
+  fixture.measure({ usedBytes: 0.9 * GIB, limitBytes: GIB });
+  assert.ok(fixture.admission.isExhausted);
+  for (let n = 0; n < 100; n++) fixture.applied.put(`key ${n}`, "1");
+  fixture.applied.delete("key", "kez");
+  fixture.applied.put("other", "1");
+  fixture.applied.compact(fixture.applied.state.mvcc.currentRevision);
+  fixture.applied.finishCompaction();
+  const { memoryBytes } = fixture.applied.state.mvcc;
+  assert.equal(fixture.admission.measure()!.usedBytes, 0.9 * GIB - (100 / 101) * memoryBytes);
+});
+
+test("startup warns when the key index is projected to exceed the memory limit", () => {
+  const log = new RecordingLog();
+  let usedBytes = 0.1 * GIB;
+  const collectGarbage = (): void => {};
+  const usage = { limitBytes: GIB, heapUsedBytes: 0, heapLimitBytes: GIB };
+  const forecast = new MemoryForecast(
+    { read: () => ({ usedBytes, ...usage }), collectGarbage },
+    log,
+  );
+  usedBytes = 0.3 * GIB;
+  forecast.update(0.1);
+  usedBytes = 0.85 * GIB;
+  forecast.update(0.9);
+  assert.equal(log.lines.length, 0);
+  forecast.update(0.8);
+  forecast.update(0.8);
+  assert.equal(log.lines.length, 1);
+});
+
+test("empty leases get a share of the smaller of the memory and the heap limit", () => {
+  const fixture = new Fixture();
+  fixture.measure({ limitBytes: GIB / 4 });
+  assert.equal(fixture.admission.maxEmptyLeases, 29_491);
+  fixture.measure({ limitBytes: 64 * GIB, heapLimitBytes: 4 * GIB });
+  assert.equal(fixture.admission.maxEmptyLeases, 629_145);
+});
