@@ -53,7 +53,7 @@ export type AutoCompaction =
   | { readonly mode: "periodic"; readonly periodMs: number }
   | { readonly mode: "revision"; readonly retention: number };
 
-/** An existing cluster, and this member's id in it. */
+/** An existing cluster, and this member's ID in it. */
 export interface JoinedCluster {
   readonly memberId: bigint;
   readonly clusterId: bigint;

@@ -53,7 +53,7 @@ class CallerUsage {
   }
 }
 
-/** The share of its connection's and user's limits that a request holds while it is in flight. */
+/** The portion of its connection's and user's limits that a request holds while it is in flight. */
 export class Permit {
   readonly sizeBytes: number;
   /** Undefined unless the permit was granted. */

@@ -307,7 +307,7 @@ export class PrefixUsageTracker {
       this.#pendingBytes += addedBytes - pending.addedBytes;
       pending.addedBytes = addedBytes;
     }
-    if (maxBytes !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#isOver(maxBytes)) {
+    if (maxBytes !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#exceeds(maxBytes)) {
       return `${this.#sumBytes} of ${maxBytes} bytes`;
     }
     if (sizeBytes > 0 || maxKeys === Number.POSITIVE_INFINITY) return null;
@@ -325,11 +325,11 @@ export class PrefixUsageTracker {
     if (pending.isNewKey) this.#pendingKeys--;
   }
 
-  #isOver(maxBytes: number): boolean {
-    const isOver = (): boolean => this.#sumBytes + this.#pendingBytes > maxBytes;
+  #exceeds(maxBytes: number): boolean {
+    const isExceeded = (): boolean => this.#sumBytes + this.#pendingBytes > maxBytes;
     const nowMs = this.#clock.monotonicMs();
     const isOld = nowMs >= this.#sumUntilMs;
-    if (!isOld && !isOver()) return false;
+    if (!isOld && !isExceeded()) return false;
     const known = this.#exactBytes();
     if (known !== undefined) {
       this.#sumBytes = known;
@@ -338,7 +338,7 @@ export class PrefixUsageTracker {
       this.#sumUntilMs = nowMs + SIZE_CACHE_MS + SIZE_CACHE_MS_PER_KEY * this.keys();
       this.bytes();
     }
-    return isOver();
+    return isExceeded();
   }
 
   /** Returns undefined if the accounting has no node for the prefix. */

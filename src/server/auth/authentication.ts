@@ -249,8 +249,6 @@ export class Authentication implements AuthStoreListener {
     this.#deps.onPermissionsReduced();
   }
 
-  // ---
-
   #find(text: string): AuthInfo | undefined {
     const { state, clock } = this.#deps;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;

@@ -74,10 +74,23 @@ test("malformed tokens are rejected", () => {
   assert.equal(tokens.find(make({ ...valid, nbf: 10 }), 9 * SECOND_MS), undefined);
   assert.ok(tokens.find(make({ ...valid, nbf: 10 }), 10 * SECOND_MS));
   const bad = [
-    ...["", ".", "..", "a.b.c", "{}", make(valid).slice(0, -1), `${make(valid)}=`, "x".repeat(1e6)],
-    ...[make("null"), make("[]"), make("{"), make({}), make({ username: "ann" })],
-    ...[make({ ...valid, revision: "7" }), make({ ...valid, revision: -1 })],
-    ...[make({ ...valid, exp: "later" }), make({ ...valid, username: 1 })],
+    "",
+    ".",
+    "..",
+    "a.b.c",
+    "{}",
+    make(valid).slice(0, -1),
+    `${make(valid)}=`,
+    "x".repeat(1e6),
+    make("null"),
+    make("[]"),
+    make("{"),
+    make({}),
+    make({ username: "ann" }),
+    make({ ...valid, revision: "7" }),
+    make({ ...valid, revision: -1 }),
+    make({ ...valid, exp: "later" }),
+    make({ ...valid, username: 1 }),
   ];
   for (const token of bad) assert.equal(tokens.find(token, 0), undefined, token.slice(0, 50));
 });

@@ -71,9 +71,12 @@ test("with free space below the threshold, startup logs that it skips defragment
   assert.equal(backend.sizeBytes, sizeBytes);
   assert.deepEqual(lines.at(-1)?.[0], "Skipping defragmentation");
   assert.deepEqual(Object.keys(lines.at(-1)![1]), [
-    ...["current-db-size-bytes", "current-db-size"],
-    ...["current-db-size-in-use-bytes", "current-db-size-in-use"],
-    ...["bootstrap-defrag-threshold-bytes", "bootstrap-defrag-threshold"],
+    "current-db-size-bytes",
+    "current-db-size",
+    "current-db-size-in-use-bytes",
+    "current-db-size-in-use",
+    "bootstrap-defrag-threshold-bytes",
+    "bootstrap-defrag-threshold",
   ]);
 });
 

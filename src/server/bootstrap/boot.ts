@@ -502,7 +502,7 @@ function bootstrap(
 }
 
 /**
- * Returns the members of a new cluster. Their ids are derived from their URLs and the cluster
+ * Returns the members of a new cluster. Their IDs are derived from their URLs and the cluster
  * token.
  */
 export function initialMembers(
@@ -596,7 +596,7 @@ interface RaftInitialState {
     readonly learnersNext: bigint[];
     readonly autoLeave: boolean;
   };
-  /** The entry before the first one that raft knows. */
+  /** The entry before the first one that Raft knows. */
   readonly base: { readonly index: number; readonly term: number };
   readonly applied: number;
 }

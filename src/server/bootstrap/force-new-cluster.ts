@@ -143,7 +143,7 @@ function withoutOwnRemoval(
   return entries.slice(0, at);
 }
 
-/** Returns the members after the last entry: their ids, and whether they are learners. */
+/** Returns the members after the last entry: their IDs, and whether they are learners. */
 function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
   const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
   members.restore();
@@ -162,7 +162,7 @@ function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<big
 
 /**
  * Returns the changes that leave only this member, as a voter. It is added or promoted first,
- * because raft cannot have a configuration without voters.
+ * because Raft cannot have a configuration without voters.
  */
 function changesToSingleMember(
   members: ReadonlyMap<bigint, boolean>,

@@ -70,7 +70,7 @@ function join(world: World) {
   });
 }
 
-test("a joining member gets the ids that the cluster assigned", async () => {
+test("a joining member gets the IDs that the cluster assigned", async () => {
   const joined = await join({ down: ["http://1"] });
   assert.deepEqual(joined, { memberId: 3n, clusterId: 0xccn, members: EXISTING });
 });

@@ -21,7 +21,7 @@ interface JoinDeps {
   readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly name: string;
-  /** The members as configured. Their ids are not used. */
+  /** The members as configured. Their IDs are not used. */
   readonly members: readonly MemberRecord[];
   readonly options: { readonly electionMs: number; readonly maxLearners: number };
   /**

@@ -1,6 +1,6 @@
 // Detects application keys in the v2 store of etcd 3.5 or earlier.
 //
-// Quorate does not serve the v2 API, and its first raft snapshot would discard those keys. Like
+// Quorate does not serve the v2 API, and its first Raft snapshot would discard those keys. Like
 // etcd 3.6, it refuses to start instead. The keys are not in the database, only in the newest
 // `.snap` file and in the log entries after it.
 

@@ -96,7 +96,7 @@ export function guardIncarnation(deps: GuardDeps): Network {
   return admissions === undefined ? deps.network : new IncarnationGuard(deps, admissions);
 }
 
-/** Exchanges raft messages only with admitted peers. */
+/** Exchanges Raft messages only with admitted peers. */
 class IncarnationGuard implements Network {
   readonly #deps: GuardDeps;
   readonly #network: Network;

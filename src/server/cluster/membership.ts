@@ -50,7 +50,7 @@ interface PendingChange {
   readonly change: ConfChange;
   readonly proposedAtMs: number;
   readonly done: MembersDone;
-  /** True once raft has accepted the change. */
+  /** True once Raft has accepted the change. */
   isProposed: boolean;
 }
 
@@ -66,9 +66,9 @@ export class Membership {
   readonly #deps: MembershipDeps;
   readonly #ids: RequestIds;
   readonly #timeoutMs: number;
-  /** Pending changes by the lower 48 bits of their request ids, oldest first. */
+  /** Pending changes by the lower 48 bits of their request IDs, oldest first. */
   readonly #pending = new Map<number, PendingChange>();
-  /** Responses of applied changes, to be sent when raft has advanced. */
+  /** Responses of applied changes, to be sent when Raft has advanced. */
   #responses: (() => void)[] = [];
   #isStopped = false;
 
@@ -79,7 +79,7 @@ export class Membership {
   }
 
   /**
-   * Adds a member, whose id is derived from its URLs and the time. If `done` reports no error,
+   * Adds a member, whose ID is derived from its URLs and the time. If `done` reports no error,
    * `added` is the member as the cluster now has it.
    */
   add(
@@ -146,7 +146,7 @@ export class Membership {
     });
   }
 
-  /** Called when raft has advanced past all applied entries. */
+  /** Called when Raft has advanced past all applied entries. */
   advanced(): void {
     if (this.#responses.length === 0) return;
     const responses = this.#responses;
@@ -168,8 +168,6 @@ export class Membership {
     this.advanced();
     for (const low of [...this.#pending.keys()]) this.#fail(low, Errors.Stopped);
   }
-
-  // ---
 
   #propose(
     type: keyof typeof ConfChangeType,

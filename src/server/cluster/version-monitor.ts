@@ -90,8 +90,6 @@ export class VersionMonitor {
     for (const timer of this.#timers) timer.cancel();
   }
 
-  // ---
-
   #repeat(at: number, intervalMs: number, task: () => void): void {
     this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
       task();

@@ -223,8 +223,6 @@ export class ConsistencyCheck {
     });
   }
 
-  // ---
-
   /** Returns the current checksum, or undefined while an entry is partially applied. */
   #currentChecksum(): ChecksumSample | undefined {
     const { readableIndex, mvcc } = this.#deps.state;

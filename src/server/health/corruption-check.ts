@@ -205,8 +205,6 @@ export class CorruptionCheck {
     });
   }
 
-  // ---
-
   /** True if the hash of the current revision does not depend on the progress of a compaction. */
   get #isHashStable(): boolean {
     const { index, compactRevision } = this.#deps.state.mvcc;

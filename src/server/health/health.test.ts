@@ -162,7 +162,7 @@ test("the status recovers when a failed backup is retried successfully", () => {
   assert.equal(cluster.report(1).status, "HEALTHY");
 });
 
-test("concurrent requests share one report, and are answered over several iterations", () => {
+test("concurrent requests share one report, and complete over several iterations", () => {
   const cluster = new StatusCluster(3);
   cluster.kill(3);
   cluster.world.runFor(5000);

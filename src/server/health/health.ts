@@ -397,7 +397,8 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
 }
 
 /**
- * Returns undefined for a Go member, and for a malformed report, which must not crash this member.
+ * Returns undefined for an etcd member, and for a malformed report, which must not crash this
+ * member.
  */
 function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | undefined {
   if (typeof latest?.response !== "object" || latest.response.report === undefined)

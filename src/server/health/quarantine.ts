@@ -93,7 +93,9 @@ export class Quarantine {
 }
 
 /**
- * Logs the corruption and marks the data directory as quarantined. @throws Error on an I/O error
+ * Logs the corruption and marks the data directory as quarantined.
+ *
+ * @throws Error on an I/O error
  */
 export function quarantineDataDir(dataDir: DataDir, log: Logger, error: Error): void {
   log.error("database is corrupted; quarantining this member", {

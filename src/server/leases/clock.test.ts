@@ -43,7 +43,7 @@ function newClock(
     propose: (field, bytes, _start, _end, waiter) => {
       if (field === RequestField.LeaseRevoke) revokes.push(waiter);
       else {
-        // Anything that Go members ignore must be carried by an attribute update.
+        // Anything that etcd members ignore must be carried by an attribute update.
         const isShared = field === RequestField.LeaseCheckpoint;
         const body = isShared
           ? bytes
@@ -86,7 +86,7 @@ test("a revoke that may still be applied is not proposed a second time by the sa
   assert.equal(revokesAfter(Errors.TimeoutDueToConnectionLost), 1);
 });
 
-test("a member that raft has deposed neither revokes nor renews a lease", () => {
+test("a member that Raft has deposed neither revokes nor renews a lease", () => {
   const clock = new ManualClock();
   const revokes: Waiter[] = [];
   const { state } = new AppliedState();
@@ -209,7 +209,7 @@ test("a lease that was renewed in time does not expire while its reset is being 
   assert.deepEqual([renewedSeconds, revokes.length], [60, 0]);
 });
 
-test("a renewal also resets a checkpoint that Go members have applied", () => {
+test("a renewal also resets a checkpoint that etcd members have applied", () => {
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];

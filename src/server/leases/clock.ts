@@ -216,8 +216,6 @@ export class LeaseClock implements LeaseListener {
     if (lease.remainingTtl > 0 && timer?.isCheckpointed === false) timer.checkpointCount++;
   }
 
-  // ---
-
   /** Returns a lease's timer, starting it first if necessary. */
   #find(id: bigint): LeaseTimer | undefined {
     const timer = this.#timers.find(id);

@@ -6,7 +6,7 @@ import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-
 import { plainText } from "../peer-http.ts";
 import { LeaseForwarding, type LeaseForwardingDeps } from "./forwarding.ts";
 
-test("a client with thousands of renewals does not delay those of others", () => {
+test("a client with thousands of renewals does not delay other clients", () => {
   const pending: ((response: PeerResponse) => void)[] = [];
   // The leader is etcd, which does not support batches.
   const network: Pick<Network, "request"> = {

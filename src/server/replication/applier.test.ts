@@ -18,7 +18,7 @@ const NO_MEMBERS: ConfState = {
   autoLeave: false,
 };
 
-/** An applier with a fake raft whose role and term the test sets. */
+/** An applier with a fake Raft whose role and term the test sets. */
 class Fixture {
   readonly raft = { isLeader: false, term: 1, applyConfChange: () => NO_MEMBERS };
   /** Errors of the rejected membership changes. */

@@ -1,4 +1,4 @@
-// Tests which messages pass between the network and raft, in both directions.
+// Tests which messages pass between the network and Raft, in both directions.
 
 import assert from "node:assert/strict";
 import { describe, it, test } from "node:test";
@@ -85,7 +85,7 @@ describe("Peers", () => {
     assert.deepEqual(fixture.links, ["update 3 http://new", "remove 4", "add 5 http://5"]);
   });
 
-  it("gives raft only messages to this member, and none from removed members", () => {
+  it("gives Raft only messages to this member, and none from removed members", () => {
     const fixture = new Fixture();
     fixture.removed.add(9n);
     const valid = messageOf(MessageType.MsgApp, { from: 2n, to: LOCAL });

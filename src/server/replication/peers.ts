@@ -41,7 +41,7 @@ export interface PeersDeps {
   readonly wake: () => void;
   readonly receiver: SnapshotReceiver;
   readonly sender: SnapshotSender;
-  /** True if this member is quarantined, and so accepts snapshots that bypass raft. */
+  /** True if this member is quarantined, and so accepts snapshots that bypass Raft. */
   readonly isRepairing?: boolean;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member has been removed from the cluster and must stop permanently. */
@@ -367,7 +367,7 @@ export class HeldProposals {
     this.#holdMs = holdMs;
   }
 
-  /** Passes a forwarded proposal to raft, now or later. */
+  /** Passes a forwarded proposal to Raft, now or later. */
   offer(message: Message, nowMs: number): void {
     this.release(nowMs);
     if (this.#raft.acceptsProposals) this.#raft.step(message);

@@ -152,7 +152,7 @@ describe("WaiterRing", () => {
     );
   });
 
-  it("finds no waiter before the first id or after the last", () => {
+  it("finds no waiter before the first ID or after the last", () => {
     const ring = new WaiterRing<string>();
     assert.equal(ring.get(5), undefined);
     ring.add(5000, "a");

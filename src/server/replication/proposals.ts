@@ -417,7 +417,7 @@ export class Proposals implements Proposer, ProposalLoad {
 // Maps proposal IDs to waiters. IDs only increase, mostly by one, so a ring buffer needs neither
 // hashing nor allocation, and the oldest waiter is always at its tail:
 //
-//   slot of an id = id mod size        tail ─► … □ ■ □ ■ ■ ■ ◄─ newest
+//   slot of an ID = ID mod size        tail ─► … □ ■ □ ■ ■ ■ ◄─ newest
 //
 // A Map accounted for 5% of the time of a put. Every ID from `tail` to the newest occupies a slot,
 // so one slow request keeps all later slots in use. The request timeout bounds that.
@@ -427,7 +427,7 @@ const INITIAL_SLOTS = 1024;
 
 export class WaiterRing<Waiter> {
   #slots: (Waiter | undefined)[] = emptySlots(INITIAL_SLOTS);
-  /** No id below this one has a waiter. */
+  /** No ID below this one has a waiter. */
   #tail = 0;
   #newest = -1;
   #size = 0;
@@ -436,7 +436,7 @@ export class WaiterRing<Waiter> {
     return this.#size;
   }
 
-  /** Adds a waiter. `id` must be greater than all ids before it. */
+  /** Adds a waiter. `id` must be greater than all IDs before it. */
   add(id: number, waiter: Waiter): void {
     assert(id > this.#newest, "a proposal id is not greater than the last one", id, this.#newest);
     if (this.#size === 0) this.#tail = id;
@@ -460,14 +460,14 @@ export class WaiterRing<Waiter> {
     return waiter;
   }
 
-  /** Returns the smallest id that has a waiter, or undefined. */
+  /** Returns the smallest ID that has a waiter, or undefined. */
   oldest(): number | undefined {
     if (this.#size === 0) return undefined;
     while (this.get(this.#tail) === undefined) this.#tail++;
     return this.#tail;
   }
 
-  /** Returns the ids that have a waiter, in ascending order. */
+  /** Returns the IDs that have a waiter, in ascending order. */
   ids(): number[] {
     const ids: number[] = [];
     for (let id = this.oldest() ?? this.#newest + 1; id <= this.#newest; id++) {

@@ -38,7 +38,7 @@ interface Round {
   readonly startedAtMs: number;
   readonly waiters: ReadWaiter[];
   /**
-   * The ids sent to raft for this round. Raft may silently drop a request, so there can be several.
+   * The IDs sent to Raft for this round. Raft may silently drop a request, so there can be several.
    */
   readonly contexts: Set<bigint>;
   lastSentMs: number;
@@ -160,7 +160,7 @@ export class Reads implements ReadBarrier {
     this.#wake();
   }
 
-  /** Called with the read states of raft's Ready. */
+  /** Called with the read states of Raft's Ready. */
   confirmed(states: readonly ReadState[]): void {
     for (const state of states) {
       const round = this.#round;

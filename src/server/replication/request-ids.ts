@@ -7,7 +7,7 @@ const COUNTER_SIZE = 256;
 const LOW_SIZE = 2 ** 48;
 
 export class RequestIds {
-  /** The upper 16 bits of the id. */
+  /** The upper 16 bits of the ID. */
   readonly high: number;
   #low: number;
 
@@ -16,13 +16,13 @@ export class RequestIds {
     this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_SIZE;
   }
 
-  /** Returns the lower 48 bits of the next id. */
+  /** Returns the lower 48 bits of the next ID. */
   nextLow(): number {
     this.#low = (this.#low + 1) % LOW_SIZE;
     return this.#low;
   }
 
-  /** Returns the whole id as a bigint, which is slower; not for hot paths. */
+  /** Returns the whole ID as a bigint, which is slower; not for hot paths. */
   toBigInt(low: number): bigint {
     return (BigInt(this.high) << 48n) | BigInt(low);
   }

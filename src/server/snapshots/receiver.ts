@@ -65,7 +65,7 @@ export class SnapshotReceiver {
     }
   }
 
-  /** Stops the receiver: transfers that end later are not passed to raft. */
+  /** Stops the receiver: transfers that end later are not passed to Raft. */
   stop(): void {
     this.#isStopped = true;
     this.#last?.stopFetching();

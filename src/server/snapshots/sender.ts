@@ -143,7 +143,7 @@ export class SnapshotSender {
     const { raft, state } = this.#deps;
     const index = database.appliedIndex;
     const term = isForRepair(message) ? database.term : raft.termAt(index);
-    // A repair must not supersede a transfer whose result raft is waiting for.
+    // A repair must not supersede a transfer whose result Raft is waiting for.
     const isWanted = isForRepair(message)
       ? !this.#outgoing.has(idText(message.to))
       : raft.isLeader && raft.term === message.term && term >= 0;
