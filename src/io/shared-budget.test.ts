@@ -43,7 +43,7 @@ test("onFull reports the highest-scoring network at most once a minute", () => {
   const networks: string[] = [];
   harness.budget.onFull = (network) => networks.push(network);
   for (let at = 0; at < 90; at++) {
-    harness.hold("stranger", "b", 1001);
+    harness.hold("attacker", "b", 1001);
     harness.clock.pass(1000);
   }
   assert.deepEqual(networks, ["b", "b"]);
@@ -52,7 +52,7 @@ test("onFull reports the highest-scoring network at most once a minute", () => {
 test("the scores of a network's connections are summed", () => {
   const harness = new Harness();
   harness.hold("honest", "a", 200);
-  for (let at = 0; at < 90; at++) harness.hold("stranger", "b", 10);
+  for (let at = 0; at < 90; at++) harness.hold("attacker", "b", 10);
   harness.clock.pass(1);
   assert.ok(!harness.ended.includes("honest"));
   // Eviction frees an eighth of the limit, so the next charge does not trigger another scan.
@@ -127,25 +127,25 @@ test("the score of long-lived memory does not grow with time", () => {
   const harness = new Harness();
   harness.hold("watches", "a", 0).setLongLived(300);
   harness.clock.pass(1_000_000);
-  const late = harness.hold("stranger", "b", 0);
+  const late = harness.hold("attacker", "b", 0);
   late.setLongLived(800);
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["stranger"]);
+  assert.deepEqual(harness.ended, ["attacker"]);
   assert.equal(harness.budget.usedBytes, 300);
 });
 
 test("lowering the limit evicts charged memory but not long-lived memory", () => {
   const harness = new Harness();
   harness.hold("watch", "a", 0).setLongLived(100);
-  harness.hold("stranger", "b", 800);
+  harness.hold("attacker", "b", 800);
   assert.ok(!harness.budget.setHeadroom(100));
   assert.ok(harness.budget.setHeadroom(-100));
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["stranger"]);
+  assert.deepEqual(harness.ended, ["attacker"]);
   assert.ok(!harness.budget.setHeadroom(-1000));
   harness.hold("late", "b", 500);
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["stranger", "late"]);
+  assert.deepEqual(harness.ended, ["attacker", "late"]);
   harness.budget.setHeadroom(1000);
   assert.equal(harness.budget.limitBytes, LIMIT_BYTES);
 });

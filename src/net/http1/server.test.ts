@@ -452,14 +452,14 @@ test("thousands of simultaneous requests block the thread for only one slice", a
   const { monotonicMs } = clock;
   let nowMs = monotonicMs.call(clock);
   t.mock.method(clock, "monotonicMs", () => nowMs++);
-  const strangers = Array.from({ length: 1000 }, () => door.connect());
+  const attackers = Array.from({ length: 1000 }, () => door.connect());
   const isAnswered = ({ responseBytes }: FakeClientSocket): boolean => responseBytes > 0;
   const body = Buffer.from("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx");
-  for (const stranger of strangers) stranger.push(body);
+  for (const attacker of attackers) attacker.push(body);
   await new Promise((resolve) => setImmediate(resolve));
-  assert.ok(strangers.filter(isAnswered).length < 50);
-  await until(() => strangers.every(isAnswered));
-  for (const stranger of strangers) stranger.destroy();
+  assert.ok(attackers.filter(isAnswered).length < 50);
+  await until(() => attackers.every(isAnswered));
+  for (const attacker of attackers) attacker.destroy();
 });
 
 test("a paused body may be resumed after its client has disconnected", async () => {
@@ -470,14 +470,14 @@ test("a paused body may be resumed after its client has disconnected", async () 
       onClosed: () => exchange.resume(),
     };
   });
-  const stranger = new FakeClientSocket();
-  server.accept(stranger as unknown as Socket);
-  await stranger.send([
+  const attacker = new FakeClientSocket();
+  server.accept(attacker as unknown as Socket);
+  await attacker.send([
     Buffer.from("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"),
     Buffer.from("1\r\na\r\n1\r\nb\r\n1\r\nc\r\n"),
   ]);
-  stranger.destroy();
-  await once(stranger, "close");
+  attacker.destroy();
+  await once(attacker, "close");
 });
 
 test("the socket stays paused while input is pending, even after resume or the next request", async () => {
@@ -487,12 +487,12 @@ test("the socket stays paused while input is pending, even after resume or the n
     [post, "x".repeat(4000)],
     [get, get],
   ] as const) {
-    const stranger = new FakeClientSocket();
+    const attacker = new FakeClientSocket();
     let readBytes = 0;
     let aheadBytes = 0;
     const read = (bytes: number): void => {
       readBytes += bytes;
-      aheadBytes = Math.max(aheadBytes, stranger.takenBytes - readBytes);
+      aheadBytes = Math.max(aheadBytes, attacker.takenBytes - readBytes);
       clock.pass(SLICE_MS);
     };
     const server = new Http1Server(clock, held, (exchange) => {
@@ -504,9 +504,9 @@ test("the socket stays paused while input is pending, even after resume or the n
       exchange.body = { onData, onEnd: () => exchange.end(), onClosed() {} };
       read(first.length);
     });
-    server.accept(stranger as unknown as Socket);
-    await stranger.send([Buffer.from(first), ...Array(100).fill(Buffer.from(repeated.repeat(8)))]);
-    stranger.destroy();
+    server.accept(attacker as unknown as Socket);
+    await attacker.send([Buffer.from(first), ...Array(100).fill(Buffer.from(repeated.repeat(8)))]);
+    attacker.destroy();
     assert.ok(aheadBytes < 300_000, `${aheadBytes} bytes have waited`);
     assert.ok(readBytes > 2_000_000, `${readBytes} bytes were read`);
   }

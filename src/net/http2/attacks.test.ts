@@ -241,13 +241,13 @@ test("one client's unread responses and partial requests cannot block large mess
   const narrow = new TestServer({ limits: { maxHeldBytes: NARROW_BYTES } });
   const to = await narrow.listen();
   const begun = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
-  const strangers = Array.from({ length: 8 }, () => {
-    const stranger = new RawClient(to).hello([[Setting.InitialWindowSize, 0]]);
+  const attackers = Array.from({ length: 8 }, () => {
+    const attacker = new RawClient(to).hello([[Setting.InitialWindowSize, 0]]);
     for (let id = 1; id < 20; id += 2) {
-      sendPart(stranger, id, begun, false);
+      sendPart(attacker, id, begun, false);
     }
-    for (let id = 21; id < 60; id += 2) stranger.call(id, "/test.T/Big", Buffer.from([255]));
-    return stranger;
+    for (let id = 21; id < 60; id += 2) attacker.call(id, "/test.T/Big", Buffer.from([255]));
+    return attacker;
   });
   await narrow.until(() => narrow.server.budget.evictionCount > 0);
   const honest = new RawClient(to).hello([[Setting.InitialWindowSize, 1 << 20]]);
@@ -257,12 +257,12 @@ test("one client's unread responses and partial requests cannot block large mess
     assert.equal((await honest.answer(id)).body.length, 60_005);
   }
   await narrow.until(() => narrow.server.budget.usedBytes <= NARROW_BYTES);
-  const resets = strangers.flatMap((one) =>
+  const resets = attackers.flatMap((one) =>
     one.frames.filter(({ type }) => type === FrameType.RstStream),
   );
   assert.ok(resets.length > 0);
   assert.ok(resets.every(({ payload }) => payload.readUInt32BE(0) === ErrorCode.EnhanceYourCalm));
-  for (const one of [honest, ...strangers]) one.destroy();
+  for (const one of [honest, ...attackers]) one.destroy();
   await narrow.until(() => narrow.server.connectionCount === 0);
   assert.equal(narrow.server.budget.usedBytes, 0);
   await narrow.close();
@@ -279,15 +279,15 @@ test("an attacker's idle streams are evicted, and older streams of other clients
   const honest = new RawClient(to).hello();
   open(honest, 100);
   await narrow.until(() => narrow.streams.length === 100);
-  const strangers = [1, 2, 3].map(() => new RawClient(to).hello());
-  for (const one of strangers) open(one, 900);
+  const attackers = [1, 2, 3].map(() => new RawClient(to).hello());
+  for (const one of attackers) open(one, 900);
   await narrow.until(() => narrow.streams.length === 2800);
   narrow.clock.pass(TICK_MS);
   await narrow.until(() => narrow.server.budget.usedBytes <= 1000 * STREAM_BYTES);
   const openCount = narrow.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
   assert.ok(narrow.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));
-  for (const one of [honest, ...strangers]) one.destroy();
+  for (const one of [honest, ...attackers]) one.destroy();
   await narrow.until(() => narrow.server.connectionCount === 0);
   assert.equal(narrow.server.budget.usedBytes, 0);
   await narrow.close();

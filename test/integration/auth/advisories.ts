@@ -153,7 +153,7 @@ export const advisories: readonly Advisory[] = [
       assert.equal(allowed!.canceled, false);
     },
     mutants: {
-      unprotect: () =>
+      "an open-ended range were treated as a single key": () =>
         replace(PermissionChecker.prototype, "checkKeys", (checkKeys) => {
           return function (this: PermissionChecker, who, access, key, rangeEnd) {
             return checkKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);

@@ -160,7 +160,7 @@ function http1Attacks(path: string, silent: string): Record<string, Omit<Attack,
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
     "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
-    client: { begin: [post(silent, "\r\n")], packets: pipelined },
+    "requests pipelined after a stalled one": { begin: [post(silent, "\r\n")], packets: pipelined },
     "a head in packets of a byte": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
     "headers in packets of a byte": { packets: bytesOf(get.toString().repeat(60)) },
     "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
