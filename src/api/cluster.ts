@@ -118,7 +118,7 @@ function add(
   });
 }
 
-/** Returns a callback that sends the member list. All response types share these two fields. */
+/** Returns a callback that sends `header` and `members`, which every Cluster response has. */
 function memberListResponder(
   member: ClusterAdmin,
   call: UnaryCall,

@@ -199,8 +199,8 @@ function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWai
 }
 
 // Maintenance.Snapshot streams the database in 32 KiB blobs, followed by a message with their
-// SHA-256. It reads from a pinned image, so writes continue meanwhile, and it applies backpressure
-// from the client.
+// SHA-256. It reads from a point-in-time snapshot, so writes continue meanwhile, and it applies
+// backpressure from the client.
 
 const BLOB_BYTES = 32 * 1024;
 /** Stop reading while more bytes than this are unsent. */

@@ -56,7 +56,7 @@ export function joinHostPort(host: string, port: number | string): string {
  * Returns the SRV records of a name, ordered by priority. Unlike Node's `resolveSrv`, it applies
  * the search list of /etc/resolv.conf, which short service names in Kubernetes depend on.
  *
- * @throws Error (rejects) with Go's text when there are no records
+ * @throws Error (rejects) with Go's message when there are no records
  */
 export async function lookupSrv(
   name: string,

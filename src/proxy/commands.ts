@@ -20,7 +20,7 @@ import type { GrpcProxyOptions } from "./grpc-proxy.ts";
 const LISTEN = "127.0.0.1:23790";
 const MEMBER = "127.0.0.1:2379";
 const SECOND_NS = 1e9;
-/** etcd's text. */
+/** etcd's message. */
 const SKIP_VERIFY_WARNING =
   "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd " +
   "server TLS certificates. This option should be enabled only for testing purposes.";

@@ -9,7 +9,7 @@
 // steps down drops its requests silently, and the requesters retry.
 //
 // As an optimization, a follower's request counts as that follower's acknowledgment. When it sent
-// the request at time t, it had not voted in a later term, and the leader still has not. If the two
+// the request at time t, neither it nor the leader had voted in a later term. If the two
 // form a quorum (two of three voters), no leader of a later term existed before t, so this leader's
 // commit index covers everything committed before t and no heartbeat is needed. This does not
 // confirm the leader's own reads, which may have started after t.

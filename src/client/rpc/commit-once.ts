@@ -44,7 +44,10 @@ const RETRY_MS = 100;
  */
 const HEDGE_DELAY_MS = 1_500;
 
-/** Groups and their contents share the limit, so the maximum is 64 groups of 64, or 4,096. */
+/**
+ * The number of groups plus the size of a group must not exceed `MAX_TXN_OPS`. An even split allows
+ * the most operations: 64 groups of 64, or 4,096.
+ */
 const GROUP_SIZE = MAX_TXN_OPS / 2;
 
 /**

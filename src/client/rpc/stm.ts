@@ -12,8 +12,8 @@
 //    └──────────── with the values just read ◄────────────────────────────────────────┘
 //
 //   isolation              reads                                   compared
-//   serializable snapshot  all at the revision of the first        read keys, written keys
-//   serializable           all at the revision of the first        read keys
+//   serializable snapshot  all at the first read's revision        read keys, written keys
+//   serializable           all at the first read's revision        read keys
 //   repeatable reads       each key once, at its latest revision   read keys
 //   read committed         each key once, at its latest revision   nothing
 
@@ -120,7 +120,7 @@ interface ReadResult {
 
 interface Write {
   readonly key: Uint8Array;
-  /** Undefined if the key does not exist. */
+  /** Undefined for a delete. */
   readonly value: Uint8Array | undefined;
   readonly op: RequestOpInit;
 }
@@ -276,8 +276,8 @@ class Attempt implements Stm {
   }
 
   /**
-   * Pinned reads are not `serializable`: a member that lags behind the first one may not have
-   * applied the revision yet.
+   * Reads at the pinned revision are linearizable, because they may go to a member that has not
+   * applied that revision yet.
    */
   #rangeOptions(): { revision?: number; serializable?: boolean } {
     if (!this.#isSerializable) return { serializable: true };

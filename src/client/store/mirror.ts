@@ -189,7 +189,8 @@ export class Mirror<Value = string>
   }
 
   /**
-   * Unlike `ChangeStream`, never skips a compaction, because a restore may have reverted values.
+   * Applies changes until the watch ends. Unlike `ChangeStream`, it never resumes past compacted
+   * revisions, because a restore may have reverted values. The caller reloads instead.
    */
   async #watch(onStart: () => void): Promise<void> {
     const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };

@@ -83,7 +83,7 @@ export class Listener {
     });
   }
 
-  /** @throws Error (rejects) with Go's text if the address cannot be bound */
+  /** @throws Error (rejects) with Go's message if the address cannot be bound */
   async bind(options: BindOptions = {}): Promise<void> {
     const { path, host, port } = this.endpoint;
     const tcp = { port, reusePort: SUPPORTS_REUSE_PORT && options.reusePort === true };
@@ -200,7 +200,7 @@ interface ListenUrl {
 
 const pattern = /^(https?|unixs?):\/\/([^/?#]*)(\/[^?#]*)?$/;
 
-/** @throws Error with etcd's text */
+/** @throws Error with etcd's message */
 export function parseListenUrl(text: string): ListenUrl {
   const match = pattern.exec(text);
   if (match === null) throw new Error(`URL scheme must be http, https, unix, or unixs: ${text}`);

@@ -43,7 +43,9 @@ type ContextOptions = SecureContextOptions & {
   readonly ca?: Buffer;
 };
 
-/** @throws Error with Go's text for an unknown version or cipher suite, or if a file is unusable */
+/**
+ * @throws Error with Go's message for an unknown version or cipher suite, or if a file is unusable
+ */
 export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
   const maxVersion = versionOf(tls.maxVersion ?? "");
@@ -224,7 +226,7 @@ const DEFAULT_NAMES: readonly string[] = [
 
 /**
  * Returns OpenSSL's cipher list for Go's names, or Go's default for an empty list.
- * @throws Error with etcd's text for an unknown name
+ * @throws Error with etcd's message for an unknown name
  */
 export function openSslCiphers(goNames: readonly string[]): string {
   const names = (goNames.length === 0 ? DEFAULT_NAMES : goNames)

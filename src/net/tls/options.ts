@@ -27,7 +27,7 @@ export function requiresClientCertificate(tls: TlsOptions): boolean {
   return (tls.trustedCaFile ?? "") !== "" || tls.clientCertAuth === true;
 }
 
-/** @throws Error with etcd's texts */
+/** @throws Error with etcd's messages */
 export function checkOptions(options: TlsOptions): void {
   const { certFile, keyFile, clientCertFile = "", clientKeyFile = "" } = options;
   if (certFile === "" || keyFile === "") {

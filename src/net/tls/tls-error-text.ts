@@ -60,7 +60,7 @@ const handshakeTexts: Readonly<Record<string, string>> = {
   ERR_SSL_PEER_DID_NOT_RETURN_A_CERTIFICATE: "tls: client didn't provide a certificate",
 };
 
-/** Returns Go's text for a TLS error, or undefined if the error is unknown. */
+/** Returns Go's message for a TLS error, or undefined if the error is unknown. */
 export function tlsErrorText(error: Error & { code?: string }): string | undefined {
   const alert = /SSL alert number (\d+)/.exec(error.message);
   const alertText = alert === null ? undefined : alertTexts[Number(alert[1])];
@@ -69,7 +69,7 @@ export function tlsErrorText(error: Error & { code?: string }): string | undefin
   return chainErrorText(code) ?? handshakeTexts[code];
 }
 
-/** Returns Go's text for an OpenSSL verification error name, or undefined if it is unknown. */
+/** Returns Go's message for an OpenSSL verification error name, or undefined if it is unknown. */
 export function chainErrorText(code: string): string | undefined {
   const text = chainTexts[code];
   return text === undefined ? undefined : verificationError(`x509: ${text}`);

@@ -23,7 +23,7 @@ export class RevisionPins {
     this.count--;
   }
 
-  /** Aborts the readers that are paced by their clients. All other readers finish on their own. */
+  /** Aborts the readers that a slow client could stall. All other readers finish on their own. */
   revoke(): void {
     for (const end of [...this.revocable]) end();
   }

@@ -289,7 +289,7 @@ export class JsonMessagePrinter {
   }
 
   /**
-   * Reports whether `bytes` are available after `from`; if not, moves the reader back to `from`.
+   * Reports whether enough input is buffered after `from`. If not, rewinds the reader to `from`.
    */
   #has(r: Reader, from: number, bytes: number): boolean {
     if (r.end - from >= bytes) return true;

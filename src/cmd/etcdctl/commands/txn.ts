@@ -130,7 +130,7 @@ A comparison tests a key's value, version, create revision or mod revision with 
 //                               (empty line)
 //   put key1 "two words"        requests if all compares hold: get, put, del
 //
-//   get key1                    requests otherwise
+//   get key1                    requests if any compare fails
 //
 // Compares are parsed like `%q) %s %q` by Go's fmt.Sscanf, so that the same lines are accepted.
 
