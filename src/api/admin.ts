@@ -179,15 +179,7 @@ function sendWriters(
       uptimeMs: Math.round(usage.uptimeMs),
       writers: rows.map((row): WriterInit => {
         const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
-        const {
-          user,
-          certificateName,
-          address,
-          agent,
-          bytes,
-          rejected: refused,
-          maxUncountedWrites: uncertain,
-        } = row;
+        const { user, certificateName, address, agent, bytes, rejected, maxUncountedWrites } = row;
         const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
         return {
           user,
@@ -199,8 +191,8 @@ function sendWriters(
           deletes,
           leases: leaseCount,
           bytes,
-          rejected: refused,
-          maxUncountedWrites: uncertain,
+          rejected,
+          maxUncountedWrites,
           idleMs,
         };
       }),

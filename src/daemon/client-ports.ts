@@ -114,7 +114,7 @@ export class ClientPorts {
   readonly #metrics: Metric[] = [...processMetrics(), ...eventLoopMetrics(stallMeter)];
   readonly #audit: Audit | undefined;
   /** The memory budget for client buffers, shared by all ports. */
-  readonly held: SharedBudget;
+  readonly bufferBudget: SharedBudget;
   readonly #disks: DiskMonitor;
   #probes: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
@@ -131,11 +131,11 @@ export class ClientPorts {
     this.#disks = new DiskMonitor([dataDir, walDir, backup?.directory ?? ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
     this.#probes = startingHttpHandler(clock, this.#metrics);
-    this.held = new SharedBudget(clock, defaultLimits.maxHeldBytes);
-    this.held.onFull = (network) => {
+    this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
+    this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(
         "client buffer limit reached by open streams, unread responses or partial requests; evicting the largest consumers",
-        { "remote-addr": network, "limit-bytes": this.held.limitBytes },
+        { "remote-addr": network, "limit-bytes": this.bufferBudget.limitBytes },
       );
     };
     if (auditFile !== undefined) {
@@ -165,7 +165,7 @@ export class ClientPorts {
     this.#grpcMetrics = grpcMetrics;
     pushAll(this.#metrics, [
       ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo }),
-      ...memoryMetrics(member.mvcc, this.held),
+      ...memoryMetrics(member.mvcc, this.bufferBudget),
       ...peerNetworkMetrics(peerMetrics),
       ...grpcServerMetrics(grpcMetrics),
       ...clientLimitMetrics(member.callerLimiter),
@@ -260,7 +260,7 @@ export class ClientPorts {
           methods,
           limits: this.#limits(),
           metrics: grpcMetrics,
-          budget: this.held,
+          budget: this.bufferBudget,
         })
       : undefined;
     const hasOwnHttp = config.listenClientHttpUrls.length > 0;
@@ -268,7 +268,7 @@ export class ClientPorts {
     const web = { ...deps, gateway };
     const client = this.#newServer({ ...web, methods, grpcMetrics, traffic });
     pushAll(this.#metrics, [
-      ...clientBufferMetrics(this.held),
+      ...clientBufferMetrics(this.bufferBudget),
       ...streamedResponseMetrics(client.largeResponses),
     ]);
     client.serve(ports.client);
@@ -298,10 +298,10 @@ export class ClientPorts {
       clock,
       log: loaded.log,
       limits: this.#limits(),
-      budget: this.held,
+      budget: this.bufferBudget,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
         security.expiry.trackClient(socket, certificate),
-      onRejected: (refused: RejectedConnection) => this.#audit?.connectionRejected(refused),
+      onRejected: (rejected: RejectedConnection) => this.#audit?.connectionRejected(rejected),
     };
     const server = new ClientServer({ ...common, ...options });
     this.#servers.push(server);

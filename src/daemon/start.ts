@@ -147,7 +147,7 @@ export class RunningMember {
       processStats: () => this.#clients.processStats(),
       memory: {
         ...processMemory,
-        adjustClientBudget: (bytes) => this.#clients.held.setHeadroom(bytes),
+        adjustClientBudget: (bytes) => this.#clients.bufferBudget.setHeadroom(bytes),
       },
       onFatal: (error) => this.#fail(error),
       onResponsesSent: () => this.#clients.flush(),

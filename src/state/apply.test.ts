@@ -242,7 +242,8 @@ test("changes go to watchers once per revision, before the revision is current",
     onChanges: (changes) => {
       const rows = Array.from({ length: changes.count }, (_, i) => {
         const key = s.state.mvcc.index.keyOf(changes.slots[i]!);
-        const previous = changes.previousMains[i] === 0 ? "" : `<${changes.previousMains[i]}`;
+        const previous =
+          changes.previousMainRevisions[i] === 0 ? "" : `<${changes.previousMainRevisions[i]}`;
         return `${key}${changes.tombstones[i] ? "-" : "+"}${previous}`;
       });
       seen.push(`${s.state.mvcc.currentRevision}>${changes.revision}: ${rows.join(" ")}`);

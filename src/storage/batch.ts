@@ -119,19 +119,20 @@ export function sortedChanges(changes: BucketChanges): Change[] {
 class DeletedRecords {
   /** The keys in insertion order. */
   readonly keys: Uint8Array[] = [];
-  readonly #subs = new Map<number, number | Set<number>>();
+  readonly #subRevisions = new Map<number, number | Set<number>>();
 
   add(main: number, sub: number, tombstone: boolean): void {
-    const subs = this.#subs.get(main);
-    if (subs === undefined) this.#subs.set(main, sub);
-    else if (typeof subs === "number") this.#subs.set(main, new Set([subs, sub]));
-    else subs.add(sub);
+    const subRevisions = this.#subRevisions.get(main);
+    if (subRevisions === undefined) this.#subRevisions.set(main, sub);
+    else if (typeof subRevisions === "number")
+      this.#subRevisions.set(main, new Set([subRevisions, sub]));
+    else subRevisions.add(sub);
     this.keys.push(revisionBytes(main, sub, tombstone));
   }
 
   has(main: number, sub: number): boolean {
-    const subs = this.#subs.get(main);
-    return typeof subs === "object" ? subs.has(sub) : subs === sub;
+    const subRevisions = this.#subRevisions.get(main);
+    return typeof subRevisions === "object" ? subRevisions.has(sub) : subRevisions === sub;
   }
 
   get isEmpty(): boolean {
@@ -160,8 +161,8 @@ const BLOCK_MASK = BLOCK_RECORDS - 1;
 const MAX_SUB_REVISION = 2 ** 32 - 1;
 
 interface Block {
-  readonly mains: Float64Array;
-  readonly subs: Uint32Array;
+  readonly mainRevisions: Float64Array;
+  readonly subRevisions: Uint32Array;
   readonly buffer: Uint32Array;
   readonly starts: Uint32Array;
   readonly ends: Uint32Array;
@@ -216,8 +217,8 @@ export class RecordBatch {
     if (this.#buffers[this.#buffers.length - 1] !== bytes) this.#buffers.push(bytes);
     const block = this.#blocks[index >>> BLOCK_BITS]!;
     const at = index & BLOCK_MASK;
-    block.mains[at] = main;
-    block.subs[at] = sub;
+    block.mainRevisions[at] = main;
+    block.subRevisions[at] = sub;
     block.buffer[at] = this.#buffers.length - 1;
     block.starts[at] = start;
     block.ends[at] = start + keySize + valueBytes;
@@ -259,11 +260,11 @@ export class RecordBatch {
   }
 
   mainAt(index: number): number {
-    return this.#blocks[index >>> BLOCK_BITS]!.mains[index & BLOCK_MASK]!;
+    return this.#blocks[index >>> BLOCK_BITS]!.mainRevisions[index & BLOCK_MASK]!;
   }
 
   subAt(index: number): number {
-    return this.#blocks[index >>> BLOCK_BITS]!.subs[index & BLOCK_MASK]!;
+    return this.#blocks[index >>> BLOCK_BITS]!.subRevisions[index & BLOCK_MASK]!;
   }
 
   /** Returns 17, 18 for a tombstone, or 0 for a deleted record. */
@@ -298,8 +299,8 @@ export class RecordBatch {
     const old = this.#blocks[0]!;
     this.#capacity *= 2;
     const block = newBlock(this.#capacity);
-    block.mains.set(old.mains);
-    block.subs.set(old.subs);
+    block.mainRevisions.set(old.mainRevisions);
+    block.subRevisions.set(old.subRevisions);
     block.buffer.set(old.buffer);
     block.starts.set(old.starts);
     block.ends.set(old.ends);
@@ -310,8 +311,8 @@ export class RecordBatch {
 
 function newBlock(capacity: number): Block {
   return {
-    mains: new Float64Array(capacity),
-    subs: new Uint32Array(capacity),
+    mainRevisions: new Float64Array(capacity),
+    subRevisions: new Uint32Array(capacity),
     buffer: new Uint32Array(capacity),
     starts: new Uint32Array(capacity),
     ends: new Uint32Array(capacity),

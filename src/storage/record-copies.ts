@@ -37,8 +37,8 @@ const DEFAULT_BUFFER_BYTES = 384 << 10;
 /** The records to copy and their destinations. Tombstones are not allowed. */
 export class RecordCopies {
   count = 0;
-  readonly mains: Float64Array = new Float64Array(MAX_COPIES);
-  readonly subs: Uint32Array = new Uint32Array(MAX_COPIES);
+  readonly mainRevisions: Float64Array = new Float64Array(MAX_COPIES);
+  readonly subRevisions: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Size of each record's value; it must be correct. */
   readonly sizes: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Offset of each record in `bytes`. */
@@ -55,8 +55,8 @@ export class RecordCopies {
 
   add(main: number, sub: number, size: number, target: number): void {
     const at = this.count++;
-    this.mains[at] = main;
-    this.subs[at] = sub;
+    this.mainRevisions[at] = main;
+    this.subRevisions[at] = sub;
     this.sizes[at] = size;
     this.targets[at] = target;
   }
@@ -77,17 +77,17 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
     const bucket = view.bucket(Bucket.key);
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
     for (let at = 0; at < copies.count; at++) {
-      const main = copies.mains[at]!;
+      const main = copies.mainRevisions[at]!;
       if (main >= firstInMemory || finder === undefined) copyOne(view, batches, copies, at);
-      else sortKeys[count++] = finder.find(main, copies.subs[at]!) * MAX_COPIES + at;
+      else sortKeys[count++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
     }
   });
   return hasBranches && (count === 0 || new LeafRuns(view.cache, copies).copy(count));
 }
 
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
-  const main = copies.mains[at]!;
-  const sub = copies.subs[at]!;
+  const main = copies.mainRevisions[at]!;
+  const sub = copies.subRevisions[at]!;
   const exists = findRecord(view, batches, main, sub, found);
   if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
   copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);
@@ -141,13 +141,13 @@ class LeafRuns {
   }
 
   #copyFrom(leaf: Page, recordIndex: number): void {
-    const { mains, subs, sizes, targets, bytes } = this.#copies;
-    const main = mains[recordIndex]!;
-    const index = indexOfRevision(leaf, main, subs[recordIndex]!);
+    const { mainRevisions, subRevisions, sizes, targets, bytes } = this.#copies;
+    const main = mainRevisions[recordIndex]!;
+    const index = indexOfRevision(leaf, main, subRevisions[recordIndex]!);
     const size = sizes[recordIndex]!;
     const exists =
       index >= 0 && leaf.keySize(index) === REVISION_BYTES && leaf.valueSize(index) === size;
-    if (!exists) throw mismatchAt(main, subs[recordIndex]!);
+    if (!exists) throw mismatchAt(main, subRevisions[recordIndex]!);
     const start = leaf.keyStart(index) + REVISION_BYTES;
     bytes.set(leaf.bytes.subarray(start, start + size), targets[recordIndex]);
   }

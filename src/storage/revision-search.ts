@@ -99,7 +99,7 @@ export function indexOfRevision(leaf: Page, main: number, sub: number): number {
 
 /** Returns the index of the child that may contain the revision: the last with a key ≤ it, or 0. */
 function childIndex(branch: Page, main: number, high: number, low: number, sub: number): number {
-  const index = floorIndex(branch.searchIndex ?? indexMains(branch), main);
+  const index = floorIndex(branch.searchIndex ?? buildSearchIndex(branch), main);
   if (index < 0) return 0;
   if (branch.searchIndex![index] !== main) return index;
   const bound = lowerBound(branch, high, low, sub);
@@ -139,23 +139,23 @@ function retain(bytes: Uint8Array, start: number, length: number): number {
   return at;
 }
 
-function indexMains(branch: Page): Float64Array {
-  const mains = new Float64Array(branch.count);
+function buildSearchIndex(branch: Page): Float64Array {
+  const mainRevisions = new Float64Array(branch.count);
   for (let i = 0; i < branch.count; i++) {
     const key = branch.keyStart(i);
-    mains[i] = branch.view.getUint32(key) * WORD + branch.view.getUint32(key + 4);
+    mainRevisions[i] = branch.view.getUint32(key) * WORD + branch.view.getUint32(key + 4);
   }
-  branch.searchIndex = mains;
-  return mains;
+  branch.searchIndex = mainRevisions;
+  return mainRevisions;
 }
 
 /** Returns the last index whose value is ≤ `main`, or -1. */
-function floorIndex(mains: Float64Array, main: number): number {
+function floorIndex(mainRevisions: Float64Array, main: number): number {
   let from = 0;
-  let to = mains.length;
+  let to = mainRevisions.length;
   while (from < to) {
     const middle = (from + to) >> 1;
-    if (mains[middle]! <= main) from = middle + 1;
+    if (mainRevisions[middle]! <= main) from = middle + 1;
     else to = middle;
   }
   return from - 1;

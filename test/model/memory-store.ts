@@ -92,9 +92,10 @@ export class MemoryStore implements RecordStore {
     task();
   }
 
-  copyRecords({ count, mains, subs, targets, bytes }: RecordCopies): boolean {
+  copyRecords({ count, mainRevisions, subRevisions, targets, bytes }: RecordCopies): boolean {
     for (let at = 0; at < count; at++) {
-      if (!this.findRecord(mains[at]!, subs[at]!)) throw new Error(`no record ${mains[at]}`);
+      if (!this.findRecord(mainRevisions[at]!, subRevisions[at]!))
+        throw new Error(`no record ${mainRevisions[at]}`);
       bytes.set(this.foundBytes.subarray(this.foundStart, this.foundEnd), targets[at]);
     }
     return true;

@@ -88,12 +88,12 @@ export class Balancer {
     });
     tryPick();
     this.#waiting.add(tryPick);
-    this.#hold(true);
+    this.#keepProcessAlive(true);
     try {
       return await withTimeout(this.#clock, found, timeoutMs, signal);
     } finally {
       this.#waiting.delete(tryPick);
-      if (this.#waiting.size === 0) this.#hold(false);
+      if (this.#waiting.size === 0) this.#keepProcessAlive(false);
     }
   }
 
@@ -143,8 +143,8 @@ export class Balancer {
   }
 
   /** Keeps the process alive while a call waits for a connection attempt. */
-  #hold(isWaiting: boolean): void {
-    for (const { connection } of this.#routes) connection.hold?.(isWaiting);
+  #keepProcessAlive(isWaiting: boolean): void {
+    for (const { connection } of this.#routes) connection.keepProcessAlive?.(isWaiting);
   }
 
   #wakeWaiters(): void {

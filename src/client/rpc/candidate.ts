@@ -110,8 +110,8 @@ export class Candidate {
     try {
       const join = joinQueue({ key: this.key, lease, value }, reads);
       const { header, responses } = await this.#kv.txn(join, waiting);
-      created = createdIn(responses.at(-2));
-      if (createdIn(responses.at(-1)) === created) this.#header = header;
+      created = createRevisionOf(responses.at(-2));
+      if (createRevisionOf(responses.at(-1)) === created) this.#header = header;
       else await this.#awaitOwnership(created, waiting);
       this.#revision = created;
     } catch (error) {
@@ -129,7 +129,7 @@ export class Candidate {
    */
   async tryEnter(options: CallOptions = {}): Promise<boolean> {
     this.#revision = 0;
-    const { header, kv } = await firstOf(this.#kv, queueRangeRequest(this.#prefix), options);
+    const { header, kv } = await readFirstKey(this.#kv, queueRangeRequest(this.#prefix), options);
     this.#header = header;
     if (kv !== undefined) {
       if (Buffer.compare(kv.key, this.key) === 0) this.#revision = kv.createRevision;
@@ -215,7 +215,7 @@ export async function firstInQueue(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): Promise<KeyValue | undefined> {
-  return (await firstOf(new Kv(client.engine), queueRangeRequest(prefixOf(name)), options)).kv;
+  return (await readFirstKey(new Kv(client.engine), queueRangeRequest(prefixOf(name)), options)).kv;
 }
 
 /**
@@ -277,7 +277,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
   }
 
   read(range: RangeRequestInit, then: (seen: QueueObservation) => void): void {
-    firstOf(new Kv(this.#engine), range, this.#options).then(then).catch(this.fail);
+    readFirstKey(new Kv(this.#engine), range, this.#options).then(then).catch(this.fail);
   }
 
   search(before: number | undefined, then: (seen: QueueObservation) => void): void {
@@ -319,7 +319,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
   }
 }
 
-async function firstOf(
+async function readFirstKey(
   kv: Kv,
   range: RangeRequestInit,
   options: CallOptions,
@@ -332,6 +332,6 @@ function prefixOf(name: string | Uint8Array): Uint8Array {
   return Buffer.concat([typeof name === "string" ? bytes(name) : name, bytes("/")]);
 }
 
-function createdIn(response: ResponseOp | undefined): number {
+function createRevisionOf(response: ResponseOp | undefined): number {
   return response?.responseRange?.kvs[0]?.createRevision ?? 0;
 }

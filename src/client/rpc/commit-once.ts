@@ -128,18 +128,18 @@ async function sendHedged(
       const attempt: Promise<void> = send(leftMs).finally(() => attempts.delete(attempt));
       attempts.add(attempt);
     }
-    await firstOf(attempts, clock, isUndecided ? waitMs : undefined);
+    await waitForAny(attempts, clock, isUndecided ? waitMs : undefined);
     if (applied !== undefined) return applied;
     if (attempts.size > 0) continue;
     if (failure !== undefined) throw ambiguous ?? failure;
     if (rejected !== undefined && ambiguous === undefined) return rejected;
     if (rejected !== undefined || deadlineMs - clock.monotonicMs() <= RETRY_MS) throw ambiguous;
-    await firstOf([], clock, random.below(RETRY_MS) + 1);
+    await waitForAny([], clock, random.below(RETRY_MS) + 1);
   }
 }
 
 /** Waits until one of the promises settles or `waitMs` elapses. */
-async function firstOf(
+async function waitForAny(
   promises: Iterable<Promise<void>>,
   clock: Clock,
   waitMs: number | undefined,
@@ -157,13 +157,13 @@ function isSelfInvalidating({ compare, success }: Commit): boolean {
   const puts = new Set<string>();
   const deletes = new Set<string>();
   for (const { requestPut, requestDeleteRange } of success) {
-    if (requestPut !== undefined) puts.add(nameOf(requestPut));
-    if (requestDeleteRange !== undefined) deletes.add(nameOf(requestDeleteRange));
+    if (requestPut !== undefined) puts.add(keyString(requestPut));
+    if (requestDeleteRange !== undefined) deletes.add(keyString(requestDeleteRange));
   }
   return compare.some((condition) => {
     if (condition.target !== CompareTarget.MOD) return false;
     const existed = condition.result === CompareResult.EQUAL && condition.modRevision !== 0;
-    return puts.has(nameOf(condition)) || (existed && deletes.has(nameOf(condition)));
+    return puts.has(keyString(condition)) || (existed && deletes.has(keyString(condition)));
   });
 }
 
@@ -173,6 +173,6 @@ function valueBytes(operations: readonly RequestOpInit[]): number {
   }, 0);
 }
 
-function nameOf(request: { readonly key?: Uint8Array | undefined } | Uint8Array): string {
+function keyString(request: { readonly key?: Uint8Array | undefined } | Uint8Array): string {
   return request instanceof Uint8Array ? "" : Buffer.from(request.key ?? []).toString("latin1");
 }

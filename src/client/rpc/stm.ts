@@ -70,7 +70,7 @@ export interface Stm {
   delete(key: string | Uint8Array): void;
 }
 
-interface Transacted<Result> {
+interface TransactResult<Result> {
   /** The response header of the commit. */
   readonly header: ResponseHeader;
   /** The result of the function's last run. */
@@ -88,7 +88,7 @@ export async function transact<Result>(
   client: HasEngine,
   apply: (stm: Stm) => Promise<Result> | Result,
   options: TransactOptions = {},
-): Promise<Transacted<Result>> {
+): Promise<TransactResult<Result>> {
   let known: ReadSet = new Map();
   for (;;) {
     const attempt = new Attempt(client.engine, options, known);
@@ -132,7 +132,7 @@ function toBytes(value: string | Uint8Array): Uint8Array {
   return typeof value === "string" ? bytes(value) : value;
 }
 
-function nameOf(key: Uint8Array): string {
+function keyString(key: Uint8Array): string {
   return Buffer.from(key).toString("latin1");
 }
 
@@ -176,34 +176,34 @@ class Attempt implements Stm {
 
   async getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]> {
     const wanted = keys.map(toBytes);
-    await this.#fetch(wanted.filter((key) => !this.#writes.has(nameOf(key))));
+    await this.#fetch(wanted.filter((key) => !this.#writes.has(keyString(key))));
     return wanted.map((key) => {
-      const write = this.#writes.get(nameOf(key));
-      return write === undefined ? this.#reads.get(nameOf(key))?.kv?.value : write.value;
+      const write = this.#writes.get(keyString(key));
+      return write === undefined ? this.#reads.get(keyString(key))?.kv?.value : write.value;
     });
   }
 
   async revision(key: string | Uint8Array): Promise<number> {
     const wanted = toBytes(key);
     await this.#fetch([wanted]);
-    return this.#reads.get(nameOf(wanted))?.kv?.modRevision ?? 0;
+    return this.#reads.get(keyString(wanted))?.kv?.modRevision ?? 0;
   }
 
   revisionRead(key: Uint8Array): number | undefined {
-    const name = nameOf(key);
+    const name = keyString(key);
     return this.#writes.has(name) ? undefined : this.#reads.get(name)?.kv?.modRevision;
   }
 
   put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {
     const requestPut = { key: toBytes(key), value: toBytes(value), lease };
     const { key: name, value: content } = requestPut;
-    this.#writes.set(nameOf(name), { key: name, value: content, op: { requestPut } });
+    this.#writes.set(keyString(name), { key: name, value: content, op: { requestPut } });
   }
 
   delete(key: string | Uint8Array): void {
     const name = toBytes(key);
     const op: RequestOpInit = { requestDeleteRange: { key: name } };
-    this.#writes.set(nameOf(name), { key: name, value: undefined, op });
+    this.#writes.set(keyString(name), { key: name, value: undefined, op });
   }
 
   commit(): Promise<TxnResponse> {
@@ -250,11 +250,11 @@ class Attempt implements Stm {
 
   async #read(keys: readonly Uint8Array[]): Promise<void> {
     for (const key of keys) {
-      const name = nameOf(key);
+      const name = keyString(key);
       const known = this.#known.get(name);
       if (known !== undefined) this.#add(name, known);
     }
-    const missing = keys.filter((key) => !this.#reads.has(nameOf(key)));
+    const missing = keys.filter((key) => !this.#reads.has(keyString(key)));
     for (let from = 0; from < missing.length; from += MAX_TXN_OPS) {
       const batch = missing.slice(from, from + MAX_TXN_OPS);
       const { header, responses } = await this.#kv.txn(
@@ -263,7 +263,7 @@ class Attempt implements Stm {
       );
       batch.forEach((key, index) => {
         const kv = responses[index]?.responseRange?.kvs[0];
-        this.#add(nameOf(key), { key, kv, revision: header?.revision ?? 0 });
+        this.#add(keyString(key), { key, kv, revision: header?.revision ?? 0 });
       });
     }
   }

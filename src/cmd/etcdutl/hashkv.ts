@@ -25,8 +25,8 @@ const COMPACTION_BATCH = 1000;
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   const { mvcc, unfinished } = loadFile(store, drawHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
-  for (const counted of unfinished) {
-    if (counted.revision > 0) compaction.resume(counted);
+  for (const progress of unfinished) {
+    if (progress.revision > 0) compaction.resume(progress);
   }
   const error = hashError(mvcc, revision);
   if (error !== null) return error;

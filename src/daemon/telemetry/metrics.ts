@@ -54,31 +54,31 @@ export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
         value: metrics.handled[methodIndex * CODE_COUNT + code]!,
       })),
     );
-  const row = (name: string, help: string, source: Metric["source"]): Metric => {
+  const counter = (name: string, help: string, source: Metric["source"]): Metric => {
     return { name, kind: "counter", help, source };
   };
   const { handlingFamily } = metrics;
   const name = "grpc_server_handling_seconds";
   const help = "Latency of RPCs.";
-  const times = handlingFamily && [
+  const latencyMetrics = handlingFamily && [
     { name, kind: "histogram", help, source: handlingFamily } as const,
   ];
   return [
-    ...(times ?? []),
-    row("grpc_server_started_total", "Total RPCs started.", perMethod(metrics.started)),
-    row("grpc_server_handled_total", "Total RPCs completed, by status code.", handled),
-    row(
+    ...(latencyMetrics ?? []),
+    counter("grpc_server_started_total", "Total RPCs started.", perMethod(metrics.started)),
+    counter("grpc_server_handled_total", "Total RPCs completed, by status code.", handled),
+    counter(
       "grpc_server_msg_received_total",
       "Messages received.",
       perMethod(metrics.messagesReceived),
     ),
-    row("grpc_server_msg_sent_total", "Messages sent.", perMethod(metrics.messagesSent)),
-    row(
+    counter("grpc_server_msg_sent_total", "Messages sent.", perMethod(metrics.messagesSent)),
+    counter(
       "etcd_network_client_grpc_received_bytes_total",
       "Total gRPC message bytes received from clients.",
       metrics.receivedBytes,
     ),
-    row(
+    counter(
       "etcd_network_client_grpc_sent_bytes_total",
       "Total gRPC message bytes sent to clients.",
       metrics.sentBytes,
@@ -86,22 +86,22 @@ export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
   ];
 }
 
-export function clientBufferMetrics(held: SharedBudget): Metric[] {
+export function clientBufferMetrics(budget: SharedBudget): Metric[] {
   return [
     ...gauges({
       quorate_client_buffer_bytes: [
         "Memory used by open streams, partially received requests and unread responses.",
-        () => held.usedBytes,
+        () => budget.usedBytes,
       ],
       quorate_client_buffer_limit_bytes: [
         "Limit for quorate_client_buffer_bytes. Above it, the largest consumers are evicted.",
-        () => held.limitBytes,
+        () => budget.limitBytes,
       ],
     }),
     ...counters({
       quorate_client_buffer_evictions_total: [
         "Total evictions of a connection's requests or responses to free client buffer memory.",
-        () => held.evictionCount,
+        () => budget.evictionCount,
       ],
     }),
   ];
@@ -110,7 +110,7 @@ export function clientBufferMetrics(held: SharedBudget): Metric[] {
 /** Returns the breakdown of resident memory by component. */
 export function memoryMetrics(
   mvcc: { readonly memoryBytes: number },
-  held: SharedBudget,
+  budget: SharedBudget,
 ): Metric[] {
   const sample = (name: string, value: number): Sample => ({
     labels: [["component", name]],
@@ -122,7 +122,7 @@ export function memoryMetrics(
       () => {
         const { rss, heapTotal, arrayBuffers } = process.memoryUsage();
         const index = mvcc.memoryBytes;
-        const connections = held.usedBytes;
+        const connections = budget.usedBytes;
         const pages = Math.max(0, arrayBuffers - index - connections);
         const binary = filePagesBytes();
         const other = Math.max(0, rss - index - pages - connections - heapTotal - binary);
@@ -160,11 +160,11 @@ export function streamedResponseMetrics(responses: ResponseScheduler): Metric[] 
   });
 }
 
-export function clientLimitMetrics({ rejected: refused }: CallerLimiter): Metric[] {
+export function clientLimitMetrics({ rejected }: CallerLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
       "Total requests rejected by --connection-limits or --user-limits.",
-      refused,
+      rejected,
     ],
   });
 }

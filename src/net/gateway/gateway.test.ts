@@ -205,14 +205,14 @@ const methods: MethodTable = new Map<string, Method>([
 
 const metrics = new GrpcMetrics(methods);
 const limits = { maxMessageBytes: 1000 };
-const held = new SharedBudget(clock, 1 << 20);
+const budget = new SharedBudget(clock, 1 << 20);
 const gateway = new JsonGateway({
   clock,
   log: silentLogger,
   methods,
   metrics,
   limits,
-  budget: held,
+  budget,
 });
 const requests = new WebRequests({
   clock,
@@ -221,7 +221,7 @@ const requests = new WebRequests({
   access: { cors: null, hostWhitelist: [] },
   handler: () => ({ status: 418, headers: [], body: "" }),
 });
-const http = new Http1Server(clock, held, (exchange) => requests.handle(exchange));
+const http = new Http1Server(clock, budget, (exchange) => requests.handle(exchange));
 const server = createServer((socket) => http.accept(socket));
 
 before(() => new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve)));
@@ -738,11 +738,11 @@ test("WebSocket: each message in a packet is handled in its own event-loop itera
 });
 
 test("WebSocket: a partial message is charged to the budget until it is parsed", async () => {
-  await until(() => held.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
+  await until(() => budget.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
   const [client] = await openSocket("/v3/lease/keepalive");
   client.send(clientFrame(1, " ".repeat(1000), false));
   // The open call itself counts as long-lived memory.
-  const chargedBytes = (): number => held.usedBytes - held.longLivedBytes;
+  const chargedBytes = (): number => budget.usedBytes - budget.longLivedBytes;
   await until(() => chargedBytes() > 1000, { ...atIntervals, what: "a charge" });
   client.send(clientFrame(0, '{"ID":7}'));
   await client.until((received) => framesOf(received).length === 1);

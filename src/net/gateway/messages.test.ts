@@ -81,11 +81,11 @@ const MAX_HELD_BYTES = 10_000_000;
 
 class Harness {
   readonly clock = new SteppedClock();
-  readonly held = new SharedBudget(this.clock, MAX_HELD_BYTES);
+  readonly budget = new SharedBudget(this.clock, MAX_HELD_BYTES);
   readonly responses: GatewayResponses = {
     clock: this.clock,
     log: silentLogger,
-    budget: this.held,
+    budget: this.budget,
     calls: new Set(),
   };
 
@@ -119,7 +119,7 @@ test("a large response is converted in chunks, whether buffered or streamed", as
   const harness = new Harness();
   const held = new FakeOutput();
   reserveAndSend(harness.call(held), large);
-  assert.equal(harness.held.usedBytes, large.length);
+  assert.equal(harness.budget.usedBytes, large.length);
   const pieces = new FakeOutput();
   const cut = 1_234_567;
   harness.call(pieces).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
@@ -132,7 +132,7 @@ test("a large response is converted in chunks, whether buffered or streamed", as
     assert.ok(output.parts.every(({ length }) => length < MAX_PART_TEXT));
   }
   assert.equal(source.closedCount, 1);
-  assert.equal(harness.held.usedBytes, 0);
+  assert.equal(harness.budget.usedBytes, 0);
 });
 
 test("a client that stops reading gets no more chunks and is disconnected after a minute", async () => {
@@ -196,7 +196,7 @@ test("a large message does not change the order of a stream's messages", async (
   await until(() => output.ending !== undefined);
   assert.equal(output.text, `<{"count":"1"}><${largeText.replaceAll(", ", ",")}><{"count":"1"}>`);
   assert.equal(output.parts.length, 3, "each message must be a single write");
-  assert.equal(harness.held.usedBytes, 0);
+  assert.equal(harness.budget.usedBytes, 0);
   await until(() => isDrained);
 });
 
@@ -207,13 +207,13 @@ test("a stream with a stalled client is evicted when the budget is full", async 
   const call = harness.call(output, false);
   const message = encodeRangeResponse({ kvs: [{ value: new Uint8Array(200_000) }] });
   reserveAndSend(call, large, false);
-  while (harness.held.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
+  while (harness.budget.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
   const other = new FakeOutput();
   reserveAndSend(harness.call(other), large);
   await until(() => output.ending !== undefined && other.ending !== undefined);
   assert.deepEqual([output.ending, other.ending], ["broken", "end"]);
   assert.ok(call.isCanceled);
-  assert.equal(harness.held.usedBytes, 0);
+  assert.equal(harness.budget.usedBytes, 0);
 });
 
 class Source implements ResponseSource {

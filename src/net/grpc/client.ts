@@ -59,7 +59,7 @@ export interface Connection {
   connect(): void;
   onChange(listener: () => void): void;
   /** While `isWaiting`, reconnect attempts keep the process alive. */
-  hold?(isWaiting: boolean): void;
+  keepProcessAlive?(isWaiting: boolean): void;
   /**
    * Replaces the connection because its member is unhealthy. Open calls get `graceMs` to finish.
    */
@@ -134,7 +134,7 @@ export class Channel implements Connection {
     this.#listeners.push(listener);
   }
 
-  hold(isWaiting: boolean): void {
+  keepProcessAlive(isWaiting: boolean): void {
     this.#isHeld = isWaiting;
     if (isWaiting) this.#backoffTimer?.ref();
     else this.#backoffTimer?.unref();

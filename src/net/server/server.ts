@@ -65,7 +65,7 @@ export interface ClientServerOptions {
   /** The counters of `methods`. The gateway may count its calls there as well. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that is rejected during the TLS handshake. */
-  readonly onRejected?: ((refused: RejectedConnection) => void) | undefined;
+  readonly onRejected?: ((rejected: RejectedConnection) => void) | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
@@ -152,9 +152,9 @@ export class ClientServer {
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
             onClientCertificate: options.onClientCertificate,
-            onRejected: (refused) => {
+            onRejected: (rejected) => {
               this.failedHandshakes.add();
-              options.onRejected?.(refused);
+              options.onRejected?.(rejected);
             },
           });
   }

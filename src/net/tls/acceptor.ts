@@ -143,8 +143,8 @@ export class TlsAcceptor {
     );
   }
 
-  /** Runs the handshake, and calls `onHandshaken` when OpenSSL has completed it. */
-  #secure(raw: Socket, attempt: Attempt, onHandshaken: () => void): void {
+  /** Runs the handshake, and calls `onHandshakeDone` when OpenSSL has completed it. */
+  #secure(raw: Socket, attempt: Attempt, onHandshakeDone: () => void): void {
     const { endpoint, log } = this.#options;
     const socket = new (nodeTls().TLSSocket)(raw, {
       isServer: true,
@@ -163,19 +163,19 @@ export class TlsAcceptor {
     const end = (error: Error & { readonly code?: string }): void => {
       if (attempt.isDone) return;
       attempt.isDone = true;
-      this.#reject(socket, attempt, tlsErrorText(error) ?? plainText(error));
+      this.#reject(socket, attempt, tlsErrorText(error) ?? socketErrorText(error));
     };
     socket.on("error", end);
     socket.on("close", () => end(CLOSED));
     socket.once("secure", () => {
       attempt.isDone = true;
-      onHandshaken();
+      onHandshakeDone();
       socket._releaseControl();
       socket.on("error", () => socket.destroy());
       // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
       // An unhandled rejection here would let one connection crash the member.
-      this.#onHandshaken(socket, attempt).catch((error: Error) => {
+      this.#verifyClient(socket, attempt).catch((error: Error) => {
         log.error("failed to serve a connection", {
           error: error.message,
           stacktrace: error.stack,
@@ -189,7 +189,7 @@ export class TlsAcceptor {
    * Calls `onSecure` if the client passes all checks, synchronously unless a DNS lookup is needed.
    * @throws Error (rejects)
    */
-  async #onHandshaken(socket: ServerSocket, attempt: Attempt): Promise<void> {
+  async #verifyClient(socket: ServerSocket, attempt: Attempt): Promise<void> {
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) {
       if (this.#requiresCertificate) this.#reject(socket, attempt, NO_CERTIFICATE);
@@ -255,10 +255,10 @@ export class TlsAcceptor {
   ): void {
     const { log, endpoint } = this.#options;
     const text = `rejected connection on ${endpoint} endpoint`;
-    const named = { "remote-addr": remoteAddress, ...fields, error: reason };
+    const allFields = { "remote-addr": remoteAddress, ...fields, error: reason };
     // Clients that disconnect during the handshake are normal, so etcd logs them at debug level.
-    if (reason === "EOF") log.debug(text, named);
-    else log.warn(text, named);
+    if (reason === "EOF") log.debug(text, allFields);
+    else log.warn(text, allFields);
     const commonName = certificate === undefined ? "" : commonNameOf(certificate);
     this.#options.onRejected({ remoteAddress, commonName, reason });
   }
@@ -320,7 +320,7 @@ function watchedRevocations(
   );
 }
 
-function plainText(error: Error & { code?: string }): string {
+function socketErrorText(error: Error & { code?: string }): string {
   return error.code === "ECONNRESET" || error.code === "EPIPE" ? "EOF" : error.message.trim();
 }
 

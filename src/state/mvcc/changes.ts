@@ -21,8 +21,8 @@ export class TxnChanges {
   /** Slots of the keys in the key index, valid until the keys are compacted away. */
   readonly slots: number[] = [];
   /** Each key's previous revision, for prev_kv. The main revision is 0 for a new key. */
-  readonly previousMains: number[] = [];
-  readonly previousSubs: number[] = [];
+  readonly previousMainRevisions: number[] = [];
+  readonly previousSubRevisions: number[] = [];
 
   /** True if the transaction has too many changes to list them here. */
   get isTooLarge(): boolean {
@@ -48,14 +48,14 @@ export class TxnChanges {
     this.ends[at] = end;
     this.slots[at] = slot;
     this.tombstones[at] = tombstone;
-    this.previousMains[at] = 0;
+    this.previousMainRevisions[at] = 0;
   }
 
   /** Sets the revision that the last pushed change replaced. */
   setPrevious(main: number, sub: number): void {
     if (this.isTooLarge) return;
-    this.previousMains[this.count - 1] = main;
-    this.previousSubs[this.count - 1] = sub;
+    this.previousMainRevisions[this.count - 1] = main;
+    this.previousSubRevisions[this.count - 1] = sub;
   }
 }
 

@@ -52,8 +52,8 @@ export function fullyScanned(revision: number): CompactionProgress {
 }
 
 /** Reports whether `progress` covers every record that a compaction to `revision` deletes. */
-export function hasScanned(counted: CompactionProgress, revision: number): boolean {
-  return counted.revision >= revision && counted.main > revision;
+export function hasScanned(progress: CompactionProgress, revision: number): boolean {
+  return progress.revision >= revision && progress.main > revision;
 }
 
 export class CompactionJob {
@@ -159,8 +159,8 @@ export class Compaction {
   }
 
   /** Resumes an unfinished compaction after a restart. It stores no hash. */
-  resume(counted: CompactionProgress): void {
-    this.#add(new CompactionJob(counted, this.#mvcc.compactRevision, false));
+  resume(progress: CompactionProgress): void {
+    this.#add(new CompactionJob(progress, this.#mvcc.compactRevision, false));
   }
 
   /**

@@ -201,9 +201,9 @@ export class Restore {
     const [finished, scheduled] = this.#compactions as [number, number];
     mvcc.compactRevision = finished;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
-    const counted = this.#compactionProgress;
-    if (counted.revision > finished) this.unfinishedCompactions.push(counted);
-    if (scheduled > counted.revision)
+    const progress = this.#compactionProgress;
+    if (progress.revision > finished) this.unfinishedCompactions.push(progress);
+    if (scheduled > progress.revision)
       this.unfinishedCompactions.push({ revision: scheduled, main: 0, sub: 0 });
   }
 

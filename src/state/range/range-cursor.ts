@@ -209,8 +209,8 @@ export class RecordLoader {
   readonly kvs: KeyValueList = new KeyValueList();
   readonly #mvcc: Mvcc;
   readonly #slots: number[] = [];
-  readonly #mains: number[] = [];
-  readonly #subs: number[] = [];
+  readonly #mainRevisions: number[] = [];
+  readonly #subRevisions: number[] = [];
   #count = 0;
   /** Indexes in revision order, or undefined to load in insertion order. */
   #sequence: number[] | undefined;
@@ -227,8 +227,8 @@ export class RecordLoader {
   /** Adds a record, which must exist. */
   add(slot: number, main: number, sub: number): void {
     this.#slots[this.#count] = slot;
-    this.#mains[this.#count] = main;
-    this.#subs[this.#count++] = sub;
+    this.#mainRevisions[this.#count] = main;
+    this.#subRevisions[this.#count++] = sub;
   }
 
   clear(): void {
@@ -259,8 +259,8 @@ export class RecordLoader {
     while (this.#next < count) {
       if (left <= 0) return 0;
       const at = this.#sequence?.[this.#next] ?? this.#next;
-      const main = this.#mains[at]!;
-      const sub = this.#subs[at]!;
+      const main = this.#mainRevisions[at]!;
+      const sub = this.#subRevisions[at]!;
       if (this.#mvcc.verifiesRanges) this.#mvcc.loadVerified(this.#slots[at]!, main, sub);
       else this.#mvcc.loadRecord(main, sub);
       this.#next++;
@@ -272,16 +272,18 @@ export class RecordLoader {
   }
 
   #byRevision(): number[] | undefined {
-    const mains = this.#mains;
-    const subs = this.#subs;
+    const mainRevisions = this.#mainRevisions;
+    const subRevisions = this.#subRevisions;
     let isSorted = true;
     const positions: number[] = [];
     for (let at = 0; at < this.#count; at++) {
       positions.push(at);
-      if (at > 0 && mains[at]! < mains[at - 1]!) isSorted = false;
+      if (at > 0 && mainRevisions[at]! < mainRevisions[at - 1]!) isSorted = false;
     }
     if (isSorted) return undefined;
-    return positions.sort((a, b) => mains[a]! - mains[b]! || subs[a]! - subs[b]!);
+    return positions.sort(
+      (a, b) => mainRevisions[a]! - mainRevisions[b]! || subRevisions[a]! - subRevisions[b]!,
+    );
   }
 }
 

@@ -149,10 +149,17 @@ export class SizedRange {
   }
 
   #verifyCopies(): void {
-    const { mains, subs, sizes, targets, bytes } = copies;
+    const { mainRevisions, subRevisions, sizes, targets, bytes } = copies;
     for (let at = 0; at < copies.count; at++) {
       const start = targets[at]!;
-      this.#mvcc.verify(copiedSlots[at]!, mains[at]!, subs[at]!, bytes, start, start + sizes[at]!);
+      this.#mvcc.verify(
+        copiedSlots[at]!,
+        mainRevisions[at]!,
+        subRevisions[at]!,
+        bytes,
+        start,
+        start + sizes[at]!,
+      );
     }
   }
 

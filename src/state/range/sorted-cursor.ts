@@ -202,8 +202,8 @@ const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
 
 interface KeyBlock {
   readonly slots: number[];
-  readonly mains: number[];
-  readonly subs: number[];
+  readonly mainRevisions: number[];
+  readonly subRevisions: number[];
   readonly ranks: number[];
 }
 
@@ -215,12 +215,12 @@ class Selection {
   push(slot: number, main: number, sub: number, rank: number): void {
     const at = this.count++;
     if (at >>> BLOCK_BITS === this.#blocks.length) {
-      this.#blocks.push({ slots: [], mains: [], subs: [], ranks: [] });
+      this.#blocks.push({ slots: [], mainRevisions: [], subRevisions: [], ranks: [] });
     }
-    const { slots, mains, subs, ranks } = this.#blocks[at >>> BLOCK_BITS]!;
+    const { slots, mainRevisions, subRevisions, ranks } = this.#blocks[at >>> BLOCK_BITS]!;
     slots.push(slot);
-    mains.push(main);
-    subs.push(sub);
+    mainRevisions.push(main);
+    subRevisions.push(sub);
     ranks.push(rank);
   }
 
@@ -229,11 +229,11 @@ class Selection {
   }
 
   mainAt(at: number): number {
-    return this.#blocks[at >>> BLOCK_BITS]!.mains[at & BLOCK_MASK]!;
+    return this.#blocks[at >>> BLOCK_BITS]!.mainRevisions[at & BLOCK_MASK]!;
   }
 
   subAt(at: number): number {
-    return this.#blocks[at >>> BLOCK_BITS]!.subs[at & BLOCK_MASK]!;
+    return this.#blocks[at >>> BLOCK_BITS]!.subRevisions[at & BLOCK_MASK]!;
   }
 
   rankAt(at: number): number {

@@ -288,7 +288,7 @@ const RANGE_END_TAG = (64 << 3) | 2;
 
 const compareReader = new Reader(new Uint8Array(0), 0, 0);
 /** Scratch view for single-key compares, which are evaluated synchronously. */
-const compareOfKey = new CompareView();
+const scratchCompare = new CompareView();
 const keyValue = new KeyValueView();
 
 /**
@@ -302,7 +302,7 @@ function holds(
   end: number,
   revision: number,
 ): boolean | CompareJob {
-  const compare = compareOfKey;
+  const compare = scratchCompare;
   readCompare(bytes, start, end, compare);
   if (compare.rangeEndStart !== compare.rangeEndEnd) {
     return new CompareJob(mvcc, bytes, start, end, revision);
@@ -320,8 +320,8 @@ function holds(
 
 /** Reports whether an encoded Compare has a non-empty key. */
 export function hasKey(bytes: Uint8Array, start: number, end: number): boolean {
-  readCompare(bytes, start, end, compareOfKey);
-  return compareOfKey.keyStart < compareOfKey.keyEnd;
+  readCompare(bytes, start, end, scratchCompare);
+  return scratchCompare.keyStart < scratchCompare.keyEnd;
 }
 
 /** Evaluates a compare that must hold for every key in a range. */
@@ -383,8 +383,8 @@ export function viewCompare(
   start: number,
   end: number,
 ): Readonly<Pick<CompareView, "keyStart" | "keyEnd" | "rangeEndStart" | "rangeEndEnd">> {
-  readCompare(bytes, start, end, compareOfKey);
-  return compareOfKey;
+  readCompare(bytes, start, end, scratchCompare);
+  return scratchCompare;
 }
 
 /** Evaluates a compare for a key that does not exist: its numbers are zero, and it has no value. */

@@ -291,10 +291,10 @@ export class JsonMessagePrinter {
   /**
    * Reports whether enough input is buffered after `from`. If not, rewinds the reader to `from`.
    */
-  #has(r: Reader, from: number, bytes: number): boolean {
-    if (r.end - from >= bytes) return true;
+  #has(r: Reader, from: number, sizeBytes: number): boolean {
+    if (r.end - from >= sizeBytes) return true;
     r.at = from;
-    this.#neededBytes = bytes;
+    this.#neededBytes = sizeBytes;
     return false;
   }
 }

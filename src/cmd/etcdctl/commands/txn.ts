@@ -264,11 +264,11 @@ const operations: Readonly<Record<string, Operation>> = {
     const request = putRequest(flags);
     // A put cannot read its value from standard input, because the transaction is read from there.
     const noValue = async (): Promise<Uint8Array> => EMPTY;
-    return async (_world, args) => ({ requestPut: await request(noValue, args) });
+    return async (_deps, args) => ({ requestPut: await request(noValue, args) });
   },
   get: (flags) => {
     const { request } = getFlags(flags);
-    return async (_world, args) => ({ requestRange: request(args) });
+    return async (_deps, args) => ({ requestRange: request(args) });
   },
   del: (flags) => {
     const request = deleteRequest(flags);
