@@ -95,8 +95,9 @@ async function openBrowser(): Promise<Browser> {
   return chromium.launch({ executablePath, args: BROWSER_FLAGS });
 }
 
+/** Requests the console, because a member that starts without a quorum serves little else. */
 async function isResponding(endpoint: string): Promise<boolean> {
-  return fetch(`${endpoint}/version`).then(
+  return fetch(`${endpoint}/console`).then(
     () => true,
     () => false,
   );
