@@ -197,6 +197,13 @@ test("history that another member's clients need is only compacted when it is ur
   assert.equal(held.applied.state.mvcc.compactRevision, 70, "a lagging watcher is still respected");
 });
 
+test("a compaction that a client has overtaken is not blamed on another member", () => {
+  const fixture = new Fixture();
+  fixture.applied.compact(100);
+  fixture.auto.check();
+  assert.match(fixture.results()[0] ?? "", /revision 100 has already been compacted$/);
+});
+
 test("during a defragmentation history is still compacted, but nothing else is started", () => {
   const fixture = new Fixture();
   fixture.inputs = { fileBytes: 300 * MB, inUseBytes: 8 * MB, historyBytes: 0 };

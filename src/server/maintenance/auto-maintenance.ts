@@ -277,7 +277,11 @@ export class AutoMaintenance {
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);
       if (revision <= this.#deps.state.mvcc.compactRevision) {
-        done(new Error(`clients of another member need history from revision ${needed} on`));
+        const reason =
+          needed < target
+            ? `clients of another member need history from revision ${needed} on`
+            : `revision ${target} has already been compacted`;
+        done(new Error(reason));
         return;
       }
       this.#proposeCompaction({ revision, autoMaintenance: true }, (error, job) => {
