@@ -12,7 +12,7 @@ import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
 import { retentionNumber } from "../config/auto-compaction.ts";
-import { formatGates } from "../config/feature-gates.ts";
+import { formatGates, gateEnabled } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";
 import type { ClusterUrls } from "../config/initial-cluster.ts";
 import { formatClusterUrls, urlTexts } from "../config/urls.ts";
@@ -118,7 +118,7 @@ function limitFields(config: EtcdConfig) {
     "max-concurrent-streams": config.maxConcurrentStreams,
     "pre-vote": config.preVote,
     "feature-gates": formatGates(config.featureGates),
-    "initial-corrupt-check": false,
+    "initial-corrupt-check": gateEnabled(config.featureGates, "InitialCorruptCheck"),
     "corrupt-check-time-interval": durationText(config.corruptCheckMs),
     "compact-check-time-interval": durationText(config.compactHashCheckMs),
     "auto-compaction-mode": config.autoCompactionMode,
