@@ -28,7 +28,7 @@ export function embeddedFile(name: string): Uint8Array | undefined {
  * Packages and the container image install a copy in ../lib/quorate next to the binary, because a
  * hardened host may have no directory that is both writable and executable. A binary that was
  * copied on its own writes a temporary file, in `fallbackDir` as a last resort.
- * @throws Error if none of these works
+ * @throws Error if the addon cannot be loaded from any of these locations
  */
 export function loadAddon(name: string, content: Uint8Array, fallbackDir?: string): unknown {
   const module = { exports: {} };

@@ -31,8 +31,8 @@ export interface Random {
   below(bound: number): number;
   bytes(length: number): Uint8Array;
   /**
-   * Returns an independent generator, so that an extra draw in one component does not shift the
-   * sequences of the others.
+   * Returns an independent generator, so that one component's use of an extra random number does
+   * not shift the sequences of other components.
    */
   fork(label: string): Random;
 }
@@ -198,7 +198,7 @@ export interface PeerHandlers {
   request(request: PeerRequest, respond: (response: PeerResponse) => void): void;
 }
 
-/** The database as pinned for this snapshot. Implemented by `BackendSnapshot`. */
+/** A point-in-time view of the database, for one transfer. Implemented by `BackendSnapshot`. */
 export interface SnapshotSource {
   readonly sizeBytes: number;
   /** Fills `target` from `position`. Returns the number of bytes read. */

@@ -5,19 +5,20 @@
 //
 //   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, WAL ─► 4 ms ─► …
 //
-// Each priority is a separate queue. A member has one for its own work and one for its clients
-// (`Clock.jobs`), so client load cannot starve its own work. Each port has one for its input.
+// Each priority is a separate queue. A member has one queue for internal work and one for client
+// work (`Clock.jobs`), so client load cannot starve internal work. Each port also has its own
+// queues for parsing input.
 //
 // New long-running work belongs in one of these queues. The components below schedule themselves,
 // because a round-robin queue that always uses its full slice cannot give them what they need.
 //
-// They must make progress in every iteration, however many jobs are waiting:
+// Components that must make progress in every iteration, however many jobs are waiting:
 //   ApplyQueue, Wal, CommitJob  The write path. Every write waits for them.
 //   Outbox, WatchScheduler      They send responses and events, which are on the latency path.
 //   SharedBudget                Eviction must outpace the queued jobs that allocate the memory.
 //   Reauthorizer                A watcher keeps receiving events until it is re-authorized.
 //
-// They must use less than a slice, or pause between slices, to leave the thread to requests:
+// Components that must use less than a slice, or pause between slices, to leave time for requests:
 //   Compactor, Defragmentation, Scrubber, NextSegment, HandshakeQueue, and WatchScheduler for
 //   lagging watchers, pause on timers. ResponseScheduler stops after about 0.5 ms of work, so that
 //   a large range does not add 4 ms to every small request.
@@ -83,8 +84,8 @@ export class JobQueue {
 
   /**
    * Uses short slices for the next two runs. Called when a connection is accepted: Node accepts
-   * only one per event-loop iteration, which is 60 per second with four busy queues, so a client
-   * connecting faster than that would lock out all others.
+   * only one connection per event-loop iteration, or 60 per second when four queues are busy, so a
+   * client connecting faster than that would lock out all others.
    */
   shortenSlices(): void {
     this.#shortSliceRuns = 2;
@@ -111,7 +112,7 @@ export class JobQueue {
   canRunInline(nowMs: number): boolean {
     if (this.isBusy) return false;
     if (this.#armedMs >= 0) return nowMs - this.#armedMs < this.sliceMs;
-    // Do not arm on every iteration, because that costs a tenth of a small request.
+    // Do not schedule a run in every iteration, because that adds 10% to a small request's cost.
     if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#arm(nowMs);
     return true;
   }

@@ -78,7 +78,7 @@ export class LockedFile {
     this.#release();
   }
 
-  /** Remaps the file if it was resized or replaced, and returns whether it was. @throws Error */
+  /** Remaps the file if it was resized or replaced. Returns true if it remapped. @throws Error */
   #remap(): boolean {
     if (this.#map === undefined || this.#unmap === undefined || this.#mlock === undefined) {
       throw new Error("the optional package koffi is missing");

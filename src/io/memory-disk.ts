@@ -99,7 +99,7 @@ class OverlayContents extends FileContents {
     return page;
   }
 
-  /** Calls `visit` with a page, the position in it, the offset in the data, and the length. */
+  /** Calls `visit` for each page in the range, with the offsets in the page and in the range. */
   #eachPage(
     length: number,
     position: number,

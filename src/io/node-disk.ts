@@ -171,7 +171,7 @@ function toFileError(operation: string, path: string, error: Error | null): Erro
 // `discard` it blocks all other writes too. Large unlinked files are therefore truncated in small
 // steps in the thread pool, one file at a time.
 
-/** Descriptors of unlinked files. The first is being truncated. */
+/** Descriptors of unlinked files that have yet to be freed. The first is being truncated. */
 const removed: number[] = [];
 /** Bounds `removed`. Further files are freed in a single call. */
 const MAX_REMOVED_FILES = 32;
@@ -276,8 +276,8 @@ const vector = new BigUint64Array(new ArrayBuffer(16));
 /** Without preadv2, a read slower than this is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
 /**
- * After a slow read, report cache misses for this multiple of its duration, which limits blocking
- * reads to 10% of the time.
+ * After a slow read, `readCached` reports cache misses for this multiple of the read's duration,
+ * which limits blocking reads to 10% of the time.
  */
 const COLD_FACTOR = 9;
 
@@ -291,7 +291,7 @@ class NodeFile implements File {
   readonly #descriptor: number;
   #inFlight = 0;
   #open = true;
-  /** null if the kernel or file system does not support it; undefined before first use. */
+  /** null if the kernel or file system does not support preadv2; undefined before first use. */
   #preadv2: LibcFunction | null | undefined;
   #coldUntilMs = 0;
 

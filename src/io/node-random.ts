@@ -37,7 +37,7 @@ export class NodeRandom implements Random {
     return randomFill(new Uint8Array(length));
   }
 
-  /** Draws from the OS generator are already independent. */
+  /** Returns this instance, because values from the OS generator are already independent. */
   fork(_label: string): Random {
     return this;
   }

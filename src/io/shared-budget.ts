@@ -1,4 +1,5 @@
-// The budget for memory that clients make a member hold, and an overview of all memory limits.
+// The budget for memory that a member holds on behalf of clients, and an overview of all memory
+// limits.
 //
 // Three limiters apply to the whole member. They differ in what can be done when memory runs out:
 //
@@ -12,21 +13,24 @@
 //                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
 //
 // Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
-// instead of evicted. It makes no guarantee of its own, because the same bytes are charged here:
+// instead of evicted. It does not replace the budget, to which the same bytes are also charged:
 //
 //   RequestMemory      grants receive window to 64 MiB of large requests per connection at a time
 //   SendQueue          refuses new streams while a connection has 64 MiB of responses queued
-//   ResponseScheduler  builds less of each streamed response ahead once 32 MiB are unsent
+//   ResponseScheduler  encodes less of each streamed response in advance once 32 MiB are unsent
 //   WatchStream        stops sending to a stream that is not read; it catches up from history
 //
 // Internal queues, such as proposals and unapplied entries, have fixed limits (`scaleToMemory`).
 //
-// A full budget never rejects, because one client could then lock out all others. It evicts from
-// the clients that filled it. An account's eviction score is the bytes it holds times the time
-// since it last released any. Eviction starts with the network that has the highest total score,
-// and within it with the highest-scoring accounts. Memory that is long-lived by design, such as an
-// open watch stream, is recorded with `setLongLived` instead of `charge`. Its score does not grow
-// with time, because the oldest watches would otherwise be evicted in favor of new clients.
+// A full budget never rejects a request, because one client could then lock out all others.
+// Instead, it evicts work of the clients that filled it. Each connection or request has an account,
+// whose eviction score is the bytes it holds multiplied by the time since it last released any.
+// Accounts are grouped by client network (an IPv4 address or an IPv6 /64 prefix). Eviction starts
+// with the highest-scoring accounts of the network that has the highest total score.
+//
+// Memory that is long-lived by design, such as an open watch stream, is recorded with
+// `setLongLived` instead of `charge`. Its score does not grow with time, because the oldest watches
+// would otherwise be evicted in favor of new clients.
 //
 //   charge ─► over the limit? ─► (end of the iteration) ─► evict() on the highest scores
 
@@ -49,7 +53,7 @@ const REPORT_MS = 60_000;
 export interface Evictable {
   /**
    * Aborts this client's work until at least half of its memory is freed or `untilMs` is reached.
-   * Each call must free something. It is called again if more is needed.
+   * Each call must free some memory. The budget calls this again if it needs more.
    */
   evict(untilMs: number): void;
 }

@@ -12,7 +12,7 @@
 
 import { Histogram } from "../base/metrics.ts";
 
-/** Shorter steps, which are nearly all of them, are only recorded in the histogram. */
+/** Steps shorter than this, which is nearly all steps, are recorded only in the histogram. */
 const TRACKED_MS = 1;
 /** Report steps longer than this: half of raft's default heartbeat interval. */
 const REPORTED_MS = 50;

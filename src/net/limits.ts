@@ -7,17 +7,20 @@ export interface Limits {
   readonly maxMessageBytes: number;
   /** --max-concurrent-streams, per connection. */
   readonly maxConcurrentStreams: number;
-  /** --grpc-keepalive-min-time: pings more frequent than this are strikes. */
+  /** --grpc-keepalive-min-time: a client that keeps pinging more often is disconnected. */
   readonly keepaliveMinTimeMs: number;
   /** --grpc-keepalive-interval: idle time before the server pings; 0 disables pings. */
   readonly keepaliveIntervalMs: number;
   /** --grpc-keepalive-timeout: how long to wait after that ping before closing the connection. */
   readonly keepaliveTimeoutMs: number;
-  /** Maximum open connections. Above it, the network with the most loses its newest connection. */
+  /**
+   * Maximum open connections. Above it, the client network (see `networkOf`) with the most
+   * connections has its newest connection closed.
+   */
   readonly maxConnections: number;
   /**
-   * Soft limit on the unsent bytes of all streamed responses. Above it, less is encoded ahead.
-   * Enough to saturate 100 fast clients.
+   * Soft limit on the unsent bytes of all streamed responses. Above it, less data is encoded in
+   * advance. The default is enough to saturate 100 fast clients.
    */
   readonly maxLargeResponseBytes: number;
   /** The size of the `SharedBudget` for partial requests and unread responses of all clients. */
@@ -42,7 +45,7 @@ export const defaultLimits: Limits = {
 
 /** etcd's default is unlimited. This is far more than a legitimate client opens. */
 export const MAX_CONNECTION_STREAMS = 65_536;
-/** Heap held by an open stream with the usual headers. A client opens one with about 10 bytes. */
+/** Heap held by an open stream with typical headers. Opening one costs a client about 10 bytes. */
 export const STREAM_BYTES = 4096;
 /** The part of `STREAM_BYTES` that covers headers. Anything above it is charged separately. */
 export const STREAM_HEADER_BYTES = 2048;
@@ -97,7 +100,7 @@ export const QUEUED_OVERHEAD_BYTES = 256;
 export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 /** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
 export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
-/** A socket gets no more chunks while its backlog exceeds this, which saturates a fast link. */
+/** A socket gets no more chunks while its backlog exceeds this. Enough to saturate a fast link. */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /** Abort a response after the client has read nothing for this long. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;

@@ -34,7 +34,7 @@ export function networkOf(address = ""): string {
 export function clientNameOf(socket: Duplex): string {
   const { authorized, getPeerCertificate } = socket as Partial<TLSSocket>;
   if (authorized !== true || getPeerCertificate === undefined) return "";
-  // Node returns null once the socket is destroyed, although its types deny it.
+  // Node returns null once the socket is destroyed, although its type declarations say otherwise.
   return commonNameIn(getPeerCertificate.call(socket)?.subject);
 }
 

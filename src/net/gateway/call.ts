@@ -50,9 +50,9 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly #onDone: (byMethod: boolean) => void;
   #buffer: Uint8Array = new Uint8Array(0);
   #isDone = false;
-  /** Prints the messages of a stream. */
+  /** Converts a stream's messages to JSON and sends them. */
   readonly #messages: GatewayMessages;
-  /** The response of a unary call that is still being printed. */
+  /** A large unary response that is still being converted to JSON. */
   #large: LargeMessage | null = null;
 
   /**
@@ -348,7 +348,7 @@ export class GatewayRequest {
     }
   }
 
-  /** Remembers the handler, unless the method has ended the call before it returned. */
+  /** Stores the handler, unless the method has already ended the call. */
   #setHandler(handler: { onCancel(): void }): void {
     if (this.#call.isCanceled) this.#ignoresInput = true;
     else this.#handler = handler;

@@ -178,7 +178,7 @@ export class JsonGateway {
     }
     if (!call.isCanceled) {
       this.#responses.calls.add(call);
-      // A call's JSON reader and printer hold about as much as an HTTP/2 stream.
+      // A call's JSON reader and printer use about as much memory as an HTTP/2 stream.
       call.account.setLongLived(STREAM_BYTES);
     }
     return { call, incoming };
@@ -188,7 +188,7 @@ export class JsonGateway {
 /** Shorter timeouts fail immediately, because no method could respond in time. */
 const MIN_DEADLINE_MS = 0.01;
 
-/** Returns the path without query if it belongs to the gateway; /v3beta is its old name. */
+/** Returns the URL's path if it is a gateway path. /v3beta is the legacy name of /v3. */
 function gatewayPath(url: string): string | undefined {
   const question = url.indexOf("?");
   let path = question < 0 ? url : url.slice(0, question);

@@ -208,7 +208,8 @@ export class LargeMessage implements ResponseStream {
   readonly #schedule = (): void => this.#responses.clock.jobs.clients.enqueue(this.#print);
 
   /**
-   * Aborts the response if the client stops reading, because it pins a revision against compaction.
+   * Aborts the response if the client stops reading, because an unfinished response keeps its
+   * revision from being compacted.
    */
   #watchForStall(): void {
     const { clock } = this.#responses;

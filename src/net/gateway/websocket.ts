@@ -19,7 +19,7 @@ import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./htt
 const MAX_MESSAGE_BYTES: number = 8 * 1024 * 1024;
 /** Limits a message's fragments, because each has a fixed memory overhead. */
 const MAX_FRAGMENTS = 4096;
-/** Limits a frame's socket reads, for the same reason. 2 MiB take about 1,500 typical packets. */
+/** Limits the socket reads per frame, for the same reason. 2 MiB is about 1,500 typical packets. */
 const MAX_PACKETS = 4096;
 
 /** Bytes parsed per step, because one message may contain millions of JSON values. */
@@ -61,7 +61,7 @@ export function acceptWebSocket(
   const { socket, head } = exchange.hijack();
   loaded ??= load();
   const upgrade = (server: WebSocketServer): void => {
-    // The package reads only the method and the headers.
+    // `ws` reads only the request's method and headers.
     const { method, headers } = exchange;
     const request = { method, headers } as unknown as IncomingMessage;
     server.handleUpgrade(request, socket, head, (webSocket) => {
@@ -73,7 +73,7 @@ export function acceptWebSocket(
       socket.resume();
     });
   };
-  // A failure here concerns this connection only.
+  // A failure here affects only this connection.
   const fail = (): void => void socket.destroy();
   loaded
     .then((server) => {
@@ -111,7 +111,7 @@ export class WebSocketOutput implements GatewayOutput {
         return webSocket.bufferedAmount;
       },
     });
-    // The package closes the connection by itself, and "close" follows.
+    // After an error, `ws` closes the connection itself and emits "close".
     webSocket.on("error", () => {});
   }
 
@@ -174,7 +174,7 @@ export class WebSocketOutput implements GatewayOutput {
 
   message(json: readonly Uint8Array[]): void {
     const chunks = [MESSAGE_BEGIN, ...json, MESSAGE_END.subarray(0, 1)];
-    // A large message is sent in fragments, because joining it would take long.
+    // A large message is sent in fragments, because concatenating its chunks would be slow.
     const frames = json.length === 1 ? [Buffer.concat(chunks)] : chunks;
     for (const [at, frame] of frames.entries()) this.#send(frame, at === frames.length - 1);
   }

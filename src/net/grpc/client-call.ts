@@ -4,7 +4,7 @@
 //   :status, content-type ─► [0|length|message]… ─► grpc-status, grpc-message   (trailers)
 //
 // A call settles exactly once, with status OK or with an error. Whether a retry is safe depends on
-// whether the server may have seen the call. `Unprocessed` guarantees that it has not.
+// whether the server may have seen the call. An `Unprocessed` error guarantees that it has not.
 
 import { readUint32 } from "../../base/big-endian.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
@@ -31,7 +31,7 @@ export interface CallOptions {
 }
 
 export interface OpenCall {
-  /** True if the call is safe to retry on another member, whatever its outcome on this one. */
+  /** True if the call is safe to retry on another member, even if this member processed it. */
   readonly isRetryable: boolean;
   /** Aborts the call with this error. */
   abort(error: RpcError): void;
@@ -179,7 +179,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   #hasResponse = false;
   #settled = false;
   #failure: RpcError | Unprocessed | undefined;
-  /** Called with the next message, or only at the end of a unary call. */
+  /** Called when a message arrives or the call settles. Unary calls wait only for the latter. */
   #waiting: (() => void) | undefined;
   #isUnary = false;
   #timer: NodeJS.Timeout | undefined;

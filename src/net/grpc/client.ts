@@ -6,7 +6,8 @@
 //    │ close()      fails │    │ exponential backoff      │ lost, or GOAWAY
 //    └── closed           └────┴──────────────────────────┘
 //
-// An exhausted connection (see `ClientSession`) is replaced while its open calls continue.
+// When a connection cannot take new streams (see `ClientSession`), the channel opens a replacement
+// and lets the open calls finish on the old connection.
 //
 // A connection becomes ready only once the server has spoken HTTP/2, so a plaintext connection to a
 // TLS port, or the reverse, is never used. `onChange` listeners run after every state change.
@@ -64,7 +65,7 @@ export interface Connection {
    * Replaces the connection because its member is unhealthy. Open calls get `graceMs` to finish.
    */
   renew?(reason: string, graceMs: number): void;
-  /** Aborts the calls on the connection that `renew` replaced, unless it has recovered. */
+  /** Aborts the calls on the connection that `renew` replaced, unless it has answered a ping. */
   endRenewed?(): void;
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array>;
   stream(path: string, options: CallOptions): ClientStream;
@@ -162,7 +163,7 @@ export class Channel implements Connection {
     if (timeoutMs <= 0) throw CONTEXT_DEADLINE_EXCEEDED;
     const head = { path, metadata, timeout: timeoutHeader(timeoutMs) };
     if (session.headerListBytes(head) > session.maxHeaderListBytes) {
-      // grpc-go's text, with the code that the server would have returned.
+      // grpc-go's error message, with the code that the server would have returned.
       const limit = `the maximum size (${session.maxHeaderListBytes} bytes) set by server`;
       throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
     }

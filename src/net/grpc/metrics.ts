@@ -1,5 +1,5 @@
 // Prometheus counters for calls: grpc_server_{started,handled,msg_received,msg_sent}_total. They
-// are plain arrays indexed by method; `api/metrics/metrics` exports them under those names.
+// are plain arrays indexed by method, which the metrics endpoint exports under those names.
 
 import { Counter, Family, Histogram } from "../../base/metrics.ts";
 import type { MethodTable } from "../../wire/rpc.ts";

@@ -33,7 +33,7 @@ import {
 
 /** Bytes parsed per step, because one socket read may contain thousands of JSON values. */
 const CHUNK_BYTES = 4 * 1024;
-/** A smaller read is charged by the next sweep, which saves work for ordinary requests. */
+/** Smaller socket reads are not charged to the budget until the next sweep, which saves work. */
 const LARGE_READ_BYTES = 1024;
 /** Limits buffered pipelined requests. */
 const MAX_PIPELINED_BYTES = 64 * 1024;
@@ -79,15 +79,15 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #exchange: Http1Exchange | null = null;
   /** The deadline for the next request head, or for closing a lingering connection. */
   #endMs: number;
-  /** Whether `#endMs` applies to a head that has begun to arrive. */
+  /** True if `#deadlineMs` applies to a request head that has begun to arrive. */
   #isInHead = false;
-  /** Set when no further request is read. */
+  /** Set when the connection accepts no further requests. */
   #isDraining = false;
   #isClosed = false;
   /** Set once the socket has been handed to another protocol. */
   #isHijacked = false;
   #droppedBytes = 0;
-  /** Total bytes written, the total accepted by the kernel, and when the latter last changed. */
+  /** Total bytes written, total bytes accepted by the kernel, and when it last accepted any. */
   #writtenBytes = 0;
   #drainedBytes = 0;
   #lastProgressMs: number;

@@ -69,7 +69,7 @@ export function withDate(own: ReadonlyMap<string, string>, more: HeaderList): [s
   return [...sorted, ["Date", new Date().toUTCString()]];
 }
 
-/** Returns the headers that follow the date when the length of the response is known. */
+/** Returns the headers that follow the Date header in a response of known length. */
 export function withLength(status: number, headers: HeaderList, sizeBytes: number): HeaderList {
   if (status === 204 || status === 304) return [];
   const length: HeaderList = [["Content-Length", String(sizeBytes)]];

@@ -18,7 +18,7 @@ const MAX_HEADERS = 256;
 /** Limits a chunk-size line, including its extensions, and each trailer line. */
 const MAX_LINE_BYTES = 4096;
 
-/** Headers by lower-case name. Several with one name are joined by commas. */
+/** Headers by lowercase name. The values of a repeated header are joined with commas. */
 export type HttpHeaders = Readonly<Record<string, string | undefined>>;
 
 /** A malformed or unsupported HTTP/1.1 message. */
@@ -64,7 +64,7 @@ export class HttpReader {
   #headers: Record<string, string | undefined> = Object.create(null);
   #headerCount = 0;
   #headBytes = 0;
-  /** Names are held twice: in their line, which the value pins, and in lower case. */
+  /** Bytes of lowercased names. Each value also pins its whole line, with the original name. */
   #nameBytes = 0;
   /** Bytes remaining in the body or in the current chunk. */
   #missingBytes = 0;
@@ -76,7 +76,7 @@ export class HttpReader {
     this.#hooks = hooks;
   }
 
-  /** Bytes that were received and not read. */
+  /** Bytes that were received but not parsed yet. */
   get unreadBytes(): number {
     return this.#input.available;
   }
@@ -105,7 +105,7 @@ export class HttpReader {
     return this.#state === "over" || (!this.#isChunked && this.#missingBytes === 0);
   }
 
-  /** Reads the received bytes. @throws HttpParseError */
+  /** Parses the received bytes. @throws HttpParseError */
   receive(bytes: Uint8Array): void {
     this.#input.append(bytes);
     this.#read();
@@ -138,7 +138,7 @@ export class HttpReader {
     this.#read();
   }
 
-  /** Returns the bytes that were not read, for another protocol on the same connection. */
+  /** Returns the unparsed bytes, for another protocol that takes over the connection. */
   takeRest(): Buffer {
     const { bytes, at, end } = this.#input;
     this.#input.consume(end);

@@ -15,7 +15,7 @@ import {
 const TIMEOUTS: Http1Timeouts = {
   // Only the head has a timeout, because watch and keep-alive bodies are unbounded.
   headMs: 20_000,
-  // Longer than load balancers keep idle connections, so that they close first.
+  // Longer than the idle timeouts of load balancers, so that the load balancer closes first.
   idleMs: 120_000,
   stallMs: WRITE_STALL_MS,
 };
@@ -53,7 +53,7 @@ export class Http1Server implements Http1Owner {
     for (const connection of this.connections) connection.sweep(nowMs);
   }
 
-  /** Ends idle connections now, and the others after their request. */
+  /** Closes idle connections now, and the others after their current request. */
   drain(): void {
     for (const connection of this.connections) connection.drain();
   }

@@ -91,8 +91,9 @@ export class WebRequests {
   }
 
   /**
-   * All other upgrade offers are ignored, as RFC 9110 permits. Java's HttpClient and `curl --http2`
-   * offer h2c on every plaintext request.
+   * Reports whether the request is a WebSocket upgrade on a gateway path. All other upgrade offers
+   * are ignored, as RFC 9110 permits. Java's HttpClient and `curl --http2` offer h2c on every
+   * plaintext request.
    */
   #isWebSocket(exchange: HttpExchange): boolean {
     const isOffered = exchange.headers["upgrade"]?.toLowerCase() === "websocket";
@@ -151,7 +152,7 @@ function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
 //   Origin           the page's scheme, host and port; in all requests but simple GETs
 //   Sec-Fetch-Site   how the page's site is related to ours; only over TLS or to localhost
 //
-// Other clients are never rejected here. They send neither header, except for WebSocket libraries,
+// Non-browser clients pass these checks. They send neither header, except for WebSocket libraries,
 // which make up an Origin (see `pageOriginOf`).
 
 export interface AccessRules {
@@ -218,7 +219,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
  * Returns the origin of the web page that sent a request, or undefined if no page did.
  *
  * WebSocket libraries such as Python's websocket-client send an Origin too. A page cannot add or
- * remove handshake headers, so the headers that every browser sends distinguish the two.
+ * remove handshake headers, so headers that every browser sends tell a page from such a library.
  */
 function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
   const isHandshake = method === "GET" && headers["sec-websocket-key"] !== undefined;
@@ -251,8 +252,9 @@ function isPageAllowed(
 
 // DNS rebinding: an attacker serves a page from a name that they control, then points the name at
 // the member. The browser treats the member as the page's own origin, so the request looks exactly
-// like one from /console. Only the name differs. Ports prove nothing, because any port mapping
-// changes them. A page is therefore accepted only under a name that an attacker cannot control.
+// like one from /console. Only the host name differs. The port cannot be checked, because port
+// mappings change it. A page is therefore accepted only under a name that an attacker cannot
+// control.
 
 /** Names that public DNS cannot resolve: single labels, Kubernetes names and private-use zones. */
 const PRIVATE_NAME = /^[^.]*$|\.(?:svc|cluster\.local|internal|home\.arpa)\.?$/;
@@ -283,9 +285,10 @@ function isRebound(
 }
 
 /**
- * Reports whether a rebound page may have sent a request without Origin, that is, a simple GET.
- * Browsers always send Accept-Language, and never send Sec-Fetch-Mode to such a host. A probe or an
- * operator's browser can look the same, so the handler redacts its response instead of rejecting.
+ * Reports whether a request without Origin, that is, a simple GET, may come from a DNS rebinding
+ * attack. Browsers always send Accept-Language, and never send Sec-Fetch-Mode to a rebindable host.
+ * A probe or an operator's browser can look the same, so the handler redacts its response instead
+ * of rejecting the request.
  */
 function mayBeReboundRead(rules: AccessRules, exchange: HttpExchange): boolean {
   const { headers } = exchange;

@@ -43,8 +43,9 @@ import type { Http2Stream } from "./stream.ts";
 type Phase = "open" | "draining" | "drained" | "lingering" | "closed";
 
 /**
- * Growth that is charged right after the input that caused it. HPACK expands one byte into a whole
- * header, so a connection could allocate tens of megabytes before the next tick.
+ * If stream memory grows by more than this, it is charged immediately instead of at the next tick.
+ * HPACK expands one byte into a whole header, so a connection could otherwise allocate tens of
+ * megabytes between ticks.
  */
 const MAX_UNCHARGED_BYTES = 1024 * 1024;
 
@@ -239,7 +240,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   // ── Lifecycle ──
 
-  /** Reports whether the connection neither reads nor writes any more. */
+  /** Reports whether the connection has stopped reading and writing. */
   #isClosing(): boolean {
     return this.#phase === "lingering" || this.#phase === "closed";
   }

@@ -184,8 +184,9 @@ export class FrameWriter implements Flushable {
 
 // Delayed PING acknowledgments. gRPC clients estimate the bandwidth-delay product (BDP) by sending
 // a ping after a response, and another with the first response after each acknowledgment. Every
-// round costs both sides frames, and often a write and a wakeup. While responses are small it
-// reveals nothing, because the client only wants to know whether its window is the bottleneck.
+// round costs both sides frames, and often a write and a wakeup. While responses are small, the
+// client learns nothing from a ping, because it only wants to know whether its window is the
+// bottleneck.
 //
 //   ping ─► BDP probe soon after the last one, little data sent since, and none blocked?
 //            │ no                  │ yes
@@ -202,7 +203,8 @@ export class FrameWriter implements Flushable {
  */
 const SMALL_TRANSFER_BYTES = 16 * 1024;
 /**
- * A BDP estimator has one ping outstanding. Beyond this many, pings are acknowledged immediately.
+ * A BDP estimator has one ping outstanding at a time. If this many acknowledgments are already
+ * held, the next ping is acknowledged immediately.
  */
 const MAX_HELD_ACKS = 4;
 
@@ -243,7 +245,8 @@ class PingAcks implements HeldAcks {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
     const isBdpProbe = sentCount !== this.#sentCount;
     const isSmall = sentBytes - this.#sentBytes < SMALL_TRANSFER_BYTES;
-    // At a lower rate no response would come in time, and the timers would add two wakeups.
+    // If pings are less frequent, no response would arrive in time to share a write, and the timers
+    // would add two wakeups.
     const isSoon = nowMs - this.#lastPingMs < ACK_HOLD_MS;
     this.#lastPingMs = nowMs;
     this.#sentCount = sentCount;

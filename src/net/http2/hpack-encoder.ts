@@ -134,10 +134,10 @@ export class HpackEncoder {
   }
 }
 
-/** Returns an upper bound for the bytes of `writeFields`. */
+/** Returns an upper bound on the number of bytes that `writeFields` writes. */
 export function maxFieldsBytes(fields: readonly (readonly [string, string])[]): number {
   let bytes = MAX_GRPC_BLOCK_BYTES;
-  // One byte for the kind and up to four for each of the two lengths.
+  // Each field needs one byte for its representation type and up to four for each of its lengths.
   for (const [name, value] of fields) bytes += name.length + value.length + 9;
   return bytes;
 }

@@ -205,7 +205,7 @@ export class OpenStreams implements StreamOwner {
 }
 
 // The most recently reset stream IDs. Frames that the client had already sent on them must be
-// ignored (RFC 9113, 5.1). Those arrive within a round trip, so a small ring is enough.
+// ignored (RFC 9113, 5.1). Such frames arrive within a round trip, so a small ring is enough.
 
 const REMEMBERED_COUNT = 256;
 

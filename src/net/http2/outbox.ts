@@ -73,7 +73,8 @@ export class Outbox {
   }
 
   /**
-   * Batches items under one timer, which calls `end` on each `delayMs` after the first was added.
+   * Batches items under one timer. `delayMs` after the first item was added, the timer calls `end`
+   * for every item.
    */
   #batch<T>(waiting: T[], item: T, delayMs: number, end: (item: T) => void): void {
     waiting.push(item);
@@ -88,7 +89,7 @@ export class Outbox {
     const before = this.#lastResponder;
     if (before !== connection) {
       this.#lastResponder = connection;
-      // It stays in the list, because a second flush is a no-op.
+      // The previous connection can stay in `#dirty`, because flushing it again is a no-op.
       if (before?.isListed) before.flush();
     }
     this.add(connection);

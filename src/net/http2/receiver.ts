@@ -424,7 +424,7 @@ function floodError(message: string): ConnectionError {
   return new ConnectionError(ErrorCode.EnhanceYourCalm, message);
 }
 
-/** Parses a decimal number. Returns -1 for other texts. */
+/** Parses a decimal number. Returns -1 if `text` is not one. */
 function decimal(text: string): number {
   return /^[0-9]{1,15}$/.test(text) ? Number(text) : -1;
 }

@@ -53,7 +53,7 @@ export class RequestHead implements FieldSink {
     this.#isMalformed = false;
   }
 
-  /** Drops all references to fields. `reset` alone leaves them in `fields`, which is faster. */
+  /** Drops all references to fields. `reset` skips this for speed and leaves stale entries. */
   release(): void {
     this.reset();
     this.fields.length = 0;

@@ -7,8 +7,8 @@
 //        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
 // When many clients read slowly, each gets one small chunk at a time, and none blocks another. A
-// client that does not read costs almost nothing, because no chunk is encoded without window. Its
-// stream is reset after a minute, because it pins the revision that it is reading.
+// client that does not read costs almost nothing, because no chunk is encoded while its window is
+// closed. Its stream is reset after a minute, because the response pins the revision being read.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
@@ -35,7 +35,7 @@ interface Waiting {
 }
 
 export class ResponseScheduler {
-  /** Soft limit on `usedBytes`. Above it, less is encoded ahead. */
+  /** Soft limit on `usedBytes`. Above it, less data is encoded in advance. */
   readonly limitBytes: number;
   /** Bytes that are encoded but not yet accepted by the kernel. */
   usedBytes = 0;

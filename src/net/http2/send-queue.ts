@@ -40,7 +40,7 @@ export class SendQueue {
   /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
   add(stream: Http2Stream, bytes: Uint8Array): void {
     this.#charge(stream, bytes.length + QUEUED_OVERHEAD_BYTES);
-    // Clients enlarge their windows based on their pings, so stop holding the acknowledgments.
+    // Clients enlarge their windows when their pings are acknowledged, so stop delaying the acks.
     this.#frames.acks.release();
     if (!stream.headSent) this.#frames.writeGrpcHead(stream);
     const backlog = backlogOf(stream);

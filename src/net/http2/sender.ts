@@ -236,9 +236,10 @@ export class Http2Sender {
   }
 
   /**
-   * Flushes after input has been handled. PING acknowledgments alone wait for a pending response,
-   * unless data is blocked and the client needs them to enlarge its windows. `isPartial` means that
-   * more input from the same socket read may follow, so the flush is deferred.
+   * Flushes after input has been handled. If the output contains only PING acknowledgments, the
+   * flush waits for a pending response, unless data is blocked and the client needs the
+   * acknowledgments to enlarge its windows. `isPartial` means that more input from the same socket
+   * read may follow, so the flush is deferred.
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;

@@ -148,8 +148,9 @@ export class Http2Stream implements TableEntry {
 // of IDs that collide.
 //
 // A Map is unsuitable. Under constant insertion and deletion, V8 keeps reallocating a Map's backing
-// table, and each old table points to its successor. Once one is promoted to the old generation, it
-// keeps the whole chain and its streams alive, so several seconds of requests survived scavenges.
+// table, and each old table points to its successor. Once an old table is promoted to the old
+// generation, it keeps the whole chain and its streams alive. With a Map, several seconds' worth of
+// requests survived young-generation garbage collections.
 
 const MIN_SLOTS = 16;
 const LOW_BITS = 16;

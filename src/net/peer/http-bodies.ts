@@ -80,9 +80,9 @@ export const TO_MISMATCH = "to field mismatch";
 /**
  * Returns the error response for a message that this member must reject, or null.
  *
- * etcd interprets every 403 as its own removal and shuts down permanently. A message addressed to
- * another member therefore gets 412, as a misaddressed stream does. etcd responds with 403 in that
- * case, which stops the sender.
+ * etcd takes every 403 to mean that it was removed from the cluster, and shuts down permanently. A
+ * message addressed to another member therefore gets 412, as a misaddressed stream does. An etcd
+ * receiver responds with 403 in that case, which shuts down the sender.
  */
 export function messageRejection(self: PeerHandlers, message: Message): PeerResponse | null {
   if (self.isRemoved(message.from)) {

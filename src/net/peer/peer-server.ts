@@ -141,7 +141,7 @@ export class PeerServer {
       return false;
     }
     if (!this.#directory.hasPeer(id)) {
-      // This member may lag behind and not know the sender yet; the sender must still be reachable.
+      // This member may be lagging and not know the sender yet, but it must be able to reply.
       this.#rememberSender(exchange, id);
       const cluster = { "cluster-id": this.#clusterId };
       log.warn("failed to find remote peer in cluster", { ...fields, ...cluster });
@@ -195,7 +195,8 @@ export class PeerServer {
         return;
       }
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
-      // Pass it on even if it is rejected below, because the server checks and logs it too.
+      // Deliver the message even if it is rejected below, because the server checks and logs it
+      // too.
       self.message(message);
       const rejection = messageRejection(self, message);
       sendResponse(exchange, rejection ?? { status: 204, headers: {}, body: new Uint8Array(0) });

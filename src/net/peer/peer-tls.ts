@@ -23,7 +23,10 @@ export interface PeerTlsDeps {
   readonly handshakes?: HandshakeQueue | undefined;
 }
 
-/** Warns at startup, because otherwise the reason would appear only in other members' logs. */
+/**
+ * Warns at startup if other members will reject this member's certificate, because the reason would
+ * otherwise appear only in their logs.
+ */
 function warnIfNotClientAuth({ certFile }: PeerTlsOptions, log: Logger): void {
   if (allowsClientAuth(new X509Certificate(readCredentials(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";

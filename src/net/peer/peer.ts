@@ -131,7 +131,8 @@ export class Peer {
 }
 
 /**
- * A sender that is not in the known membership yet. It gets messages by POST only, without streams.
+ * A sender that is not in the known membership yet. Messages to it are sent only by POST, never on
+ * a stream.
  */
 export class Remote {
   readonly #context: PeerContext;

@@ -107,8 +107,8 @@ const statusTexts: Readonly<Record<number, string>> = {
 };
 
 /**
- * Returns null if the message was accepted, or else the error text. Logs mismatches, and notifies
- * the server if this member has been removed.
+ * Returns null if the raft message was accepted, or else an error message. Logs version and cluster
+ * ID mismatches, and notifies the server if this member has been removed.
  */
 export function postError(
   context: PeerContext,

@@ -32,7 +32,7 @@ const PROGRESS_LOG_MS = 5000;
  */
 const STALL_TIMEOUT_MS = 60_000;
 
-/** The slowest expected rate at which the peer verifies the database. It extends the timeout. */
+/** The slowest expected rate at which the peer verifies the database, for the response timeout. */
 const MIN_VERIFIED_BYTES_PER_MS = 10_000;
 
 const PATH = "/raft/snapshot";

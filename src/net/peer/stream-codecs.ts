@@ -39,7 +39,7 @@ export function newDecoder(kind: StreamKind, localId: bigint, remoteId: bigint):
 }
 
 // A stream has one sender and one receiver. The codecs are stateful, so both ends must process
-// every frame from the first.
+// every frame, starting with the first.
 
 /** Memory that is written in place: call `ensure(n)`, then write n bytes at `length`. */
 export interface FrameOutput {

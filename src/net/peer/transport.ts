@@ -38,15 +38,16 @@ import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 const REQUEST_TIMEOUT_MS = 5000;
 /**
  * Limits remotes, which are senders known only from their own request headers, because anyone who
- * can reach the port can invent them. A growing cluster has one. Above the limit, the oldest is
- * dropped.
+ * can reach the port can invent them. A cluster that is adding a member has one remote. Above the
+ * limit, the oldest remote is dropped.
  */
 const MAX_REMOTES = 64;
 
 /**
  * Limits incoming connections other than streams and snapshots, to leave file descriptors for the
  * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the address with the
- * most connections loses its oldest, which evicts idle connections rather than a dialing member.
+ * most connections has its oldest closed. This evicts idle connections rather than a member that is
+ * just connecting.
  */
 const MAX_INCOMING_CONNECTIONS = 64;
 

@@ -13,7 +13,7 @@ import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
 /**
  * The accept backlog. As in Go, it is as large as possible, and Linux caps it at
  * net.core.somaxconn. Node's default of 511 overflows when all of a member's clients reconnect,
- * which delays the rest by a one-second SYN retransmit.
+ * and each client that does not fit waits one second for its SYN to be retransmitted.
  */
 const MAX_BACKLOG = 65_535;
 

@@ -224,7 +224,7 @@ export class ClientServer {
       const poll = (): void => {
         const nowMs = clock.monotonicMs();
         if (!isGatewayAborted && nowMs >= endMs - CLOSE_POLL_MS) {
-          // Before closing the sockets, because the last responses need a connection.
+          // Abort before closing the sockets, because the error responses still have to be sent.
           this.#options.gateway?.abortAll?.();
           isGatewayAborted = true;
         } else if (this.#sockets.size > 0 && nowMs >= endMs) this.#destroyAll();
@@ -306,7 +306,7 @@ export class ClientServer {
     }
   }
 
-  /** Not a closure in `#serve`, which would pin the first socket read for the connection's life. */
+  /** A field, because a closure in `#serve` would pin the connection's first socket read. */
   readonly #onHttp2Closed = (connection: Http2Connection): void => {
     this.#connections.delete(connection);
   };

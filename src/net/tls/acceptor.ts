@@ -210,7 +210,7 @@ export class TlsAcceptor {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
     const reason = chainErrorText(code) ?? verificationError(code);
-    // Go ignores the key usage, so a certificate that worked with etcd can fail here.
+    // Go does not check the key usage extension, so a certificate that etcd accepted can fail here.
     const needsHint = code === "INVALID_PURPOSE" && allowsClientAuth(certificate);
     return needsHint
       ? `${reason} (a client certificate needs the key usage digitalSignature)`

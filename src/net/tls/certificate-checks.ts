@@ -14,7 +14,7 @@ import type { TlsOptions } from "./options.ts";
 
 /** Maximum chain length, the same as OpenSSL's. */
 const MAX_CHAIN_LENGTH = 100;
-/** Maximum number of names in an error text, as in Go. */
+/** Maximum number of names in an error message, as in Go. */
 const MAX_NAMES_IN_ERROR = 100;
 
 /** Matches each certificate in a PEM file. */
@@ -45,8 +45,8 @@ export function commonNameOf(certificate: X509Certificate): string {
 }
 
 /**
- * Returns null if the certificate is valid for `host`, or else Go's error text. The common name is
- * ignored.
+ * Returns null if the certificate is valid for `host`, or else Go's error message. The common name
+ * is ignored.
  */
 export function hostnameError(certificate: X509Certificate, host: string): string | null {
   const isAddress = isIP(host) !== 0;
@@ -73,8 +73,8 @@ export function hostnameError(certificate: X509Certificate, host: string): strin
 }
 
 /**
- * Returns Go's error text if the notAfter date `end` has passed, or else null. OpenSSL checks this
- * too, but not when it resumes a session.
+ * Returns Go's error message if the notAfter date `end` has passed, or else null. OpenSSL checks
+ * this too, but not when it resumes a session.
  */
 export function expiryError(end: string, nowMs: number): string | null {
   const endMs = Date.parse(end);

@@ -1,6 +1,6 @@
-// Tracks the expiry of the certificates that this member depends on: its own, the trusted CAs that
-// are in use, and those of connected clients. The result feeds the health report, the metrics and a
-// daily log warning.
+// Tracks the expiry of the certificates that this member depends on: its own certificates, the
+// trusted CAs that are in use, and the certificates of connected clients. The result feeds the
+// health report, the metrics and a daily log warning.
 //
 // During a CA rotation the trusted bundle holds both the old and the new CA. Neither the earliest
 // nor the latest expiry in the bundle is right: the old CA matters exactly as long as a certificate
@@ -66,7 +66,7 @@ export class ExpiryWatch {
     this.#log = log;
   }
 
-  /** Watches the files of a port. Logs those that expire soon, immediately and then once a day. */
+  /** Watches a port's certificate files. Warns of upcoming expiry now, and then once a day. */
   add(port: "client" | "peer", tls: TlsOptions): void {
     const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
     this.#ports.set(port, {
@@ -114,7 +114,7 @@ export class ExpiryWatch {
     });
   }
 
-  /** Returns the certificates of connected clients that expire first, in that order. */
+  /** Returns the earliest-expiring certificates of connected clients, earliest first. */
   clients(): CertificateExpiry[] {
     const first: CertificateExpiry[] = [];
     for (const { expiry } of this.#clients.values()) {
@@ -148,8 +148,8 @@ export class ExpiryWatch {
   }
 
   /**
-   * Returns the CA that signed a certificate. If it was renewed with the same key, the last to
-   * expire.
+   * Returns the CA that signed a certificate. If the CA was renewed with the same key, returns the
+   * CA certificate that expires last.
    */
   #issuerOf(
     certificate: X509Certificate,

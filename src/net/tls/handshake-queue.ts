@@ -4,11 +4,12 @@
 //
 //   add ─► awaiting ClientHello ─ ready ─► queued ─ begin ─► in progress ─ done ─►
 //
-// While the thread has other work, handshakes get 25% of it: after each handshake, the queue pauses
-// for three times its duration. Addresses are served round-robin, and each address's connections in
-// LIFO order. With FIFO, an overloaded member would only serve clients that have already timed out,
-// and its peers could not connect for minutes. When the queue is full, the address with the most
-// handshakes loses its oldest, so a flood from one host does not lock out the others.
+// While the thread has other work, handshakes get 25% of its time: after each handshake, the queue
+// pauses for three times as long as the handshake took. Addresses are served round-robin, and each
+// address's connections in LIFO order. With FIFO, an overloaded member would only serve clients
+// that have already timed out, and its peers could not connect for minutes. When the queue is full,
+// it evicts the oldest handshake of the address with the most handshakes, so a flood from one host
+// does not lock out the others.
 
 import type { Socket } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";

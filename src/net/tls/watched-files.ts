@@ -84,7 +84,7 @@ export class WatchedContext {
   #complete: SecureContext;
 
   /**
-   * If `verifies`, the remote side must present a certificate.
+   * If `verifies` is true, the remote side must present a certificate.
    * @throws Error if a file is missing, or does not contain a certificate or key
    */
   constructor(tls: TlsOptions, verifies: boolean, clock: Clock, log: Logger) {

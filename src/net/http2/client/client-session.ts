@@ -40,8 +40,9 @@ const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 
 /**
- * The connection is exhausted if requests are queued or refused and no response arrives for this
- * long. Long-lived streams may never free a slot. Shorter than the timeout of a health check.
+ * The connection is exhausted (new streams need a new connection) if requests are queued or refused
+ * and no response arrives for this long. Waiting longer may not help, because long-lived streams
+ * may never free a slot. This is shorter than the timeout of a health check.
  */
 const ADMISSION_TIMEOUT_MS = 500;
 /**
@@ -50,9 +51,9 @@ const ADMISSION_TIMEOUT_MS = 500;
  */
 const MAX_CANCELABLE_STREAMS = 50_000;
 /**
- * An empty SETTINGS frame is sent after each interval of request bytes. Kernel buffers hide how
- * fast a slow link drains, and the acknowledgments reveal it. PING frames would work too, but gRPC
- * servers respond to frequent pings with GOAWAY.
+ * An empty SETTINGS frame is sent each time this many request bytes have been written. Kernel
+ * buffers hide whether a slow link is making progress, and the server's acknowledgments reveal it.
+ * PING frames would work too, but gRPC servers respond to frequent pings with GOAWAY.
  */
 const PROBE_INTERVAL_BYTES = 32 * 1024;
 
@@ -93,7 +94,7 @@ export class ClientSession {
   #maxStreams = Number.POSITIVE_INFINITY;
   #maxHeaderListBytes = Number.POSITIVE_INFINITY;
   #admissionTimer: NodeJS.Timeout | undefined;
-  /** Streams canceled before their response began; each completed call compensates for one. */
+  /** Streams canceled before their response began. Each completed call subtracts one. */
   #canceledCount = 0;
   #headerBlockCount = 0;
   #settingsAckCount = 0;
@@ -148,7 +149,7 @@ export class ClientSession {
     return this.#headerBlockCount + this.#settingsAckCount + frames;
   }
 
-  /** The server's SETTINGS_MAX_HEADER_LIST_SIZE. It may close a connection that exceeds it. */
+  /** The server's SETTINGS_MAX_HEADER_LIST_SIZE. Exceeding it may close the connection. */
   get maxHeaderListBytes(): number {
     return this.#maxHeaderListBytes;
   }
@@ -472,7 +473,8 @@ export class ClientSession {
   }
 
   #onGoaway(lastId: number): void {
-    // First, because closing a stream below would start a queued one, which the server ignores.
+    // Refuse queued requests first. Otherwise, closing a stream below would start one of them, and
+    // the server would ignore it.
     this.#refuseWaiting();
     // The server has not processed streams above `lastId`, so treat them as refused.
     for (const stream of [...this.#streams.values()]) {
@@ -599,7 +601,7 @@ function cleared(head: Partial<ResponseHead>): ResponseHead {
   return head as ResponseHead;
 }
 
-/** Returns Go's error text for a server that does not speak HTTP/2. */
+/** Returns Go's error message for a server that does not speak HTTP/2. */
 function prefaceErrorText(chunk: Uint8Array, error: ConnectionError): string {
   const isHttp1 = Buffer.from(chunk.subarray(0, 5)).toString("latin1") === "HTTP/";
   if (!isHttp1) return error.message;

@@ -85,7 +85,8 @@ export class RequestEncoder {
 
   /**
    * Returns an upper bound for the size of the header list (RFC 9113, 6.5.2). It also bounds the
-   * bytes of `write`, because encoding a field takes less than its 32 bytes of overhead.
+   * bytes that `write` emits, because a field's encoding overhead is less than the 32 bytes that
+   * the RFC adds per field.
    */
   listBytes({ path, metadata, timeout = "" }: RequestHead): number {
     let bytes = FIXED_LIST_BYTES + path.length + this.#common.authority.length + timeout.length;
