@@ -9,10 +9,10 @@ const periods = new WeakMap<TimerClock, Map<number, Period>>();
 
 /** Calls `task` every `periodMs` until canceled. The first call may come sooner. */
 export function every(clock: TimerClock, periodMs: number, task: () => void): Timer {
-  let known = periods.get(clock);
-  if (known === undefined) periods.set(clock, (known = new Map()));
-  let period = known.get(periodMs);
-  if (period === undefined) known.set(periodMs, (period = new Period(clock, periodMs)));
+  let periodsByLength = periods.get(clock);
+  if (periodsByLength === undefined) periods.set(clock, (periodsByLength = new Map()));
+  let period = periodsByLength.get(periodMs);
+  if (period === undefined) periodsByLength.set(periodMs, (period = new Period(clock, periodMs)));
   return period.add(task);
 }
 

@@ -73,7 +73,7 @@ export class JobQueue {
   /** When this queue last finished running. */
   #idleSinceMs = 0;
   /** When the next run was scheduled, or -1 if none is. */
-  #armedMs = -1;
+  #scheduledAtMs = -1;
 
   /** The number of upcoming runs that use `SHORT_SLICE_MS`. */
   #shortSliceRuns = 0;
@@ -111,16 +111,16 @@ export class JobQueue {
    */
   canRunInline(nowMs: number): boolean {
     if (this.isBusy) return false;
-    if (this.#armedMs >= 0) return nowMs - this.#armedMs < this.sliceMs;
+    if (this.#scheduledAtMs >= 0) return nowMs - this.#scheduledAtMs < this.sliceMs;
     // Do not schedule a run in every iteration, because that adds 10% to a small request's cost.
-    if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#arm(nowMs);
+    if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#scheduleRun(nowMs);
     return true;
   }
 
   /** Queues one slice. To continue afterward, the slice must enqueue itself again. */
   enqueue(slice: Slice): void {
     this.#waiting.push(slice);
-    if (this.#armedMs < 0) this.#arm(this.#clock.monotonicMs());
+    if (this.#scheduledAtMs < 0) this.#scheduleRun(this.#clock.monotonicMs());
   }
 
   /**
@@ -128,19 +128,20 @@ export class JobQueue {
    * other work is queued, the job waits, except that `beginsNow` runs its first step immediately.
    */
   run(job: Job, label: JobLabel, done: () => void, beginsNow = false): void {
-    if (!this.isBusy) this.#slice(job, label, done, this.#clock.monotonicMs() + SLICE_MS);
-    else if (beginsNow) this.#slice(job, label, done, Number.NEGATIVE_INFINITY);
-    else this.enqueue((untilMs) => this.#slice(job, label, done, untilMs));
+    if (!this.isBusy) this.#runSlice(job, label, done, this.#clock.monotonicMs() + SLICE_MS);
+    else if (beginsNow) this.#runSlice(job, label, done, Number.NEGATIVE_INFINITY);
+    else this.enqueue((untilMs) => this.#runSlice(job, label, done, untilMs));
   }
 
   /** Like `run`, but never starts the job synchronously. */
   add(job: Job, label: JobLabel, done: () => void): void {
-    const enqueue = (): void => this.enqueue((untilMs) => this.#slice(job, label, done, untilMs));
+    const enqueue = (): void =>
+      this.enqueue((untilMs) => this.#runSlice(job, label, done, untilMs));
     if (job.whenReady === undefined) enqueue();
     else job.whenReady(enqueue);
   }
 
-  #slice(job: Job, label: JobLabel, done: () => void, untilMs: number): void {
+  #runSlice(job: Job, label: JobLabel, done: () => void, untilMs: number): void {
     stallMeter.label(label.operation, label.peer);
     for (let left = SLICE_STEPS; left > 0; left--) {
       if (job.step()) {
@@ -152,8 +153,8 @@ export class JobQueue {
     this.add(job, label, done);
   }
 
-  #arm(nowMs: number): void {
-    this.#armedMs = nowMs;
+  #scheduleRun(nowMs: number): void {
+    this.#scheduledAtMs = nowMs;
     this.#clock.endOfTurn(this.#runQueued);
   }
 
@@ -172,8 +173,8 @@ export class JobQueue {
     } finally {
       this.busyMs += nowMs - beganMs;
       this.#idleSinceMs = nowMs;
-      this.#armedMs = -1;
-      if (this.isBusy) this.#arm(nowMs);
+      this.#scheduledAtMs = -1;
+      if (this.isBusy) this.#scheduleRun(nowMs);
     }
   };
 }

@@ -11,15 +11,15 @@ import { dirname, join, relative } from "node:path/posix";
 /** Returns the content of a file, or "" if it cannot be read. */
 type ReadText = (path: string) => string;
 
-let ownLimitFiles: readonly string[] | undefined;
+let cachedLimitFiles: readonly string[] | undefined;
 
 /**
  * Returns the memory of the host in bytes, or the lowest hard cgroup limit if that is less. The
  * limits are read on each call, because containers can be resized in place.
  */
 export function memoryLimitBytes(): number {
-  ownLimitFiles ??= findLimitFiles(readOrEmpty);
-  return Math.min(totalmem(), lowestLimitBytes(ownLimitFiles, readOrEmpty));
+  cachedLimitFiles ??= findLimitFiles(readOrEmpty);
+  return Math.min(totalmem(), lowestLimitBytes(cachedLimitFiles, readOrEmpty));
 }
 
 /** Returns the files that hold the hard limits of this process's cgroup and its ancestors. */

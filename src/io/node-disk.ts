@@ -25,7 +25,7 @@ const PERMISSIONS_DIRECTORY = 0o700;
 const TRUNCATE_STEP_BYTES = 4 << 20;
 
 /** Error codes for file descriptor exhaustion, per process and system-wide. */
-const EXHAUSTED: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
+const OUT_OF_DESCRIPTORS: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
 
 interface NodeDiskOptions {
   /** Skips all syncs, for data that need not survive a power failure. */
@@ -54,7 +54,8 @@ export class NodeDisk implements Disk {
       try {
         return body();
       } catch (error) {
-        const spare = EXHAUSTED.has((error as NodeJS.ErrnoException).code) && this.#spare.pop();
+        const spare =
+          OUT_OF_DESCRIPTORS.has((error as NodeJS.ErrnoException).code) && this.#spare.pop();
         if (typeof spare !== "number") throw error;
         fs.closeSync(spare);
         return body();
@@ -77,9 +78,9 @@ export class NodeDisk implements Disk {
     const durability = options.durable === true && !this.#isTemporary ? O_DSYNC : 0;
     const flags = access | creation | durability;
     const permissions = options.permissions ?? PERMISSIONS_FILE;
-    const Opened = this.#isTemporary ? TemporaryFile : NodeFile;
+    const FileClass = this.#isTemporary ? TemporaryFile : NodeFile;
     const open = (): number => fs.openSync(path, flags, permissions);
-    return new Opened(path, this.#withSpareDescriptor("open", path, open));
+    return new FileClass(path, this.#withSpareDescriptor("open", path, open));
   }
 
   exists(path: string): boolean {
@@ -172,8 +173,8 @@ function toFileError(operation: string, path: string, error: Error | null): Erro
 // steps in the thread pool, one file at a time.
 
 /** Descriptors of unlinked files that have yet to be freed. The first is being truncated. */
-const removed: number[] = [];
-/** Bounds `removed`. Further files are freed in a single call. */
+const unlinkedDescriptors: number[] = [];
+/** Bounds `unlinkedDescriptors`. Further files are freed in a single call. */
 const MAX_REMOVED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
@@ -200,18 +201,21 @@ function isLargeAndRemoved(descriptor: number): boolean {
 
 function close(descriptor: number): void {
   if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
-  else if (removed.length === MAX_REMOVED_FILES || probeOtherOpens(descriptor) !== "none")
+  else if (
+    unlinkedDescriptors.length === MAX_REMOVED_FILES ||
+    probeOtherOpens(descriptor) !== "none"
+  )
     fs.close(descriptor, () => {});
-  else if (removed.push(descriptor) === 1) freeFirst();
+  else if (unlinkedDescriptors.push(descriptor) === 1) freeNextUnlinked();
 }
 
-function freeFirst(): void {
-  const descriptor = removed[0]!;
+function freeNextUnlinked(): void {
+  const descriptor = unlinkedDescriptors[0]!;
   // If truncation fails, closing the file frees the remainder.
   truncateGradually(descriptor, 0, () => {
     fs.close(descriptor, () => {
-      removed.shift();
-      if (removed.length > 0) freeFirst();
+      unlinkedDescriptors.shift();
+      if (unlinkedDescriptors.length > 0) freeNextUnlinked();
     });
   });
 }
@@ -266,13 +270,13 @@ function truncateGradually(descriptor: number, endBytes: number, done: Done): vo
 }
 
 /** Size of the scratch buffer that `prefetch` reads into. */
-const DISCARDED_BYTES = 1 << 20;
-let discarded: Uint8Array | undefined;
+const PREFETCH_SCRATCH_BYTES = 1 << 20;
+let prefetchScratch: Uint8Array | undefined;
 
 /** With this flag, Linux's preadv2 fails instead of waiting for the disk. */
 const RWF_NOWAIT = 8;
 /** The struct iovec of a 64-bit system: address and length. */
-const vector = new BigUint64Array(new ArrayBuffer(16));
+const iovec = new BigUint64Array(new ArrayBuffer(16));
 /** Without preadv2, a read slower than this is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
 /**
@@ -323,9 +327,9 @@ class NodeFile implements File {
     assert(this.#open, "read from a closed file", this.path);
     if (this.#preadv2 === undefined) this.#preadv2 = findPreadv2();
     if (this.#preadv2 !== null) {
-      vector[0] = addressOf(target);
-      vector[1] = BigInt(target.length);
-      const count = this.#preadv2(this.#descriptor, vector, 1, position, RWF_NOWAIT);
+      iovec[0] = addressOf(target);
+      iovec[1] = BigInt(target.length);
+      const count = this.#preadv2(this.#descriptor, iovec, 1, position, RWF_NOWAIT);
       if (count >= 0 || lastErrno() === constants.errno.EAGAIN) return count === target.length;
       this.#preadv2 = null;
     }
@@ -340,9 +344,9 @@ class NodeFile implements File {
   prefetch(position: number, lengthBytes: number, done: () => void): void {
     assert(this.#open, "read from a closed file", this.path);
     this.#inFlight++;
-    const length = Math.min(lengthBytes, DISCARDED_BYTES);
-    discarded ??= new Uint8Array(DISCARDED_BYTES);
-    fs.read(this.#descriptor, discarded, 0, length, position, (error, count) => {
+    const length = Math.min(lengthBytes, PREFETCH_SCRATCH_BYTES);
+    prefetchScratch ??= new Uint8Array(PREFETCH_SCRATCH_BYTES);
+    fs.read(this.#descriptor, prefetchScratch, 0, length, position, (error, count) => {
       this.#inFlight--;
       if (error === null && count > 0 && count < lengthBytes) {
         this.prefetch(position + count, lengthBytes - count, done);

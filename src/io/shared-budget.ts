@@ -94,7 +94,7 @@ export class SharedBudget {
     const minBytes = this.#maxBytes * MIN_LIMIT_FRACTION + LONG_LIVED_FACTOR * this.longLivedBytes;
     const wantedBytes = Math.max(minBytes, this.usedBytes + bytes);
     this.limitBytes = Math.min(this.#maxBytes, wantedBytes);
-    this.#check();
+    this.#evictIfOverLimit();
     return this.#isEvicting;
   }
 
@@ -111,10 +111,10 @@ export class SharedBudget {
     if (bytes < 0 || account.heldBytes === bytes) account.progressMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
     this.#accounts.add(account);
-    this.#check();
+    this.#evictIfOverLimit();
   }
 
-  #check(): void {
+  #evictIfOverLimit(): void {
     if (this.usedBytes <= this.limitBytes || this.#isEvicting) return;
     this.#isEvicting = true;
     this.#clock.endOfTurn(this.#evict);
@@ -130,7 +130,7 @@ export class SharedBudget {
     const untilMs = nowMs + SLICE_MS;
     const scores = new Map<string, NetworkScore>();
     let highestSum = 0;
-    let worst = "";
+    let worstNetwork = "";
     for (const account of this.#accounts) {
       const score = account.evictionScoreAt(nowMs);
       let networkScore = scores.get(account.network);
@@ -138,12 +138,12 @@ export class SharedBudget {
         scores.set(account.network, (networkScore = { sum: 0, highest: 0 }));
       networkScore.sum += score;
       networkScore.highest = Math.max(networkScore.highest, score);
-      if (networkScore.sum > highestSum) worst = account.network;
+      if (networkScore.sum > highestSum) worstNetwork = account.network;
       highestSum = Math.max(highestSum, networkScore.sum);
     }
     if (nowMs - this.#reportedMs >= REPORT_MS) {
       this.#reportedMs = nowMs;
-      this.onFull(worst);
+      this.onFull(worstNetwork);
     }
     // Evict every account with at least half the top score in one pass, because an attacker may
     // have thousands of identical connections.

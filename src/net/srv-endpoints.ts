@@ -19,9 +19,12 @@ async function queryService(name: string, scheme: string): Promise<string[] | st
 export async function discoverEndpoints(domain: string, serviceName: string): Promise<string[]> {
   const suffix = serviceName === "" ? "" : `-${serviceName}`;
   const secure = await queryService(`_etcd-client-ssl${suffix}._tcp.${domain}`, "https");
-  const open = await queryService(`_etcd-client${suffix}._tcp.${domain}`, "http");
-  if (typeof secure === "string" && typeof open === "string") {
-    throw new Error(`dns lookup errors: ${secure} and ${open}`);
+  const plaintext = await queryService(`_etcd-client${suffix}._tcp.${domain}`, "http");
+  if (typeof secure === "string" && typeof plaintext === "string") {
+    throw new Error(`dns lookup errors: ${secure} and ${plaintext}`);
   }
-  return [...(typeof secure === "string" ? [] : secure), ...(typeof open === "string" ? [] : open)];
+  return [
+    ...(typeof secure === "string" ? [] : secure),
+    ...(typeof plaintext === "string" ? [] : plaintext),
+  ];
 }

@@ -47,13 +47,13 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly #responses: GatewayResponses;
   readonly #response: MessageDescriptor;
   readonly #isUnary: boolean;
-  readonly #onDone: (byMethod: boolean) => void;
+  readonly #onDone: (endedByMethod: boolean) => void;
   #buffer: Uint8Array = new Uint8Array(0);
   #isDone = false;
   /** Converts a stream's messages to JSON and sends them. */
   readonly #messages: GatewayMessages;
   /** A large unary response that is still being converted to JSON. */
-  #large: LargeMessage | null = null;
+  #largeResponse: LargeMessage | null = null;
 
   /**
    * `onDone` is called once, with true if the method ended the call and false if the method still
@@ -66,7 +66,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     responses: GatewayResponses;
     response: MessageDescriptor;
     isUnary: boolean;
-    onDone: (byMethod: boolean) => void;
+    onDone: (endedByMethod: boolean) => void;
   }) {
     this.count = options.count;
     this.#peer = options.peer;
@@ -133,14 +133,14 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     }
     this.count.sent(sizeBytes);
     this.#finish(true, Code.OK);
-    this.#large = new LargeMessage({
+    this.#largeResponse = new LargeMessage({
       responses: this.#responses,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#response, sizeBytes, "spaced"),
       source,
       write: (text, isLast) => this.#output.responseChunk(text, isLast),
     });
-    return this.#large;
+    return this.#largeResponse;
   }
 
   sendMessage(): void {
@@ -175,7 +175,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   /** Ends the call after the client has disconnected. */
   drop(): void {
-    this.#large?.close();
+    this.#largeResponse?.close();
     this.#messages.close();
     this.account.close();
     if (!this.#isDone) this.#finish(false, Code.Canceled);
@@ -187,16 +187,16 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#output.abort();
   }
 
-  #fail(error: RpcError, byMethod: boolean): void {
-    this.#finish(byMethod, error.code);
+  #fail(error: RpcError, endedByMethod: boolean): void {
+    this.#finish(endedByMethod, error.code);
     if (this.#isUnary) this.#output.fail(error);
     else this.#messages.afterPending(() => this.#output.failStream(error));
   }
 
-  #finish(byMethod: boolean, code: Code): void {
+  #finish(endedByMethod: boolean, code: Code): void {
     this.#isDone = true;
     this.count.end(code);
-    this.#onDone(byMethod);
+    this.#onDone(endedByMethod);
   }
 }
 
@@ -271,7 +271,7 @@ export class GatewayRequest {
     if (this.#result === undefined) this.#readEnd();
     if (this.#ignoresInput) return;
     const result = this.#result ?? EMPTY;
-    this.#stopListening();
+    this.#stopReadingInput();
     if (this.#method.kind === "bidi-stream") (this.#handler as StreamHandler).onEnd();
     else if (result instanceof JsonError) this.#reject(result);
     else this.#deliver(result);
@@ -280,11 +280,11 @@ export class GatewayRequest {
   /**
    * Handles the end of the call, and cancels the handler unless the method ended the call itself.
    */
-  onDone(byMethod: boolean): void {
-    this.#stopListening();
+  onDone(endedByMethod: boolean): void {
+    this.#stopReadingInput();
     const handler = this.#handler;
     this.#handler = null;
-    if (!byMethod) handler?.onCancel();
+    if (!endedByMethod) handler?.onCancel();
   }
 
   #readValues(bytes: Uint8Array): void {
@@ -292,7 +292,7 @@ export class GatewayRequest {
     while (at < bytes.length && !this.#ignoresInput && this.#result === undefined) {
       try {
         at = this.#reader.push(bytes, at, bytes.length);
-        if (this.#reader.isDone) this.#take(this.#reader.take());
+        if (this.#reader.isDone) this.#onParsed(this.#reader.take());
       } catch (error) {
         if (!(error instanceof JsonError)) throw error;
         this.#onParseError(error);
@@ -304,21 +304,21 @@ export class GatewayRequest {
   /** Some values, such as a number, are complete only at the end of the input. */
   #readEnd(): void {
     try {
-      if (this.#reader.finish()) this.#take(this.#reader.take());
+      if (this.#reader.finish()) this.#onParsed(this.#reader.take());
     } catch (error) {
       if (!(error instanceof JsonError)) throw error;
       this.#onParseError(error);
     }
   }
 
-  #take(message: Uint8Array): void {
+  #onParsed(message: Uint8Array): void {
     const { maxMessageBytes } = this.#limits;
     if (message.length > maxMessageBytes) {
       this.#call.abort(messageTooLarge(message.length, maxMessageBytes));
     } else if (!this.#isEager) {
       this.#result = message;
     } else {
-      if (this.#method.kind !== "bidi-stream") this.#stopListening();
+      if (this.#method.kind !== "bidi-stream") this.#stopReadingInput();
       this.#deliver(message);
     }
   }
@@ -359,7 +359,7 @@ export class GatewayRequest {
       this.#result = error;
       return;
     }
-    this.#stopListening();
+    this.#stopReadingInput();
     if (this.#method.kind === "bidi-stream") (this.#handler as StreamHandler).onEnd();
     else this.#reject(error);
   }
@@ -373,7 +373,7 @@ export class GatewayRequest {
     this.#heldBytes = bytes;
   }
 
-  #stopListening(): void {
+  #stopReadingInput(): void {
     this.#ignoresInput = true;
     this.#charge(0);
   }

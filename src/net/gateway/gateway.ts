@@ -152,10 +152,10 @@ export class JsonGateway {
       responses: this.#responses,
       response: route.response,
       isUnary: route.kind === "unary",
-      onDone: (byMethod) => {
+      onDone: (endedByMethod) => {
         this.#responses.calls.delete(call);
         timer?.cancel();
-        incoming?.onDone(byMethod);
+        incoming?.onDone(endedByMethod);
       },
     });
     const timeout = parseGatewayTimeout(peer.metadata("grpcgateway-grpc-timeout") ?? "0n");

@@ -61,10 +61,10 @@ export class HttpOutput implements GatewayOutput {
   }
 
   fail(error: RpcError): void {
-    const isUnknownUser = error.code === Code.Unauthenticated;
-    const more: HeaderList = isUnknownUser ? [["Www-Authenticate", error.message]] : [];
+    const isUnauthenticated = error.code === Code.Unauthenticated;
+    const authHeaders: HeaderList = isUnauthenticated ? [["Www-Authenticate", error.message]] : [];
     const body = errorJson(error, "spaced");
-    this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...more], body);
+    this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...authHeaders], body);
   }
 
   /** Sends each message as exactly one HTTP/1.1 chunk, because clients parse chunks as messages. */

@@ -23,7 +23,7 @@ export class GatewayMessages {
   /** Queued messages, and tasks to run when the messages before them were sent. */
   readonly #waiting: (Uint8Array | (() => void))[] = [];
   #waitingBytes = 0;
-  #large: LargeMessage | null = null;
+  #largeMessage: LargeMessage | null = null;
 
   constructor(options: {
     responses: GatewayResponses;
@@ -45,24 +45,24 @@ export class GatewayMessages {
     this.#account.charge(message.length);
     this.#waitingBytes += message.length;
     this.#waiting.push(message);
-    if (this.#large === null) this.#next();
+    if (this.#largeMessage === null) this.#next();
   }
 
   /** Runs `task` after all previously queued messages have been sent. */
   afterPending(task: () => void): void {
     this.#waiting.push(task);
-    if (this.#large === null) this.#next();
+    if (this.#largeMessage === null) this.#next();
   }
 
   /** Called when the client disconnects. */
   close(): void {
     for (const item of this.#waiting) if (typeof item !== "function") this.#release(item);
     this.#waiting.length = 0;
-    this.#large?.close();
+    this.#largeMessage?.close();
   }
 
   #next(): void {
-    while (this.#large === null && this.#waiting.length > 0) {
+    while (this.#largeMessage === null && this.#waiting.length > 0) {
       const next = this.#waiting.shift()!;
       if (typeof next === "function") next();
       else if (next.length > MAX_UNCHUNKED_BYTES) this.#printLarge(next);
@@ -80,10 +80,10 @@ export class GatewayMessages {
     const source = new BufferedResponse([message], () => {
       this.#account.charge(-textBytes);
       this.#release(message);
-      this.#large = null;
+      this.#largeMessage = null;
       this.#next();
     });
-    this.#large = new LargeMessage({
+    this.#largeMessage = new LargeMessage({
       responses: this.#responses,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
@@ -180,7 +180,7 @@ export class LargeMessage implements ResponseStream {
       this.#source.whenReady(this.#schedule);
       return;
     }
-    const text = this.#textOf(chunk);
+    const text = this.#toJson(chunk);
     if (text === undefined) {
       this.abort();
       return;
@@ -194,7 +194,7 @@ export class LargeMessage implements ResponseStream {
   /**
    * Returns undefined on failure, such as a 400 MB value that exceeds the maximum string length.
    */
-  #textOf(chunk: Uint8Array): string | undefined {
+  #toJson(chunk: Uint8Array): string | undefined {
     try {
       return this.#printer.push(chunk);
     } catch (error) {

@@ -35,7 +35,7 @@ interface WebSocketSink {
   onClose(): void;
 }
 
-let loaded: Promise<WebSocketServer> | undefined;
+let serverPromise: Promise<WebSocketServer> | undefined;
 
 async function load(): Promise<WebSocketServer> {
   const { WebSocketServer } = await import("ws");
@@ -59,7 +59,7 @@ export function acceptWebSocket(
   accepted: (webSocket: WebSocketOutput) => void,
 ): void {
   const { socket, head } = exchange.hijack();
-  loaded ??= load();
+  serverPromise ??= load();
   const upgrade = (server: WebSocketServer): void => {
     // `ws` reads only the request's method and headers.
     const { method, headers } = exchange;
@@ -75,7 +75,7 @@ export function acceptWebSocket(
   };
   // A failure here affects only this connection.
   const fail = (): void => void socket.destroy();
-  loaded
+  serverPromise
     .then((server) => {
       queue.enqueue(() => {
         try {

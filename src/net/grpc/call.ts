@@ -341,8 +341,9 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     const { metrics } = this.#context;
     const { index } = this.#route;
     metrics.handled[index * CODE_COUNT + code]!++;
-    const times = metrics.handlingSeconds;
-    if (times !== null) times[index]!.observe((this.#stream.owner.nowMs() - this.#beganMs) / 1000);
+    const histograms = metrics.handlingSeconds;
+    if (histograms !== null)
+      histograms[index]!.observe((this.#stream.owner.nowMs() - this.#beganMs) / 1000);
   }
 }
 
@@ -412,7 +413,7 @@ class MessageReader implements PartialMessage {
   drop(): void {
     this.#isClosed = true;
     this.#stream.owner.requestMemory.end(this);
-    this.#hold(EMPTY);
+    this.#setBody(EMPTY);
   }
 
   onAdmitted(): void {
@@ -459,21 +460,21 @@ class MessageReader implements PartialMessage {
       const capacityBytes = Math.max(receivedBytes * GROWTH, MIN_BUFFER_BYTES);
       const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.wantedBytes));
       body.set(this.#body.subarray(0, this.receivedBytes));
-      this.#hold(body);
+      this.#setBody(body);
     }
     this.#body.set(bytes.subarray(start, start + count), this.receivedBytes);
     this.receivedBytes = receivedBytes;
     if (receivedBytes === this.wantedBytes) {
       const body = this.#body;
       this.#stream.owner.requestMemory.end(this);
-      this.#hold(EMPTY);
+      this.#setBody(EMPTY);
       this.#prefixBytes = 0;
       this.#sink.onMessage(this.#prefix[0] === 1, body, 0, body.length);
     }
     return start + count;
   }
 
-  #hold(body: Uint8Array): void {
+  #setBody(body: Uint8Array): void {
     this.#stream.charge(body.length - this.#body.length);
     this.#body = body;
   }

@@ -88,8 +88,8 @@ function statusOf({ grpcStatus, grpcMessage = "" }: ResponseHead): RpcError | un
   if (grpcStatus === undefined) return undefined;
   if (grpcStatus === "0") return OK;
   const code = Number(grpcStatus);
-  const known = Number.isInteger(code) && code >= 0 && code <= Code.Unauthenticated;
-  return new RpcError((known ? code : Code.Unknown) as Code, decodeMessage(grpcMessage));
+  const isKnownCode = Number.isInteger(code) && code >= 0 && code <= Code.Unauthenticated;
+  return new RpcError((isKnownCode ? code : Code.Unknown) as Code, decodeMessage(grpcMessage));
 }
 
 /** grpc-timeout has at most eight digits. A longer timeout is treated as unlimited. */
@@ -116,8 +116,8 @@ class Deframer {
   readonly #maxReceiveBytes: number;
   #chunks: Uint8Array[] = [];
   #bytes = 0;
-  #wanted = MESSAGE_PREFIX_BYTES;
-  #inHeader = true;
+  #wantedBytes = MESSAGE_PREFIX_BYTES;
+  #isInPrefix = true;
 
   constructor({ maxReceiveBytes = MAX_RECEIVE_BYTES }: CallLimits) {
     this.#maxReceiveBytes = maxReceiveBytes;
@@ -127,23 +127,23 @@ class Deframer {
   push(chunk: Uint8Array, emit: (message: Uint8Array) => void): void {
     this.#chunks.push(chunk);
     this.#bytes += chunk.length;
-    while (this.#bytes >= this.#wanted) {
+    while (this.#bytes >= this.#wantedBytes) {
       const all = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
       // Avoid subarray(), because decoded fields are views and views of a Buffer are slower to
       // create.
-      const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wanted);
-      this.#chunks = all.length > this.#wanted ? [all.subarray(this.#wanted)] : [];
-      this.#bytes = all.length - this.#wanted;
-      if (this.#inHeader) this.#header(bytes);
+      const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wantedBytes);
+      this.#chunks = all.length > this.#wantedBytes ? [all.subarray(this.#wantedBytes)] : [];
+      this.#bytes = all.length - this.#wantedBytes;
+      if (this.#isInPrefix) this.#readPrefix(bytes);
       else {
-        this.#inHeader = true;
-        this.#wanted = MESSAGE_PREFIX_BYTES;
+        this.#isInPrefix = true;
+        this.#wantedBytes = MESSAGE_PREFIX_BYTES;
         emit(bytes);
       }
     }
   }
 
-  #header(bytes: Uint8Array): void {
+  #readPrefix(bytes: Uint8Array): void {
     if (bytes[0] !== 0) {
       throw new RpcError(
         Code.Internal,
@@ -157,8 +157,8 @@ class Deframer {
         `grpc: received message larger than max (${length} vs. ${this.#maxReceiveBytes})`,
       );
     }
-    this.#inHeader = false;
-    this.#wanted = length;
+    this.#isInPrefix = false;
+    this.#wantedBytes = length;
   }
 }
 
@@ -170,7 +170,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   readonly #session: ClientSession;
   readonly #stream: RequestStream;
   readonly #limits: CallLimits;
-  readonly #lost: LostReason;
+  readonly #lostReason: LostReason;
   readonly #signal: AbortSignal | undefined;
   readonly #openCalls: Set<OpenCall> | undefined;
   readonly #deframer: Deframer;
@@ -194,17 +194,17 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     head: RequestHead,
     limits: CallLimits,
     options: CallOptions,
-    lost: LostReason,
+    lostReason: LostReason,
   ) {
     this.#session = session;
     this.#limits = limits;
-    this.#lost = lost;
+    this.#lostReason = lostReason;
     this.#deframer = new Deframer(limits);
     this.#stream = session.open(head, this);
     const { timeoutMs = Number.POSITIVE_INFINITY } = options;
     if (timeoutMs <= MAX_TIMEOUT_MS) {
-      const late = (): void => this.abort(CONTEXT_DEADLINE_EXCEEDED);
-      this.#timer = setTimeout(late, timeoutMs);
+      const onTimeout = (): void => this.abort(CONTEXT_DEADLINE_EXCEEDED);
+      this.#timer = setTimeout(onTimeout, timeoutMs);
       this.#deadlineMs = monotonicMs() + timeoutMs;
     }
     this.isRetryable = options.isRetryable ?? false;
@@ -307,7 +307,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     }
     const isLate = monotonicMs() >= this.#deadlineMs - DEADLINE_MARGIN_MS;
     if (reset === undefined) {
-      const text = `error reading from server: ${this.#lost()}`;
+      const text = `error reading from server: ${this.#lostReason()}`;
       this.#settle(new RpcError(Code.Unavailable, text));
     } else if (reset === ErrorCode.Cancel && isLate) this.#settle(CONTEXT_DEADLINE_EXCEEDED);
     else if (reset === ErrorCode.RefusedStream && !this.#hasResponse) {

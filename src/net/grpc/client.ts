@@ -108,7 +108,7 @@ export class Channel implements Connection {
   /** Times out the current connection attempt. */
   #deadline: NodeJS.Timeout | undefined;
   #keepalive: NodeJS.Timeout | undefined;
-  #isHeld = false;
+  #keepsProcessAlive = false;
 
   constructor(options: ChannelOptions) {
     this.#options = options;
@@ -136,7 +136,7 @@ export class Channel implements Connection {
   }
 
   keepProcessAlive(isWaiting: boolean): void {
-    this.#isHeld = isWaiting;
+    this.#keepsProcessAlive = isWaiting;
     if (isWaiting) this.#backoffTimer?.ref();
     else this.#backoffTimer?.unref();
   }
@@ -168,8 +168,8 @@ export class Channel implements Connection {
       throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
     }
     this.#scheduleKeepalive();
-    const lost = (): string => (this.#session === session ? "" : this.#lastError || "EOF");
-    return new Http2Call(session, head, this.#options, options, lost);
+    const lostReason = (): string => (this.#session === session ? "" : this.#lastError || "EOF");
+    return new Http2Call(session, head, this.#options, options, lostReason);
   }
 
   renew(reason: string, graceMs: number): void {
@@ -179,7 +179,7 @@ export class Channel implements Connection {
     session.ping(() => {
       if (this.#renewed === session) this.#renewed = undefined;
     });
-    this.#failed(session, reason, true);
+    this.#onFailure(session, reason, true);
     setTimeout(() => session.destroy(), graceMs).unref();
   }
 
@@ -198,19 +198,19 @@ export class Channel implements Connection {
     this.#session = undefined;
     session?.destroy();
     for (const draining of this.#draining) draining.destroy();
-    this.#change("closed");
+    this.#setState("closed");
   }
 
-  #change(state: ChannelState): void {
+  #setState(state: ChannelState): void {
     this.#state = state;
     this.#options.trace?.(`${this.#options.authority}: ${state}`);
     for (const listener of this.#listeners) listener();
   }
 
   #attempt(): void {
-    this.#change("connecting");
+    this.#setState("connecting");
     const { address } = this.#options;
-    if (address.kind === "bad") this.#failed(undefined, address.reason);
+    if (address.kind === "bad") this.#onFailure(undefined, address.reason);
     else this.#dial(address);
   }
 
@@ -219,7 +219,7 @@ export class Channel implements Connection {
     try {
       socket = this.#openSocket(address);
     } catch (error) {
-      this.#failed(undefined, (error as Error).message);
+      this.#onFailure(undefined, (error as Error).message);
       return;
     }
     const { authority, greeting } = this.#options;
@@ -230,16 +230,16 @@ export class Channel implements Connection {
       {
         onReady: () => this.#onReady(session),
         // Calls that the server has accepted may finish; new ones use a new connection.
-        onGoaway: () => this.#failed(session, "the server is going away", true),
+        onGoaway: () => this.#onFailure(session, "the server is going away", true),
         onExhausted: () => this.#replace(session),
         onProtocolError: (reason) =>
-          this.#failed(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
+          this.#onFailure(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
       },
     );
     if (greeting) session.ping(() => {}, greeting);
     this.#session = session;
     this.#socket = socket;
-    this.#deadline = setTimeout(() => this.#failed(session, "i/o timeout"), CONNECT_TIMEOUT_MS);
+    this.#deadline = setTimeout(() => this.#onFailure(session, "i/o timeout"), CONNECT_TIMEOUT_MS);
     this.#watchErrors(session, socket, address);
   }
 
@@ -256,20 +256,20 @@ export class Channel implements Connection {
     clearTimeout(this.#deadline);
     this.#backoffMs = RECONNECT_FIRST_MS;
     this.#lastError = "";
-    this.#change("ready");
+    this.#setState("ready");
   }
 
   #watchErrors(session: ClientSession, socket: Socket, address: ReachableAddress): void {
     // Translate errors after the handshake too, because a TLS 1.3 server verifies the client
     // certificate only after the client considers the handshake complete.
-    let before = "";
+    let errorPrefix = "";
     socket.once(this.#dialer ? "secureConnect" : "connect", () => {
-      before = NO_PREFACE;
+      errorPrefix = NO_PREFACE;
     });
     const fail = (text: string): void =>
-      this.#failed(session, this.#state === "ready" ? text : before + text);
+      this.#onFailure(session, this.#state === "ready" ? text : errorPrefix + text);
     socket.on("error", (error) =>
-      fail(dialErrorText(error, address, before === "", this.#dialer?.errorText)),
+      fail(dialErrorText(error, address, errorPrefix === "", this.#dialer?.errorText)),
     );
     socket.on("close", () => {
       fail("EOF");
@@ -286,7 +286,7 @@ export class Channel implements Connection {
     return configureSocket(connectSocket(target));
   }
 
-  #failed(session: ClientSession | undefined, reason: string, isGraceful = false): void {
+  #onFailure(session: ClientSession | undefined, reason: string, isGraceful = false): void {
     if (this.#session !== session || this.#state === "closed" || this.#state === "failed") return;
     clearTimeout(this.#deadline);
     this.#lastError = reason;
@@ -297,10 +297,10 @@ export class Channel implements Connection {
     } else session?.destroy();
     this.#options.trace?.(`${this.#options.authority}: ${reason}`);
     const wasReady = this.#state === "ready";
-    this.#change("failed");
+    this.#setState("failed");
     // Reconnect immediately if the connection was working. Back off only on repeated failures.
     this.#backoffTimer = setTimeout(() => this.#attempt(), wasReady ? 0 : this.#backoffMs);
-    if (!this.#isHeld) this.#backoffTimer.unref();
+    if (!this.#keepsProcessAlive) this.#backoffTimer.unref();
     this.#backoffMs = Math.min(MAX_RECONNECT_MS, this.#backoffMs * RECONNECT_FACTOR);
   }
 
@@ -322,7 +322,7 @@ export class Channel implements Connection {
     let { progress } = session;
     const timer = setTimeout(() => {
       if (session.progress === progress) {
-        this.#failed(session, "keepalive ping failed to receive ACK within timeout");
+        this.#onFailure(session, "keepalive ping failed to receive ACK within timeout");
         session.destroy();
       } else {
         // The ping or its acknowledgment is queued behind data on a slow link.

@@ -78,7 +78,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #unread: Uint8Array = EMPTY;
   #exchange: Http1Exchange | null = null;
   /** The deadline for the next request head, or for closing a lingering connection. */
-  #endMs: number;
+  #deadlineMs: number;
   /** True if `#deadlineMs` applies to a request head that has begun to arrive. */
   #isInHead = false;
   /** Set when the connection accepts no further requests. */
@@ -99,7 +99,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.origin = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
     this.#account = owner.budget.open(networkOf(socket.remoteAddress), this);
     this.#lastProgressMs = owner.clock.monotonicMs();
-    this.#endMs = this.#lastProgressMs + owner.timeouts.headMs;
+    this.#deadlineMs = this.#lastProgressMs + owner.timeouts.headMs;
     socket.on("data", this.#onData);
     socket.on("close", this.#onClose);
     socket.on("end", this.#onClose);
@@ -131,7 +131,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
       // An empty view would pin the whole socket read.
       this.#unread = part.length < this.#unread.length ? this.#unread.subarray(part.length) : EMPTY;
       if (this.#isClosed) this.#drop(part);
-      else this.#guard(() => this.#reader.receive(part));
+      else this.#catchParseError(() => this.#reader.receive(part));
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
     if (isLarge) this.#updateCharge();
     if (this.#unread.length > 0) this.#defer();
@@ -187,9 +187,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (this.#exchange !== null) return;
     if (this.#reader.isInHead && !this.#isInHead) {
       this.#isInHead = true;
-      this.#endMs = Math.min(this.#endMs, nowMs + headMs);
+      this.#deadlineMs = Math.min(this.#deadlineMs, nowMs + headMs);
     }
-    if (nowMs < this.#endMs) return;
+    if (nowMs < this.#deadlineMs) return;
     if (this.#isClosed || !this.#reader.isInHead) this.socket.destroy();
     else this.#reject(new HttpParseError(408, "timed out reading the request headers"));
   }
@@ -200,9 +200,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const exchange = new Http1Exchange(this, firstLine, headers);
     this.#exchange = exchange;
     this.#owner.serve(exchange);
-    const isAwaited =
+    const wantsBody =
       exchange.body !== ignoreBody && !exchange.hasBegun && !this.#reader.isComplete;
-    if (headers["expect"] !== undefined && isAwaited) {
+    if (headers["expect"] !== undefined && wantsBody) {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
     return "nothing";
@@ -255,7 +255,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (!exchange.isRequestComplete) return;
     this.#exchange = null;
     exchange.close();
-    this.#endMs = this.#owner.clock.monotonicMs() + this.#owner.timeouts.idleMs;
+    this.#deadlineMs = this.#owner.clock.monotonicMs() + this.#owner.timeouts.idleMs;
     this.#isInHead = false;
     this.#droppedBytes = 0;
     if (this.#isDraining) this.#finish();
@@ -269,7 +269,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   }
 
   resumeBody(): void {
-    this.#guard(() => this.#reader.resume());
+    this.#catchParseError(() => this.#reader.resume());
     this.#updateFlow();
   }
 
@@ -304,7 +304,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   readonly #next = (): void => {
     if (this.#isClosed) return;
-    this.#guard(() => this.#reader.next());
+    this.#catchParseError(() => this.#reader.next());
     this.#updateCharge();
     this.#updateFlow();
   };
@@ -313,7 +313,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   readonly #onClose = (): void => stallMeter.run(() => this.#close());
 
-  #guard(read: () => void): void {
+  #catchParseError(read: () => void): void {
     try {
       read();
     } catch (error) {
@@ -339,7 +339,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #finish(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.#endMs = this.#owner.clock.monotonicMs() + LINGER_MS;
+    this.#deadlineMs = this.#owner.clock.monotonicMs() + LINGER_MS;
     this.#closeExchange();
     this.socket.end();
     this.#updateFlow();
@@ -402,10 +402,10 @@ export class Http1Exchange implements HttpExchange {
     const [, host, path] = /^https?:\/\/([^/?#]+)(.*)$/i.exec(target) ?? [];
     this.url = path === undefined ? target : path.startsWith("/") ? path : `/${path}`;
     this.headers = host === undefined ? headers : { ...headers, host };
-    const { host: named, connection: options = "" } = this.headers;
-    if (named === undefined && !this.#isHttp10)
+    const { host: hostHeader, connection: options = "" } = this.headers;
+    if (hostHeader === undefined && !this.#isHttp10)
       throw new HttpParseError(400, "missing required Host header");
-    if (named?.includes(",")) throw new HttpParseError(400, "too many Host headers");
+    if (hostHeader?.includes(",")) throw new HttpParseError(400, "too many Host headers");
     this.closesConnection = this.#isHttp10 || /(^|,)\s*close\s*(,|$)/i.test(options);
     this.#drain = new DrainWatcher(connection.socket);
   }

@@ -63,8 +63,11 @@ export function sendPlainError(exchange: HttpExchange, status: number, text: str
 }
 
 /** Merges the headers in the order that Go's server uses: sorted by name, then Date. */
-export function withDate(own: ReadonlyMap<string, string>, more: HeaderList): [string, string][] {
-  const headers = new Map([...own, ...more]);
+export function withDate(
+  baseHeaders: ReadonlyMap<string, string>,
+  extraHeaders: HeaderList,
+): [string, string][] {
+  const headers = new Map([...baseHeaders, ...extraHeaders]);
   const sorted = [...headers].sort(([a], [b]) => (a < b ? -1 : 1));
   return [...sorted, ["Date", new Date().toUTCString()]];
 }

@@ -110,7 +110,7 @@ export class WebRequests {
       const response = this.#options.handler(request);
       if (response === undefined) sendPlainError(exchange, 404, "404 page not found");
       else if (response instanceof Promise)
-        response.then((later) => send(later, exchange)).catch(fail);
+        response.then((resolved) => send(resolved, exchange)).catch(fail);
       else send(response, exchange);
     } catch (error) {
       fail(error);
@@ -241,8 +241,9 @@ function isPageAllowed(
   // Following a link is safe, because the linking page cannot read the response.
   if (origin === undefined)
     return site !== "cross-site" || headers["sec-fetch-mode"] === "navigate";
-  const isOwn = site === "same-origin" || origin === `${isSecure ? "https" : "http"}://${host}`;
-  if (isOwn || isListed(cors, origin)) return true;
+  const isSameOrigin =
+    site === "same-origin" || origin === `${isSecure ? "https" : "http"}://${host}`;
+  if (isSameOrigin || isListed(cors, origin)) return true;
   if (cors.length > 0) return false;
   // Browser extensions and desktop applications use schemes that websites cannot have.
   if (origin !== "null" && !/^https?:/.test(origin)) return true;

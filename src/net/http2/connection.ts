@@ -252,8 +252,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     bytes[7] = Setting.MaxHeaderListSize;
     writeUint32(bytes, 8, MAX_HEADER_LIST_BYTES);
     this.#sender.sendFrame(FrameType.Settings, 0, 0, bytes);
-    const more = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
-    this.#sender.sendNumber(FrameType.WindowUpdate, 0, more);
+    const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
+    this.#sender.sendNumber(FrameType.WindowUpdate, 0, increment);
   }
 
   #sendGoAway(lastStreamId: number, code: ErrorCode, reason: string): void {

@@ -241,7 +241,7 @@ class PingAcks implements HeldAcks {
    * `sentCount` is the number of HEADERS and DATA frames sent so far. `isHeldBack` is true if data
    * is blocked by flow control.
    */
-  onPing(payload: Uint8Array, sentCount: number, isHeldBack: boolean, nowMs: number): void {
+  onPing(payload: Uint8Array, sentCount: number, hasBlockedData: boolean, nowMs: number): void {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
     const isBdpProbe = sentCount !== this.#sentCount;
     const isSmall = sentBytes - this.#sentBytes < SMALL_TRANSFER_BYTES;
@@ -251,7 +251,7 @@ class PingAcks implements HeldAcks {
     this.#lastPingMs = nowMs;
     this.#sentCount = sentCount;
     this.#sentBytes = sentBytes;
-    const mayHold = isBdpProbe && isSoon && isSmall && !isHeldBack;
+    const mayHold = isBdpProbe && isSoon && isSmall && !hasBlockedData;
     if (mayHold && this.#held.length < MAX_HELD_ACKS) {
       this.#held.push(payload.slice());
       if (this.#held.length === 1) this.#outbox.hold(this);
@@ -282,7 +282,7 @@ class PingAcks implements HeldAcks {
   }
 }
 
-const LAST = Flag.EndHeaders | Flag.EndStream;
+const TRAILER_FLAGS = Flag.EndHeaders | Flag.EndStream;
 
 /** Writes END_STREAM with the trailers, if any. */
 function writeEnding(
@@ -296,7 +296,14 @@ function writeEnding(
       output.ensure(FRAME_HEADER_BYTES + MAX_GRPC_BLOCK_BYTES);
       const { bytes, length: at } = output;
       const end = encoder.writeGrpcOk(bytes, at + FRAME_HEADER_BYTES);
-      writeFrameHeader(bytes, at, end - at - FRAME_HEADER_BYTES, FrameType.Headers, LAST, streamId);
+      writeFrameHeader(
+        bytes,
+        at,
+        end - at - FRAME_HEADER_BYTES,
+        FrameType.Headers,
+        TRAILER_FLAGS,
+        streamId,
+      );
       output.length = end;
       break;
     }

@@ -86,11 +86,11 @@ export class Outbox {
 
   /** Records that a response is complete in the connection's output. */
   onResponseComplete(connection: Flushable): void {
-    const before = this.#lastResponder;
-    if (before !== connection) {
+    const previous = this.#lastResponder;
+    if (previous !== connection) {
       this.#lastResponder = connection;
       // The previous connection can stay in `#dirty`, because flushing it again is a no-op.
-      if (before?.isListed) before.flush();
+      if (previous?.isListed) previous.flush();
     }
     this.add(connection);
   }

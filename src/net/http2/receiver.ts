@@ -276,7 +276,7 @@ export class Http2Receiver {
     }
     let announcedBytes = -1;
     if (head.contentLength !== null) {
-      announcedBytes = decimal(head.contentLength.value);
+      announcedBytes = parseDecimal(head.contentLength.value);
       if (announcedBytes < 0 || (head.isEnd && announcedBytes > 0)) {
         this.#failStream(streamId, ErrorCode.ProtocolError);
         return;
@@ -425,7 +425,7 @@ function floodError(message: string): ConnectionError {
 }
 
 /** Parses a decimal number. Returns -1 if `text` is not one. */
-function decimal(text: string): number {
+function parseDecimal(text: string): number {
   return /^[0-9]{1,15}$/.test(text) ? Number(text) : -1;
 }
 

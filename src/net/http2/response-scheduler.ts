@@ -43,7 +43,7 @@ export class ResponseScheduler {
   peakBytes = 0;
   readonly #clock: Clock;
   /** When each stream last produced a chunk. */
-  readonly #fedMs = new Map<Http2Stream, number>();
+  readonly #lastChunkMs = new Map<Http2Stream, number>();
   readonly #queue = new Fifo<Waiting>();
   #isArmed = false;
 
@@ -54,7 +54,7 @@ export class ResponseScheduler {
 
   /** Large responses in progress. */
   get count(): number {
-    return this.#fedMs.size;
+    return this.#lastChunkMs.size;
   }
 
   /** A socket gets more chunks only while its backlog is at most this size. */
@@ -63,11 +63,11 @@ export class ResponseScheduler {
   }
 
   begin(stream: Http2Stream): void {
-    this.#fedMs.set(stream, this.#clock.monotonicMs());
+    this.#lastChunkMs.set(stream, this.#clock.monotonicMs());
   }
 
   end(stream: Http2Stream): void {
-    this.#fedMs.delete(stream);
+    this.#lastChunkMs.delete(stream);
   }
 
   /** Queues a stream that is ready for its next chunk. */
@@ -84,8 +84,8 @@ export class ResponseScheduler {
 
   /** Called about once a second. */
   sweep(nowMs: number): void {
-    for (const [stream, fedMs] of this.#fedMs) {
-      if (nowMs - fedMs >= LARGE_RESPONSE_STALL_MS) stream.reset(ErrorCode.Cancel);
+    for (const [stream, lastChunkMs] of this.#lastChunkMs) {
+      if (nowMs - lastChunkMs >= LARGE_RESPONSE_STALL_MS) stream.reset(ErrorCode.Cancel);
     }
   }
 
@@ -109,7 +109,7 @@ export class ResponseScheduler {
       const bytes = feeder.feed(stream, chunkBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
-      if (this.#fedMs.has(stream)) this.#fedMs.set(stream, nowMs);
+      if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);
       left -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }

@@ -33,12 +33,12 @@ export class Http2Sender {
   readonly #owner: SenderOwner;
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
-  readonly #feed: ChunkSender;
+  readonly #chunkSender: ChunkSender;
   #reservedFor: Http2Stream | null = null;
   #reservedBytes = 0;
   #isDirect = false;
   /** Streams to end once the current input has been handled. */
-  readonly #ending: Http2Stream[] = [];
+  readonly #streamsToEnd: Http2Stream[] = [];
 
   constructor(
     owner: SenderOwner,
@@ -50,7 +50,7 @@ export class Http2Sender {
     this.#owner = owner;
     this.#frames = new FrameWriter(output, outbox);
     this.#queue = new SendQueue(this.#frames, outbox, advance);
-    this.#feed = new ChunkSender(this.#frames, this.#queue, responses, advance);
+    this.#chunkSender = new ChunkSender(this.#frames, this.#queue, responses, advance);
     this.buffer = output.bytes;
   }
 
@@ -146,7 +146,7 @@ export class Http2Sender {
   ): void {
     this.#queue.add(stream, prefix);
     stream.ending = ending;
-    this.#feed.begin(stream, source, sizeBytes);
+    this.#chunkSender.begin(stream, source, sizeBytes);
     this.#queue.pump();
   }
 
@@ -160,7 +160,7 @@ export class Http2Sender {
       stream.ending = ending;
     } else if (this.#frames.isCorked) {
       stream.ending = ending;
-      this.#ending.push(stream);
+      this.#streamsToEnd.push(stream);
     } else {
       this.#putEnding(stream, ending);
       this.#frames.scheduleFlush();
@@ -174,7 +174,7 @@ export class Http2Sender {
 
   /** Ends the deferred streams after input has been handled. */
   uncork(): void {
-    const ending = this.#ending;
+    const ending = this.#streamsToEnd;
     for (let i = 0; i < ending.length; i++) {
       const stream = ending[i]!;
       if (stream.ending !== null) this.#putEnding(stream, stream.ending);
@@ -189,7 +189,7 @@ export class Http2Sender {
   }
 
   sendPingAck(payload: Uint8Array, nowMs: number): void {
-    this.#frames.acks.onPing(payload, this.#frames.sentCount, this.#isHeldBack(), nowMs);
+    this.#frames.acks.onPing(payload, this.#frames.sentCount, this.#hasBlockedData(), nowMs);
   }
 
   /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
@@ -226,7 +226,7 @@ export class Http2Sender {
   /** Discards the unsent data of a stream that is being closed. */
   drop(stream: Http2Stream): void {
     this.#queue.drop(stream);
-    this.#feed.end(stream);
+    this.#chunkSender.end(stream);
     stream.ending = null;
   }
 
@@ -243,7 +243,7 @@ export class Http2Sender {
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;
-    if (isResponseDue && !this.#isHeldBack() && acks.hasOnlyAcks) acks.waitForResponse();
+    if (isResponseDue && !this.#hasBlockedData() && acks.hasOnlyAcks) acks.waitForResponse();
     else if (!isPartial) this.flush();
     else if (output.length > 0) this.#frames.onResponseComplete();
   }
@@ -254,11 +254,11 @@ export class Http2Sender {
 
   /** Releases all memory, because the connection is gone. */
   close(): void {
-    this.#feed.close();
+    this.#chunkSender.close();
   }
 
-  #isHeldBack(): boolean {
-    return !this.#queue.isEmpty || !this.#feed.isEmpty;
+  #hasBlockedData(): boolean {
+    return !this.#queue.isEmpty || !this.#chunkSender.isEmpty;
   }
 
   #enqueue(stream: Http2Stream, bytes: Uint8Array, ending: Ending | null): void {
@@ -269,7 +269,7 @@ export class Http2Sender {
 
   /** Advances a stream with an empty backlog to its next chunk or its ending. */
   #advance(stream: Http2Stream): void {
-    if (stream.unsentResponse !== null) this.#feed.schedule(stream);
+    if (stream.unsentResponse !== null) this.#chunkSender.schedule(stream);
     else if (stream.ending !== null) this.#putEnding(stream, stream.ending);
   }
 

@@ -63,8 +63,10 @@ export function sendResponse(
   exchange: HttpExchange,
   { status, headers, body }: PeerResponse,
 ): void {
-  const named = Object.entries(headers).map(([name, value]) => [canonical(name), value] as const);
-  exchange.respond(status, named, body);
+  const canonicalHeaders = Object.entries(headers).map(
+    ([name, value]) => [canonicalHeaderName(name), value] as const,
+  );
+  exchange.respond(status, canonicalHeaders, body);
 }
 
 export function sendMethodNotAllowed(exchange: HttpExchange, allow: string): void {
@@ -99,6 +101,6 @@ export function messageRejection(self: PeerHandlers, message: Message): PeerResp
 }
 
 /** Writes "x-etcd-cluster-id" as Go does: X-Etcd-Cluster-Id. */
-function canonical(name: string): string {
+function canonicalHeaderName(name: string): string {
   return name.replace(/(^|-)[a-z]/g, (start) => start.toUpperCase());
 }

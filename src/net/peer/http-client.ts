@@ -199,7 +199,7 @@ export function collect(response: IncomingMessage, done: ResponseCallback): void
 
 // Network errors in Go's wording, because operators search etcd's logs for it.
 
-const texts: Readonly<Record<string, string>> = {
+const SYSTEM_ERROR_MESSAGES: Readonly<Record<string, string>> = {
   ECONNREFUSED: "connect: connection refused",
   ECONNRESET: "read: connection reset by peer",
   EHOSTUNREACH: "connect: no route to host",
@@ -216,7 +216,7 @@ export function networkErrorText(error: Error & { code?: string }, address: stri
     const host = address.replace(/:\d+$/, "");
     return `dial tcp: lookup ${host}: no such host`;
   }
-  const text = texts[code];
+  const text = SYSTEM_ERROR_MESSAGES[code];
   if (text === undefined) return tlsErrorText(error) ?? error.message.trim();
   return text.startsWith("connect:") ? `dial tcp ${address}: ${text}` : text;
 }

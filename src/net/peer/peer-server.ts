@@ -108,9 +108,9 @@ export class PeerServer {
     if (!this.#isCompatible(exchange)) return;
     const [kind = "", from = "", ...rest] = path.slice(STREAM_PREFIX.length).split("/");
     if ((kind !== "msgapp" && kind !== "message") || rest.length > 0) {
-      const own = { "local-member-id": hexId(self.memberId) };
+      const localFields = { "local-member-id": hexId(self.memberId) };
       const handler = { "remote-peer-id-stream-handler": hexId(self.memberId) };
-      log.debug("ignored unexpected streaming request path", { ...own, ...handler, path });
+      log.debug("ignored unexpected streaming request path", { ...localFields, ...handler, path });
       sendPlainError(exchange, 404, "invalid path");
       return;
     }
@@ -142,7 +142,7 @@ export class PeerServer {
     }
     if (!this.#directory.hasPeer(id)) {
       // This member may be lagging and not know the sender yet, but it must be able to reply.
-      this.#rememberSender(exchange, id);
+      this.#addSenderAsRemote(exchange, id);
       const cluster = { "cluster-id": this.#clusterId };
       log.warn("failed to find remote peer in cluster", { ...fields, ...cluster });
       sendPlainError(exchange, 404, "error sender not found");
@@ -174,7 +174,7 @@ export class PeerServer {
       return;
     }
     if (!this.#isCompatible(exchange)) return;
-    this.#rememberSender(exchange);
+    this.#addSenderAsRemote(exchange);
     const { log, localId, metrics, self } = this.#context;
     this.#bodies.read(exchange, MAX_FRAME_BYTES, (body) => {
       const reject = (text: string, error: Error, response: string): void => {
@@ -213,7 +213,7 @@ export class PeerServer {
       SnapshotDownload.countRejected(this.#context);
       return;
     }
-    this.#rememberSender(exchange);
+    this.#addSenderAsRemote(exchange);
     this.#directory.exemptFromEviction(exchange.origin.remoteAddress);
     new SnapshotDownload(this.#context, exchange).start();
   }
@@ -251,7 +251,7 @@ export class PeerServer {
     return false;
   }
 
-  #rememberSender(exchange: Http1Exchange, id?: bigint): void {
+  #addSenderAsRemote(exchange: Http1Exchange, id?: bigint): void {
     const from = id ?? parseHexId(exchange.headers["x-server-from"] ?? "");
     const urls = Buffer.from(exchange.headers["x-peerurls"] ?? "", "latin1").toString();
     if (from !== undefined && urls !== "") this.#directory.addRemote(from, urls.split(","));

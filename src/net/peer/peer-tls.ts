@@ -45,7 +45,8 @@ export class PeerTls {
   constructor(options: PeerTlsOptions, { clock, log, handshakes }: PeerTlsDeps) {
     this.#options = options;
     const { clientCertFile = "", clientKeyFile = "" } = options;
-    const own = clientCertFile === "" ? {} : { certFile: clientCertFile, keyFile: clientKeyFile };
+    const clientPair =
+      clientCertFile === "" ? {} : { certFile: clientCertFile, keyFile: clientKeyFile };
     const canServe = options.certFile !== "" || options.keyFile !== "";
     if (canServe)
       this.#acceptor = new TlsAcceptor({
@@ -58,9 +59,14 @@ export class PeerTls {
         onSecure: (socket) => this.#onSecure(socket),
         onRejected: () => {},
       });
-    this.#context = new WatchedContext({ ...options, ...own }, !options.isSelfSigned, clock, log);
+    this.#context = new WatchedContext(
+      { ...options, ...clientPair },
+      !options.isSelfSigned,
+      clock,
+      log,
+    );
     if (canServe && requiresClientCertificate(options))
-      warnIfNotClientAuth({ ...options, ...own }, log);
+      warnIfNotClientAuth({ ...options, ...clientPair }, log);
   }
 
   /** Sets the callback for peer connections that have passed the handshake and all checks. */

@@ -208,8 +208,8 @@ export class MsgAppDecoder implements StreamDecoder {
   #term = 0;
   #index = 0;
   /** Scan state for an incomplete frame: the number of entries left, and the offset of the next. */
-  #missing = -1;
-  #seenBytes = 0;
+  #entriesLeft = -1;
+  #scannedBytes = 0;
 
   constructor(localId: bigint, remoteId: bigint) {
     this.#localId = localId;
@@ -244,13 +244,13 @@ export class MsgAppDecoder implements StreamDecoder {
     const input = this.#input;
     const { end } = input;
     const start = input.at;
-    if (this.#missing < 0) {
+    if (this.#entriesLeft < 0) {
       if (input.available < KIND_BYTES + LENGTH_BYTES) return false;
-      this.#missing = input.length(start + KIND_BYTES, MAX_FRAME_BYTES);
-      this.#seenBytes = KIND_BYTES + LENGTH_BYTES;
+      this.#entriesLeft = input.length(start + KIND_BYTES, MAX_FRAME_BYTES);
+      this.#scannedBytes = KIND_BYTES + LENGTH_BYTES;
     }
-    let at = start + this.#seenBytes;
-    while (this.#missing > 0) {
+    let at = start + this.#scannedBytes;
+    while (this.#entriesLeft > 0) {
       if (end - at < LENGTH_BYTES) break;
       const next = at + LENGTH_BYTES + input.length(at, MAX_FRAME_BYTES);
       if (next - start > MAX_FRAME_BYTES) throw new FrameError("rafthttp: error limit exceeded");
@@ -259,10 +259,10 @@ export class MsgAppDecoder implements StreamDecoder {
         break;
       }
       at = next;
-      this.#missing--;
+      this.#entriesLeft--;
     }
-    this.#seenBytes = at - start;
-    return this.#missing === 0 && end - at >= LENGTH_BYTES;
+    this.#scannedBytes = at - start;
+    return this.#entriesLeft === 0 && end - at >= LENGTH_BYTES;
   }
 
   #decodeEntries(): Message {
@@ -274,7 +274,7 @@ export class MsgAppDecoder implements StreamDecoder {
     message.term = this.#term;
     message.logTerm = this.#term;
     message.index = this.#index;
-    const end = input.at + this.#seenBytes;
+    const end = input.at + this.#scannedBytes;
     let at = input.at + KIND_BYTES + LENGTH_BYTES;
     while (at < end) {
       const start = at + LENGTH_BYTES;
@@ -283,7 +283,7 @@ export class MsgAppDecoder implements StreamDecoder {
     }
     message.commit = input.length(end, Number.MAX_SAFE_INTEGER);
     this.#index += message.entries.length;
-    this.#missing = -1;
+    this.#entriesLeft = -1;
     input.consume(end + LENGTH_BYTES);
     return message;
   }

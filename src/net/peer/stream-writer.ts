@@ -58,7 +58,7 @@ export class StreamWriter {
   attach(socket: Socket): void {
     const { context, kind, status } = this.#deps;
     const { log } = context;
-    const old = this.#detach();
+    const hadConnection = this.#detach();
     this.#link = new Link(socket, context, newEncoder(kind), (error) => this.#onBroken(error));
     log.info("set message encoder", {
       from: context.localId,
@@ -66,7 +66,7 @@ export class StreamWriter {
       "stream-type": streamNames[kind],
     });
     status.activate();
-    if (old) log.warn("closed TCP streaming connection with remote peer", this.#fields);
+    if (hadConnection) log.warn("closed TCP streaming connection with remote peer", this.#fields);
     log.info("established TCP streaming connection with remote peer", this.#fields);
   }
 

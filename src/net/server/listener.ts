@@ -74,7 +74,7 @@ export class Listener {
         highWaterMark: MAX_SOCKET_BACKLOG_BYTES,
       },
       (socket) => {
-        if (this.#hooks === null) this.#hold(socket);
+        if (this.#hooks === null) this.#queueUntilServing(socket);
         else this.#hooks.onSocket(socket);
       },
     );
@@ -100,7 +100,7 @@ export class Listener {
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;
       const where = path === null ? `tcp ${joinHostPort(host, port)}` : `unix ${path}`;
-      throw Object.assign(new Error(`listen ${where}: ${reasons[code ?? ""] ?? message}`), {
+      throw Object.assign(new Error(`listen ${where}: ${BIND_ERRORS[code ?? ""] ?? message}`), {
         code,
       });
     }
@@ -154,7 +154,7 @@ export class Listener {
   }
 
   /** Holds a connection until `serve`. Its input stays in the socket's bounded buffer. */
-  #hold(socket: Socket): void {
+  #queueUntilServing(socket: Socket): void {
     if (this.#waiting.size >= MAX_WAITING_CONNECTIONS) {
       socket.destroy();
       return;
@@ -170,7 +170,7 @@ const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
 /** Errors from binding an IPv6 address on a kernel without IPv6. */
 const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
 
-const reasons: Readonly<Record<string, string>> = {
+const BIND_ERRORS: Readonly<Record<string, string>> = {
   EADDRINUSE: "bind: address already in use",
   EACCES: "bind: permission denied",
   EADDRNOTAVAIL: "bind: cannot assign requested address",
@@ -234,13 +234,13 @@ export function endpointsOf(urls: readonly string[]): ListenAddress[] {
     // As in Go, localhost means the IPv4 loopback address.
     const host = url.host === "localhost" ? "127.0.0.1" : url.host;
     const key = url.path ?? `${host}:${url.port}`;
-    const known = endpoints.get(key);
+    const existing = endpoints.get(key);
     endpoints.set(key, {
       path: url.path,
       host,
       port: url.port,
-      acceptsPlain: !url.isSecure || (known?.acceptsPlain ?? false),
-      acceptsTls: url.isSecure || (known?.acceptsTls ?? false),
+      acceptsPlain: !url.isSecure || (existing?.acceptsPlain ?? false),
+      acceptsTls: url.isSecure || (existing?.acceptsTls ?? false),
     });
   }
   return [...endpoints.values()];

@@ -98,7 +98,7 @@ export class ClientServer {
   /** Every accepted connection, including those in a TLS handshake or speaking HTTP/1.1. */
   readonly #sockets = new FairQueue<Socket>();
   /** Sockets whose protocol is not known yet, with their deadlines. */
-  readonly #undecided = new Map<Socket, number>();
+  readonly #sniffDeadlines = new Map<Socket, number>();
   #admitsOnly: RegExp | undefined;
   /** Connections that wait for `admitAll`, with the function that serves each. */
   readonly #waiting = new Map<Socket, () => void>();
@@ -212,7 +212,8 @@ export class ClientServer {
   close(graceMs: number): Promise<void> {
     this.#closeListeners();
     this.#isClosing = true;
-    for (const socket of [...this.#undecided.keys(), ...this.#waiting.keys()]) socket.destroy();
+    for (const socket of [...this.#sniffDeadlines.keys(), ...this.#waiting.keys()])
+      socket.destroy();
     this.#tls?.close();
     for (const connection of this.#connections) connection.drain();
     this.#http1.drain();
@@ -279,12 +280,12 @@ export class ClientServer {
     this.#sniff(socket, (protocol, bytes) => this.#serve(socket, protocol, bytes));
   }
 
-  #sniff(socket: Socket, found: (protocol: Protocol, bytes: Buffer) => void): void {
-    this.#undecided.set(socket, this.#options.clock.monotonicMs() + PREFACE_TIMEOUT_MS);
-    socket.on("close", () => this.#undecided.delete(socket));
+  #sniff(socket: Socket, onProtocol: (protocol: Protocol, bytes: Buffer) => void): void {
+    this.#sniffDeadlines.set(socket, this.#options.clock.monotonicMs() + PREFACE_TIMEOUT_MS);
+    socket.on("close", () => this.#sniffDeadlines.delete(socket));
     sniffProtocol(socket, (protocol, bytes) => {
-      this.#undecided.delete(socket);
-      found(protocol, bytes);
+      this.#sniffDeadlines.delete(socket);
+      onProtocol(protocol, bytes);
     });
   }
 
@@ -293,7 +294,7 @@ export class ClientServer {
     if (this.#isClosing || socket.destroyed) {
       socket.destroy();
     } else if (this.#admitsOnly?.test(bytes.toString("latin1")) === false) {
-      this.#hold(socket, () => this.#serve(socket.resume(), protocol, bytes));
+      this.#queueUntilAdmitted(socket, () => this.#serve(socket.resume(), protocol, bytes));
     } else if (protocol === "http2") {
       const address = remoteAddressOf(socket);
       const connection = new Http2Connection(this.#context, socket, address, this.#onHttp2Closed);
@@ -311,7 +312,7 @@ export class ClientServer {
     this.#connections.delete(connection);
   };
 
-  #hold(socket: Socket, serve: () => void): void {
+  #queueUntilAdmitted(socket: Socket, serve: () => void): void {
     this.#waiting.set(socket.pause(), serve);
     socket.on("close", () => this.#waiting.delete(socket));
     if (this.#waiting.size > MAX_WAITING_CONNECTIONS) socket.destroy();
@@ -341,7 +342,7 @@ export class ClientServer {
     if (isSweep) {
       this.#context.responses.sweep(nowMs);
       this.#http1.sweep(nowMs);
-      for (const [socket, untilMs] of this.#undecided) if (nowMs >= untilMs) socket.destroy();
+      for (const [socket, untilMs] of this.#sniffDeadlines) if (nowMs >= untilMs) socket.destroy();
     }
     this.flush();
   }
@@ -386,7 +387,10 @@ const MAX_METHOD_CHARS = 7;
  * Calls `found` once with the bytes read so far, excluding an HTTP/2 preface. The socket is left
  * flowing, so `found` must attach a listener or pause it.
  */
-function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer) => void): void {
+function sniffProtocol(
+  socket: Socket,
+  onProtocol: (protocol: Protocol, bytes: Buffer) => void,
+): void {
   let pending: Buffer | null = null;
   const onData = (chunk: Buffer): void => {
     const bytes = pending === null ? chunk : Buffer.concat([pending, chunk]);
@@ -394,7 +398,7 @@ function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer
     pending = bytes;
     if (protocol === null) return;
     socket.removeListener("data", onData);
-    found(protocol, protocol === "http2" ? bytes.subarray(PREFACE.length) : bytes);
+    onProtocol(protocol, protocol === "http2" ? bytes.subarray(PREFACE.length) : bytes);
   };
   socket.on("data", onData);
 }

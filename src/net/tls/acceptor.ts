@@ -110,7 +110,7 @@ export class TlsAcceptor {
     const begin = (): void => {
       if (socket.destroyed) return;
       hello.putBack();
-      this.#secure(socket, attempt, end);
+      this.#runHandshake(socket, attempt, end);
     };
     const { handshakes } = this.#options;
     const handshake = handshakes.add(socket, { begin, reject });
@@ -144,7 +144,7 @@ export class TlsAcceptor {
   }
 
   /** Runs the handshake, and calls `onHandshakeDone` when OpenSSL has completed it. */
-  #secure(raw: Socket, attempt: Attempt, onHandshakeDone: () => void): void {
+  #runHandshake(raw: Socket, attempt: Attempt, onHandshakeDone: () => void): void {
     const { endpoint, log } = this.#options;
     const socket = new (nodeTls().TLSSocket)(raw, {
       isServer: true,
@@ -338,8 +338,8 @@ async function sourceAddressError(
     if (reason === null || dnsNames.length === 0) return reason;
   }
   if (dnsNames.length === 0 || (await resolvesTo(address, dnsNames))) return null;
-  const known = dnsNames.map((name) => JSON.stringify(name)).join(" ");
-  return `tls: ${JSON.stringify(address)} does not match any of DNSNames [${known}]`;
+  const quotedNames = dnsNames.map((name) => JSON.stringify(name)).join(" ");
+  return `tls: ${JSON.stringify(address)} does not match any of DNSNames [${quotedNames}]`;
 }
 
 async function resolvesTo(address: string, dnsNames: readonly string[]): Promise<boolean> {

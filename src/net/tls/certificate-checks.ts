@@ -61,15 +61,15 @@ export function hostnameError(certificate: X509Certificate, host: string): strin
   if (isAddress && ipAddresses.length === 0) {
     return `x509: cannot validate certificate for ${host} because it doesn't contain any IP SANs`;
   }
-  const known = isAddress ? ipAddresses : dnsNames;
-  if (known.length === 0) {
+  const validNames = isAddress ? ipAddresses : dnsNames;
+  if (validNames.length === 0) {
     return `x509: certificate is not valid for any names, but wanted to match ${host}`;
   }
-  if (known.length >= MAX_NAMES_IN_ERROR) {
+  if (validNames.length >= MAX_NAMES_IN_ERROR) {
     const kind = isAddress ? "IP SANs" : "names";
-    return `x509: certificate is valid for ${known.length} ${kind}, but none matched ${host}`;
+    return `x509: certificate is valid for ${validNames.length} ${kind}, but none matched ${host}`;
   }
-  return `x509: certificate is valid for ${known.join(", ")}, not ${host}`;
+  return `x509: certificate is valid for ${validNames.join(", ")}, not ${host}`;
 }
 
 /**

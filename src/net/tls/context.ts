@@ -135,8 +135,8 @@ export function makeContext(options: SecureContextOptions): SecureContext {
     return nodeTls().createSecureContext(options);
   } catch (error) {
     const { message } = error as Error;
-    const isOtherKey = message.includes("key values mismatch");
-    const text = isOtherKey ? "private key does not match public key" : message;
+    const isKeyMismatch = message.includes("key values mismatch");
+    const text = isKeyMismatch ? "private key does not match public key" : message;
     throw new Error(`tls: ${text}`, { cause: error });
   }
 }
@@ -232,8 +232,8 @@ export function openSslCiphers(goNames: readonly string[]): string {
   const names = (goNames.length === 0 ? DEFAULT_NAMES : goNames)
     .filter((name) => !tls13Names.includes(name))
     .map((name) => {
-      const known = openSslNames[name];
-      if (known !== undefined) return known;
+      const openSslName = openSslNames[name];
+      if (openSslName !== undefined) return openSslName;
       throw new Error(`unexpected TLS cipher suite ${JSON.stringify(name)}`);
     });
   return [...tls13Names, ...names].join(":");

@@ -122,7 +122,7 @@ export class HandshakeQueue {
     this.#waiting.delete(handshake.owner, handshake);
     if (this.#active.size >= this.#limits.active) this.#evictFrom(this.#active);
     this.#active.add(handshake.owner, handshake);
-    const pauseShare = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
+    const pauseFactor = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
     handshake.steps.begin();
     // OpenSSL works after this callback has returned and before the microtask runs.
@@ -133,7 +133,7 @@ export class HandshakeQueue {
         this.#isScheduled = false;
         this.#schedule();
       };
-      const pauseMs = (nowMs - beganMs) * pauseShare;
+      const pauseMs = (nowMs - beganMs) * pauseFactor;
       if (pauseMs > 0) this.#clock.after(pauseMs, next);
       else next();
     });

@@ -94,7 +94,7 @@ export class WatchedContext {
     // trust.
     this.#files = new WatchedFiles(
       [certFile, keyFile, trustedCaFile, crlFile],
-      () => begin(tls, verifies),
+      () => createPartialContext(tls, verifies),
       (error) => {
         const fields = { "cert-file": certFile, "key-file": keyFile, error };
         if (error.code === "ENOENT") log.warn("failed to find peer cert files", fields);
@@ -127,10 +127,10 @@ export class WatchedContext {
   }
 }
 
-function begin(tls: TlsOptions, verifies: boolean): PartialContext {
+function createPartialContext(tls: TlsOptions, verifies: boolean): PartialContext {
   const options = contextOptions(tls, verifies);
-  const isOwn = (tls.trustedCaFile ?? "") !== "";
-  const [first, ...missing] = isOwn
+  const hasCaFile = (tls.trustedCaFile ?? "") !== "";
+  const [first, ...missing] = hasCaFile
     ? []
     : (options.ca?.toString("latin1").match(CERTIFICATES) ?? []);
   if (first === undefined) return { context: nodeTls().createSecureContext(options), missing };

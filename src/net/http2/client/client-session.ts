@@ -79,15 +79,15 @@ export class ClientSession {
   /** Streams blocked by flow control. */
   readonly #blocked = new Set<RequestStream>();
   #windowBytes = WINDOW_BYTES_DEFAULT;
-  #hasFlush = false;
+  #isFlushScheduled = false;
   readonly #flush = (): void => {
-    this.#hasFlush = false;
+    this.#isFlushScheduled = false;
     this.#output.flush();
   };
   readonly #frames = new FrameReader(this);
   readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
   readonly #block = new HeaderBlock(MAX_HEADER_LIST_BYTES, MAX_CONTINUATION_FRAMES);
-  readonly #head: ResponseHead = cleared({});
+  readonly #head: ResponseHead = resetHead({});
   readonly #streams = new Map<number, RequestStream>();
   /** Requests waiting for a slot under the server's concurrent stream limit. */
   readonly #waiting = new Set<RequestStream>();
@@ -104,7 +104,7 @@ export class ClientSession {
   #nextId = 1;
   /** Bytes received since the last connection-level WINDOW_UPDATE. */
   #unackedBytes = 0;
-  #pongs: (() => void)[] = [];
+  #pongCallbacks: (() => void)[] = [];
   #isReady = false;
   #isDraining = false;
   #isClosed = false;
@@ -127,8 +127,8 @@ export class ClientSession {
     settings[SETTING_BYTES + 1] = Setting.InitialWindowSize;
     writeUint32(settings, SETTING_BYTES + 2, STREAM_WINDOW_BYTES);
     this.#writeControl(FrameType.Settings, 0, 0, settings);
-    const more = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
-    this.#writeNumber(FrameType.WindowUpdate, 0, more);
+    const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
+    this.#writeNumber(FrameType.WindowUpdate, 0, increment);
   }
 
   get hasStreams(): boolean {
@@ -192,7 +192,7 @@ export class ClientSession {
     bytes[at] = 0;
     bytes.set(message, writeUint32(bytes, at + 1, message.length));
     output.length = at + length;
-    this.#count(stream, length, isLast);
+    this.#onDataSent(stream, length, isLast);
   }
 
   end(stream: RequestStream): void {
@@ -200,7 +200,7 @@ export class ClientSession {
     else if (!stream.hasEnded) {
       const nothing = new Uint8Array(0);
       writeControlFrame(this.#output, FrameType.Data, Flag.EndStream, stream.id, nothing);
-      this.#count(stream, 0, true);
+      this.#onDataSent(stream, 0, true);
     }
   }
 
@@ -225,7 +225,7 @@ export class ClientSession {
 
   /** Sends a PING with an 8-byte payload, and calls `onPong` when it is acknowledged. */
   ping(onPong: () => void, payload: Uint8Array = new Uint8Array(8)): void {
-    this.#pongs.push(onPong);
+    this.#pongCallbacks.push(onPong);
     this.#writeControl(FrameType.Ping, 0, 0, payload);
   }
 
@@ -289,17 +289,17 @@ export class ClientSession {
         this.#onSettings(flags, bytes, start, end);
         break;
       case FrameType.Ping:
-        if (flags & Flag.Ack) this.#pongs.shift()?.();
+        if (flags & Flag.Ack) this.#pongCallbacks.shift()?.();
         else this.#writeControl(type, Flag.Ack, 0, bytes.slice(start, end));
         break;
       case FrameType.GoAway:
         this.#onGoaway(readUint32(bytes, start) & MAX_STREAM_ID);
         break;
       case FrameType.WindowUpdate: {
-        const more = readUint32(bytes, start) & MAX_STREAM_ID;
+        const increment = readUint32(bytes, start) & MAX_STREAM_ID;
         const stream = this.#streams.get(streamId);
-        if (streamId === 0) this.#windowBytes += more;
-        else if (stream !== undefined) stream.windowBytes += more;
+        if (streamId === 0) this.#windowBytes += increment;
+        else if (stream !== undefined) stream.windowBytes += increment;
         if (streamId === 0 || this.#blocked.has(stream!)) this.#resume();
         break;
       }
@@ -407,7 +407,7 @@ export class ClientSession {
   }
 
   #onBlock(flags: number, streamId: number, bytes: Uint8Array, start: number, end: number): void {
-    const head = cleared(this.#head);
+    const head = resetHead(this.#head);
     // Decode even for canceled streams, because the HPACK table is per connection.
     this.#decoder.decode(bytes, start, end, this);
     this.#headerBlockCount++;
@@ -560,7 +560,7 @@ export class ClientSession {
     const payload = part.subarray(start, start + length);
     const flags = isLast ? Flag.EndStream : 0;
     writeControlFrame(this.#output, FrameType.Data, flags, stream.id, payload);
-    this.#count(stream, length, isLast);
+    this.#onDataSent(stream, length, isLast);
     return true;
   }
 
@@ -573,7 +573,7 @@ export class ClientSession {
     );
   }
 
-  #count(stream: RequestStream, bytes: number, isLast: boolean): void {
+  #onDataSent(stream: RequestStream, bytes: number, isLast: boolean): void {
     this.#windowBytes -= bytes;
     stream.windowBytes -= bytes;
     if (isLast) stream.hasEnded = true;
@@ -587,13 +587,13 @@ export class ClientSession {
 
   /** Schedules a flush after the current callbacks, which may send more. */
   #scheduleFlush(): void {
-    if (this.#hasFlush) return;
-    this.#hasFlush = true;
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
     process.nextTick(this.#flush);
   }
 }
 
-function cleared(head: Partial<ResponseHead>): ResponseHead {
+function resetHead(head: Partial<ResponseHead>): ResponseHead {
   head.status = undefined;
   head.contentType = undefined;
   head.grpcStatus = undefined;

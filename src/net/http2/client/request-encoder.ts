@@ -59,7 +59,7 @@ interface Block {
 export class RequestEncoder {
   readonly #common: CommonFields;
   /** The dynamic table: maps a field's name and value to its insertion number, oldest first. */
-  readonly #numbers = new Map<string, number>();
+  readonly #insertionNumbers = new Map<string, number>();
   #sizeBytes = 0;
   #insertedCount = 0;
   #limitBytes = MAX_TABLE_BYTES;
@@ -78,7 +78,7 @@ export class RequestEncoder {
     // Always clear the table, which is simpler than evicting entries individually.
     this.#limitBytes = limitBytes;
     this.#hasNewLimit = true;
-    this.#numbers.clear();
+    this.#insertionNumbers.clear();
     this.#blocks.clear();
     this.#sizeBytes = 0;
   }
@@ -139,7 +139,7 @@ export class RequestEncoder {
 
   #writeField(target: Uint8Array, at: number, name: string, value: string): number {
     const key = `${name}\0${value}`;
-    const number = this.#numbers.get(key);
+    const number = this.#insertionNumbers.get(key);
     if (number !== undefined) {
       const index = STATIC_ENTRIES + 1 + this.#insertedCount - number;
       return writeInteger(target, at, 0x7f, 0x80, index);
@@ -154,12 +154,12 @@ export class RequestEncoder {
 
   #add(key: string): void {
     this.#sizeBytes += entryBytes(key);
-    for (const oldest of this.#numbers.keys()) {
+    for (const oldest of this.#insertionNumbers.keys()) {
       if (this.#sizeBytes <= this.#limitBytes) break;
       this.#sizeBytes -= entryBytes(oldest);
-      this.#numbers.delete(oldest);
+      this.#insertionNumbers.delete(oldest);
     }
-    this.#numbers.set(key, ++this.#insertedCount);
+    this.#insertionNumbers.set(key, ++this.#insertedCount);
   }
 
   /** Announces a changed limit at the start of the next block (RFC 7541, 4.2). */
