@@ -69,8 +69,8 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
       Paths.Admin.Usage,
       unary((call, bytes, start, end) => {
         const { prefix, depth } = decodeUsageRequest(bytes, start, end);
-        const text = latin1(prefix);
-        member.usage.survey((survey) => sendUsage(member, call, text, depth, survey));
+        const prefixText = latin1(prefix);
+        member.usage.survey((survey) => sendUsage(member, call, prefixText, depth, survey));
       }),
     ],
     [
@@ -102,10 +102,10 @@ function sendUsage(
   const rows = prefixRows(mvcc.space, prefix, maxDepth, survey);
   if (rows === undefined) {
     const trackedPrefix = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
-    const text =
+    const message =
       `usage of ${JSON.stringify(prefix)} is not tracked separately; ` +
       `it is included in ${JSON.stringify(trackedPrefix)}`;
-    call.fail(new RpcError(Code.NotFound, `etcdserver: ${text}`));
+    call.fail(new RpcError(Code.NotFound, `etcdserver: ${message}`));
     return;
   }
   const mostWritten = survey.mostWritten();
@@ -216,9 +216,9 @@ function sendForecast(member: AdminBackend, call: UnaryCall): void {
   const now = usage.now();
   const rates = usage.timeSeries.rates(now);
   const { quotaBytes } = state.quota;
-  const figures = member.autoMaintenance.inputs();
+  const inputs = member.autoMaintenance.inputs();
   const liveFileBytes = estimateDefragmentedBytes({
-    ...figures,
+    ...inputs,
     historyBytes: 0,
     recordCount: state.mvcc.index.liveCount,
   });
@@ -268,11 +268,17 @@ function sendQuotas(member: AdminBackend, call: UnaryCall): void {
     call,
     encodeQuotasResponse({
       header: member.headers.at(),
-      quotas: member.prefixQuotas.states.map(({ prefix, quota, tracker: room }): QuotaUsageInit => {
-        const used = { prefix: latin1Bytes(prefix), bytes: room.bytes(), keys: room.keys() };
-        if (typeof quota === "string") return { ...used, problem: quota };
-        return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
-      }),
+      quotas: member.prefixQuotas.states.map(
+        ({ prefix, quota, tracker }): QuotaUsageInit => {
+          const used = {
+            prefix: latin1Bytes(prefix),
+            bytes: tracker.bytes(),
+            keys: tracker.keys(),
+          };
+          if (typeof quota === "string") return { ...used, problem: quota };
+          return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
+        },
+      ),
     }),
   );
 }
@@ -316,8 +322,8 @@ class BusiestLeases implements Job {
   }
 
   #insert(lease: Lease): void {
-    const after = this.leases.findIndex(({ writes }) => writes < lease.writes);
-    this.leases.splice(after < 0 ? this.leases.length : after, 0, lease);
+    const position = this.leases.findIndex(({ writes }) => writes < lease.writes);
+    this.leases.splice(position < 0 ? this.leases.length : position, 0, lease);
     if (this.leases.length > this.#max) this.leases.pop();
   }
 }

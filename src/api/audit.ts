@@ -31,22 +31,22 @@ import {
 } from "./observed-calls.ts";
 
 /** For requests that succeeded. The server has already limited their number of operations. */
-const COMPLETE: FormatLimits = {
+const SUCCESS_LIMITS: FormatLimits = {
   textBytes: 1024,
   partCharacters: 64 * 1024,
   txnElements: Number.POSITIVE_INFINITY,
 };
 /** For requests with an unknown outcome. The limit is the one that the Txn handler applies. */
-const FAILED: FormatLimits = { ...COMPLETE, txnElements: 40_000 };
+const UNKNOWN_OUTCOME_LIMITS: FormatLimits = { ...SUCCESS_LIMITS, txnElements: 40_000 };
 /** For rejected requests and unauthenticated clients. Only the first part is logged. */
-const BRIEF: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
+const BRIEF_LIMITS: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
 /** The server does not decode an unauthenticated request, so the log decodes only small ones. */
 const MAX_ANONYMOUS_BYTES = 16 * 1024;
 /** Error messages may quote the request. */
 const MAX_ERROR_CHARACTERS = 512;
 
 /** Errors which guarantee that the request had no effect. */
-const REJECTED: ReadonlySet<Code> = new Set([
+const REJECTION_CODES: ReadonlySet<Code> = new Set([
   Code.Unauthenticated,
   Code.PermissionDenied,
   Code.InvalidArgument,
@@ -60,7 +60,7 @@ export interface AuditSink {
 export class Audit {
   readonly #sink: AuditSink;
   readonly #wallMs: () => number;
-  #streams = 0;
+  #lastStreamId = 0;
 
   constructor(sink: AuditSink, wallMs: () => number) {
     this.#sink = sink;
@@ -88,7 +88,7 @@ export class Audit {
 
   /** Returns a new stream ID, which correlates the lines of one stream. */
   nextStream(): number {
-    return ++this.#streams;
+    return ++this.#lastStreamId;
   }
 
   #now(): string {
@@ -135,8 +135,12 @@ class AuditedRequest {
     const prefix = `${caller}${via},"method":"${this.#path}","request":`;
 
     const isAnonymous = user === "" && this.#wasAuthEnabled && this.#auth.isEnabled;
-    const isBrief = isAnonymous || (error !== null && REJECTED.has(error.code));
-    const limits = isBrief ? BRIEF : error === null ? COMPLETE : FAILED;
+    const isBrief = isAnonymous || (error !== null && REJECTION_CODES.has(error.code));
+    const limits = isBrief
+      ? BRIEF_LIMITS
+      : error === null
+        ? SUCCESS_LIMITS
+        : UNKNOWN_OUTCOME_LIMITS;
     const request = this.#request;
     let parts: readonly string[] | undefined;
     if (!(request instanceof Uint8Array)) parts = request;
@@ -182,22 +186,24 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
         // The view is only valid during the call. Stream messages are formatted now instead of
         // copied, because their JSON is small and a client can queue many padded ones.
         const isStream = method.kind === "bidi-stream";
-        const request = isStream ? formatRequest(path, view, COMPLETE)! : new Uint8Array(view);
+        const request = isStream
+          ? formatRequest(path, view, SUCCESS_LIMITS)!
+          : new Uint8Array(view);
         return new AuditedRequest(auth, path, call, request);
       };
-      return [path, audited(method, audit, capture, path)] as const;
+      return [path, auditMethod(method, audit, capture, path)] as const;
     }),
   );
 }
 
-function audited(method: Method, audit: Audit, capture: Capture, path: string): Method {
+function auditMethod(method: Method, audit: Audit, capture: Capture, path: string): Method {
   switch (method.kind) {
     case "unary":
       return {
         kind: "unary",
         handle(call, bytes, start, end) {
           const request = capture(call, bytes, start, end);
-          const onEnded = (ended: CallResult): void => audit.write(request, ended);
+          const onEnded = (result: CallResult): void => audit.write(request, result);
           method.handle(new ObservedUnaryCall(call, onEnded), bytes, start, end);
         },
       };
@@ -208,8 +214,8 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
           const stream = `,"stream":${audit.nextStream()}`;
           const request = capture(call, bytes, start, end);
           audit.write(request, succeeded, `${stream},"phase":"begin"`);
-          const wrapped = new ObservedStreamCall(call, (ended) =>
-            audit.write(request, ended, `${stream},"phase":"end"`),
+          const wrapped = new ObservedStreamCall(call, (result) =>
+            audit.write(request, result, `${stream},"phase":"end"`),
           );
           const handler = method.handle(wrapped, bytes, start, end);
           return {
@@ -254,11 +260,11 @@ class AuditedRequestStream implements StreamObserver {
     if (request !== undefined) this.#audit.write(request, succeeded);
   }
 
-  onEnded(ended: CallResult): void {
+  onEnded(result: CallResult): void {
     const request = this.#pending.shift();
-    if (request !== undefined) this.#audit.write(request, ended);
-    else if (ended.error !== null && ended.error.code !== Code.Canceled) {
-      this.#audit.write(this.#capture(this.#call), ended);
+    if (request !== undefined) this.#audit.write(request, result);
+    else if (result.error !== null && result.error.code !== Code.Canceled) {
+      this.#audit.write(this.#capture(this.#call), result);
     }
     this.#pending.length = 0;
   }
@@ -268,36 +274,36 @@ class AuditedWatch implements StreamObserver {
   readonly #call: StreamCall;
   readonly #audit: Audit;
   readonly #capture: Capture;
-  readonly #stream: string;
+  readonly #streamField: string;
   /** Pending create requests, in arrival order. The method handler bounds their number. */
-  readonly #creating: AuditedRequest[] = [];
+  readonly #pendingCreates: AuditedRequest[] = [];
 
   constructor(call: StreamCall, audit: Audit, capture: Capture) {
     this.#call = call;
     this.#audit = audit;
     this.#capture = capture;
-    this.#stream = `,"stream":${audit.nextStream()}`;
+    this.#streamField = `,"stream":${audit.nextStream()}`;
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {
     if (!isCreateRequest(bytes, start, end)) return;
-    this.#creating.push(this.#capture(this.#call, bytes, start, end));
+    this.#pendingCreates.push(this.#capture(this.#call, bytes, start, end));
   }
 
   onResponse(bytes: Uint8Array, start: number, end: number): void {
     const change = watcherChange(bytes, start, end);
     if (change === undefined) return;
-    const ended = { error: change.error, isUnanswered: false };
-    const watcher = `${this.#stream},"watch_id":${change.watchId}`;
+    const result = { error: change.error, isUnanswered: false };
+    const watcher = `${this.#streamField},"watch_id":${change.watchId}`;
     if (change.isCreated) {
-      const extra = change.isEnded ? this.#stream : `${watcher},"phase":"begin"`;
-      this.#audit.write(this.#creating.shift() ?? this.#capture(this.#call), ended, extra);
+      const extra = change.isEnded ? this.#streamField : `${watcher},"phase":"begin"`;
+      this.#audit.write(this.#pendingCreates.shift() ?? this.#capture(this.#call), result, extra);
     } else if (change.isEnded) {
-      this.#audit.write(this.#capture(this.#call), ended, `${watcher},"phase":"end"`);
+      this.#audit.write(this.#capture(this.#call), result, `${watcher},"phase":"end"`);
     }
   }
 
-  onEnded(ended: CallResult): void {
-    this.#audit.write(this.#capture(this.#call), ended, `${this.#stream},"phase":"end"`);
+  onEnded(result: CallResult): void {
+    this.#audit.write(this.#capture(this.#call), result, `${this.#streamField},"phase":"end"`);
   }
 }

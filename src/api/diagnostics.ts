@@ -38,8 +38,8 @@ export function diagnosticsMethods(
           respond(call, window || "hour", memberId);
           return;
         }
-        const text = `etcdserver: invalid window ${JSON.stringify(window)}: must be "hour" or "day"`;
-        call.fail(new RpcError(Code.InvalidArgument, text));
+        const message = `etcdserver: invalid window ${JSON.stringify(window)}: must be "hour" or "day"`;
+        call.fail(new RpcError(Code.InvalidArgument, message));
       }),
     ],
     [

@@ -222,7 +222,7 @@ function snapshotMethod(member: MaintenanceBackend): Method {
     handle: (call) => {
       const stream = new SnapshotStream(member, call);
       member.backend.snapshot(
-        (image) => stream.start(image),
+        (snapshot) => stream.start(snapshot),
         (error) => call.fail(toInternalError(member.log, error)),
         () => stream.isCanceled,
       );
@@ -238,7 +238,7 @@ class SnapshotStream {
   /** Reused for every blob, because allocating each would cause constant garbage collection. */
   readonly #buffer = new Uint8Array(BLOB_BYTES);
   readonly #startedAtMs: number;
-  #image: BackendSnapshot | undefined;
+  #snapshot: BackendSnapshot | undefined;
   #sentBytes = 0;
   #fetchedBytes = 0;
   isCanceled = false;
@@ -249,9 +249,9 @@ class SnapshotStream {
     this.#startedAtMs = member.clock.monotonicMs();
   }
 
-  start(image: BackendSnapshot): void {
-    this.#image = image;
-    const fields = { "total-bytes": image.sizeBytes };
+  start(snapshot: BackendSnapshot): void {
+    this.#snapshot = snapshot;
+    const fields = { "total-bytes": snapshot.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
     // Start asynchronously, because one backend commit may start the snapshots of many clients.
     this.#member.clock.jobs.clients.enqueue(this.#pump);
@@ -259,8 +259,8 @@ class SnapshotStream {
 
   cancel(): void {
     this.isCanceled = true;
-    this.#image?.close();
-    this.#image = undefined;
+    this.#snapshot?.close();
+    this.#snapshot = undefined;
   }
 
   readonly #pump = (untilMs = this.#member.clock.monotonicMs() + SLICE_MS): void => {
@@ -274,45 +274,45 @@ class SnapshotStream {
   };
 
   #sendBatch(untilMs: number): void {
-    const image = this.#image;
-    if (image === undefined) return;
+    const snapshot = this.#snapshot;
+    if (snapshot === undefined) return;
     for (let blobs = 0; blobs < BLOBS_PER_SLICE; blobs++) {
       if (this.#call.queuedBytes > MAX_QUEUED_BYTES) {
         this.#call.whenDrained(MAX_QUEUED_BYTES / 2, () => this.#pump());
         return;
       }
-      if (this.#sentBytes === image.sizeBytes) {
-        this.#finish(image);
+      if (this.#sentBytes === snapshot.sizeBytes) {
+        this.#finish(snapshot);
         return;
       }
       if (this.#sentBytes >= this.#fetchedBytes) {
         this.#fetchedBytes += PREFETCH_BYTES;
-        image.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
+        snapshot.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
           this.#member.clock.jobs.clients.enqueue(this.#pump),
         );
         return;
       }
-      this.#sendBlob(image);
+      this.#sendBlob(snapshot);
       if (this.#member.clock.monotonicMs() >= untilMs) break;
     }
     this.#member.clock.jobs.clients.enqueue(this.#pump);
   }
 
-  #sendBlob(image: BackendSnapshot): void {
-    const blob = this.#buffer.subarray(0, image.sizeBytes - this.#sentBytes);
-    image.read(this.#sentBytes, blob);
+  #sendBlob(snapshot: BackendSnapshot): void {
+    const blob = this.#buffer.subarray(0, snapshot.sizeBytes - this.#sentBytes);
+    snapshot.read(this.#sentBytes, blob);
     this.#hash.update(blob);
     this.#sentBytes += blob.length;
-    const remainingBytes = image.sizeBytes - this.#sentBytes;
+    const remainingBytes = snapshot.sizeBytes - this.#sentBytes;
     sendStreamMessage(this.#call, encoder, { remainingBytes, blob, version: this.#version });
   }
 
-  #finish(image: BackendSnapshot): void {
+  #finish(snapshot: BackendSnapshot): void {
     const blob = this.#hash.digest();
     sendStreamMessage(this.#call, encoder, { remainingBytes: 0, blob, version: this.#version });
     this.#call.end();
-    this.#image = undefined;
-    image.close();
+    this.#snapshot = undefined;
+    snapshot.close();
     const took = `${((this.#member.clock.monotonicMs() - this.#startedAtMs) / 1000).toFixed(3)}s`;
     const fields = { "total-bytes": this.#sentBytes, took };
     this.#member.log.info("successfully sent database snapshot to client", fields);

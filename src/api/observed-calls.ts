@@ -25,7 +25,7 @@ export interface CallResult {
   readonly isUnanswered: boolean;
 }
 
-type OnEnded = (ended: CallResult) => void;
+type OnEnded = (result: CallResult) => void;
 
 abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
   implements Caller, ResponseBuffer
@@ -173,7 +173,7 @@ export interface StreamObserver {
   onRequest(bytes: Uint8Array, start: number, end: number): void;
   /** Not called for chunked responses. */
   onResponse(bytes: Uint8Array, start: number, end: number): void;
-  onEnded(ended: CallResult): void;
+  onEnded(result: CallResult): void;
 }
 
 export function observeStream(
@@ -183,7 +183,7 @@ export function observeStream(
 ): StreamHandler {
   const observed = new ObservedStreamCall(
     call,
-    (ended) => observer.onEnded(ended),
+    (result) => observer.onEnded(result),
     (bytes, start, end) => observer.onResponse(bytes, start, end),
   );
   const handler = open(observed);
@@ -250,6 +250,7 @@ export function watcherChange(
 
 /** Parses a gRPC status from its string form, as found in a watcher's cancel reason. */
 function parseStatus(reason: string): RpcError {
-  const [, name = "", text = reason] = /^rpc error: code = (\w+) desc = (.*)$/s.exec(reason) ?? [];
-  return new RpcError(Code[name as keyof typeof Code] ?? Code.Unknown, text);
+  const [, name = "", message = reason] =
+    /^rpc error: code = (\w+) desc = (.*)$/s.exec(reason) ?? [];
+  return new RpcError(Code[name as keyof typeof Code] ?? Code.Unknown, message);
 }

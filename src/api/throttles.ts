@@ -83,13 +83,13 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
   } else if (durationMs < -1 || durationMs > MAX_NUMBER) {
     call.fail(invalid("duration_ms is out of range"));
   } else if (!isActive(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
-    const text = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
-    call.fail(new RpcError(Code.ResourceExhausted, text));
+    const message = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
+    call.fail(new RpcError(Code.ResourceExhausted, message));
   } else if (member.alarms.isActive(AlarmType.NOSPACE)) {
-    const text =
+    const message =
       "etcdserver: cannot store a throttle while the NOSPACE alarm is active, which already " +
       'rejects all puts; free space first ("etcdctl reclaim")';
-    call.fail(new RpcError(Code.FailedPrecondition, text));
+    call.fail(new RpcError(Code.FailedPrecondition, message));
   } else {
     const expiresUnixMs =
       durationMs < 0
@@ -108,8 +108,8 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
   }
   const active = member.throttles.active.map((throttle) => selectorText(throttle.selector));
   const hint = active.length === 0 ? "none is active" : `active: ${active.join("; ")}`;
-  const text = `etcdserver: no throttle has the selector ${selectorText(selector)} (${hint})`;
-  call.fail(new RpcError(Code.NotFound, text));
+  const message = `etcdserver: no throttle has the selector ${selectorText(selector)} (${hint})`;
+  call.fail(new RpcError(Code.NotFound, message));
 }
 
 /** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */

@@ -116,7 +116,7 @@ export class ClientPorts {
   /** The memory budget for client buffers, shared by all ports. */
   readonly bufferBudget: SharedBudget;
   readonly #disks: DiskMonitor;
-  #probes: HttpHandler;
+  #metricsPortHandler: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
@@ -130,7 +130,7 @@ export class ClientPorts {
     const { dataDir, walDir, backup } = deps.loaded.config;
     this.#disks = new DiskMonitor([dataDir, walDir, backup?.directory ?? ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
-    this.#probes = startingHttpHandler(clock, this.#metrics);
+    this.#metricsPortHandler = startingHttpHandler(clock, this.#metrics);
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(
@@ -146,7 +146,7 @@ export class ClientPorts {
     if (ports.metrics.length === 0) return;
     const server = this.#newServer({
       methods: new Map(),
-      http: (request) => this.#probes(request),
+      http: (request) => this.#metricsPortHandler(request),
       traffic: "http",
       access: METRICS_ACCESS,
       // As in etcd, only this port checks the client's address against its certificate.
@@ -171,10 +171,10 @@ export class ClientPorts {
       ...clientLimitMetrics(member.callerLimiter),
     ]);
     // Hide names if the client port requires a certificate but the metrics port does not.
-    const isMetricsPortOpen =
+    const metricsPortSkipsCertAuth =
       config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
-    const includeNames = (): boolean => !isMetricsPortOpen && !member.auth.isEnabled;
-    this.#probes = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
+    const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled;
+    this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console uses the gateway.
     const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
     const extraHandler: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
@@ -263,8 +263,8 @@ export class ClientPorts {
           budget: this.bufferBudget,
         })
       : undefined;
-    const hasOwnHttp = config.listenClientHttpUrls.length > 0;
-    const traffic = hasOwnHttp ? ("grpc" as const) : ("grpc+http" as const);
+    const hasSeparateHttpPort = config.listenClientHttpUrls.length > 0;
+    const traffic = hasSeparateHttpPort ? ("grpc" as const) : ("grpc+http" as const);
     const web = { ...deps, gateway };
     const client = this.#newServer({ ...web, methods, grpcMetrics, traffic });
     pushAll(this.#metrics, [
@@ -272,7 +272,7 @@ export class ClientPorts {
       ...streamedResponseMetrics(client.largeResponses),
     ]);
     client.serve(ports.client);
-    if (hasOwnHttp) {
+    if (hasSeparateHttpPort) {
       this.#newServer({ ...web, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
     }
   }

@@ -107,8 +107,8 @@ function respond(request: HttpRequest, page: Page): HttpResponse {
   const isCompressed = /\bgzip\b/.test(request.header("accept-encoding") ?? "");
   const tag = `"${page.tag}${isCompressed ? "-gzip" : ""}"`;
   const headers = [...page.headers, ["ETag", tag] as const];
-  const known = request.header("if-none-match")?.split(/,\s*/) ?? [];
-  if (known.includes(tag)) return { status: 304, headers, body: "" };
+  const cachedTags = request.header("if-none-match")?.split(/,\s*/) ?? [];
+  if (cachedTags.includes(tag)) return { status: 304, headers, body: "" };
   if (isCompressed) headers.push(["Content-Encoding", "gzip"]);
   return { status: 200, headers, body: isCompressed ? page.compressed : page.plain };
 }

@@ -39,7 +39,7 @@ const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
 /** CPU time that must be spent between idle collections: 30 times the cost of a collection. */
-const WORK_MS_PER_HEAP_BYTE = 100 / 1e6;
+const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
 
 /** Decides when an idle member should request a garbage collection. */
 export class IdleCollection {
@@ -48,7 +48,7 @@ export class IdleCollection {
 
   /** Call once per period with the total CPU time and the CPU utilization during that period. */
   isDue(cpuMs: number, cpuShare: number, heapUsedBytes: number): boolean {
-    const hasWorked = cpuMs - this.#lastRequestCpuMs >= WORK_MS_PER_HEAP_BYTE * heapUsedBytes;
+    const hasWorked = cpuMs - this.#lastRequestCpuMs >= MIN_CPU_MS_PER_HEAP_BYTE * heapUsedBytes;
     if (!hasWorked || cpuShare >= IDLE_CPU_SHARE) return false;
     this.#lastRequestCpuMs = cpuMs;
     return true;

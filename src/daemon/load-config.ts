@@ -106,14 +106,14 @@ const DEFAULT_LOGGER: LoggerOptions = { level: "info", format: "json", outputs: 
 /** @throws StartupAborted */
 export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const values = new FlagValues();
-  const rest = readCommandLine(deps, values);
-  const early = deps.makeLogger(DEFAULT_LOGGER);
-  let log = early;
+  const positional = readCommandLine(deps, values);
+  const defaultLog = deps.makeLogger(DEFAULT_LOGGER);
+  let log = defaultLog;
   let config: EtcdConfig | undefined;
   let problem: string | undefined;
   try {
-    if (rest !== undefined) throw new ParseError(`"${rest}" is not a valid flag`);
-    const source = await readOptions(deps.environment, values, early);
+    if (positional !== undefined) throw new ParseError(`"${positional}" is not a valid flag`);
+    const source = await readOptions(deps.environment, values, defaultLog);
     config = buildConfig(values, source);
     log = openLog(config, values, deps);
     problem = checkConfig(config, values, log);
@@ -170,15 +170,15 @@ async function readOptions(
     return "flags";
   }
   // With a configuration file, all other flags are ignored.
-  const given = FLAGS.flatMap(({ name }) => {
+  const ignoredFlags = FLAGS.flatMap(({ name }) => {
     const variable = environmentName(name);
     const names = values.isSet(name) ? [`--${name}`] : [];
     return environment[variable] ? [...names, variable] : names;
   }).filter((name) => name !== "--config-file" && name !== "ETCD_CONFIG_FILE");
   values.clear();
-  if (given.length > 0) {
+  if (ignoredFlags.length > 0) {
     log.warn("ignoring flags and environment variables because a configuration file is used", {
-      flags: given,
+      flags: ignoredFlags,
     });
   }
   const ignored = await applyConfigFile(path, values);
@@ -362,17 +362,17 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
     if (raw[0] !== "-" || raw === "-") break;
     index++;
     if (raw === "--") break;
-    const word = parseFlagArgument(raw);
-    if (word === undefined) return { kind: "error", message: `bad flag syntax: ${raw}` };
-    if (IGNORED_FLAGS.includes(word.name)) continue;
-    const flag = findFlag(word.name);
+    const argument = parseFlagArgument(raw);
+    if (argument === undefined) return { kind: "error", message: `bad flag syntax: ${raw}` };
+    if (IGNORED_FLAGS.includes(argument.name)) continue;
+    const flag = findFlag(argument.name);
     if (flag === undefined) {
-      if (word.name === "help" || word.name === "h") return { kind: "help" };
-      const message = `flag provided but not defined: -${word.name}`;
-      const advice = removedFlagAdvice(word.name);
+      if (argument.name === "help" || argument.name === "h") return { kind: "help" };
+      const message = `flag provided but not defined: -${argument.name}`;
+      const advice = removedFlagAdvice(argument.name);
       return { kind: "error", message: advice === undefined ? message : `${message}\n${advice}` };
     }
-    let value = word.value;
+    let value = argument.value;
     if (value === undefined) {
       value = flag.kind.isBoolean ? "true" : words[index++];
       if (value === undefined) {

@@ -50,8 +50,8 @@ export async function prepareStart(
     if (config.forceNewCluster) await forceNewCluster({ ...deps, log, options: config });
     return { initialCluster: await clusterForRetry(config), joined: undefined };
   }
-  const own = membersOf(config, loaded.initialCluster);
-  const query = { network: deps.network, log, name: config.name, members: own };
+  const configuredMembers = membersOf(config, loaded.initialCluster);
+  const query = { network: deps.network, log, name: config.name, members: configuredMembers };
   if (config.initialClusterState === "existing") {
     const resolve = withRetries(lookupHost, log, deps.clock);
     const joined = await joinCluster({
@@ -67,7 +67,7 @@ export async function prepareStart(
     return { initialCluster: loaded.initialCluster, joined: undefined };
   }
   const { joinByDiscovery } = await import("./discovery/token.ts");
-  const id = own.find(({ name }) => name === config.name)!.id;
+  const id = configuredMembers.find(({ name }) => name === config.name)!.id;
   const found = await joinByDiscovery(config.discovery, {
     log,
     clock: deps.clock,

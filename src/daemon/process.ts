@@ -93,7 +93,7 @@ export class StopSignals {
     for (const signal of Object.keys(STOP_SIGNALS) as (keyof typeof STOP_SIGNALS)[]) {
       if (signal === "SIGHUP" && isHangupIgnored) continue;
       process.removeAllListeners(signal);
-      process.on(signal, () => void this.#received(signal));
+      process.on(signal, () => void this.#onSignal(signal));
     }
   }
 
@@ -107,7 +107,7 @@ export class StopSignals {
     this.#stop = stop;
   }
 
-  async #received(signal: keyof typeof STOP_SIGNALS): Promise<void> {
+  async #onSignal(signal: keyof typeof STOP_SIGNALS): Promise<void> {
     // Ignore repeated signals during shutdown. Under npm, Ctrl-C arrives twice.
     if (this.#isStopping) return;
     this.#isStopping = true;
@@ -145,7 +145,7 @@ class SystemdNotifier {
   readonly #send: Send | undefined;
   readonly #log: Logger;
   readonly #watchdogMs: number;
-  #opening: NodeJS.Timeout | undefined;
+  #extensionTimer: NodeJS.Timeout | undefined;
   #watchdog: NodeJS.Timeout | undefined;
 
   /** Without `send`, notifications are disabled. A `watchdogMs` of 0 disables the watchdog. */
@@ -165,19 +165,19 @@ class SystemdNotifier {
   opening(): void {
     const extend = (): void => this.#notify(`EXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
     this.#notify(`STATUS=reading the data directory\nEXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
-    this.#opening = setInterval(extend, EXTENSION_PERIOD_MS).unref();
+    this.#extensionTimer = setInterval(extend, EXTENSION_PERIOD_MS).unref();
   }
 
   /** Called when the data is loaded. The rest of startup depends on the other members. */
   waiting(): void {
-    clearInterval(this.#opening);
+    clearInterval(this.#extensionTimer);
     const status = "STATUS=waiting for a quorum";
     this.#notify(`${status}\nEXTEND_TIMEOUT_USEC=${LAST_EXTENSION_US}`);
   }
 
   ready(): void {
     this.#log.info("notifying init daemon");
-    clearInterval(this.#opening);
+    clearInterval(this.#extensionTimer);
     this.#notify("READY=1\nSTATUS=serving clients");
     this.#log.info("successfully notified init daemon");
     if (this.#watchdogMs === 0 || this.#send === undefined) return;
@@ -186,7 +186,7 @@ class SystemdNotifier {
   }
 
   stopping(): void {
-    clearInterval(this.#opening);
+    clearInterval(this.#extensionTimer);
     this.#notify("STOPPING=1\nSTATUS=stopping");
   }
 

@@ -14,7 +14,7 @@ export interface ServiceContext {
   readonly headers: ResponseHeaders;
 }
 
-interface Position {
+interface TermAndRevision {
   readonly term: number;
   readonly revision: number;
 }
@@ -23,9 +23,9 @@ interface Position {
 export class ResponseHeaders {
   /** For hot paths, which write the header directly into the output buffer. */
   readonly template: HeaderTemplate;
-  readonly #position: Position;
+  readonly #position: TermAndRevision;
 
-  constructor(template: HeaderTemplate, position: Position) {
+  constructor(template: HeaderTemplate, position: TermAndRevision) {
     this.template = template;
     this.#position = position;
   }

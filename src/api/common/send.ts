@@ -30,8 +30,8 @@ export interface Encoder<Init> {
  */
 export function checkResponseSize(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
   if (sizeBytes <= MAX_MESSAGE_BYTES) return true;
-  const text = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MAX_MESSAGE_BYTES})`;
-  call.fail(new RpcError(Code.ResourceExhausted, text));
+  const errorMessage = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MAX_MESSAGE_BYTES})`;
+  call.fail(new RpcError(Code.ResourceExhausted, errorMessage));
   return false;
 }
 
@@ -117,8 +117,8 @@ export function failWith(
 ): void {
   if (error instanceof RpcError) call.fail(error);
   else if (error instanceof ProtoError) {
-    const text = `grpc: error unmarshalling request: ${error.message}`;
-    call.fail(new RpcError(Code.Internal, text));
+    const errorMessage = `grpc: error unmarshalling request: ${error.message}`;
+    call.fail(new RpcError(Code.Internal, errorMessage));
   } else {
     const { remoteAddress } = call.origin;
     call.fail(toInternalError(member.log, error, { method, "remote-addr": remoteAddress }));

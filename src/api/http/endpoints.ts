@@ -29,7 +29,7 @@ export interface ProcessInfo {
 
 const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-export function clientHttpHandler(parts: {
+export function clientHttpHandler(deps: {
   readonly clock: Clock;
   readonly member: EndpointSource;
   readonly health: HealthChecks;
@@ -39,9 +39,9 @@ export function clientHttpHandler(parts: {
   /** Handles additional paths, such as /debug/pprof/. */
   readonly extraHandler?: HttpHandler | undefined;
 }): HttpHandler {
-  const { clock, member } = parts;
+  const { clock, member } = deps;
   // With authentication, only administrators may read the names of keys and clients.
-  const serveMetrics = metricsEndpoint(clock, parts.metrics, () => !member.auth.isEnabled);
+  const serveMetrics = metricsEndpoint(clock, deps.metrics, () => !member.auth.isEnabled);
   return (request) => {
     const path = cleanPath(request.path);
     if (path !== request.path) return redirect(request, path);
@@ -51,13 +51,13 @@ export function clientHttpHandler(parts: {
       case "/metrics":
         return serveMetrics(request);
       case "/v3":
-        return parts.hasGateway ? redirect(request, "/v3/") : notFound();
+        return deps.hasGateway ? redirect(request, "/v3/") : notFound();
       case "/debug/vars":
         return request.method === "GET"
-          ? debugVars(member, parts.processInfo)
+          ? debugVars(member, deps.processInfo)
           : methodNotAllowed("GET");
       default:
-        return parts.extraHandler?.(request) ?? parts.health.handle(request);
+        return deps.extraHandler?.(request) ?? deps.health.handle(request);
     }
   };
 }
@@ -182,13 +182,13 @@ class MetricsPage {
     if (this.#isBusy || this.#waiting.length === 0) return;
     this.#isBusy = true;
     const scrapers = this.#waiting.splice(0);
-    const texts = renderMetrics(this.#metrics, this.#includeNames());
+    const chunks = renderMetrics(this.#metrics, this.#includeNames());
     const headers = [["Content-Type", METRICS_CONTENT_TYPE]] as const;
     let text = "";
     let page: HttpResponse | undefined;
     const render = (): boolean => {
       for (let left = METRICS_PER_STEP; left > 0 && page === undefined; left--) {
-        const { value, done } = texts.next();
+        const { value, done } = chunks.next();
         if (done === true) page = { status: 200, headers, body: Buffer.from(text) };
         else text += value;
       }

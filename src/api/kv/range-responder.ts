@@ -64,17 +64,21 @@ export class RangeResponder {
    */
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
-    const sized = new SizedRange(this.#member.mvcc, bytes, view, () => streamed.revoke());
-    const isMeasured = sized.measure(KEYS_SIZED_INITIALLY);
-    if (isMeasured && sized.sizeBytes <= MAX_IN_PLACE_BYTES) {
-      sized.close();
+    const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.revoke());
+    const isMeasured = sizedRange.measure(KEYS_SIZED_INITIALLY);
+    if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
+      sizedRange.close();
       return false;
     }
-    const streamed = new StreamedRange(this.#member, this.#call, sized, this.#startMs, (response) =>
-      this.#observe(response.keys, response.bytes, response.readMs),
+    const streamedRange = new StreamedRange(
+      this.#member,
+      this.#call,
+      sizedRange,
+      this.#startMs,
+      (response) => this.#observe(response.keys, response.bytes, response.readMs),
     );
-    if (isMeasured) streamed.send();
-    else streamed.measureLater();
+    if (isMeasured) streamedRange.send();
+    else streamedRange.measureLater();
     return true;
   }
 

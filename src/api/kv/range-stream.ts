@@ -50,7 +50,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
       const request = bytes.slice(start, end);
       const view = new RangeView();
       readRange(request, 0, request.length, view);
-      const error = checkRangeView(view) ?? unsupported(view);
+      const error = checkRangeView(view) ?? checkSupported(view);
       if (error !== null) {
         call.fail(error);
         return { onCancel() {} };
@@ -64,7 +64,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
   };
 }
 
-function unsupported(view: RangeView): RpcError | null {
+function checkSupported(view: RangeView): RpcError | null {
   const isKeyOrder = view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
   if (view.sortOrder !== SortOrder.NONE && !isKeyOrder) return customSort;
   const bounds = [view.minModRevision, view.maxModRevision];
@@ -98,10 +98,10 @@ class RangeStream {
   #isComplete = false;
   #isClosed = false;
   /** KeyValues sent from the current slice and from all earlier slices, respectively. */
-  #sent = 0;
-  #sentBefore = 0;
+  #sentFromSlice = 0;
+  #sentFromEarlierSlices = 0;
   /** Keys that were counted but not sent. */
-  #counted = 0;
+  #unsentKeyCount = 0;
   #sentBytes = 0;
   readonly #bounds: KeyBounds;
 
@@ -160,7 +160,7 @@ class RangeStream {
       return;
     }
     const { kvs } = this.#result;
-    if ((this.#sent === kvs.count || this.#isSorted) && !this.#isComplete) {
+    if ((this.#sentFromSlice === kvs.count || this.#isSorted) && !this.#isComplete) {
       // Without a pin, the revision may have been compacted or a snapshot may have replaced the
       // database.
       if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
@@ -227,24 +227,25 @@ class RangeStream {
   #readSlice(): void {
     const { limit } = this.#view;
     const result = this.#result;
-    this.#sentBefore += this.#sent;
-    this.#sent = 0;
+    this.#sentFromEarlierSlices += this.#sentFromSlice;
+    this.#sentFromSlice = 0;
     this.#cursor ??= this.#openCursor();
     this.#isComplete = this.#cursor.step(KEYS_PER_SLICE);
     const isLimitReached = this.#isLimitReached;
     const isCountOnly = this.#view.countOnly || isLimitReached;
     if (this.#isComplete) {
       this.#cursor = null;
-      const counted = this.#counted + result.total;
-      result.more ||= isLimitReached && counted > 0;
-      result.total = this.#sentBefore + counted;
+      const unsentKeyCount = this.#unsentKeyCount + result.total;
+      result.more ||= isLimitReached && unsentKeyCount > 0;
+      result.total = this.#sentFromEarlierSlices + unsentKeyCount;
       return;
     }
     // With large values at an old revision, it may take several steps to produce the first result.
     if (!isCountOnly && result.kvs.count === 0) return;
-    if (isCountOnly) this.#counted += result.total;
+    if (isCountOnly) this.#unsentKeyCount += result.total;
     // Past the limit, the cursor only counted keys. Rewind, because later cursors count them again.
-    const isFull = !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentBefore;
+    const isFull =
+      !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
     this.#setNextKey(isFull ? keyAfter(result.kvs) : this.#cursor.nextKey);
     this.#closeCursor();
   }
@@ -252,7 +253,7 @@ class RangeStream {
   /** True if earlier slices have already reached the request's limit. */
   get #isLimitReached(): boolean {
     const { limit } = this.#view;
-    return limit > 0 && limit === this.#sentBefore;
+    return limit > 0 && limit === this.#sentFromEarlierSlices;
   }
 
   #openCursor(): RangeCursor {
@@ -261,7 +262,7 @@ class RangeStream {
     // Once the limit is reached, only count the remaining keys.
     const isCountOnly = countOnly || this.#isLimitReached;
     const view = { ...this.#view, revision: this.#revision, countOnly: isCountOnly };
-    if (limit > 0) view.limit = limit - this.#sentBefore;
+    if (limit > 0) view.limit = limit - this.#sentFromEarlierSlices;
     return new RangeCursor(mvcc, this.#range, view, this.#result, mvcc.readRevision);
   }
 
@@ -288,18 +289,18 @@ class RangeStream {
     const { kvs, more, total } = this.#result;
     const chunk: Uint8Array[] = [];
     let size = 0;
-    while (this.#sent < kvs.count && size < CHUNK_BYTES) {
-      const kv = viewOf(kvs, this.#sent++);
+    while (this.#sentFromSlice < kvs.count && size < CHUNK_BYTES) {
+      const kv = viewOf(kvs, this.#sentFromSlice++);
       size += kv.length;
       chunk.push(kv);
     }
     this.#sentBytes += size;
-    const isLast = this.#isComplete && this.#sent === kvs.count;
+    const isLast = this.#isComplete && this.#sentFromSlice === kvs.count;
     if (isLast) {
       this.#member.activity.finishRead(this.#call.origin, {
         method: Paths.KV.RangeStream,
         bounds: this.#bounds,
-        keys: this.#sentBefore + this.#sent,
+        keys: this.#sentFromEarlierSlices + this.#sentFromSlice,
         bytes: this.#sentBytes,
         // The duration of a stream depends on how fast the client reads it.
         durationMs: 0,

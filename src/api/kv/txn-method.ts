@@ -86,9 +86,9 @@ function propose(
   costBytes: number,
 ): void {
   const { admission } = member;
-  const throttled = admission.checkThrottles(call);
-  if (throttled !== null) {
-    call.fail(throttled);
+  const rejection = admission.checkThrottles(call);
+  if (rejection !== null) {
+    call.fail(rejection);
     return;
   }
   admission.recordWrite(call, WriteKind.Txn, end - start);
@@ -388,7 +388,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   // Later ranges may read any revision that has not been compacted yet.
   const { compactRevision } = mvcc;
   mvcc.pins.add(compactRevision);
-  const pinned = {
+  const pinnedJob = {
     step: () => job.step(),
     get heldBytes() {
       return job.heldBytes;
@@ -398,7 +398,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
       mvcc.pins.remove(compactRevision);
     },
   };
-  runForCall(member, call, METHOD, pinned, respond);
+  runForCall(member, call, METHOD, pinnedJob, respond);
 }
 
 const tooLarge = new RpcError(
@@ -414,7 +414,7 @@ function sendTxn(
   member: KvBackend,
   call: UnaryCall,
   result: TxnResult,
-  sent: (sizeBytes: number) => void,
+  onSent: (sizeBytes: number) => void,
 ): void {
   if (result.isTooLarge) {
     call.fail(tooLarge);
@@ -427,7 +427,7 @@ function sendTxn(
     const at = call.reserve(headBytes + body.sizeBytes);
     writeTxnBody(result, call.buffer, header.write(call.buffer, at, result.revision, term));
     call.send();
-    sent(headBytes + body.sizeBytes);
+    onSent(headBytes + body.sizeBytes);
     return;
   }
   runForCall(member, call, METHOD, { step: () => body.size() }, () => {
@@ -437,7 +437,7 @@ function sendTxn(
       const head = new Uint8Array(headBytes);
       header.write(head, 0, result.revision, term);
       sendChunks(call, [head, ...body.chunks], sizeBytes);
-      sent(sizeBytes);
+      onSent(sizeBytes);
     });
   });
 }

@@ -295,7 +295,7 @@ class LeaseList implements Job {
   #sort: IncrementalSort | undefined;
   #sizeBytes = 0;
   #target: Uint8Array | undefined;
-  #written = 0;
+  #writtenCount = 0;
   /** The output offset of the next lease. */
   #at = 0;
 
@@ -335,10 +335,10 @@ class LeaseList implements Job {
 
   #write(target: Uint8Array): boolean {
     const { order } = this.#sort!;
-    const end = Math.min(this.#count, this.#written + LEASES_PER_STEP);
+    const end = Math.min(this.#count, this.#writtenCount + LEASES_PER_STEP);
     let at = this.#at;
-    for (; this.#written < end; this.#written++) {
-      const id = this.#ids[order[this.#written]!]!;
+    for (; this.#writtenCount < end; this.#writtenCount++) {
+      const id = this.#ids[order[this.#writtenCount]!]!;
       target[at] = LEASES_TAG;
       at = writeUint32(target, at + 1, 1 + sizeBig(id));
       target[at] = ID_TAG;

@@ -92,9 +92,9 @@ export class LockQueue {
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
-  constructor(member: LockBackend, judged: Reauthorizer) {
+  constructor(member: LockBackend, reauthorizer: Reauthorizer) {
     this.member = member;
-    this.judged = judged;
+    this.judged = reauthorizer;
   }
 
   /**
@@ -104,7 +104,7 @@ export class LockQueue {
   enter(
     call: UnaryCall,
     { name, lease, value }: EnterRequest,
-    granted: (contender: Contender) => void,
+    onGranted: (contender: Contender) => void,
   ): void {
     const { member } = this;
     const sinceMs = member.clock.monotonicMs();
@@ -125,7 +125,7 @@ export class LockQueue {
         this.#scheduleDisconnectCheck();
         awaitLock(contender, contender, () => {
           this.end(contender);
-          granted(contender);
+          onGranted(contender);
         });
       });
     });
@@ -210,7 +210,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   readonly #call: FailableCall;
   readonly #prefix: string;
   readonly #unsubscribers: (() => void)[] = [];
-  #awaited: KeyListener | undefined;
+  #changeListener: KeyListener | undefined;
   /** True if an event has arrived during the search, which may span several time slices. */
   #hasChanged = false;
 
@@ -223,7 +223,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   }
 
   /** Reports the key's state as of the end of the search, so that listeners miss no change. */
-  search(before: number | undefined, then: (seen: QueueObservation) => void): void {
+  search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     const { member } = this.queue;
     this.#hasChanged = false;
     searchQueue(member, this.#call, { prefix: this.#prefix, before }, (found) => {
@@ -235,14 +235,17 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
     });
   }
 
-  awaitChange({ revision, kv }: QueueObservation, then: (seen: QueueObservation) => void): void {
+  awaitChange(
+    { revision, kv }: QueueObservation,
+    then: (observation: QueueObservation) => void,
+  ): void {
     const key = kv?.key;
-    this.#awaited = (event) => {
+    this.#changeListener = (event) => {
       if (event !== null) {
         if (event.revision <= revision) return;
         if (key === undefined ? event.tombstone : event.key !== key) return;
       }
-      this.#awaited = undefined;
+      this.#changeListener = undefined;
       if (event === null || event.tombstone) then({ revision, kv: undefined });
       else {
         const kv = event.bytes.subarray(event.start, event.end);
@@ -273,7 +276,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
 
   readonly #onEvent: KeyListener = (event) => {
     this.#hasChanged = true;
-    this.#awaited?.(event);
+    this.#changeListener?.(event);
   };
 }
 
@@ -297,27 +300,27 @@ class Contender extends QueueCall {
     queue: LockQueue,
     call: UnaryCall,
     { prefix, lease, sinceMs }: { prefix: string; lease: bigint; sinceMs: number },
-    joined: ApplyOutcome,
+    joinOutcome: ApplyOutcome,
   ) {
     super(queue, call, prefix);
     this.call = call;
     this.key = prefix + lease.toString(16);
     this.lease = lease;
     this.createRevision = createRevisionOf(queue.member.mvcc, this.key);
-    this.revision = this.enteredRevision = joined.revision;
-    this.#createdKey = joined.txn!.succeeded;
+    this.revision = this.enteredRevision = joinOutcome.revision;
+    this.#createdKey = joinOutcome.txn!.succeeded;
     this.#caughtUpMs = sinceMs;
   }
 
   /** Finds the predecessor, and listens for changes to both its key and this call's key. */
-  override search(before: number | undefined, then: (seen: QueueObservation) => void): void {
+  override search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     this.stopListening();
-    super.search(before, (seen) => {
+    super.search(before, (observation) => {
       if (this.#failIfExpired()) return;
-      then(seen);
-      if (seen.kv === undefined) return;
+      then(observation);
+      if (observation.kv === undefined) return;
       this.#caughtUpMs = Number.NEGATIVE_INFINITY;
-      this.listen(seen.kv.key, seen.kv.key);
+      this.listen(observation.kv.key, observation.kv.key);
       this.listen(this.key, this.key, () => this.#failIfExpired());
     });
   }

@@ -23,10 +23,10 @@ import {
 } from "../http/exposition.ts";
 import type { HealthChecks } from "../http/health-checks.ts";
 
-export function memberMetrics(parts: MetricDeps): Metric[] {
-  const { member } = parts;
+export function memberMetrics(deps: MetricDeps): Metric[] {
+  const { member } = deps;
   return [
-    ...serverMetrics(parts),
+    ...serverMetrics(deps),
     ...storeMetrics(member),
     ...compactionMetrics(member),
     ...diskMetrics(member),
@@ -553,19 +553,19 @@ function statusMetrics(member: Member): Metric[] {
 
 function jobMetrics({ clock }: Member): Metric[] {
   const queues: [string, JobQueue][] = Object.entries(clock.jobs);
-  const each = (read: (queue: JobQueue) => number) => (): Sample[] =>
+  const perQueue = (read: (queue: JobQueue) => number) => (): Sample[] =>
     queues.map(([name, queue]) => ({ labels: [["queue", name]], value: read(queue) }));
   return [
     ...gauges({
       quorate_jobs_queued: [
         "Number of time-sliced jobs waiting to run.",
-        each((queue) => queue.waitingCount),
+        perQueue((queue) => queue.waitingCount),
       ],
     }),
     ...counters({
       quorate_jobs_busy_seconds_total: [
         "Total time spent running queued jobs.",
-        each((queue) => queue.busyMs / 1000),
+        perQueue((queue) => queue.busyMs / 1000),
       ],
     }),
   ];
@@ -601,7 +601,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
   const rows = prefixRows(mvcc.space, "", DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
   // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
-  const parts = rows
+  const largest = rows
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
       value: depth === DEPTH ? sums[column]! : mvcc.space.tree.counters[node * COLUMNS + column]!,
@@ -610,7 +610,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
     .sort((a, b) => b.value - a.value)
     .slice(0, includeNames ? MAX_PREFIX_SERIES : 0);
   let shown = 0;
-  for (const { prefix, value } of parts) {
+  for (const { prefix, value } of largest) {
     shown += value;
     yield { labels: [["prefix", printable(prefix)]], value };
   }

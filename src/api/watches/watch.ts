@@ -69,8 +69,8 @@ const PROGRESS_COALESCING_THRESHOLD = 100;
 /** Watchers sent a progress notification per event-loop iteration. */
 const PROGRESS_BATCH_SIZE = 4000;
 
-export function watchMethods(member: WatchBackend, judged: Reauthorizer): [string, Method][] {
-  const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, judged);
+export function watchMethods(member: WatchBackend, reauthorizer: Reauthorizer): [string, Method][] {
+  const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, reauthorizer);
   return [[Paths.Watch.Watch, { kind: "bidi-stream", open }]];
 }
 
@@ -86,7 +86,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   username = "";
   readonly #member: WatchBackend;
   readonly #call: StreamCall;
-  readonly #judged: Reauthorizer;
+  readonly #reauthorizer: Reauthorizer;
   #timer: Timer | undefined;
   #isReportDue = false;
   /** True if any watcher visited in the current round has requested progress notifications. */
@@ -99,11 +99,11 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   /** The value of `#catchUpCount` for the last catch-up that succeeded. */
   #caughtUpCount = 0;
 
-  constructor(member: WatchBackend, call: StreamCall, judged: Reauthorizer) {
+  constructor(member: WatchBackend, call: StreamCall, reauthorizer: Reauthorizer) {
     this.#member = member;
     this.#call = call;
-    this.#judged = judged;
-    judged.add(this);
+    this.#reauthorizer = reauthorizer;
+    reauthorizer.add(this);
     member.activity.watchCalls.add(this);
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
       // As in etcd, the header has no revision.
@@ -144,7 +144,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#queued = undefined;
     this.#charge(-this.#queuedBytes);
     this.#timer?.cancel();
-    this.#judged.delete(this);
+    this.#reauthorizer.delete(this);
     this.#member.activity.watchCalls.delete(this);
     this.#member.watch.closeStream(this.stream);
   }

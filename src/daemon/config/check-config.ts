@@ -30,7 +30,7 @@ export function checkConfig(
   return (
     checkAddresses(config, log) ??
     checkBootstrap(config, values) ??
-    checkTimes(config) ??
+    checkTimeouts(config) ??
     checkBackup(config) ??
     checkModes(config, log) ??
     checkTls(config.tls)
@@ -44,28 +44,28 @@ function checkBackup({ backup }: EtcdConfig): string | undefined {
 }
 
 function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
-  const first =
+  const listenError =
     checkBindable(config.listenPeerUrls) ??
     checkBindable(config.listenClientUrls) ??
     checkBindable(config.listenClientHttpUrls);
-  if (first !== undefined) return first;
+  if (listenError !== undefined) return listenError;
   if (config.listenClientHttpUrls.length === 0) {
     log.warn(
       "Running http and grpc server on single port. This is not recommended for production.",
     );
   }
-  const metrics = checkBindable(config.listenMetricsUrls);
-  if (metrics !== undefined) return metrics;
-  const peer = checkReachable(config.advertisePeerUrls);
-  if (peer !== undefined) {
+  const metricsError = checkBindable(config.listenMetricsUrls);
+  if (metricsError !== undefined) return metricsError;
+  const peerError = checkReachable(config.advertisePeerUrls);
+  if (peerError !== undefined) {
     const given = quote(config.advertisePeerUrls.map((url) => url.text).join(","));
-    return `--initial-advertise-peer-urls ${given} must be "host:port" (${peer})`;
+    return `--initial-advertise-peer-urls ${given} must be "host:port" (${peerError})`;
   }
-  const client = checkReachable(config.advertiseClientUrls);
-  if (client !== undefined) {
+  const clientError = checkReachable(config.advertiseClientUrls);
+  if (clientError !== undefined) {
     const given = quote(config.advertiseClientUrls.map((url) => url.text).join(","));
     const forms = `"host:port", "unix:/path/to/socket" or "unixs:/path/to/socket"`;
-    return `--advertise-client-urls ${given} must be in the format ${forms} (${client})`;
+    return `--advertise-client-urls ${given} must be in the format ${forms} (${clientError})`;
   }
   return undefined;
 }
@@ -113,7 +113,7 @@ function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefi
   return undefined;
 }
 
-function checkTimes(config: EtcdConfig): string | undefined {
+function checkTimeouts(config: EtcdConfig): string | undefined {
   const { tickMs, electionMs } = config;
   if (tickMs === 0) return "--heartbeat-interval must be >0 (set to 0ms)";
   if (electionMs === 0) return "--election-timeout must be >0 (set to 0ms)";
@@ -228,11 +228,11 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
     }
   }
   const clientHosts = listenClientUrls.map((url) => url.host + url.path);
-  const both = listenClientHttpUrls.find((url) => clientHosts.includes(url.host + url.path));
-  if (both !== undefined) {
+  const sharedUrl = listenClientHttpUrls.find((url) => clientHosts.includes(url.host + url.path));
+  if (sharedUrl !== undefined) {
     throw new ParseError(
       "cannot bind both --listen-client-urls and --listen-client-http-urls " +
-        `on the same url ${both.text}`,
+        `on the same url ${sharedUrl.text}`,
     );
   }
   checkCertificate(config);
@@ -263,8 +263,8 @@ function warnAboutIneffectiveFlags(
     } else if (!requiresClientCertificate(tls)) {
       if (flags.length > 0) log.warn(`access restrictions are ignored without ${caFlag}`, fields);
     } else if (tls.trustedCaFile === "") {
-      const text = `certificates from all system CAs are accepted because ${caFlag} is not set`;
-      log.warn(text, { [`${port}-url`]: url.text });
+      const message = `certificates from all system CAs are accepted because ${caFlag} is not set`;
+      log.warn(message, { [`${port}-url`]: url.text });
     }
   }
 }
@@ -284,9 +284,9 @@ function checkPeerListeners({ peerTls, listenPeerUrls }: EtcdConfig, log: Logger
       throw new ParseError(error);
     }
     if (hasCertificate) {
-      const text =
+      const message =
         "scheme is HTTP while key and cert files are present; ignoring key and cert files";
-      log.warn(text, field);
+      log.warn(message, field);
     }
     if (peerTls.clientCertAuth) {
       log.warn(

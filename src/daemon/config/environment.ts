@@ -31,7 +31,7 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
   if (version !== undefined && version !== "") {
     log.warn("cannot set special environment variable", { key: "ETCD_VERSION", value: version });
   }
-  const byFlag = new Set(
+  const shadowedByFlag = new Set(
     FLAGS.filter((flag) => values.isSet(flag.name)).map((flag) => environmentName(flag.name)),
   );
   const used = new Set(["ETCD_VERSION"]);
@@ -39,7 +39,8 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
   for (const flag of FLAGS) {
     const variable = environmentName(flag.name);
     const value = environment[variable];
-    if (value === undefined || value === "" || byFlag.has(variable) || used.has(variable)) continue;
+    if (value === undefined || value === "" || shadowedByFlag.has(variable) || used.has(variable))
+      continue;
     used.add(variable);
     try {
       values.parse(flag, value);
@@ -56,19 +57,19 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
       );
     }
   }
-  checkUnusedVariables(environment, used, byFlag, log);
+  checkUnusedVariables(environment, used, shadowedByFlag, log);
   if (parseError !== undefined) throw parseError;
 }
 
 function checkUnusedVariables(
   environment: Environment,
   used: ReadonlySet<string>,
-  byFlag: ReadonlySet<string>,
+  shadowedByFlag: ReadonlySet<string>,
   log: Logger,
 ): void {
   for (const [variable, value] of Object.entries(environment)) {
     if (used.has(variable)) continue;
-    if (byFlag.has(variable)) {
+    if (shadowedByFlag.has(variable)) {
       throw new FatalConflict(
         "conflicting environment variable is shadowed by corresponding command-line flag " +
           "(either unset environment variable or disable flag))",

@@ -73,29 +73,29 @@ function checkDuplicateUrls(cluster: ClusterUrls): string | undefined {
   return `initial cluster ${formatClusterUrls(cluster)} has duplicate url`;
 }
 
-type OwnUrls = Pick<EtcdConfig, "name" | "advertisePeerUrls">;
+type LocalMemberConfig = Pick<EtcdConfig, "name" | "advertisePeerUrls">;
 
 /** Validates the configuration for bootstrapping a cluster. Returns the error, or undefined. */
 export async function checkNewCluster(
-  config: OwnUrls,
+  config: LocalMemberConfig,
   cluster: ClusterUrls,
   resolve: Resolve,
 ): Promise<string | undefined> {
-  const own = cluster.get(config.name);
-  if (own === undefined) {
+  const listedUrls = cluster.get(config.name);
+  if (listedUrls === undefined) {
     return `couldn't find local name ${quote(config.name)} in the initial cluster configuration`;
   }
-  return (await compare(config, own, resolve)) ?? checkDuplicateUrls(cluster);
+  return (await checkAdvertisedUrls(config, listedUrls, resolve)) ?? checkDuplicateUrls(cluster);
 }
 
-async function compare(
-  config: OwnUrls,
-  own: readonly EtcdUrl[],
+async function checkAdvertisedUrls(
+  config: LocalMemberConfig,
+  listedUrls: readonly EtcdUrl[],
   resolve: Resolve,
 ): Promise<string | undefined> {
   const advertised = config.advertisePeerUrls.map((url) => url.text);
-  const listed = own.map((url) => url.text);
-  const difference = await diffUrls(config.advertisePeerUrls, own, resolve);
+  const listed = listedUrls.map((url) => url.text);
+  const difference = await diffUrls(config.advertisePeerUrls, listedUrls, resolve);
   if (difference === undefined) return undefined;
   const unadvertised = listed.filter((url) => !advertised.includes(url));
   if (unadvertised.length > 0) {

@@ -102,7 +102,7 @@ function withoutRestrictions(tls: TlsConfig, log: Logger): TlsConfig {
 const DIAL_MS = 1000;
 
 /** Loopback and unspecified addresses, which other hosts cannot reach. */
-const UNSUITABLE = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
+const UNROUTABLE_ADDRESS = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
 
 /** Returns the peer transport's options. Rejects if the certificate files are unusable. */
 export async function peerTransportOptions(
@@ -133,11 +133,11 @@ export function localAddress(
   const fields = { "advertise-peer-urls": advertisePeerUrls.map((url) => url.text) };
   log.info("searching for a suitable member local address in AdvertisePeerURLs", fields);
   const suitable = advertisePeerUrls.find(
-    ({ hostname }) => isIP(hostname) !== 0 && !UNSUITABLE.test(hostname),
+    ({ hostname }) => isIP(hostname) !== 0 && !UNROUTABLE_ADDRESS.test(hostname),
   );
   if (suitable === undefined) {
-    const text = "unable to set a member local address due to lack of suitable local addresses";
-    log.warn(text, fields);
+    const message = "unable to set a member local address due to lack of suitable local addresses";
+    log.warn(message, fields);
   } else log.info("setting member local address", { LocalAddr: suitable.hostname });
   return suitable?.hostname;
 }

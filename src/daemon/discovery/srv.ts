@@ -73,7 +73,7 @@ async function lookUp(
   dns: DnsResolver,
 ): Promise<string[] | Error> {
   try {
-    const own = await ownAddresses(config.advertisePeerUrls, dns);
+    const localAddresses = await resolveLocalAddresses(config.advertisePeerUrls, dns);
     const pairs: string[] = [];
     let failure: Error | undefined;
     let number = 0;
@@ -81,7 +81,7 @@ async function lookUp(
       const host = record.name.replace(/\.$/, "");
       try {
         const self = (await dns.addresses(host))
-          .map((address) => own.get(joinHostPort(address, record.port)))
+          .map((address) => localAddresses.get(joinHostPort(address, record.port)))
           .find((url) => url !== undefined);
         const url = `${scheme}://${joinHostPort(host, record.port)}`;
         if (self !== undefined && self.scheme !== scheme) {
@@ -105,15 +105,15 @@ async function lookUp(
 }
 
 /** Returns the `address:port` pairs at which this member is reachable. */
-async function ownAddresses(
+async function resolveLocalAddresses(
   urls: readonly EtcdUrl[],
   dns: DnsResolver,
 ): Promise<Map<string, EtcdUrl>> {
-  const own = new Map<string, EtcdUrl>();
+  const localAddresses = new Map<string, EtcdUrl>();
   for (const url of urls) {
     for (const address of await dns.addresses(url.hostname)) {
-      own.set(joinHostPort(address, url.port), url);
+      localAddresses.set(joinHostPort(address, url.port), url);
     }
   }
-  return own;
+  return localAddresses;
 }

@@ -52,7 +52,7 @@ export class BcryptHasher implements PasswordHasher {
     const worker = (this.#worker ??= this.#start());
     const id = this.#nextId++;
     const timer = setTimeout(() => {
-      this.#failed(worker, new Error("hashing the password took too long"));
+      this.#onWorkerFailure(worker, new Error("hashing the password took too long"));
       worker.terminate();
     }, TIMEOUT_MS);
     this.#pending.set(id, (reply) => {
@@ -73,12 +73,14 @@ export class BcryptHasher implements PasswordHasher {
       done?.(reply);
     });
     // The worker never exits on its own. If it crashes, the next request starts a new worker.
-    worker.on("error", (error: Error) => this.#failed(worker, error));
-    worker.on("exit", () => this.#failed(worker, new Error("the password hashing worker exited")));
+    worker.on("error", (error: Error) => this.#onWorkerFailure(worker, error));
+    worker.on("exit", () =>
+      this.#onWorkerFailure(worker, new Error("the password hashing worker exited")),
+    );
     return worker;
   }
 
-  #failed(worker: Worker, error: Error): void {
+  #onWorkerFailure(worker: Worker, error: Error): void {
     if (this.#worker !== worker) return;
     this.#worker = undefined;
     const waiting = [...this.#pending.values()];

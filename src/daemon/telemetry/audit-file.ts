@@ -34,7 +34,7 @@ export class AuditFile implements AuditSink {
   #lines: string[] = [];
   #characters = 0;
   /** Lines dropped since the last count was written to the log. */
-  #unreported = 0;
+  #unreportedDrops = 0;
   #isWriting = false;
   #isScheduled = false;
   #isFailing = false;
@@ -93,10 +93,10 @@ export class AuditFile implements AuditSink {
   }
 
   #take(): Uint8Array {
-    if (this.#unreported > 0) {
+    if (this.#unreportedDrops > 0) {
       const time = isoTime(this.#clock.wallMs());
-      this.#lines.push(`{"time":"${time}","dropped":${this.#unreported}}\n`);
-      this.#unreported = 0;
+      this.#lines.push(`{"time":"${time}","dropped":${this.#unreportedDrops}}\n`);
+      this.#unreportedDrops = 0;
     }
     const bytes = Buffer.from(this.#lines.join(""));
     this.#lines = [];
@@ -129,7 +129,7 @@ export class AuditFile implements AuditSink {
 
   #drop(count: number): void {
     this.dropped.add(count);
-    this.#unreported += count;
+    this.#unreportedDrops += count;
   }
 
   #followRotation(): void {
@@ -151,7 +151,8 @@ export class AuditFile implements AuditSink {
   /** Writes the queued lines synchronously. An in-flight write still completes before exit. */
   #flush(): void {
     try {
-      if (this.#lines.length > 0 || this.#unreported > 0) writeSync(this.#descriptor, this.#take());
+      if (this.#lines.length > 0 || this.#unreportedDrops > 0)
+        writeSync(this.#descriptor, this.#take());
     } catch {
       // The process is exiting, so the failure cannot be reported.
     }

@@ -167,14 +167,14 @@ class ZapLogger implements ProcessLogger {
     for (const sink of this.#core.sinks) sink.flush();
   }
 
-  #write(level: Level, message: string, fields: Fields | undefined, entry: Entry): void {
+  #write(level: Level, message: string, fields: Fields | undefined, logMethod: LogMethod): void {
     if (level !== "fatal" && !this.#core.sampler.accepts(message)) return;
     const stack = fields?.["stacktrace"];
     const line = this.#core.encode({
       level,
       wallMs: Date.now(),
       logger: this.#name,
-      caller: callerOf(entry),
+      caller: callerOf(logMethod),
       message,
       fields: typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
     });
@@ -182,17 +182,17 @@ class ZapLogger implements ProcessLogger {
   }
 }
 
-type Entry = (message: string, fields?: Fields) => unknown;
+type LogMethod = (message: string, fields?: Fields) => unknown;
 
 /**
  * Returns `folder/file.ts:line` of the code that called `entry`. Capturing one stack frame takes
  * a few microseconds, which is acceptable because successful requests log nothing.
  */
-function callerOf(entry: Entry): string {
+function callerOf(logMethod: LogMethod): string {
   const limit = Error.stackTraceLimit;
   Error.stackTraceLimit = 1;
   const holder: { stack?: string } = {};
-  Error.captureStackTrace(holder, entry);
+  Error.captureStackTrace(holder, logMethod);
   Error.stackTraceLimit = limit;
   const location = /([^/\\(\s]+[/\\][^/\\:]+:\d+)(?::\d+)?\)?$/.exec(
     mapStackTrace(holder.stack ?? ""),
@@ -346,7 +346,7 @@ class FileSink implements LogSink {
     }
     this.#lines.push(line);
     this.#lineCharacters += line.length;
-    if (this.#lineCharacters > MAX_BATCH_CHARACTERS) this.#push();
+    if (this.#lineCharacters > MAX_BATCH_CHARACTERS) this.#writePending();
     if (this.#scheduled) return;
     this.#scheduled = true;
     setImmediate(() => this.#drain());
@@ -354,14 +354,14 @@ class FileSink implements LogSink {
 
   flush(): void {
     const endMs = performance.now() + EXIT_RETRY_MS;
-    while (!this.#push() && performance.now() < endMs) {
+    while (!this.#writePending() && performance.now() < endMs) {
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1);
     }
   }
 
   #drain(): void {
     this.#scheduled = false;
-    if (this.#push()) return;
+    if (this.#writePending()) return;
     this.#scheduled = true;
     // Unref'd: the retry need not keep the process alive, because pending lines are also flushed at
     // exit.
@@ -369,7 +369,7 @@ class FileSink implements LogSink {
   }
 
   /** Returns false if the pipe is full. */
-  #push(): boolean {
+  #writePending(): boolean {
     this.#collect();
     while (this.#pending.length > 0) {
       const bytes = this.#pending[0]!;
@@ -414,14 +414,14 @@ function targetOf(descriptor: number): LogTarget {
   return { write: (bytes) => writeSync(descriptor, bytes) };
 }
 
-const standard = new Map<number, LogSink>();
+const standardSinks = new Map<number, LogSink>();
 
 /** Returns the sink for stdout (1) or stderr (2). All loggers share one sink per descriptor. */
 function standardSink(descriptor: 1 | 2): LogSink {
-  let sink = standard.get(descriptor);
+  let sink = standardSinks.get(descriptor);
   if (sink === undefined) {
     sink = new FileSink(targetOf(reopenNonBlocking(descriptor)));
-    standard.set(descriptor, sink);
+    standardSinks.set(descriptor, sink);
   }
   return sink;
 }

@@ -87,15 +87,15 @@ async function file(name: string, bytes: Uint8Array): Promise<HttpResponse> {
 }
 
 /** Returns an error. Its header makes `go tool pprof` show the text to the user. */
-function failure(status: number, what: string): HttpResponse {
-  const response = plainText(status, `${what}\n`);
+function failure(status: number, message: string): HttpResponse {
+  const response = plainText(status, `${message}\n`);
   return { ...response, headers: [...response.headers, ["X-Go-Pprof", "1"]] };
 }
 
 function index(): string {
   const list = (pages: Readonly<Record<string, string>>): string =>
     Object.entries(pages)
-      .map(([name, what]) => `  ${name.padEnd(14)}${what}\n`)
+      .map(([name, description]) => `  ${name.padEnd(14)}${description}\n`)
       .join("");
   return (
     `${ROOT}\n\n${list(PAGES)}\nNot supported:\n\n${list(UNSUPPORTED)}\n` +
@@ -164,10 +164,10 @@ class Profiler {
 
 function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8Array> {
   const { nodes, samples = [], timeDeltas = [], startTime, endTime } = profile;
-  const measured = new Map<number, { count: number; us: number }>();
+  const totalsByNode = new Map<number, { count: number; us: number }>();
   for (const [at, id] of samples.entries()) {
-    const sum = measured.get(id) ?? { count: 0, us: 0 };
-    measured.set(id, sum);
+    const sum = totalsByNode.get(id) ?? { count: 0, us: 0 };
+    totalsByNode.set(id, sum);
     sum.count++;
     // Each delta is the time since the previous sample, so this sample's time is the next delta.
     sum.us += timeDeltas[at + 1] ?? CPU_PERIOD_US;
@@ -179,7 +179,7 @@ function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8A
     if (callFrame.functionName === IDLE) return;
     const isRoot = callFrame.functionName === "(root)";
     const stack = isRoot ? callers : [builder.locate(callFrame), ...callers];
-    const sum = measured.get(id);
+    const sum = totalsByNode.get(id);
     if (sum !== undefined && !isRoot) builder.add(stack, [sum.count, Math.max(0, sum.us) * 1000]);
     for (const child of children) visit(child, stack);
   };

@@ -155,20 +155,20 @@ export class RotatingFile {
   }
 
   #rotate(): void {
-    const full = this.#descriptor;
+    const oldDescriptor = this.#descriptor;
     try {
-      renameSync(this.#path, this.#freeBackupPath());
-      this.#descriptor = this.#open(fstatSync(full).mode & 0o777);
+      renameSync(this.#path, this.#unusedBackupPath());
+      this.#descriptor = this.#open(fstatSync(oldDescriptor).mode & 0o777);
     } catch {
       return;
     }
     this.#sizeBytes = 0;
     // Close asynchronously, because closing the last reference to a large file can be slow.
-    createWriteStream("", { fd: full }).end();
+    createWriteStream("", { fd: oldDescriptor }).end();
     this.#tidyLater();
   }
 
-  #freeBackupPath(): string {
+  #unusedBackupPath(): string {
     for (let wallMs = this.#wallMs(); ; wallMs++) {
       const path = backupPath(this.#path, wallMs, this.#config.isLocalTime);
       if (!existsSync(path) && !existsSync(path + COMPRESSED)) return path;

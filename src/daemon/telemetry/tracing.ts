@@ -83,9 +83,9 @@ const CLOSE_TIMEOUT_MS = 1000;
 
 export class Tracing {
   readonly #provider: TracerProvider;
-  readonly #calls: Tracer;
-  readonly #operations: Tracer;
-  readonly #parents = new W3CTraceContextPropagator();
+  readonly #rpcTracer: Tracer;
+  readonly #operationTracer: Tracer;
+  readonly #propagator = new W3CTraceContextPropagator();
 
   constructor({ address, serviceName, instanceId, samplesPerMillion }: TracingConfig, log: Logger) {
     // As in etcd, a request with a sampled parent span is always traced, regardless of the rate.
@@ -105,8 +105,8 @@ export class Tracing {
         }),
       ],
     });
-    this.#calls = this.#provider.getTracer("quorate");
-    this.#operations = this.#provider.getTracer("go.etcd.io/etcd");
+    this.#rpcTracer = this.#provider.getTracer("quorate");
+    this.#operationTracer = this.#provider.getTracer("go.etcd.io/etcd");
     log.debug("distributed tracing enabled", {
       address,
       "service-name": serviceName,
@@ -141,11 +141,11 @@ export class Tracing {
             const isProposed = operation !== undefined && isProposal(path, bytes, start, end);
             let hasEnded = false;
             let wasSent = false;
-            const observed = new ObservedUnaryCall(call, (ended) => {
+            const observed = new ObservedUnaryCall(call, (result) => {
               hasEnded = true;
               if (wasSent) operation?.addEvent("Receive raft result");
               operation?.end();
-              close(span, ended);
+              endRpcSpan(span, result);
             });
             method.handle(observed, bytes, start, end);
             // A rejected request has already completed at this point.
@@ -161,9 +161,9 @@ export class Tracing {
             const span = this.#startRpcSpan(path, call);
             if (span === null) return method.handle(call, bytes, start, end);
             const operation = this.#startOperationSpan(span, path, bytes, start, end);
-            const observed = new ObservedStreamCall(call, (ended) => {
+            const observed = new ObservedStreamCall(call, (result) => {
               operation?.end();
-              close(span, ended);
+              endRpcSpan(span, result);
             });
             const handler = method.handle(observed, bytes, start, end);
             return {
@@ -202,28 +202,28 @@ export class Tracing {
         watchers.get(change.watchId)?.end();
         watchers.delete(change.watchId);
       },
-      onEnded(ended) {
+      onEnded(result) {
         for (const operation of [...pending, ...watchers.values()]) operation?.end();
-        close(span, ended);
+        endRpcSpan(span, result);
       },
     });
   }
 
   /** Starts the RPC span. Returns null if the call is not sampled. */
   #startRpcSpan(path: string, call: Caller): Span | null {
-    const parent = this.#parents.extract(ROOT_CONTEXT, call, {
+    const parent = this.#propagator.extract(ROOT_CONTEXT, call, {
       keys: () => [],
       get: (from, name) => from.metadata(name),
     });
     const method = path.slice(1);
     const attributes = { "rpc.method": method, "rpc.system.name": "grpc", ...serverOf(call) };
-    const span = this.#calls.startSpan(method, { kind: SpanKind.SERVER, attributes }, parent);
+    const span = this.#rpcTracer.startSpan(method, { kind: SpanKind.SERVER, attributes }, parent);
     return span.isRecording() ? span : null;
   }
 
   /** Starts the operation span as a child of the RPC span. */
   #startOperationSpan(
-    call: Span,
+    rpcSpan: Span,
     path: string,
     bytes: Uint8Array,
     start: number,
@@ -231,10 +231,10 @@ export class Tracing {
   ): Span | undefined {
     const operation = OPERATIONS[path];
     if (operation === undefined) return undefined;
-    const parent: Context = trace.setSpan(ROOT_CONTEXT, call);
+    const parent: Context = trace.setSpan(ROOT_CONTEXT, rpcSpan);
     try {
       const attributes = operation.describe(bytes, start, end);
-      return this.#operations.startSpan(operation.name, { attributes }, parent);
+      return this.#operationTracer.startSpan(operation.name, { attributes }, parent);
     } catch (error) {
       // The handler will reject the malformed request.
       if (error instanceof ProtoError) return undefined;
@@ -255,7 +255,7 @@ const SERVER_ERROR_CODES: ReadonlySet<Code> = new Set([
   Code.DataLoss,
 ]);
 
-function close(span: Span, { error }: CallResult): void {
+function endRpcSpan(span: Span, { error }: CallResult): void {
   span.setAttribute("rpc.response.status_code", conventionalName(error));
   if (error !== null && SERVER_ERROR_CODES.has(error.code)) {
     span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
@@ -312,12 +312,12 @@ function describeRange(bytes: Uint8Array, start: number, end: number): Attribute
 function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes {
   if (isLargeTxn(bytes, start, end, MAX_TXN_ELEMENTS)) throw new ProtoError("not described");
   const { compare, success, failure } = decodeTxnRequest(bytes, start, end);
-  const first = success.map(partsOf).find(({ key }) => key.length > 0);
+  const first = success.map(typeAndKeyOf).find(({ key }) => key.length > 0);
   const put = success.find(({ requestPut }) => requestPut !== undefined)?.requestPut;
   return {
     compare_first_key: textOf(compare.find(({ key }) => key.length > 0)?.key ?? new Uint8Array()),
     success_first_key: textOf(first?.key ?? new Uint8Array()),
-    success_first_type: success[0] === undefined ? "" : partsOf(success[0]).type,
+    success_first_type: success[0] === undefined ? "" : typeAndKeyOf(success[0]).type,
     success_first_lease: put === undefined ? -1 : idOf(put.lease),
     compare_len: compare.length,
     success_len: success.length,
@@ -326,7 +326,7 @@ function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes 
   };
 }
 
-function partsOf({ requestPut, requestRange, requestDeleteRange }: RequestOp) {
+function typeAndKeyOf({ requestPut, requestRange, requestDeleteRange }: RequestOp) {
   if (requestPut !== undefined) return { type: "put", key: requestPut.key };
   if (requestRange !== undefined) return { type: "range", key: requestRange.key };
   if (requestDeleteRange === undefined) return { type: "txn", key: new Uint8Array() };
@@ -393,7 +393,7 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
   },
 };
 
-const PROPOSED: ReadonlySet<string> = new Set([
+const PROPOSED_METHODS: ReadonlySet<string> = new Set([
   Paths.KV.Put,
   Paths.KV.DeleteRange,
   Paths.KV.Txn,
@@ -403,7 +403,7 @@ const PROPOSED: ReadonlySet<string> = new Set([
 ]);
 
 function isProposal(path: string, bytes: Uint8Array, start: number, end: number): boolean {
-  if (!PROPOSED.has(path)) return false;
+  if (!PROPOSED_METHODS.has(path)) return false;
   return path !== Paths.KV.Txn || !isReadOnly(decodeTxnRequest(bytes, start, end));
 }
 
