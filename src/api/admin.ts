@@ -1,8 +1,8 @@
 // The quoratepb.Admin service: cluster health, storage usage and auto-maintenance activity.
 //
 // This service is a Quorate extension. etcd members return Unimplemented, and etcd's clients never
-// call it. Each response describes the responding member, although figures derived from replicated
-// data are the same on all members.
+// call it. Each response describes the responding member, although statistics derived from
+// replicated data are the same on all members.
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
@@ -268,17 +268,15 @@ function sendQuotas(member: AdminBackend, call: UnaryCall): void {
     call,
     encodeQuotasResponse({
       header: member.headers.at(),
-      quotas: member.prefixQuotas.states.map(
-        ({ prefix, quota, tracker }): QuotaUsageInit => {
-          const used = {
-            prefix: latin1Bytes(prefix),
-            bytes: tracker.bytes(),
-            keys: tracker.keys(),
-          };
-          if (typeof quota === "string") return { ...used, problem: quota };
-          return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
-        },
-      ),
+      quotas: member.prefixQuotas.states.map(({ prefix, quota, tracker }): QuotaUsageInit => {
+        const used = {
+          prefix: latin1Bytes(prefix),
+          bytes: tracker.bytes(),
+          keys: tracker.keys(),
+        };
+        if (typeof quota === "string") return { ...used, problem: quota };
+        return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
+      }),
     }),
   );
 }
@@ -299,7 +297,9 @@ function sendStatus(member: AdminBackend, call: UnaryCall): void {
 
 const LEASES_PER_STEP = 4000;
 
-/** Finds the leases with the most puts. Runs incrementally, because there may be a million. */
+/**
+ * Finds the leases with the most puts. Runs incrementally, because there may be a million leases.
+ */
 class BusiestLeases implements Job {
   /** The top leases among those visited so far, busiest first. */
   readonly leases: Lease[] = [];

@@ -1,6 +1,6 @@
 // Builds a member's gRPC method table. Each service receives only the operations that its interface
-// declares, and every method is wrapped by the guard. The transport returns Unimplemented for
-// methods that are not in the table.
+// declares, and every method is wrapped by the `Guard` interceptor. The transport returns
+// Unimplemented for methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
 import { hashKv } from "../server/health/corruption-check.ts";

@@ -5,11 +5,11 @@
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
 // Lines have a bounded size. A request that may have run is logged completely, in several lines
-// with "part" and "parts" if necessary, so that padding cannot hide an operation. A rejected
-// request gets one short line, with "truncated" if something is missing, so that clients without
-// permissions cannot fill the disk or push other lines out of the queue.
+// with "part" and "parts" if necessary, so that a client cannot hide an operation by padding its
+// request. A rejected request gets one short line, with "truncated" if something is missing, so
+// that clients without permissions cannot fill the disk or push other lines out of the write queue.
 //
-// Methods are wrapped only if auditing is enabled, so it has no cost when disabled.
+// Methods are wrapped only if auditing is enabled, so a disabled audit log costs nothing.
 
 import { assert } from "../base/assert.ts";
 import { isoTime } from "../io/system-clock.ts";
@@ -36,7 +36,7 @@ const SUCCESS_LIMITS: FormatLimits = {
   partCharacters: 64 * 1024,
   txnElements: Number.POSITIVE_INFINITY,
 };
-/** For requests with an unknown outcome. The limit is the one that the Txn handler applies. */
+/** For requests with an unknown outcome. `txnElements` matches the Txn handler's limit. */
 const UNKNOWN_OUTCOME_LIMITS: FormatLimits = { ...SUCCESS_LIMITS, txnElements: 40_000 };
 /** For rejected requests and unauthenticated clients. Only the first part is logged. */
 const BRIEF_LIMITS: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
@@ -96,11 +96,12 @@ export class Audit {
   }
 }
 
-/** Captures a request for the log. Without `bytes`, the result represents the whole call. */
+/** Captures a request for the log. Without `bytes`, it stands for the call as a whole. */
 type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
 
 /**
- * An in-flight request. It is formatted on completion, because the result determines the detail.
+ * An in-flight request. It is formatted on completion, because its result determines how much
+ * detail is logged.
  */
 class AuditedRequest {
   readonly #auth: Authentication;
@@ -128,7 +129,7 @@ class AuditedRequest {
   /** Returns the JSON fields that identify the caller and the request, one string per log line. */
   describe(error: RpcError | null): string[] {
     const call = this.#call;
-    // A lagging member admits a call after it has caught up and learned the token.
+    // A lagging member may not have known the caller's token on arrival, so look the user up again.
     const user = this.#user || this.#auth.authInfoOf(call).username;
     const caller = formatCaller(user, call.origin.commonName, call.remoteAddress);
     const via = call.transport === "gateway" ? `,"via":"gateway"` : "";
@@ -179,12 +180,13 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
   return new Map(
     [...methods].map(([path, method]) => {
       assert(METHODS.has(path), "method has no descriptor", path);
-      // Probes touch no data, and each client with a watch sends three per second.
+      // Health checks are not logged: they touch no data, and each client with a watch sends three
+      // per second.
       if (path === Paths.Health.Check) return [path, method] as const;
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
         const view = bytes.subarray(start, end);
         // The view is only valid during the call. Stream messages are formatted now instead of
-        // copied, because their JSON is small and a client can queue many padded ones.
+        // copied, because their JSON is small, whereas a client can queue many large messages.
         const isStream = method.kind === "bidi-stream";
         const request = isStream
           ? formatRequest(path, view, SUCCESS_LIMITS)!

@@ -38,9 +38,9 @@ interface ThrottleAdmin extends ServiceContext, Proposer {
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
 
-/** Bounds the key, and the cost of matching a write. */
+/** Limits the size of a throttle's key, and the cost of matching a write against the selector. */
 const MAX_SELECTOR_BYTES = 2048;
-/** Upper bound of the rate and of the duration in milliseconds, so that both fit into the value. */
+/** Upper bound of the rate and of the duration (ms), so that both fit into the stored value. */
 const MAX_NUMBER = 1e14;
 
 export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
@@ -125,7 +125,8 @@ function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Ui
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
   const { throttles } = member;
-  // The member refreshes only after the whole batch of entries, which may still be in progress.
+  // Refresh now, because the member does so only after applying a whole batch of entries, and the
+  // current batch may still be in progress.
   throttles.refresh();
   const header = member.headers.at();
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));

@@ -27,7 +27,7 @@ type ReadKeys = (from: string, end: string, limit: number) => Promise<readonly s
 /** The page size of listings and search results: a few screens. */
 export const MAX_PAGE_ENTRIES = 200;
 const KEYS_PER_READ = 100;
-/** Used after a directory, because one large read can cover many small directories. */
+/** The read size after a directory entry. One large read can cover many small directories. */
 const KEYS_PER_DIRECTORY_READ = 1000;
 /** Bounds the latency of one page. */
 const MAX_READS_PER_PAGE = 4;

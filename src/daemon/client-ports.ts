@@ -4,7 +4,8 @@
 //   new ClientPorts   --listen-metrics-urls is served immediately, so that liveness probes pass
 //                     regardless of the other members
 //   open(member)      the member has joined Raft and now supplies health and metrics. If there is
-//                     no quorum within a few seconds, status requests are served to explain why.
+//                     no quorum within a few seconds, status requests are served, so that the
+//                     operator can find out why.
 //   serve()           the member has joined the cluster, and all clients are served
 
 import type { X509Certificate } from "node:crypto";
@@ -78,7 +79,7 @@ const STATUS_DELAY_MS = 3000;
 /**
  * Matches the first bytes sent by the console and by `etcdctl status`. This is not access control,
  * since any client can send them. It only keeps ordinary clients waiting, so that they fail over to
- * another member. The guard limits what an early connection may do.
+ * another member. api/guard.ts limits what these early connections may do.
  */
 const STATUS_REQUEST_PATTERN = RegExp(
   `^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`,
@@ -170,12 +171,13 @@ export class ClientPorts {
       ...grpcServerMetrics(grpcMetrics),
       ...clientLimitMetrics(member.callerLimiter),
     ]);
-    // Hide names if the client port requires a certificate but the metrics port does not.
+    // Hide key and client names if the client port requires a certificate but the metrics port does
+    // not.
     const metricsPortSkipsCertAuth =
       config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
     const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
-    // The console uses the gateway.
+    // The console needs the JSON gateway.
     const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
     const extraHandler: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
     const endpoints = clientHttpHandler({

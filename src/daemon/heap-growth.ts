@@ -3,15 +3,15 @@
 // 1. The heap may double between full collections, like Go's GOGC=100. By default V8 collects after
 //    a few megabytes of garbage. With a large database, that meant a 20 to 40 ms pause every two
 //    seconds, which dominated the tail latency of puts.
-// 2. Growth has a floor, because V8 counts socket and file buffers toward it. A member with a small
-//    heap would otherwise collect a hundred times while receiving a 1 GB snapshot. The floor adapts
-//    between 16 MiB (rare collections) and 64 MiB (frequent collections). Growth is capped at half
-//    of the free memory.
-// 3. The young generation grows only while the member is busy. It can exceed 32 MB, and it retains
-//    dead buffers until it fills up, which only pays off under load.
-// 4. Freed memory is returned to the kernel under low load, since a busy member would soon need it
-//    again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also requests a
-//    collection.
+// 2. The allowed growth has a floor, because V8 counts socket and file buffers as growth. A member
+//    with a small heap would otherwise collect a hundred times while receiving a 1 GB snapshot.
+//    The floor adapts between 16 MiB (rare collections) and 64 MiB (frequent collections). Growth
+//    is capped at half of the free memory.
+// 3. The young generation grows only while the member is busy. It can exceed 32 MB and retains dead
+//    buffers until it fills up, so a large young generation only pays off under load.
+// 4. Freed memory is returned to the kernel only under low load, since a busy member would soon
+//    need it again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also
+//    requests a collection.
 
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
@@ -28,7 +28,7 @@ const FREQUENT_PERIODS = 2;
 const RARE_PERIODS = 6;
 /** Below this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
-/** How often to update the percentage. V8 reads it at the end of each collection. */
+/** How often to update the growth percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
 /** Below this fraction of one CPU core, the member is under low load. */
 const LOW_LOAD_CPU_SHARE = 0.2;
@@ -101,7 +101,7 @@ export function startGcTuning(): void {
     freed.check(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
       BufferPool.clearAll();
-      // Measuring triggers an incremental collection within 20 s, whereas `gc()` would block.
+      // `measureMemory` triggers an incremental collection within 20 s, whereas `gc()` would block.
       void measureMemory().then(() => freed.forceTrim());
     }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));

@@ -72,8 +72,8 @@ export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop)
 //   with a member   close the ports, drain in-flight calls, commit the database
 //   finally         re-raise the signal, so that the parent process sees why we exited
 //
-// SIGHUP stays ignored if it was ignored at startup (nohup). The other two are always handled, as
-// in etcd, although a shell without job control ignores SIGINT for background commands.
+// SIGHUP stays ignored if it was ignored at startup (nohup). SIGTERM and SIGINT are always handled,
+// as in etcd, although a shell without job control ignores SIGINT for background commands.
 // bin/load.cjs handles the signals that etcd ignores.
 
 /** Go's signal names, which appear in etcd's log. */
@@ -220,9 +220,9 @@ function sender(address: string, log: Logger): Send | undefined {
   return undefined;
 }
 
-// Node's inspector lets any local user run code in this process. SIGUSR1 can open it until
-// bin/load.cjs has run, which leaves a window of a few milliseconds if the process was not started
-// through bin/etcd.
+// Node's inspector lets any local user run code in this process. SIGUSR1 can open the inspector
+// until bin/load.cjs has run, which leaves a window of a few milliseconds if the process was not
+// started through bin/etcd.
 
 type Inspector = typeof import("node:inspector");
 

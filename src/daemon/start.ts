@@ -183,7 +183,8 @@ export class RunningMember {
   }
 
   /**
-   * Bypasses the `JobQueue`, because startup delays no clients and must not be logged as stalls.
+   * Runs the boot steps. This bypasses the `JobQueue`, because startup delays no clients and its
+   * steps must not be logged as stalls.
    */
   async #boot(): Promise<Booted> {
     const steps = boot(this.#deps);
@@ -276,7 +277,7 @@ export class RunningMember {
 
   /**
    * Exits after a failed disk write or a broken invariant, because a wrong response is worse than
-   * none. In an embedding application, `fatal` throws instead, and only the member stops.
+   * no response. In an embedding application, `fatal` throws instead, and only the member stops.
    */
   #fail(error: Error): void {
     try {

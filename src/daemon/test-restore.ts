@@ -43,7 +43,8 @@ async function restoreAndCheck(path: string): Promise<ContentSummary> {
 }
 
 function etcdutl(...args: string[]): Promise<{ stdout: string; failure: string | undefined }> {
-  // The release binary is etcdutl too. /proc/self/exe works even if an upgrade replaced the file.
+  // The release binary also contains etcdutl. /proc/self/exe works even if an upgrade replaced the
+  // file.
   const [program, ...firstArgs] = isSingleExecutable()
     ? ["/proc/self/exe", "etcdutl"]
     : [process.execPath, etcdutlPath()];
@@ -65,7 +66,7 @@ function etcdutl(...args: string[]): Promise<{ stdout: string; failure: string |
 function etcdutlPath(): string {
   const pathIn = (folder: string): string => join(folder, "bin", "etcdutl");
   let folder = dirname(fileURLToPath(import.meta.url));
-  // If it is missing, Node reports that when the child starts.
+  // If etcdutl is missing, Node reports the error when the child starts.
   while (!existsSync(pathIn(folder)) && folder !== dirname(folder)) folder = dirname(folder);
   return pathIn(folder);
 }

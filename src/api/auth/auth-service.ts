@@ -290,7 +290,7 @@ function checkRoleAdd(bytes: Uint8Array, start: number, end: number): void {
 
 /** Bytes encoded per step (under 0.5 ms). */
 const STEP_BYTES = 50_000;
-/** Fixed cost of an item, in bytes of the step's budget. */
+/** Fixed overhead per item, counted against `STEP_BYTES`. */
 const ITEM_BYTES = 50;
 /** Comparing this many characters costs as much as one element move in the sort. */
 const CHARACTERS_PER_MOVE = 64;

@@ -1,8 +1,8 @@
 // Limits the memory used by responses that must be fully buffered before they are sent:
 // transactions, and ranges that are not sorted by key. Each can be as large as the store.
 //
-// Above the limit, only the oldest response and those below their fair share may grow. The rest
-// wait until a response completes. The oldest always proceeds, so there is no deadlock.
+// Above the limit, only the oldest response and responses below their fair share may grow. The
+// others wait until a response completes. The oldest always proceeds, so there is no deadlock.
 // io/shared-budget.ts explains how this relates to the other memory limits.
 
 export const MAX_RESPONSE_MEMORY_BYTES: number = 256 * 1024 * 1024;

@@ -63,7 +63,7 @@ export function sendBytes(call: UnaryCall, message: Uint8Array): void {
   call.send();
 }
 
-/** Sends a message that was encoded in chunks. The caller must not modify them afterward. */
+/** Sends a message that was encoded in chunks. The caller must not modify the chunks afterward. */
 export function sendChunks(call: UnaryCall, chunks: Uint8Array[], sizeBytes: number): void {
   if (!checkResponseSize(call, sizeBytes)) return;
   if (call.sendChunks !== undefined) {

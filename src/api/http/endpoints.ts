@@ -40,7 +40,8 @@ export function clientHttpHandler(deps: {
   readonly extraHandler?: HttpHandler | undefined;
 }): HttpHandler {
   const { clock, member } = deps;
-  // With authentication, only administrators may read the names of keys and clients.
+  // With authentication enabled, only administrators may see key and client names, so /metrics
+  // omits them.
   const serveMetrics = metricsEndpoint(clock, deps.metrics, () => !member.auth.isEnabled);
   return (request) => {
     const path = cleanPath(request.path);
@@ -154,9 +155,9 @@ interface Scraper {
 }
 
 /**
- * Renders /metrics. A rendering takes milliseconds, and hundreds of unauthenticated clients may
- * scrape concurrently. It therefore runs in time slices, and requests are coalesced: all that
- * arrive before a rendering starts share its result.
+ * Renders /metrics. Rendering takes milliseconds, and hundreds of unauthenticated clients may
+ * scrape concurrently. It therefore runs in time slices, and requests are coalesced: all requests
+ * that arrive before a rendering starts share its result.
  */
 class MetricsPage {
   readonly #clock: Clock;

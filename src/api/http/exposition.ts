@@ -30,7 +30,7 @@ export interface Metric {
 
 /**
  * Yields the text of one metric at a time. Set `includeNames` only if the scraper could also get
- * key and client names from the API. Otherwise those metrics show only totals.
+ * key and client names from the API. Otherwise, metrics labeled with such names show only totals.
  */
 export function* renderMetrics(
   metrics: readonly Metric[],

@@ -197,7 +197,7 @@ class StreamedRange implements ResponseSource {
   /** Aborts the response because a snapshot is about to replace the database. */
   revoke(): void {
     this.close();
-    // During sizing nothing has been sent yet, so return an error on which clients retry reads.
+    // During sizing nothing has been sent yet, so fail with an error that makes clients retry.
     if (this.#abort === undefined) this.#call.fail(Errors.Timeout);
     else this.#abort();
   }

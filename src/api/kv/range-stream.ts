@@ -243,7 +243,8 @@ class RangeStream {
     // With large values at an old revision, it may take several steps to produce the first result.
     if (!isCountOnly && result.kvs.count === 0) return;
     if (isCountOnly) this.#unsentKeyCount += result.total;
-    // Past the limit, the cursor only counted keys. Rewind, because later cursors count them again.
+    // Keys past the limit were only counted. Resume after the last returned key, because later
+    // cursors count those keys again.
     const isFull =
       !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
     this.#setNextKey(isFull ? keyAfter(result.kvs) : this.#cursor.nextKey);

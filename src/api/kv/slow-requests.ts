@@ -46,7 +46,8 @@ export class SlowRequests {
     const { clock, log } = this.#context;
     const tookMs = clock.monotonicMs() - stats.startedMs;
     const { method, requestBytes: bytes } = stats;
-    // Ranges report themselves, because they are also recorded when they are merely large.
+    // `RangeResponder` records ranges itself, because large ranges are recorded even if they are
+    // fast.
     if (method !== Paths.KV.Range) {
       this.#activity.recordSlowWrite(caller.origin, { method, keys: 0, bytes, durationMs: tookMs });
     }

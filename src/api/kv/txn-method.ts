@@ -133,11 +133,14 @@ class TxnWaiter implements Waiter {
 
 /**
  * Maximum total operations per request, including nested ones, unless `--max-txn-ops` is higher.
- * etcd only limits the operations along each nesting path, which admits 98,000. Validating 10,000
- * takes a few milliseconds.
+ * etcd only limits the operations along each nesting path, which admits 98,000 in total. Validating
+ * 10,000 operations takes a few milliseconds.
  */
 export const MAX_TOTAL_TXN_OPS = 10_000;
-/** Pre-scan allowance per operation, because `TxnCheck` counts only the longest of three lists. */
+/**
+ * Elements per operation that the size check before decoding allows. It exceeds 1 because
+ * `TxnCheck` counts only the longest of the compare, success and failure lists.
+ */
 const ELEMENTS_PER_OP = 4;
 /**
  * The conflict check visits an operation once per enclosing transaction. Operations nested deeper
@@ -225,7 +228,8 @@ interface Changes {
  * order of operations.
  *
  * The two branches of a transaction may change the same key, since only one runs. Deletes may
- * overlap. As in etcd, a nested transaction may delete a key that an earlier one put.
+ * overlap. As in etcd, a nested transaction may delete a key that an earlier nested transaction
+ * put.
  */
 function collectChanges(ops: readonly RequestOp[]): Changes | null {
   const puts = new Set<string>();
@@ -270,9 +274,9 @@ function deletionOf({ key, rangeEnd }: DeleteRangeRequest): Deletion {
 }
 
 // The fast path validates the most common kind of transaction, such as a Kubernetes object update,
-// without allocating: any compares, and per branch at most one put plus ranges at the current
-// revision. It parses fields exactly as apply does. txn-fast-path.test.ts checks that it agrees
-// with the decoding path.
+// without allocating. Such a transaction has any compares, and each branch has at most one put plus
+// ranges at the current revision. The fast path parses fields exactly as apply does, and
+// txn-fast-path.test.ts checks that it agrees with the decoding path.
 
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;
@@ -407,7 +411,7 @@ const tooLarge = new RpcError(
 );
 
 /**
- * Sends the response and then calls `sent` with its size in bytes. A small response is encoded
+ * Sends the response and then calls `onSent` with its size in bytes. A small response is encoded
  * directly into the output buffer, and a large response asynchronously in time slices.
  */
 function sendTxn(

@@ -7,7 +7,7 @@
 // unaffected.
 //
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
-// and only while it is above the threshold.
+// and only while empty leases exceed their share of memory.
 
 import type { MemoryAdmission } from "../../server/admission/memory-admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
@@ -16,7 +16,7 @@ import type { Leases } from "../../state/lease/leases.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** Covers a client that grants leases concurrently before it attaches their keys. */
+/** Empty leases per caller. Enough for a client that grants many leases before it attaches keys. */
 export const EMPTY_LEASE_ALLOWANCE = 256;
 
 export const tooManyEmptyLeases: RpcError = new RpcError(
@@ -45,8 +45,8 @@ export class EmptyLeaseLimit {
   }
 
   /**
-   * Admits the grant of lease `id`. Returns undefined if the caller has used up its allowance.
-   * Otherwise the caller must clear `isPending` when the proposal has succeeded or failed.
+   * Admits the grant of lease `id`. Returns undefined if the client has used up its allowance.
+   * Otherwise, clear the result's `isPending` once the proposal has succeeded or failed.
    */
   admit(call: Caller, id: bigint): Grant | undefined {
     const { auth, memory, leases } = this.#deps;

@@ -4,8 +4,8 @@
 // A renewal needs a round trip: the leader confirms its leadership with a quorum, and a follower
 // forwards the renewal to the leader. Clients renew all their leases on one stream, so handling one
 // request at a time would cap a client at 50 renewals per second with an RTT of 20 ms. Renewals are
-// therefore pipelined. Concurrent ones share a ReadIndex round (server/replication/reads.ts) or a
-// forwarded batch (server/leases/forwarding.ts).
+// therefore pipelined. Concurrent renewals share a ReadIndex round (server/replication/reads.ts) or
+// a forwarded batch (server/leases/forwarding.ts).
 //
 //   onMessage ─► queued ─► window: in flight, completing in any order ─► responses in request order
 //
@@ -14,7 +14,7 @@
 //
 // etcd's Go client repeats every unanswered renewal twice a second, so a backlog multiplies the
 // load until leases expire. Queued requests for the same lease therefore share one renewal. That is
-// linearizable, because the renewal starts after all of them have arrived.
+// linearizable, because the renewal starts after all of those requests have arrived.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
@@ -48,7 +48,7 @@ const MIN_WINDOW = 64;
 /** While a member has this many renewals in flight, no window grows beyond `MIN_WINDOW`. */
 const MAX_MEMBER_IN_FLIGHT = 32_768;
 
-/** Shared by a member's streams. It includes renewals whose stream has been canceled. */
+/** Counts renewals across all of a member's streams, including streams that have been canceled. */
 interface RenewalsInFlight {
   count: number;
 }
@@ -107,7 +107,8 @@ export class KeepAliveCall implements StreamHandler {
   }
 
   /**
-   * Loops instead of recursing, because a single-member cluster completes renewals synchronously.
+   * Sends responses and starts queued renewals until neither is possible. It loops instead of
+   * recursing, because a single-member cluster completes renewals synchronously.
    */
   #pump(): void {
     if (this.#isPumping) return;
@@ -186,7 +187,7 @@ export class KeepAliveCall implements StreamHandler {
     for (const renewal of new Set(this.#window.toArray().filter(matches))) this.#start(renewal);
   }
 
-  /** Charges the client for its unanswered requests. */
+  /** Charges the memory of unanswered requests to the client's budget. */
   #charge(): void {
     const count = this.#queued.length + this.#window.length;
     const change = count - this.#chargedCount;
@@ -232,15 +233,15 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   }
 
   /**
-   * Returns the TTL to report. Clients count it from the arrival of the response, so whole seconds
-   * for which the response was held back behind slower renewals are deducted.
+   * Returns the TTL to report. Clients count the TTL from the arrival of the response, so this
+   * subtracts the whole seconds that the response spent waiting behind slower renewals.
    */
   remainingSeconds(nowMs: number): number {
     if (typeof this.result !== "number") return 0;
     return Math.max(0, this.result - Math.floor((nowMs - this.completedMs) / 1000));
   }
 
-  /** True if the response was held back for the whole TTL, so that the lease's state is unknown. */
+  /** True if the response has waited for the whole TTL, so that the lease's state is unknown. */
   isStale(nowMs: number): boolean {
     return typeof this.result === "number" && this.result > 0 && this.remainingSeconds(nowMs) === 0;
   }
@@ -275,7 +276,10 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     }
   }
 
-  /** Unless `isRejectionFinal`, a member that rejects the user catches up and checks again. */
+  /**
+   * Authorizes the renewal and forwards it to the leader. If authorization fails and
+   * `isRejectionFinal` is false, this member waits for a read barrier and checks again.
+   */
   #forward(isRejectionFinal: boolean): void {
     const { member, call, isClosed } = this.#stream;
     const rejection = this.#authorize();

@@ -1,5 +1,6 @@
 // The server side of the lock protocol in wire/lock-queue.ts, shared by Lock, Campaign and Observe.
-// A lock is a queue of keys under a prefix, ordered by create revision. The oldest key holds it.
+// A lock is a queue of keys under a prefix, ordered by create revision. The oldest key holds the
+// lock.
 //
 // A member that was paused may see its client at the front of the queue even though the client's
 // lease has expired and another client holds the lock. A client that had to wait is therefore
@@ -72,7 +73,7 @@ const SESSION_TTL_SECONDS = 60;
 const DISCONNECT_CHECK_MS = 250;
 /** Waiting calls checked per step (about 0.5 ms). */
 const CHECKS_PER_STEP = 5000;
-/** The cost of leaving the queue, in checks. It is high because leaving proposes a delete. */
+/** Leaving the queue counts as this many checks, because it proposes a delete. */
 const CHECKS_PER_LEAVE = 100;
 /** Keys searched per step (about 0.5 ms). */
 const KEYS_PER_STEP = 1000;
@@ -98,7 +99,7 @@ export class LockQueue {
   }
 
   /**
-   * Appends the call to the queue, and calls `granted` when it reaches the front. A lease that is
+   * Appends the call to the queue, and calls `onGranted` when it reaches the front. A lease that is
    * already queued keeps its position.
    */
   enter(
@@ -131,7 +132,7 @@ export class LockQueue {
     });
   }
 
-  /** Continues with the given lease, or creates one if it is 0n. */
+  /** Calls `then` with the given lease, or with a newly granted lease if `lease` is 0n. */
   withLease(lease: bigint, call: UnaryCall, then: (lease: bigint) => void): void {
     if (lease !== 0n) {
       then(lease);
@@ -222,7 +223,10 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
     this.#prefix = prefix;
   }
 
-  /** Reports the key's state as of the end of the search, so that listeners miss no change. */
+  /**
+   * Runs `searchQueue` and reports the found key's state as of the end of the search, so that
+   * listeners miss no change.
+   */
   search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     const { member } = this.queue;
     this.#hasChanged = false;
@@ -289,7 +293,7 @@ class Contender extends QueueCall {
   readonly createRevision: number;
   /** The revision at which the call joined the queue. */
   readonly enteredRevision: number;
-  /** The revision at which the call was found at the front. */
+  /** The revision at which the call was found to be at the front of the queue. */
   revision: number;
   /** True if this call created the key. */
   readonly #createdKey: boolean;

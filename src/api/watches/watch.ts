@@ -2,7 +2,7 @@
 // requests, and state/watch sends the events on the same stream.
 //
 //   create   → created. A rejected watcher is reported as created and canceled, with ID -1 and a
-//              reason. Permissions are checked here, and again whenever any are revoked.
+//              reason. Permissions are checked here, and again whenever a permission is revoked.
 //   cancel   → canceled. Unknown IDs are ignored.
 //   progress → the revision up to which all of the stream's watchers are synced (ID -1)
 
@@ -66,7 +66,7 @@ const REPLAY_BATCH_SIZE = 1000;
 
 /** On streams with more watchers than this, progress requests are coalesced. */
 const PROGRESS_COALESCING_THRESHOLD = 100;
-/** Watchers sent a progress notification per event-loop iteration. */
+/** Maximum watchers checked for a progress notification per event-loop iteration. */
 const PROGRESS_BATCH_SIZE = 4000;
 
 export function watchMethods(member: WatchBackend, reauthorizer: Reauthorizer): [string, Method][] {
@@ -77,7 +77,7 @@ export function watchMethods(member: WatchBackend, reauthorizer: Reauthorizer): 
 interface QueuedRequest {
   readonly request: WatchRequest;
   readonly sizeBytes: number;
-  /** How many catch-ups had been started when the request arrived. */
+  /** How many catch-ups (waits for a read barrier) had been started when the request arrived. */
   readonly catchUpCount: number;
 }
 
@@ -155,7 +155,9 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#call.fail(error);
   }
 
-  /** `isCaughtUp`: this member has applied everything that was committed when `request` arrived. */
+  /**
+   * `isCaughtUp` is true if this member has applied all entries committed before `request` arrived.
+   */
   #handle(request: WatchRequest, isCaughtUp = false): void {
     const { createRequest, cancelRequest } = request;
     if (createRequest !== undefined) {

@@ -1,9 +1,9 @@
 // The revision history of a key, with diffs.
 //
 // Reading a key at its mod revision minus one returns its previous version, so the history is
-// walked backward until it reaches the compaction. If the key does not exist at some revision, it
-// may have been deleted earlier. Finding that deletion needs a watch that replays the history, which
-// is expensive, so it runs only for a key that is deleted now or on request.
+// walked backward until it reaches the compaction revision. If the key does not exist at some
+// revision, it may have been deleted earlier. Finding that deletion needs a watch that replays the
+// history. That is expensive, so it runs only if the key is currently deleted or the operator asks.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { diffWithContext } from "../diff.ts";

@@ -16,7 +16,7 @@ export interface Query<T> {
 
 /** Polls a method on the connected member. */
 export function useQuery<T>(method: string, body: object, intervalMs: number): Query<T> {
-  // A member without a leader cannot process logins, so it reports its status without one.
+  // A member without a leader cannot process logins, so it reports its status without a login.
   const isPaused = loginPrompt.value !== "none" && method !== "admin/status";
   const id = JSON.stringify([method, body]);
   return usePolling((abort) => call<T>(method, body, abort), { id, intervalMs, isPaused });

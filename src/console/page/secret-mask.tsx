@@ -1,6 +1,7 @@
 // Hides Kubernetes Secrets until the operator asks for them, so that browsing keys during a screen
 // share leaks nothing. The whole value is hidden, because annotations such as kubectl's
-// last-applied-configuration repeat the data. This is not access control: the page has the value.
+// last-applied-configuration repeat the data. This is not access control, because the page has
+// already fetched the value.
 
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";

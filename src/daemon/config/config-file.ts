@@ -1,6 +1,6 @@
 // Reads `--config-file`, in YAML 1.1 or JSON. Keys are flag names, except that TLS, discovery and
 // socket options are nested in groups. Durations are integer nanoseconds. Error messages match Go's
-// decoder, because etcd prints those.
+// decoder, because etcd prints that decoder's messages.
 //
 // As in etcd, unknown keys are ignored, but we log them. A misplaced TLS option fails startup,
 // because ignoring it would leave the member open to every client.
@@ -86,7 +86,9 @@ const COMMAND_LINE_ONLY = new Set([
   ...Object.values(GROUPS).flatMap((group) => Object.values(group)),
 ]);
 
-/** Options that Go first decodes as strings, into a struct with another name. */
+/**
+ * Options that etcd first decodes as strings. Their error messages name the struct `configJSON`.
+ */
 const DECODED_AS_STRINGS = new Set([
   "listen-peer-urls",
   "listen-client-urls",

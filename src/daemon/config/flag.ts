@@ -27,7 +27,7 @@ interface FlagType<Value> {
 
 export interface ServerFlag<Option = unknown> {
   readonly name: string;
-  /** Parses and formats values. `unknown` is safe, because it only receives this flag's values. */
+  /** Parses and formats values. `unknown` is safe, because `kind` only sees this flag's values. */
   readonly kind: FlagType<unknown>;
   readonly defaultValue: unknown;
   readonly help: string;
@@ -36,7 +36,7 @@ export interface ServerFlag<Option = unknown> {
   readonly isOnlyInFiles: boolean;
 }
 
-/** Defines a flag. The optional `convert` receives durations in milliseconds. */
+/** Defines a flag. The optional conversion `use` receives durations in milliseconds. */
 export function flag<Value, Option = Value>(
   name: string,
   kind: FlagType<Value>,

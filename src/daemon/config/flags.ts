@@ -963,7 +963,9 @@ export class FlagValues {
     return definition.kind.format(this.get(definition.name));
   }
 
-  /** Returns the options of a table, in its shape. */
+  /**
+   * Returns an object with the same shape as `table`, in which each flag is replaced by its value.
+   */
   read<Rows extends Table>(table: Rows): Options<Rows> {
     const options = Object.entries(table).map(([key, row]) => {
       return [key, isFlag(row) ? row.use(this.get(row.name)) : this.read(row)];
@@ -1018,7 +1020,8 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
   return {
     ...config,
     advertiseClientUrls: isAdvertiseUrlMissing ? [] : config.advertiseClientUrls,
-    // With discovery there is no initial cluster to parse, and the members share its token.
+    // With discovery there is no initial cluster to parse. With a discovery service, the discovery
+    // token is also the cluster token.
     initialCluster: usesDiscovery && !values.isSet("initial-cluster") ? "" : config.initialCluster,
     initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
     discovery: hasService ? discovery : undefined,

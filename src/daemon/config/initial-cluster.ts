@@ -20,7 +20,7 @@ const RESOLVE_TIMEOUT_MS = 30_000;
 const RESOLVE_RETRY_MS = 1000;
 
 /**
- * Returns a resolver that retries failed lookups until 30 seconds after its first one. In a
+ * Returns a resolver that retries failed lookups until 30 seconds after its first lookup. In a
  * StatefulSet, a pod's name appears in DNS a few seconds after the pod starts.
  */
 export function withRetries(

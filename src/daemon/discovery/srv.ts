@@ -1,6 +1,6 @@
 // DNS discovery: finds the members of a new cluster in the SRV records
 // `_etcd-server-ssl._tcp.<domain>` (https) and `_etcd-server._tcp.<domain>` (http). The record that
-// points to this host gets this member's name, and the others are numbered.
+// points to this host gets this member's name, and the other records get numbers as names.
 
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";

@@ -185,8 +185,8 @@ class ZapLogger implements ProcessLogger {
 type LogMethod = (message: string, fields?: Fields) => unknown;
 
 /**
- * Returns `folder/file.ts:line` of the code that called `entry`. Capturing one stack frame takes
- * a few microseconds, which is acceptable because successful requests log nothing.
+ * Returns `folder/file.ts:line` of the code that called `logMethod`. Capturing one stack frame
+ * takes a few microseconds, which is acceptable because successful requests log nothing.
  */
 function callerOf(logMethod: LogMethod): string {
   const limit = Error.stackTraceLimit;

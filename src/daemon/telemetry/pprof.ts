@@ -86,7 +86,7 @@ async function file(name: string, bytes: Uint8Array): Promise<HttpResponse> {
   };
 }
 
-/** Returns an error. Its header makes `go tool pprof` show the text to the user. */
+/** Returns an error response. X-Go-Pprof makes `go tool pprof` show the message to the user. */
 function failure(status: number, message: string): HttpResponse {
   const response = plainText(status, `${message}\n`);
   return { ...response, headers: [...response.headers, ["X-Go-Pprof", "1"]] };
@@ -130,7 +130,9 @@ class Profiler {
     this.#session.post("HeapProfiler.startSampling", { samplingInterval: HEAP_PERIOD_BYTES });
   }
 
-  /** Takes a CPU profile in pprof's format. Resolves with undefined if another one is running. */
+  /**
+   * Takes a CPU profile in pprof's format. Resolves to undefined if a profile is already running.
+   */
   async cpu(durationMs: number): Promise<Uint8Array | undefined> {
     if (this.#isCpuBusy) return undefined;
     this.#isCpuBusy = true;

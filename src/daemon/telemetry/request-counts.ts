@@ -1,7 +1,7 @@
-// Defines which requests count towards the failed-request rate. The rate is derived from the
+// Defines which requests count toward the failed-request rate. The rate is derived from the
 // counters behind grpc_server_handled_total, so it adds nothing to the request path and agrees with
-// the alert EtcdRequestsFailing, whose selectors test/integration/operate/alerts.test.ts checks
-// against this file.
+// the alert EtcdRequestsFailing. test/integration/operate/alerts.test.ts checks that alert's
+// selectors against this file.
 
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
 import type { RequestTotals } from "../../server/health/request-window.ts";

@@ -105,7 +105,7 @@ function goName(value: unknown): string {
 //   etcd.log   etcd-2026-01-31T23-59-59.999.log   etcd-2026-01-30T08-15-00.123.log.gz
 //
 // Old files are removed and compressed in the background. If a rename fails, logging continues in
-// the same file, because an oversized log is better than none.
+// the same file, because an oversized log is better than no log.
 
 const PERMISSIONS = 0o600;
 const DAY_MS = 24 * 3600 * 1000;
