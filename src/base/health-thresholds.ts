@@ -14,19 +14,24 @@ interface HealthThresholds {
   readonly usageWarningRatio: number;
   /** Warning if exhaustion is projected within this time, which covers a long weekend. */
   readonly exhaustionWarningSeconds: number;
-  /** Critical if exhaustion is projected within this time and usage is above the next value. */
+  /** Critical if exhaustion is projected within this time. See `exhaustionCriticalMinRatio`. */
   readonly exhaustionCriticalSeconds: number;
-  /** Keeps short bursts, such as an import into an empty store, from paging anyone. */
+  /**
+   * Projected exhaustion is critical only above this usage, so that a short burst, such as an
+   * import into an empty store, does not page anyone.
+   */
   readonly exhaustionCriticalMinRatio: number;
-  /** Long, because a new certificate may have to be requested from another team. */
+  /**
+   * Warning this long before expiry, because another team may have to issue the new certificate.
+   */
   readonly certificateWarningSeconds: number;
-  /** Critical if renewal cannot wait for the next working day. */
+  /** Critical this long before expiry, because renewal cannot wait for the next working day. */
   readonly certificateCriticalSeconds: number;
   /** A follower that is further behind needs more than about a second to catch up. */
   readonly raftLagWarningEntries: number;
   /** Sustained p99 latency of WAL writes. This is etcd's default heartbeat interval. */
   readonly walFsyncWarningSeconds: number;
-  /** Sustained length of the longest event-loop stall. */
+  /** Warning if the longest event-loop stall stays this long. */
   readonly stallWarningSeconds: number;
   /** Warning above this many leader changes in the window. A rolling restart causes up to 3. */
   readonly leaderChangesWarningCount: number;

@@ -123,7 +123,7 @@ const HOST = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"]/g;
 const USER = /[^A-Za-z0-9\-_.~$&+,;=]/g;
 const PATH = /[^A-Za-z0-9\-_.~$&+,;=:@/]/g;
 const FRAGMENT = /[^A-Za-z0-9\-_.~$&+,;=:@/!()*?]/g;
-/** A path or fragment that only contains these is printed as it was written. */
+/** A path or fragment that contains only these characters is printed as it was written. */
 const PRINTED_VERBATIM = /^[A-Za-z0-9\-_.~$&+,;=:@/!()*'[\]%]*$/;
 
 function printComponent(part: string, escapes: RegExp): string {

@@ -7,7 +7,7 @@
 //                                   both halves must agree
 //
 // A voter that is being demoted stays in `learnersNext` until the joint configuration is left,
-// because it still votes in the outgoing half.
+// because it still votes in the outgoing half (the old set of voters).
 
 import { assert } from "../base/assert.ts";
 import {

@@ -56,12 +56,17 @@ export interface ReadRequest {
   index: number;
 }
 
-/** Requests awaiting quorum confirmation. Positions are sequence numbers within this leadership. */
+/**
+ * Read requests awaiting quorum confirmation. A request's position is its sequence number, counted
+ * from when this member became the leader.
+ */
 interface ReadQueue {
+  /** The position of the newest request that a quorum has confirmed. */
   confirmed: number;
   /** The position sent in the most recent heartbeats. */
   lastSent: number;
   readonly waiting: ReadRequest[];
+  /** The highest position that each member has acknowledged. */
   readonly acknowledged: Map<bigint, number>;
 }
 

@@ -86,8 +86,8 @@ export class RaftLog {
   }
 
   /**
-   * Reports whether a log ending at (term, index) is at least as up to date (Raft paper,
-   * 5.4.1).
+   * Reports whether a log ending at (term, index) is at least as up to date as this log (Raft
+   * paper, §5.4.1).
    */
   isUpToDate(term: number, index: number): boolean {
     const ownTerm = this.lastTerm;

@@ -34,7 +34,8 @@ export class Progress {
   /** True from the start of a snapshot transfer until the member has caught up with the log. */
   isRestoring = false;
   /**
-   * In probe state, an append with entries is unanswered. In replicate state, the window is full.
+   * True in probe state while an append with entries awaits its response, and in replicate state
+   * while the in-flight window is full.
    */
   paused = false;
   /** The highest commit index sent to the member; lowered when that message may have been lost. */

@@ -1,5 +1,5 @@
-// Majority quorum arithmetic. A joint configuration needs a majority in both halves, and an empty
-// half is trivially satisfied.
+// Majority quorum arithmetic. A joint configuration needs a majority in both of its halves (the old
+// and the new set of voters), and an empty half is trivially satisfied.
 
 export type VoteResult = "won" | "lost" | "pending";
 

@@ -149,7 +149,8 @@ function takeMatching(core: Core, matches: (message: Message) => boolean): Messa
 }
 
 /**
- * Stops before the first conf change, because the messages in its Ready depend on when it applies.
+ * Takes committed entries for an EarlyReady. Stops before the first conf change, which is left to a
+ * full Ready because the messages of that Ready depend on when the change is applied.
  */
 function takeCommittedEarly(core: Core, durableIndex: number): Entry[] {
   const { log } = core;

@@ -200,10 +200,9 @@ export function forward(core: Core, message: Message): void {
 
 // Elections.
 //
-// With PreVote (Raft dissertation,
-// 9.6), a campaign starts with a poll that changes no state on the voters, so a member that rejoins
-// after a partition does not disrupt a healthy leader. With CheckQuorum, a member that has an
-// active leader ignores vote requests.
+// With PreVote (Raft dissertation, §9.6), a campaign starts with a poll that changes no state on
+// the voters, so a member that rejoins after a partition does not disrupt a healthy leader. With
+// CheckQuorum, a member that has an active leader ignores vote requests.
 //
 // A vote must be durable before it is sent, which on a slow disk can take longer than the election
 // timeout. So a candidate that has received no rejections resends its requests in the same term.
@@ -237,7 +236,7 @@ export function tickElection(core: Core): void {
 /**
  * Fast failover. If the leader has exited (its connections are refused) or was removed, its lease
  * is void and followers need not wait for the election timeout. Voters campaign in ID order to
- * avoid a split vote. The first waits one tick to let the others detect the failure too. Any
+ * avoid a split vote. The first voter waits one tick to let the others detect the failure too. Any
  * message from the leader cancels the campaign, and PreVote makes a false positive harmless.
  */
 export function handleLeaderGone(core: Core): void {
@@ -481,7 +480,8 @@ function handleAppendResponse(core: Core, member: Progress, message: Message): v
 
 function handleRejection(core: Core, member: Progress, message: Message): void {
   const { index, rejectHint, logTerm } = message;
-  // The follower has `logTerm` at the hint, so our entries with higher terms cannot match.
+  // The follower's entry at `rejectHint` has term `logTerm`, so our entries with higher terms
+  // cannot match.
   const hint = logTerm > 0 ? core.log.findConflictByTerm(rejectHint, logTerm) : rejectHint;
   if (!member.maybeDecrTo(index, hint)) return;
   if (member.state === "replicate") member.becomeProbe();

@@ -23,7 +23,10 @@ export class Tracker {
   self: Progress | undefined = undefined;
   /** All members, including learners, by ascending ID. */
   members: readonly Progress[] = [];
-  /** Voters of each half; `outgoing` is empty unless the configuration is joint. */
+  /**
+   * The voters of the new and the old configuration. `outgoing` is empty unless the configuration
+   * is joint.
+   */
   incoming: readonly Progress[] = [];
   outgoing: readonly Progress[] = [];
   configuration: Configuration;
@@ -80,13 +83,13 @@ export class Tracker {
     return confStateOf(this.configuration);
   }
 
-  /** Returns the voters of both halves, by ascending id. */
+  /** Returns the incoming and outgoing voters, by ascending ID. */
   voters(): Progress[] {
     const { incoming, outgoing } = this.configuration;
     return this.members.filter(({ id }) => incoming.has(id) || outgoing.has(id));
   }
 
-  /** Returns the highest index that is replicated on a quorum of each half. */
+  /** Returns the highest index that is replicated on a quorum of both sets of voters. */
   committed(): number {
     const incoming = this.#majorityMatch(this.incoming);
     return this.outgoing.length === 0

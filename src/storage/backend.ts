@@ -4,9 +4,9 @@
 //   reads ◄──────────────────────┴───────────────────┴─────────────────────────────┘
 //
 // Changes are visible immediately and become durable with the next commit. Until then they can be
-// recovered from the WAL. A batch is cut after an interval, at a size limit, or on request, but
-// only between raft entries. It includes the index of its last entry (etcd's consistent index), so
-// each entry is applied exactly once across crashes.
+// recovered from the WAL. A batch is cut (closed and handed to a commit) after an interval, at a
+// size limit, or on request, but only between raft entries. It includes the index of its last entry
+// (etcd's consistent index), so each entry is applied exactly once across crashes.
 //
 // One commit runs at a time, while the next batch accumulates. If the disk falls behind,
 // `isOverloaded` signals backpressure.
@@ -135,7 +135,8 @@ export class Backend {
   }
 
   /**
-   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if none were.
+   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if there was no
+   * miss.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);
@@ -301,7 +302,8 @@ export class Backend {
   }
 
   /**
-   * Supplies an estimate of `sizeInUseBytes` for the freelist scan, unless the file recorded one.
+   * Supplies an estimate of `sizeInUseBytes` to use until the freelist scan completes. Ignored if
+   * the file records its free page count.
    */
   estimateSizeInUse(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
@@ -330,10 +332,10 @@ export class Backend {
   }
 
   /**
-   * Commits, pins the resulting state and verifies it, so that corruption is never passed on. Calls
-   * `failed` instead of `ready` with a CorruptionError or an I/O error. Neither is called if the
-   * backend is frozen before the commit, or once `isCanceled` returns true, which also ends the
-   * verification.
+   * Commits, pins the resulting state and verifies it, so that a snapshot never spreads corruption.
+   * Calls `ready` on success, or `failed` with a CorruptionError or an I/O error. Neither is called
+   * if the backend is frozen before the commit, or once `isCanceled` returns true, which also ends
+   * the verification.
    */
   snapshot(
     ready: (snapshot: BackendSnapshot) => void,
@@ -393,8 +395,9 @@ export class Backend {
   }
 
   /**
-   * Compares the sum of `recordChecksum` over all records with the stored one, or adopts it if
-   * there is none. Call it before any record is changed. @throws CorruptionError
+   * Compares `computed`, the sum of `recordChecksum` over all records, with the stored sum. If no
+   * sum is stored, adopts `computed`. Call this method before any record is changed.
+   * @throws CorruptionError
    */
   checkRecordsSum(computed: number): void {
     const { checksums } = this.#queue;
@@ -418,7 +421,7 @@ export class Backend {
     this.#queue.freeze();
   }
 
-  /** Notifies the owner if `error` is corruption, and returns it. */
+  /** Calls `onCorruption` if `error` is a CorruptionError. Returns `error`. */
   #reportCorruption(error: unknown): unknown {
     if (error instanceof CorruptionError) this.#options.onCorruption?.(error);
     return error;
@@ -511,7 +514,7 @@ export class HashJob implements Job {
     this.#names = this.#view.bucketNames();
   }
 
-  /** Hashes about `countMax` entries. Returns true when the hash is complete. */
+  /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
   step(maxEntries: number = STEP_ENTRIES): boolean {
     let left = maxEntries;
     this.#store.prefetcher.attempt(() => {

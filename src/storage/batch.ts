@@ -18,12 +18,14 @@ import {
 const MAX_BATCH_BYTES = 8 << 20;
 /** The size that the open batch may reach during a slow commit before backpressure starts. */
 export const OVERLOAD_BYTES: number = 64 << 20;
+/** Backpressure also starts when the open batch has this many times `batchLimit` changes. */
 const OVERLOAD_BATCHES = 10;
 /** The limits for a small batch, whose commit may be deferred. */
 const SMALL_BYTES = 2 << 20;
 const SMALL_COUNT = 4096;
 /**
- * Larger changes are not deferred, because the quota counts them only once they are in the file.
+ * A batch whose changes are larger than this on average is not deferred, because the quota counts
+ * changes only once they are in the file.
  */
 const SMALL_CHANGE_BYTES = 32 << 10;
 

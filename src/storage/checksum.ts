@@ -2,18 +2,19 @@
 //
 // bbolt checksums only its meta pages, so a flipped bit in a value is indistinguishable from data.
 // We cannot add a field to its pages without breaking etcd. Instead, every commit stores the sum
-// (mod 2^32) of the CRC-32 of all entries as an ordinary key in the `meta` bucket. A sum does not
-// depend on order or page layout, so a commit updates it from the entries that it adds and removes
-// alone, and it survives defragmentation. It also travels with the file: a snapshot or a backup can
-// be verified without access to the member that wrote it (verify.ts).
+// (mod 2^32) of the CRC-32 of all entries as an ordinary key in the `meta` bucket. The sum does not
+// depend on order or page layout, so it survives defragmentation, and a commit can update it using
+// only the entries that the commit adds and removes. The sum also travels with the file: a snapshot
+// or a backup can be verified without access to the member that wrote it (verify.ts).
 //
 // There are two sums. `records` covers the `key` bucket, including history. `metadata` covers all
 // other buckets, which startup reads anyway and therefore verifies before it uses them.
 //
 // etcd changes the file without updating the sums, and a stale sum must never be taken for
 // corruption. So a commit that stores the sums also sets the root bucket's sequence number, which
-// bbolt does not use, to its transaction ID. A commit by etcd advances only the latter, and a
-// defragmentation by etcd resets the former. Both numbers are in the checksummed meta page.
+// bbolt does not use, to the commit's transaction ID. The sums are valid only while the two numbers
+// are equal: a commit by etcd advances only the transaction ID, and a defragmentation by etcd
+// resets the sequence number. Both numbers are in the checksummed meta page.
 
 import { crc32 } from "node:zlib";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -126,7 +127,7 @@ export function fallbackMeta(view: View): Meta {
  */
 export function storedChecksums(view: View): Checksums | undefined {
   if (!hasChecksums(view)) return undefined;
-  // Our commits create all buckets. The sums would not notice the loss of an empty one.
+  // Quorate's commits create all buckets. The loss of an empty bucket would not change the sums.
   const missing = ALL_BUCKETS.find((name) => view.bucket(name) === undefined);
   if (missing !== undefined) throw new CorruptionError(`bucket ${missing} is missing`);
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.checksums);
@@ -157,11 +158,12 @@ export function checksumText(checksum: number): string {
 
 /**
  * The sums of an open database, kept up to date from commit to commit. If another program wrote the
- * file last, the `records` sum is unknown and commits store nothing. It is still tracked relative
- * to an arbitrary start, so that a verification of an earlier state can establish it (`adopt`).
+ * file last, the `records` sum is unknown and commits store no sums. Changes to it are still
+ * tracked, relative to an arbitrary starting value, so that verifying an earlier state is enough to
+ * establish the current sum (see `adopt`).
  */
 export class RunningChecksums {
-  /** False while `records` is relative. */
+  /** False while `records` is relative to an arbitrary starting value. */
   isKnown: boolean;
   /** The `records` sum of the last committed state. */
   records: number;
@@ -194,8 +196,8 @@ export class RunningChecksums {
   }
 
   /**
-   * Establishes the absolute sum, given that a state with the sum `relative` verified as
-   * `computed`.
+   * Establishes the absolute `records` sum from an earlier state. `relative` is the value that
+   * `records` had in that state, and `computed` is the sum that its verification produced.
    */
   adopt(relative: number, computed: number): void {
     if (this.isKnown) return;

@@ -2,7 +2,8 @@
 //
 //   open batch ──cut──► batch in commit ──durable──► pages of the store
 //
-// A batch is cut after an interval, at a size limit, or on request, but only between raft entries.
+// A batch is cut (closed and handed to a commit) after an interval, at a size limit, or on request,
+// but only between raft entries.
 // Between commits, the file may be truncated (defragmentation.ts) or replaced with a snapshot from
 // the leader. A pending replacement blocks commits until the old file has no readers.
 
@@ -190,7 +191,7 @@ export class CommitQueue {
     this.#open.hasApplied = true;
     const isCutDue = this.#isPartial && this.#isCutPending;
     this.#isPartial = false;
-    // Recheck the size, because `change` ran before the last change was added.
+    // Recheck whether the batch is still small, because `change()` checks before a change is added.
     if (this.#isDeferred) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
   }

@@ -4,12 +4,13 @@
 //
 // Unlike etcd's copying approach, this needs no extra disk space and does not block requests. A
 // crash at any point leaves a valid file. Pages pinned by a reader are not reused, so if they are
-// at the end of the file, it shrinks only with a commit after the reader has finished.
+// at the end of the file, the file shrinks only with a commit after the reader has finished.
 //
 // etcd defragments into a new file, so a plain copy of an idle member's database is always
 // consistent. Shrinking in place would overwrite and truncate pages that the copy has not read yet.
-// It is therefore postponed while another process has the file open. Checking after each commit is
-// enough, because a commit never overwrites the pages of the state before it.
+// Shrinking is therefore postponed while another process has the file open. Checking for such a
+// process after each commit is enough, because a commit never overwrites the previous state's
+// pages.
 
 import { dirname } from "node:path/posix";
 import { durationText } from "../base/duration-text.ts";
@@ -41,7 +42,7 @@ const LOW_DISK_BYTES = 4 * WAL_RESERVE_BYTES;
 const MAX_PAUSE_MS = 50;
 /** How often to check whether another process still has the file open. */
 const POSTPONE_POLL_MS = 500;
-/** A process that keeps the file open for longer is not copying it. */
+/** A process that keeps the file open for longer than this is assumed not to be copying it. */
 const MAX_POSTPONE_MS = 3600_000;
 
 /** Reported if the database is closed during defragmentation. This does not indicate a problem. */
@@ -75,7 +76,7 @@ export class Defragmentation {
   #isSettled = false;
   #startedMs = 0;
   #before = { sizeBytes: 0, freeBytes: 0 };
-  /** Assume that clients write until the first measurement. */
+  /** When a client last wrote. Initially the start time, so that a defragmentation starts paced. */
   #lastChangeMs = 0;
   #lastIndex = 0;
   #commitBeganMs = 0;
@@ -126,7 +127,7 @@ export class Defragmentation {
     commit();
   }
 
-  /** Returns false, and resumes later, while another process may be copying the file. */
+  /** Returns false while another process may be copying the file, and schedules another check. */
   readonly mayShrink = (): boolean => {
     if (this.#poll !== undefined) return false;
     const { clock, log, path } = this.#deps.options;
@@ -293,7 +294,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
       for (const { page, bytes } of runs) copy.file.writeNow(bytes, page * copy.db.pageSize);
     };
     for (const _ of copier.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
-    // The copy has the same entries, so the checksums among them remain valid.
+    // The copy has the same entries, including the stored checksums, which therefore remain valid.
     if (hasChecksums(store.db.view)) tx.sequence = tx.txid;
     tx.spillLeaves(Infinity);
     tx.rebalance();

@@ -12,7 +12,10 @@ import type { Disk, Done, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
 
 const HEADER_BYTES = 8;
-/** Parts share blocks of this size, because V8 runs a GC after each allocation of 64 MB or more. */
+/**
+ * Parts are read into shared blocks of this size, because V8 runs a GC after each allocation of 64
+ * MB or more.
+ */
 const BLOCK_BYTES = 256 << 20;
 /** Parts are aligned so that they can be viewed as any typed array. */
 const ALIGNMENT_BYTES = 8;

@@ -6,7 +6,7 @@
 //                         └ no ─► abort `read`, fetch the page on the thread pool ─► false
 //   afterPrefetch(task) ─► the reader retries its attempt
 //
-// Reads outside an attempt block on the disk. Startup and offline tools read that way.
+// Reads outside `attempt` block on the disk. Startup and offline tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";
@@ -19,7 +19,8 @@ const MAX_CONCURRENT_FETCHES = 4;
 /** Limits the queue. When it is full, reads block on the disk, which provides backpressure. */
 const MAX_QUEUE_LENGTH = 10_000;
 /**
- * The minimum fetch size. A leaf's length is unknown until it is read, and most leaves are smaller.
+ * The minimum fetch size. A leaf's length is unknown until it is read, and most leaves fit in this
+ * size.
  */
 const MIN_FETCH_BYTES = 32 << 10;
 /** Limits the set of recent fetches, to several times what one attempt can need. */
@@ -95,9 +96,9 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if none were.
-   * Set `isUrgent` for a task that blocks all clients, to fetch its last miss ahead of other
-   * readers.
+   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if there was no
+   * miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed is
+   * fetched ahead of other readers' pages.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     const miss = this.#lastMiss;

@@ -68,7 +68,7 @@ const found = newFoundRecord();
  */
 const sortKeys = new Float64Array(MAX_COPIES);
 
-/** Returns false if some pages were not in memory. Those are then fetched concurrently. */
+/** Returns false if some pages were not in memory, after starting to fetch them concurrently. */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);

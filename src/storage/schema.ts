@@ -41,7 +41,10 @@ export const Bucket = {
 } as const;
 export type BucketName = (typeof Bucket)[keyof typeof Bucket];
 
-/** A checksummed database must have all of these (checksum.ts): a new bucket needs a migration. */
+/**
+ * A checksummed database must have all of these buckets (checksum.ts), so adding a bucket requires
+ * a migration.
+ */
 export const ALL_BUCKETS: readonly BucketName[] = Object.values(Bucket);
 
 export const MetaKey: {
@@ -132,7 +135,7 @@ export function revisionBytes(main: number, sub: number, tombstone = false): Uin
   return bytes;
 }
 
-/** Reports whether a key has the size of a revision, or of one with the tombstone mark. */
+/** Reports whether a key has the size of a revision, or is a revision plus the tombstone mark. */
 export function hasRevisionShape(bytes: Uint8Array, at: number, sizeBytes: number): boolean {
   if (sizeBytes === TOMBSTONE_BYTES) return bytes[at + REVISION_BYTES] === TOMBSTONE_MARK;
   return sizeBytes === REVISION_BYTES;

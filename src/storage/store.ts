@@ -75,7 +75,7 @@ export class Store {
     this.#fileSizeBytes = file.sizeBytes();
   }
 
-  /** Finishes the freelist scan while the file is in use. Stops early if the store is retired. */
+  /** Finishes the freelist scan while the file is in use. Stops early if the store is closing. */
   scanFreelistInBackground(clock: Clock, done: (error: Error | null) => void): void {
     const { pageSize } = this.db;
     const view = this.pin();
@@ -130,8 +130,9 @@ export class Store {
   }
 
   /**
-   * Truncates one step's worth of excess length, then calls `done`. Returns false without calling
-   * it if the excess is small or `isAllowed` returns false. No commit may be in progress.
+   * Truncates up to `TRUNCATE_STEP_BYTES` of excess length, then calls `done`. Returns false and
+   * does not call `done` if the excess is small or `isAllowed` returns false. No commit may be in
+   * progress.
    */
   truncateStep(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = lengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
@@ -269,7 +270,7 @@ function canScanInBackground(
   return true;
 }
 
-/** Creates a file for a copy, locked so that the lock survives the rename. */
+/** Creates a file for a copy of the database. It is locked now and stays locked when renamed. */
 export function createStore(options: StoreOptions): Store {
   const file = options.disk.open(options.path, { mode: "create" });
   try {
@@ -387,7 +388,7 @@ function lastMainOf(store: Store): number {
 interface CommitHint {
   readonly savedIndex: number;
   readonly txid: number;
-  /** The count as of the previous commit, or 0 if it was unknown. */
+  /** The number of free pages as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
 }
 

@@ -67,7 +67,9 @@ function decode(bucket: string, bytes: Uint8Array, start: number, sizeBytes: num
   }
 }
 
-/** Runs `verifying` on a live member: never blocks on the disk, and stops at the first problem. */
+/**
+ * Runs `verifySteps` on a live member. Never blocks on the disk, and stops at the first problem.
+ */
 export class Verification implements Job {
   /** Bytes of pages verified so far. */
   verifiedBytes = 0;

@@ -85,7 +85,7 @@ export interface BackupStatus {
 /** Opens a database for reading. @throws BackupError, DatabaseCorruptedError */
 export function openDatabase(file: File): Store {
   const sizeBytes = file.sizeBytes();
-  // The text of bbolt's error for an empty file.
+  // This is the message that bbolt reports for an empty file.
   if (sizeBytes === 0) throw new BackupError(`write ${file.path}: bad file descriptor`);
   if (sizeBytes < 2 * DEFAULT_PAGE_SIZE) throw new BackupError(`file size too small ${sizeBytes}`);
   return new Store(file);

@@ -74,7 +74,9 @@ export class BucketView {
     return height;
   }
 
-  /** Returns a zero-copy view of the value, which is never overwritten, or undefined. */
+  /**
+   * Returns a zero-copy view of the value, or undefined. The view's memory is never overwritten.
+   */
   get(key: Uint8Array): Uint8Array | undefined {
     let page = this.rootPage();
     for (let depth = 0; !page.isLeaf; depth = descend(depth)) {

@@ -13,6 +13,7 @@ const YIELD_ENTRIES = 128;
 const YIELD_BYTES = 64 << 10;
 /** The page fill factor. The remaining space absorbs later changes. */
 const COPY_FILL_FACTOR = 0.9;
+/** The estimated cost of copying one entry and one byte, in microseconds. */
 const COST_ENTRY = 0.5;
 const COST_BYTE = 0.0005;
 

@@ -5,10 +5,10 @@
 // A page allocated in transaction a and freed in transaction f belongs to states a through f−1. It
 // must not be overwritten while one of those is the last durable state or is pinned by a reader.
 // `release` runs at the start of a write transaction, when all earlier meta pages are durable, so
-// only readers matter: a pending page becomes free once no reader r satisfies a ≤ r < f.
+// only readers matter: a pending page becomes free once no reader pins a state r with a ≤ r < f.
 //
-// The allocating txid is recorded only while there are readers. Otherwise 0 is a safe default,
-// because a future reader cannot pin a state older than the last durable state.
+// The allocating txid (a) is recorded only while there are readers. Otherwise it defaults to 0,
+// which is safe because a future reader cannot pin a state older than the last durable state.
 
 import { assert } from "../../base/assert.ts";
 import { FreePages, PageSet, type Span } from "./free-pages.ts";

@@ -117,7 +117,7 @@ const MAX_SHARED_PAGES = 32;
  *
  * Pages are filled up to `fillBytes`. bbolt also puts at least two elements in every leaf, which
  * halves the padding of medium-sized values. We pair elements only if that saves a page, so the
- * file is no larger than bbolt's and other large values can be read and deleted independently.
+ * file is no larger than bbolt's, and unpaired large values can be read and deleted independently.
  */
 export function splitIndex(node: Node, from: number, pageSize: number, fillBytes: number): number {
   const { inodes } = node;

@@ -64,8 +64,8 @@ export class PageOutput {
 
   /**
    * Allocates `count` pages and returns the slot to build them in.
-   * @param expected the estimated number of upcoming pages, including this page. They are kept
-   * contiguous if possible.
+   * @param expected the estimated number of upcoming pages, including this page. Those pages are
+   * kept contiguous if possible.
    */
   next(count: number, expected: number): PageSlot {
     const page = this.#allocate(count, expected);

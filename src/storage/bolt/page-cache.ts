@@ -34,7 +34,8 @@ const SLAB_BYTES = 64 << 10;
 /** Larger leaves are cached on their first read. A leaf with 10 KB records takes 20 to 40 KB. */
 const SCRATCH_BYTES = 64 << 10;
 /**
- * Slots in the admission filter, which remembers leaves read once. Comparable to the cache size.
+ * Slots in the admission filter, which remembers the leaves that were read once. It has about as
+ * many slots as the cache has pages.
  */
 const SEEN_COUNT = 8192;
 /** Slots for leaves with overflow pages. A prime, because such leaves are often evenly spaced. */

@@ -9,7 +9,7 @@
 // All numbers are little-endian. `pos` is the offset of the key from the start of its element, and
 // the value immediately follows the key. A page with `overflow` n continues in the next n pages,
 // which have no header. A `Page` is an offset into a shared buffer, because allocating two views
-// for every 4 KiB would cost more than reading it.
+// for every 4 KiB page would cost more than reading the page.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 
@@ -237,7 +237,8 @@ export function viewOf(bytes: Uint8Array): DataView {
 }
 
 /**
- * Creates an error like "page 12 (offset 49152): …", so an operator can find it in a hex viewer.
+ * Creates an error like "page 12 (offset 49152): …", so an operator can find the page in a hex
+ * viewer.
  */
 export function pageError(id: number, pageSize: number, problem: string): BoltError {
   return new BoltError(`page ${id} (offset ${id * pageSize}): ${problem}`);

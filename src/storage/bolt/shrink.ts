@@ -39,8 +39,9 @@ export class Shrinker {
   /** The current or just completed sweep. */
   #sweep: Sweep | undefined;
   /**
-   * The number of stuck pages at the last evacuation, or Infinity if there has been no evacuation
-   * since the file last shrank. Used to stop when evacuating makes no progress.
+   * The number of stuck pages (pages of nodes that found no free run to move to) at the last
+   * evacuation, or Infinity if there has been no evacuation since the file last shrank. Used to
+   * stop when evacuating makes no progress.
    */
   #stuckBefore = Infinity;
   #isDone = false;

@@ -51,8 +51,8 @@ export class Tree {
   root: Node | undefined;
   #rootPage: number;
   /**
-   * A finger for nearby changes: the last modified leaf, its upper bound, and its path from the
-   * root.
+   * A finger (a cached search position) that speeds up changes to nearby keys: the last modified
+   * leaf, its upper bound, and its path from the root.
    */
   #finger: Node | undefined;
   #fingerEnd: Inode | undefined;
@@ -452,7 +452,7 @@ class Merger {
     return sharingSavesPage(sizeOf(left.inodes), addedBytes, this.#store.pageSize);
   }
 
-  /** Moves the elements of the child after `left` into that child. Both must be loaded. */
+  /** Merges the child at index `left + 1` into the child at `left`. Both must be loaded. */
   #join(parent: Node, left: number): void {
     const target = parent.inodes[left]!.child!;
     const source = parent.inodes.splice(left + 1, 1)[0]!.child!;

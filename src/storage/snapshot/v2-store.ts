@@ -9,7 +9,7 @@
 
 import { goJson } from "../../base/go-strings.ts";
 
-/** The membership that a dump contains; `members` has an entry per member. */
+/** The membership that a dump contains. */
 export interface DumpedMembership {
   readonly members: readonly {
     readonly id: bigint;

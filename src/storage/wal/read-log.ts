@@ -443,9 +443,9 @@ class ReplayCollector {
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
     if (at < 0) {
-      // The entry is at or before the base, but it still truncates everything after it. (etcd keeps
-      // the truncated entries, so a member can vote as if its log were older than what it has
-      // acknowledged.)
+      // The entry is at or before the base, but it still truncates everything after it. (etcd's
+      // replay keeps the truncated entries, so an etcd member can vote as if its log were older
+      // than the log that it has acknowledged.)
       this.#truncate(0);
       while ((this.#omitted.at(-1)?.index ?? 0) >= index) this.#omitted.pop();
       this.#base = this.#from;

@@ -150,8 +150,8 @@ export class SegmentFiles {
   }
 
   /**
-   * Deletes the oldest released segments until `maxSegments` remain. Skipped if a segment was
-   * recycled since the last call, because a busy WAL will recycle the others too.
+   * Deletes the oldest released segments until `maxSegments` remain. Does nothing if a segment was
+   * recycled since the last call, because a busy WAL will recycle the remaining segments too.
    */
   purge(maxSegments: number): void {
     this.#maxSegments = Math.max(1, maxSegments);
@@ -162,7 +162,7 @@ export class SegmentFiles {
   /** True if the first segment may be removed. */
   get #canPurgeOldest(): boolean {
     if (this.#isPurging || this.#segments.length <= this.#maxSegments) return false;
-    // The first segment is still needed if the second one begins at or after the index.
+    // The first segment is still needed if the second begins at or after `#releasedIndex`.
     return this.#segments[1]!.firstIndex < this.#releasedIndex;
   }
 

@@ -357,8 +357,8 @@ export class Wal {
     this.#encoder.reset();
     if (error !== null) this.#failure = error;
     const done = this.#done;
-    // Take these first, because `done` may start a write whose snapshot records are not yet
-    // durable.
+    // Take the snapshot callbacks before calling `done`, which may start another write whose
+    // snapshot records are not yet durable.
     const snapshotsDone = this.#snapshots.takeWritten();
     this.#done = undefined;
     if (done !== undefined) {
@@ -460,9 +460,10 @@ function copyFile(disk: Disk, source: File, path: string): void {
 }
 
 // The queue of snapshot records. A member starts from the newest record, so an older record must
-// never follow a newer record: its entries are gone, and the member could not restart. That race
-// occurs when a member takes a local snapshot while it installs a snapshot from the leader. A
-// queued record that has been superseded completes without being written.
+// never follow a newer record. The entries after the older snapshot are gone, so the member could
+// not restart from it. That race occurs when a member takes a local snapshot while it installs a
+// snapshot from the leader. A queued record that has been superseded completes without being
+// written.
 
 /** The position of a snapshot. `autoLeave` is encoded only if it is set in `confState`. */
 interface SnapshotRecord {
