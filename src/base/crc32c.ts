@@ -27,7 +27,7 @@ export function crc32c(
     at = end - ((end - start) % 16);
     crc = addWords(new DataView(bytes.buffer, bytes.byteOffset + start, at - start), crc);
   }
-  for (const whole = end - 7; at < whole; at += 8) {
+  for (const wordsEnd = end - 7; at < wordsEnd; at += 8) {
     crc ^= bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
     crc =
       t[1792 | (crc & 255)]! ^

@@ -76,11 +76,11 @@ export class FairQueue<Item> {
    */
   evictNewest(owner: string): Item | undefined {
     const [longest, queue] = this.#longest();
-    const own = this.#queues.get(owner);
-    const isOwn = own !== undefined && own.size === queue.size;
+    const ownerQueue = this.#queues.get(owner);
+    const isOwnerLongest = ownerQueue !== undefined && ownerQueue.size === queue.size;
     let newest: Item | undefined;
-    for (const item of isOwn ? own : queue) newest = item;
-    if (newest !== undefined) this.delete(isOwn ? owner : longest, newest);
+    for (const item of isOwnerLongest ? ownerQueue : queue) newest = item;
+    if (newest !== undefined) this.delete(isOwnerLongest ? owner : longest, newest);
     return newest;
   }
 

@@ -1,29 +1,29 @@
 // Abort callbacks for signals that are shared by many calls. Node warns of a leak when a signal has
 // more than ten listeners, so we register one listener per signal and fan out from there.
 
-const waiting = new WeakMap<AbortSignal, Set<() => void>>();
+const tasksBySignal = new WeakMap<AbortSignal, Set<() => void>>();
 
 function runAll(this: AbortSignal): void {
-  const tasks = waiting.get(this) ?? [];
-  waiting.delete(this);
+  const tasks = tasksBySignal.get(this) ?? [];
+  tasksBySignal.delete(this);
   for (const task of tasks) task();
 }
 
 /** Runs `task` when the signal aborts. Does nothing if it has aborted already. */
 export function onAbort(signal: AbortSignal, task: () => void): void {
-  const tasks = waiting.get(signal);
+  const tasks = tasksBySignal.get(signal);
   if (tasks !== undefined) tasks.add(task);
   else if (!signal.aborted) {
-    waiting.set(signal, new Set([task]));
+    tasksBySignal.set(signal, new Set([task]));
     signal.addEventListener("abort", runAll, { once: true });
   }
 }
 
 /** Unregisters a task that was passed to `onAbort`. */
 export function offAbort(signal: AbortSignal, task: () => void): void {
-  const tasks = waiting.get(signal);
+  const tasks = tasksBySignal.get(signal);
   if (tasks?.delete(task) !== true || tasks.size > 0) return;
-  waiting.delete(signal);
+  tasksBySignal.delete(signal);
   signal.removeEventListener("abort", runAll);
 }
 

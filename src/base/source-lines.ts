@@ -21,7 +21,7 @@ export const LINE_TABLES: unique symbol = Symbol.for("quorate.lineTables");
 
 type Registry = { [LINE_TABLES]?: Record<string, () => LineTable> };
 
-const loaded = new Map<string, { files: readonly string[]; rows: readonly string[] }>();
+const loadedTables = new Map<string, { files: readonly string[]; rows: readonly string[] }>();
 
 /** Replaces each `DIR/NAME.cjs:LINE:COLUMN` of our bundles in a stack trace with `FILE.ts:LINE`. */
 export function mapStackTrace(stack: string): string {
@@ -32,12 +32,12 @@ export function mapStackTrace(stack: string): string {
 }
 
 function lookUp(bundle: string, line: number, column: number): string | undefined {
-  let table = loaded.get(bundle);
+  let table = loadedTables.get(bundle);
   if (table === undefined) {
     const encoded = (globalThis as Registry)[LINE_TABLES]?.[bundle]?.();
     if (encoded === undefined) return undefined;
     table = { files: encoded.files, rows: encoded.rows.split(";") };
-    loaded.set(bundle, table);
+    loadedTables.set(bundle, table);
   }
   const row = table.rows[line - 1];
   if (!row) return undefined;

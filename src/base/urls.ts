@@ -53,10 +53,10 @@ export function parseGoUrl(text: string): GoUrl {
   const scheme = written.toLowerCase();
   const afterScheme = written === "" ? withoutFragment : withoutFragment.slice(written.length + 1);
   const [, rest = "", query = ""] = /^([^?]*)(.*)$/s.exec(afterScheme)!;
-  const place = parseHierarchicalPart(rest, scheme);
+  const hierarchical = parseHierarchicalPart(rest, scheme);
   const end = fragment === "" ? "" : `#${printComponent(fragment, FRAGMENT)}`;
   const start = scheme === "" ? "" : `${scheme}:`;
-  return { ...place, scheme, text: start + place.text + query + end };
+  return { ...hierarchical, scheme, text: start + hierarchical.text + query + end };
 }
 
 /** Parses the part between scheme and query: `//user@host:port/path`, a path, or an opaque name. */
@@ -176,8 +176,8 @@ export interface EtcdUrl {
  * @throws UrlError if Go cannot parse it
  * @throws Error with etcd's message if it is not a valid address
  */
-export function parseEtcdUrl(given: string): EtcdUrl {
-  const written = given.trim();
+export function parseEtcdUrl(input: string): EtcdUrl {
+  const written = input.trim();
   const { text, scheme, host, path } = parseGoUrl(written);
   const parts = splitHostPort(host);
   if (scheme === "http" || scheme === "https") {

@@ -48,11 +48,11 @@ export function handleProposal(core: Core, message: Message): ProposeResult {
 function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
   if (!hasLeader(core)) return "unavailable";
   const bytes = payloadBytes(entries);
-  const open = core.forwarding;
+  const batch = core.forwarding;
   const limit = core.options.maxSizePerMessageBytes;
-  if (open !== undefined && open.message.to === core.lead && open.bytes + bytes <= limit) {
-    for (const entry of entries) open.message.entries.push(entry);
-    open.bytes += bytes;
+  if (batch !== undefined && batch.message.to === core.lead && batch.bytes + bytes <= limit) {
+    for (const entry of entries) batch.message.entries.push(entry);
+    batch.bytes += bytes;
     return "ok";
   }
   const message = messageTo(core.lead, MessageType.MsgProp);

@@ -128,7 +128,7 @@ function stepLeader(core: Core, message: Message): void {
 }
 
 function stepCandidate(core: Core, message: Message): void {
-  const isPre = core.role === "pre-candidate";
+  const isPreCandidate = core.role === "pre-candidate";
   switch (message.type) {
     case MessageType.MsgApp:
     case MessageType.MsgHeartbeat:
@@ -138,10 +138,10 @@ function stepCandidate(core: Core, message: Message): void {
       stepFollower(core, message);
       return;
     case MessageType.MsgVoteResp:
-      if (!isPre) countVote(core, message);
+      if (!isPreCandidate) countVote(core, message);
       return;
     case MessageType.MsgPreVoteResp:
-      if (isPre) countVote(core, message);
+      if (isPreCandidate) countVote(core, message);
       return;
   }
 }
@@ -338,10 +338,12 @@ function handleVoteRequest(core: Core, request: Message): void {
 
 function logVote(core: Core, request: Message, isGranted: boolean): void {
   const kind = request.type === MessageType.MsgPreVote ? "MsgPreVote" : "MsgVote";
-  const own = `[logterm: ${core.log.lastTerm}, index: ${core.log.last}, vote: ${core.vote.toString(16)}]`;
+  const localState = `[logterm: ${core.log.lastTerm}, index: ${core.log.last}, vote: ${core.vote.toString(16)}]`;
   const candidate = `${request.from.toString(16)} [logterm: ${request.logTerm}, index: ${request.index}]`;
   const outcome = isGranted ? "cast" : "rejected";
-  core.logger.info(`${core.idHex} ${own} ${outcome} ${kind} for ${candidate} at term ${core.term}`);
+  core.logger.info(
+    `${core.idHex} ${localState} ${outcome} ${kind} for ${candidate} at term ${core.term}`,
+  );
 }
 
 /** Counts a vote or pre-vote. The caller has checked that it belongs to the current campaign. */
@@ -628,11 +630,11 @@ function handleHeartbeat(core: Core, message: Message): void {
 
 function handleSnapshot(core: Core, message: Message): void {
   const snapshot = message.snapshot;
-  const isInstalled = snapshot !== undefined && install(core, snapshot);
+  const isInstalled = snapshot !== undefined && installSnapshot(core, snapshot);
   acknowledge(core, message.from, isInstalled ? core.log.last : core.log.commit);
 }
 
-function install(core: Core, snapshot: Snapshot): boolean {
+function installSnapshot(core: Core, snapshot: Snapshot): boolean {
   assert(core.role === "follower", "snapshot received by a non-follower", core.role);
   const log = core.log;
   const metadata = snapshot.metadata;

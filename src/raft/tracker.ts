@@ -46,8 +46,8 @@ export class Tracker {
     const ids = new Set([...incoming, ...outgoing, ...learners]);
     for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id);
     for (const id of ids) {
-      const known = this.#byId.get(id);
-      if (known !== undefined) known.isLearner = learners.has(id);
+      const existing = this.#byId.get(id);
+      if (existing !== undefined) existing.isLearner = learners.has(id);
       else this.#byId.set(id, this.#newProgress(id, next, learners.has(id)));
     }
     this.configuration = configuration;

@@ -58,8 +58,8 @@ export class BackendSnapshot {
     const count = this.#store.file.read(rest, position + metaLength);
     // The file may have been truncated, because trailing pages that are free in this state are not
     // pinned.
-    const isShortened = position + metaLength + count >= this.#store.fileSizeBytes;
-    if (!isShortened) return metaLength + count;
+    const isTruncated = position + metaLength + count >= this.#store.fileSizeBytes;
+    if (!isTruncated) return metaLength + count;
     rest.fill(0, count);
     return length;
   }

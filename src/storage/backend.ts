@@ -89,7 +89,7 @@ export class Backend {
       }
       return new Backend(options, store);
     } catch (error) {
-      store.retire();
+      store.closeWhenUnused();
       throw error;
     }
   }
@@ -455,7 +455,7 @@ export class Backend {
     );
     assert(isUnchanged && batches.length === 1, "defragmentation of a database that has changes");
     const options = { ...this.#options, metrics: this.metrics, store };
-    this.#queue.startWith(yield* defragmentNow(options));
+    this.#queue.useCopy(yield* defragmentNow(options));
   }
 
   /**
@@ -516,9 +516,10 @@ export class HashJob implements Job {
 
   /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
   step(maxEntries: number = STEP_ENTRIES): boolean {
-    let left = maxEntries;
+    let remainingEntries = maxEntries;
     this.#store.prefetcher.attempt(() => {
-      while (left > 0 && this.#bucket < this.#names.length) left = this.#hashBucket(left);
+      while (remainingEntries > 0 && this.#bucket < this.#names.length)
+        remainingEntries = this.#hashBucket(remainingEntries);
     });
     if (this.#bucket < this.#names.length) return false;
     this.close();
@@ -542,7 +543,7 @@ export class HashJob implements Job {
     const nameBytes = Buffer.from(this.#from === null ? name : "");
     let crc = crc32c(nameBytes, 0, nameBytes.length, this.#crc);
     const isMeta = name === Bucket.meta;
-    let left = maxEntries;
+    let remainingEntries = maxEntries;
     const isComplete = scanBucket(
       this.#view.bucket(name)!,
       this.#from,
@@ -551,8 +552,8 @@ export class HashJob implements Job {
         // Save the position at every entry, because a cache miss on the next page aborts the step.
         this.#from = bytes.slice(keyStart, keyEnd);
         this.#crc = crc;
-        if (left <= 0) return false;
-        left -= 1 + Math.floor(valueSize / ENTRY_BYTES);
+        if (remainingEntries <= 0) return false;
+        remainingEntries -= 1 + Math.floor(valueSize / ENTRY_BYTES);
         if (isMeta && SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) return true;
         crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
         return true;
@@ -563,6 +564,6 @@ export class HashJob implements Job {
     if (!isComplete) return 0;
     this.#bucket++;
     this.#from = null;
-    return Math.max(left, 1);
+    return Math.max(remainingEntries, 1);
   }
 }

@@ -51,8 +51,8 @@ export class CommitQueue {
   /** True while the commit of a small batch is being deferred. */
   #isDeferred = false;
   /** Callbacks waiting for the committing batch and for the open batch to become durable. */
-  #waitingInCommit: (() => void)[] = [];
-  #waiting: (() => void)[] = [];
+  #committingCallbacks: (() => void)[] = [];
+  #openBatchCallbacks: (() => void)[] = [];
   readonly #atNextCut: (() => void)[] = [];
   /** Called when the open batch is cut. */
   #afterOverload: (() => void) | undefined;
@@ -64,7 +64,7 @@ export class CommitQueue {
   /** True while the file is being truncated, which blocks commits. */
   #isTruncating = false;
   /** True while the open batch contains a partially applied entry, which blocks commits. */
-  #isPartial = false;
+  #hasPartialEntry = false;
   #appliedIndex = 0;
   #term = 0;
   #durableAppliedIndex = 0;
@@ -151,7 +151,7 @@ export class CommitQueue {
 
   /** See `Backend.afterOverload`. */
   afterOverload(task: () => void): void {
-    if (!this.isOverloaded || this.#isPartial) {
+    if (!this.isOverloaded || this.#hasPartialEntry) {
       task();
       return;
     }
@@ -181,7 +181,7 @@ export class CommitQueue {
 
   /** See `Backend.holdBatch`. */
   holdBatch(): void {
-    this.#isPartial = true;
+    this.#hasPartialEntry = true;
   }
 
   /** See `Backend.setApplied`. */
@@ -189,8 +189,8 @@ export class CommitQueue {
     this.#appliedIndex = this.#open.appliedIndex = index;
     this.#term = this.#open.term = term;
     this.#open.hasApplied = true;
-    const isCutDue = this.#isPartial && this.#isCutPending;
-    this.#isPartial = false;
+    const isCutDue = this.#hasPartialEntry && this.#isCutPending;
+    this.#hasPartialEntry = false;
     // Recheck whether the batch is still small, because `change()` checks before a change is added.
     if (this.#isDeferred) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
@@ -205,7 +205,7 @@ export class CommitQueue {
 
   /** Commits all changes; calls `done` when they are durable. */
   commit(done?: () => void): void {
-    if (done !== undefined) this.#waiting.push(done);
+    if (done !== undefined) this.#openBatchCallbacks.push(done);
     this.#cut();
   }
 
@@ -215,13 +215,13 @@ export class CommitQueue {
   }
 
   /** Switches to a copy of the file. Only valid before any change has been made. */
-  startWith(store: Store): void {
+  useCopy(store: Store): void {
     this.#store = store;
   }
 
   /** See `Backend.replaceBy`. */
   replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
-    assert(!this.#isPartial, "database replaced while an entry is partially applied");
+    assert(!this.#hasPartialEntry, "database replaced while an entry is partially applied");
     assert(this.#replacement === undefined, "database replacement is already in progress");
     this.#replacement = { from, isUnused, done };
     this.#replaceWhenUnused();
@@ -235,13 +235,13 @@ export class CommitQueue {
       return;
     }
     assert(this.#state === "open", "the backend is closed twice");
-    assert(!this.#isPartial, "backend closed while an entry is partially applied");
+    assert(!this.#hasPartialEntry, "backend closed while an entry is partially applied");
     this.defragmentation.close();
     this.#state = "closing";
     this.commit(() => {
       this.#state = "closed";
       this.#timer?.cancel();
-      this.#store.retire(done);
+      this.#store.closeWhenUnused(done);
     });
   }
 
@@ -249,7 +249,7 @@ export class CommitQueue {
     const done = this.#whenIdle;
     if (done === undefined || this.#isCommitting || this.#isTruncating) return;
     this.#whenIdle = undefined;
-    this.#store.retire(done);
+    this.#store.closeWhenUnused(done);
   }
 
   /** See `Backend.freeze`. */
@@ -284,7 +284,7 @@ export class CommitQueue {
 
   /** Starts committing the open batch, or schedules that for when commits are unblocked. */
   #cut(): void {
-    if (this.#isBusy || this.#replacement !== undefined || this.#isPartial) {
+    if (this.#isBusy || this.#replacement !== undefined || this.#hasPartialEntry) {
       this.#isCutPending = true;
       return;
     }
@@ -292,10 +292,10 @@ export class CommitQueue {
     this.#isCutPending = false;
     this.#stopTimer();
     runCallbacks(this.#atNextCut.splice(0));
-    const waiting = this.#waiting;
-    this.#waiting = [];
+    const waiting = this.#openBatchCallbacks;
+    this.#openBatchCallbacks = [];
     if (this.#isCommitNeeded()) {
-      this.#waitingInCommit = waiting;
+      this.#committingCallbacks = waiting;
       this.#startCommit();
     } else if (waiting.length > 0) {
       // Defer the callbacks, because callers do not expect them to run synchronously.
@@ -348,8 +348,8 @@ export class CommitQueue {
     this.#batches = [this.#open];
     this.#durableAppliedIndex = batch.appliedIndex;
     this.#lastMain = Math.max(this.#lastMain, batch.records.lastMain);
-    const waiting = this.#waitingInCommit;
-    this.#waitingInCommit = [];
+    const waiting = this.#committingCallbacks;
+    this.#committingCallbacks = [];
     runCallbacks(waiting);
     if (this.#state === "closed") return;
     this.defragmentation.committed(batch);
@@ -393,7 +393,7 @@ export class CommitQueue {
       this.#fail(error as Error);
       return;
     }
-    this.#store.retire();
+    this.#store.closeWhenUnused();
     this.#replacement = undefined;
     this.#restart(from, done);
   };
@@ -405,8 +405,8 @@ export class CommitQueue {
     this.#stopTimer();
     done();
     runCallbacks(this.#atNextCut.splice(0));
-    const waiting = this.#waiting;
-    this.#waiting = [];
+    const waiting = this.#openBatchCallbacks;
+    this.#openBatchCallbacks = [];
     runCallbacks(waiting);
     // A defragmentation may have been waiting for the old file's freelist scan.
     this.defragmentation.onFreelistLoaded();
@@ -465,7 +465,7 @@ export type Filler = (tx: Tx) => Generator<number, void>;
 export class CommitJob {
   readonly tx: Tx;
   readonly #options: CommitJobOptions;
-  readonly #filling: Generator<number, void>;
+  readonly #fillSteps: Generator<number, void>;
   readonly #startedMs: number;
   #writingSinceMs = 0;
   #runs: Run[] = [];
@@ -479,16 +479,16 @@ export class CommitJob {
   constructor(options: CommitJobOptions, fill: Filler) {
     this.#options = options;
     this.tx = options.store.db.begin();
-    this.#filling = fill(this.tx);
+    this.#fillSteps = fill(this.tx);
     this.#startedMs = options.clock.monotonicMs();
   }
 
   start(): void {
-    this.#later(() => this.#fill());
+    this.#scheduleStep(() => this.#fill());
   }
 
   /** Runs a step in its own event-loop iteration. */
-  #later(step: () => void): void {
+  #scheduleStep(step: () => void): void {
     this.#options.clock.endOfTurn(() => {
       if (this.#isFinished) return;
       try {
@@ -503,7 +503,7 @@ export class CommitJob {
     let cost = -this.tx.work * COST_NODE;
     const { prefetcher } = this.#options.store;
     do {
-      const { value, done } = this.#filling.next();
+      const { value, done } = this.#fillSteps.next();
       if (done === true) {
         this.#spillLeaves();
         return;
@@ -511,15 +511,15 @@ export class CommitJob {
       cost += value;
     } while (cost + this.tx.work * COST_NODE < STEP_COST && !prefetcher.hasMissed);
     this.#enqueue(this.tx.takeRuns());
-    prefetcher.afterPrefetch(() => this.#later(() => this.#fill()), true);
+    prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), true);
   }
 
   #spillLeaves(): void {
     const startMs = this.#nowMs();
-    const isSettled = this.tx.spillLeaves(STEP_COST / COST_NODE);
+    const areLeavesSpilled = this.tx.spillLeaves(STEP_COST / COST_NODE);
     this.#enqueue(this.tx.takeRuns());
     this.#rebalanceMs += this.#nowMs() - startMs;
-    this.#later(() => (isSettled ? this.#spill() : this.#spillLeaves()));
+    this.#scheduleStep(() => (areLeavesSpilled ? this.#spill() : this.#spillLeaves()));
   }
 
   #spill(): void {
@@ -544,10 +544,10 @@ export class CommitJob {
       this.#runs.push(run);
     }
     store.growTo(endPage);
-    this.#pump();
+    this.#startWrites();
   }
 
-  #pump(): void {
+  #startWrites(): void {
     const { file, db } = this.#options.store;
     while (this.#writesInFlight < MAX_WRITES_IN_FLIGHT && this.#nextRun < this.#runs.length) {
       const { page, bytes } = this.#runs[this.#nextRun]!;
@@ -564,11 +564,11 @@ export class CommitJob {
   readonly #onWritten = (error: Error | null): void => {
     this.#writesInFlight--;
     if (this.#isFinished) {
-      this.#report();
+      this.#reportFailureIfIdle();
     } else if (error !== null) {
       this.#end(error);
     } else {
-      this.#pump();
+      this.#startWrites();
       this.#afterWrites();
     }
   };
@@ -612,7 +612,7 @@ export class CommitJob {
   }
 
   /** Reports a failure only after all writes have completed, so that the file can be closed. */
-  #report(): void {
+  #reportFailureIfIdle(): void {
     if (this.#writesInFlight === 0) this.#options.done(this.#failure);
   }
 
@@ -680,7 +680,7 @@ function* appendRecords(
     cost += COST_APPEND + length * COST_BYTE;
     if (--untilFlush > 0 && cost < FLUSH_COST) continue;
     untilFlush = FLUSH_RECORDS;
-    if (tree.isRightEndFull) tree.flushFull();
+    if (tree.isLastLeafFull) tree.flushFull();
     yield cost;
     cost = 0;
   }

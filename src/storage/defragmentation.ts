@@ -73,16 +73,16 @@ export class Defragmentation {
   /** The store being shrunk, which may be replaced during defragmentation. */
   #store: Store | undefined;
   /** True once neither meta page refers to the end of the file. */
-  #isSettled = false;
+  #isTailUnreferenced = false;
   #startedMs = 0;
-  #before = { sizeBytes: 0, freeBytes: 0 };
+  #initialSizes = { sizeBytes: 0, freeBytes: 0 };
   /** When a client last wrote. Initially the start time, so that a defragmentation starts paced. */
   #lastChangeMs = 0;
   #lastIndex = 0;
-  #commitBeganMs = 0;
-  #pause: Timer | undefined;
+  #commitStartedMs = 0;
+  #pauseTimer: Timer | undefined;
   /** Set while shrinking is postponed. */
-  #poll: Timer | undefined;
+  #pollTimer: Timer | undefined;
   #postponedSinceMs: number | undefined;
   #isClosed = false;
 
@@ -113,7 +113,7 @@ export class Defragmentation {
     if (this.#requests.length === 0) {
       this.#startedMs = this.#lastChangeMs = options.clock.monotonicMs();
       const { sizeBytes, freeBytes } = store().db;
-      this.#before = { sizeBytes, freeBytes };
+      this.#initialSizes = { sizeBytes, freeBytes };
       const { path, log } = options;
       this.#isUrgent = this.#isDiskNearlyFull;
       log.info("defragmenting", { path, ...sizeFields(sizeBytes, sizeBytes - freeBytes) });
@@ -123,13 +123,13 @@ export class Defragmentation {
     this.#pendingRequests = [];
     // Restart the sweep, because more pages may have been freed.
     this.#store = undefined;
-    this.#isSettled = false;
+    this.#isTailUnreferenced = false;
     commit();
   }
 
   /** Returns false while another process may be copying the file, and schedules another check. */
   readonly mayShrink = (): boolean => {
-    if (this.#poll !== undefined) return false;
+    if (this.#pollTimer !== undefined) return false;
     const { clock, log, path } = this.#deps.options;
     if (!this.#deps.store().file.isOpenElsewhere() || this.#isDiskNearlyFull) {
       this.#postponedSinceMs = undefined;
@@ -144,11 +144,11 @@ export class Defragmentation {
       });
     }
     if (clock.monotonicMs() - this.#postponedSinceMs >= MAX_POSTPONE_MS) return true;
-    this.#poll = clock.after(POSTPONE_POLL_MS, () => {
-      this.#poll = undefined;
+    this.#pollTimer = clock.after(POSTPONE_POLL_MS, () => {
+      this.#pollTimer = undefined;
       if (this.#isClosed || !this.mayShrink()) return;
       // The truncation follows a commit, so request one even if all pages have been moved.
-      this.#isSettled = false;
+      this.#isTailUnreferenced = false;
       if (this.#pendingRequests.length > 0) this.#begin();
       else if (this.needsCommit) this.#deps.commit();
     });
@@ -162,8 +162,8 @@ export class Defragmentation {
 
   /** True while commits are needed even without changes. */
   get needsCommit(): boolean {
-    const isRunning = this.#requests.length > 0 && this.#poll === undefined;
-    return isRunning && !this.#isSettled && !this.#isClosed;
+    const isRunning = this.#requests.length > 0 && this.#pollTimer === undefined;
+    return isRunning && !this.#isTailUnreferenced && !this.#isClosed;
   }
 
   /** Moves some pages, as the last change of a commit. */
@@ -174,9 +174,9 @@ export class Defragmentation {
       this.#store = store;
       this.#shrinker = new Shrinker(store.db);
     }
-    this.#commitBeganMs = this.#deps.options.clock.monotonicMs();
+    this.#commitStartedMs = this.#deps.options.clock.monotonicMs();
     const shrinker = this.#shrinker!;
-    this.#isSettled = shrinker.isDone;
+    this.#isTailUnreferenced = shrinker.isDone;
     if (!shrinker.isDone)
       yield* shrinker.step(tx, this.#isPaced ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
   }
@@ -188,23 +188,23 @@ export class Defragmentation {
     if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
     this.#lastIndex = batch.appliedIndex;
     // A commit for client writes may have run while a paced commit was already scheduled.
-    if (!this.needsCommit || !this.mayShrink() || this.#pause !== undefined) return;
-    const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitBeganMs, MAX_PAUSE_MS) : 0;
-    this.#pause = clock.after(pauseMs, () => {
-      this.#pause = undefined;
+    if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
+    const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
+    this.#pauseTimer = clock.after(pauseMs, () => {
+      this.#pauseTimer = undefined;
       if (this.needsCommit) this.#deps.commit();
     });
   }
 
   /** Called when the file cannot be truncated further. Completes a finished defragmentation. */
   onTruncated(): void {
-    if (this.#isSettled && this.#poll === undefined) this.#end(null);
+    if (this.#isTailUnreferenced && this.#pollTimer === undefined) this.#end(null);
   }
 
   /** Interrupts any defragmentation in progress and rejects future requests. */
   close(): void {
     this.#isClosed = true;
-    this.#poll?.cancel();
+    this.#pollTimer?.cancel();
     this.#deps.options.clock.endOfTurn(() => {
       if (this.#requests.length + this.#pendingRequests.length > 0)
         this.#end(new InterruptedError());
@@ -212,8 +212,8 @@ export class Defragmentation {
   }
 
   get #isPaced(): boolean {
-    const quietMs = this.#deps.options.clock.monotonicMs() - this.#lastChangeMs;
-    return !this.#isUrgent && quietMs <= IDLE_AFTER_MS;
+    const idleMs = this.#deps.options.clock.monotonicMs() - this.#lastChangeMs;
+    return !this.#isUrgent && idleMs <= IDLE_AFTER_MS;
   }
 
   #end(error: Error | null): void {
@@ -224,12 +224,12 @@ export class Defragmentation {
     if (error !== null) this.#pendingRequests = [];
     this.#requests = [];
     this.#store = this.#shrinker = this.#postponedSinceMs = undefined;
-    this.#isSettled = false;
+    this.#isTailUnreferenced = false;
     const tookMs = clock.monotonicMs() - this.#startedMs;
     metrics.defragInflight.set(0);
     metrics.defragSeconds.observe(tookMs / 1000);
     if (error === null) {
-      const change = sizeChangeFields(this.#before, store().db);
+      const change = sizeChangeFields(this.#initialSizes, store().db);
       const took = durationText(tookMs);
       log.info("finished defragmenting directory", { path, ...change, took });
     } else log.warn(error.message, { path });
@@ -271,12 +271,12 @@ export function* defragmentNow(options: DefragmentNowOptions): Generator<undefin
     yield* copyAll(store, copy);
     disk.rename(copyPath, path);
   } catch (error) {
-    copy?.retire();
+    copy?.closeWhenUnused();
     disk.remove(copyPath);
     throw error;
   }
   disk.syncDirectory(dirname(path));
-  store.retire();
+  store.closeWhenUnused();
   const tookMs = clock.monotonicMs() - startMs;
   metrics.defragSeconds.observe(tookMs / 1000);
   const took = durationText(tookMs);

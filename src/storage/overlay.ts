@@ -119,13 +119,13 @@ export function forEachEntry(
   for (const batch of batches) {
     for (const [key, change] of batch.buckets.get(bucket) ?? []) changes.set(key, change);
   }
-  const before = latin1(after);
-  const changed = [...changes.keys()].filter((key) => key > before).sort();
+  const afterKey = latin1(after);
+  const changedKeys = [...changes.keys()].filter((key) => key > afterKey).sort();
   let next = 0;
   /** Returns false if the visitor stopped the iteration. */
   const visitChangesUntil = (end: string | null): boolean => {
-    while (next < changed.length && (end === null || changed[next]! <= end)) {
-      const key = changed[next++]!;
+    while (next < changedKeys.length && (end === null || changedKeys[next]! <= end)) {
+      const key = changedKeys[next++]!;
       const value = valueIn(changes.get(key)!);
       if (value !== undefined && visit(latin1Bytes(key), value) === false) return false;
     }
@@ -137,7 +137,7 @@ export function forEachEntry(
       const valueStart = keyStart + keySize;
       const key = latin1(bytes, keyStart, valueStart);
       if (!visitChangesUntil(key)) return false;
-      if (key === before || changes.has(key)) return true;
+      if (key === afterKey || changes.has(key)) return true;
       const value = bytes.subarray(valueStart, valueStart + valueSize);
       return visit(bytes.subarray(keyStart, valueStart), value) !== false;
     });

@@ -48,7 +48,7 @@ export class Prefetcher implements PageSource {
    * that a reader gets the I/O error for an unreadable page instead of retrying forever.
    */
   readonly #fetched = new Map<number, number>();
-  #isAttempt = false;
+  #isInAttempt = false;
   #isFetching = false;
 
   /** `prefetch` wraps the file's method and keeps the file open while a fetch is in flight. */
@@ -68,12 +68,12 @@ export class Prefetcher implements PageSource {
 
   read(target: Uint8Array, position: number): number {
     const { length } = target;
-    const mayMiss = this.#isAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
+    const mayMiss = this.#isInAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
     if (!mayMiss || this.#isFetched(position, length)) return this.#file.read(target, position);
     if (this.#file.readCached(target, position)) return length;
     this.#lastMiss = { position, lengthBytes: Math.max(length, MIN_FETCH_BYTES) };
     this.#waiting.push(this.#lastMiss);
-    if (!this.#isFetching) this.#fetchSome();
+    if (!this.#isFetching) this.#startFetches();
     throw MISS;
   }
 
@@ -82,8 +82,8 @@ export class Prefetcher implements PageSource {
    * must therefore be safe to abort at any page read. Other exceptions propagate.
    */
   attempt(read: () => void): boolean {
-    const wasAttempt = this.#isAttempt;
-    this.#isAttempt = true;
+    const wasInAttempt = this.#isInAttempt;
+    this.#isInAttempt = true;
     try {
       read();
       return true;
@@ -91,7 +91,7 @@ export class Prefetcher implements PageSource {
       if (error !== MISS) throw error;
       return false;
     } finally {
-      this.#isAttempt = wasAttempt;
+      this.#isInAttempt = wasInAttempt;
     }
   }
 
@@ -115,16 +115,16 @@ export class Prefetcher implements PageSource {
   }
 
   /** Starts the next fetches, and runs the tasks that have no fetch ahead of them. */
-  #fetchSome(): void {
+  #startFetches(): void {
     const fetches = new Map<number, number>();
     const ready: (() => void)[] = [];
-    const later: (() => void)[] = [];
+    const tasksAfterFetch: (() => void)[] = [];
     while (
       this.#urgent.length + this.#waiting.length > 0 &&
       fetches.size < MAX_CONCURRENT_FETCHES
     ) {
       const next = (this.#urgent.length > 0 ? this.#urgent : this.#waiting).shift();
-      if (typeof next === "function") (fetches.size === 0 ? ready : later).push(next);
+      if (typeof next === "function") (fetches.size === 0 ? ready : tasksAfterFetch).push(next);
       else if (!this.#isFetched(next.position, next.lengthBytes)) {
         fetches.set(next.position, Math.max(next.lengthBytes, fetches.get(next.position) ?? 0));
       }
@@ -136,8 +136,8 @@ export class Prefetcher implements PageSource {
       this.#prefetch(position, lengthBytes, () => {
         this.#fetched.set(position, lengthBytes);
         if (--left > 0) return;
-        this.#fetchSome();
-        for (const task of later) task();
+        this.#startFetches();
+        for (const task of tasksAfterFetch) task();
       });
     }
     for (const task of ready) task();

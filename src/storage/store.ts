@@ -63,7 +63,7 @@ export class Store {
   #fileSizeBytes: number;
   #pinCount = 0;
   #prefetchCount = 0;
-  #isRetired = false;
+  #isClosing = false;
   #afterPrefetches: (() => void) | undefined;
 
   /** See `Db` for `loadsFreelist`. @throws DatabaseCorruptedError */
@@ -83,11 +83,11 @@ export class Store {
     const step = (): void => {
       let error: Error | null = null;
       try {
-        const next = this.#isRetired ? undefined : freelistScan.next();
+        const next = this.#isClosing ? undefined : freelistScan.next();
         if (next?.done === false) {
           const { start, count } = next.value;
-          const later = (): void => clock.jobs.internal.enqueue(step);
-          this.file.prefetch(start * pageSize, count * pageSize, later);
+          const scheduleStep = (): void => clock.jobs.internal.enqueue(step);
+          this.file.prefetch(start * pageSize, count * pageSize, scheduleStep);
           return;
         }
       } catch (caught) {
@@ -160,15 +160,15 @@ export class Store {
    * Closes the file once the last reader has finished. No write may be in flight. Calls `done` when
    * no prefetch is in flight, at which point only pins can keep the file open and locked.
    */
-  retire(done?: () => void): void {
-    this.#isRetired = true;
+  closeWhenUnused(done?: () => void): void {
+    this.#isClosing = true;
     this.#closeIfUnused();
     if (this.#prefetchCount > 0) this.#afterPrefetches = done;
     else done?.();
   }
 
   #closeIfUnused(): void {
-    if (this.#isRetired && this.#pinCount + this.#prefetchCount === 0) this.file.close();
+    if (this.#isClosing && this.#pinCount + this.#prefetchCount === 0) this.file.close();
   }
 
   /**
@@ -179,9 +179,9 @@ export class Store {
     const { freelist, view } = this.db;
     const free: Span[] = [];
     freelist.forEachUnused((start, count) => free.push({ start, count }));
-    const known = freelist.isComplete ? free : undefined;
-    if (!hasChecksums(view)) return checkState(this.file, view.meta, known);
-    return Job.finish(verifySteps(this.file, view, { free: known })).problems;
+    const freeSpans = freelist.isComplete ? free : undefined;
+    if (!hasChecksums(view)) return checkState(this.file, view.meta, freeSpans);
+    return Job.finish(verifySteps(this.file, view, { free: freeSpans })).problems;
   }
 }
 
@@ -263,9 +263,10 @@ function canScanInBackground(
   { db }: Store,
   { backgroundScanMinBytes = Infinity }: StoreOptions,
 ): boolean {
-  const isListed = db.view.meta.freelist !== FREELIST_ABSENT;
+  const hasStoredFreelist = db.view.meta.freelist !== FREELIST_ABSENT;
   const hint = readCommitHint(db);
-  if (isListed || db.sizeBytes < backgroundScanMinBytes || hint === undefined) return false;
+  if (hasStoredFreelist || db.sizeBytes < backgroundScanMinBytes || hint === undefined)
+    return false;
   db.freelist.setEstimate(hint.freePageCount);
   return true;
 }
@@ -369,7 +370,7 @@ export function appliedIndexOf(options: StoreOptions): number {
   try {
     return contentsOf(store).appliedIndex;
   } finally {
-    store.retire();
+    store.closeWhenUnused();
   }
 }
 

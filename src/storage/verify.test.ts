@@ -70,7 +70,7 @@ class Database {
         yield 0;
       }).start();
     });
-    store.retire();
+    store.closeWhenUnused();
     this.backend = this.open();
   }
 

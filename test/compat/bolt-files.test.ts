@@ -75,7 +75,7 @@ function assertBboltReads(path: string, expected: Map<string, string>): void {
   const store = open(copy);
   assert.deepEqual([...content(store.db.view)], [...expected]);
   assert.deepEqual(store.problems(), []);
-  store.retire();
+  store.closeWhenUnused();
 }
 
 test("after random changes, every commit passes bbolt's check, and both read the same entries", async () => {
@@ -104,13 +104,13 @@ test("after random changes, every commit passes bbolt's check, and both read the
       assert.deepEqual(store.problems(), []);
       if (round % 5 !== 4) continue;
       const expected = content(store.db.view);
-      store.retire();
+      store.closeWhenUnused();
       assertValid(path);
       assertBboltReads(path, expected);
       store = open(path);
       assert.deepEqual(content(store.db.view), expected);
     }
-    store.retire();
+    store.closeWhenUnused();
   }
 });
 
@@ -137,12 +137,12 @@ test("files written by bbolt can be read and changed", async () => {
     }
     assert.deepEqual(store.problems(), []);
     assert.equal(store.db.view.meta.freelist, -1);
-    store.retire();
+    store.closeWhenUnused();
     assertValid(path);
     const reopened = open(path);
     const expected = new Map([...before, ["ours/a", "06"], ["ours/b", "06"]]);
     assert.deepEqual(new Map(content(reopened.db.view)), expected);
-    reopened.retire();
+    reopened.closeWhenUnused();
   }
 });
 
@@ -161,7 +161,7 @@ test("the free pages found by a scan equal the freelist that bbolt wrote", async
     tx.bucket("ours").put(bytes, 0, 1, 1);
     yield 1;
   });
-  written.retire();
+  written.closeWhenUnused();
   const visited = open(path);
   assert.equal(visited.db.view.meta.freelist, -1);
   const unused = new Set<number>();
@@ -172,7 +172,7 @@ test("the free pages found by a scan equal the freelist that bbolt wrote", async
     assert.equal(unused.has(page), true, "the freelist's own pages were not freed");
   }
   assert.deepEqual(visited.problems(), []);
-  visited.retire();
+  visited.closeWhenUnused();
 });
 
 class Session {
@@ -308,7 +308,7 @@ test("our check reports every corruption that bbolt's check reports", () => {
   const whole = readFileSync(path);
   const store = open(path);
   const { meta } = store.db.view;
-  store.retire();
+  store.closeWhenUnused();
   const random = new SimRandom(5);
   let found = 0;
   for (let round = 0; round < 60; round++) {

@@ -141,7 +141,7 @@ async function checkDatabaseFile(
       }
       return stats;
     } finally {
-      store.retire();
+      store.closeWhenUnused();
     }
   } catch (error) {
     if (error instanceof FileError || error instanceof Exit) throw error;
@@ -215,7 +215,7 @@ async function runChecks(
     } else checkAppliedIndex(log, { ...database, path: databasePath }, report);
     const store = await session.openToRead(databasePath);
     checkMembers(disk, path, log, store, report);
-    store.retire();
+    store.closeWhenUnused();
   }
   if (log !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
   return { path, report, database };

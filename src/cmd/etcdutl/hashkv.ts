@@ -73,7 +73,7 @@ export const hashKvCommand: CommandBody<UtlSession> = {
       if (hash === Errors.Compacted)
         throw new Exit(1, "mvcc: required revision has been compacted");
       if (!("hash" in hash)) throw new Exit(1, "mvcc: required revision is a future revision");
-      store.retire();
+      store.closeWhenUnused();
       session.show(hashView(hash));
     };
   },

@@ -188,7 +188,7 @@ async function readStatus(session: UtlSession, path: string): Promise<BackupStat
   try {
     return backupStatus(store);
   } finally {
-    store.retire();
+    store.closeWhenUnused();
   }
 }
 

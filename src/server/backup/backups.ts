@@ -395,7 +395,7 @@ export function testRestoreInProcess(disk: Disk, path: string): ContentSummary |
       if (problem !== undefined) return new Error(problem);
       return summarize(loadFile(store, { low: 0, high: 0 }).mvcc);
     } finally {
-      store.retire();
+      store.closeWhenUnused();
     }
   } catch (error) {
     return error as Error;

@@ -242,7 +242,7 @@ export class SnapshotInstaller {
         done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.savedIndex !== 0 });
         return;
       }
-      store?.retire();
+      store?.closeWhenUnused();
       done(failure);
     });
   }

@@ -304,7 +304,7 @@ class FileSink implements SnapshotSink {
     clock.jobs.internal.run(job, { operation: "snapshot verification", peer: null }, () => {
       const { result = new Error("the member is stopping") } = verification;
       const error = result instanceof Error ? result : this.#indexError(store);
-      store.retire();
+      store.closeWhenUnused();
       done(error);
     });
   }

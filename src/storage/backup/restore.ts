@@ -107,7 +107,7 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
     // Run the cleanup as a step, because after a simulated power loss it can throw too.
     const removeAll: Step = (next) => {
       const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
-      for (const left of [paths.member, ...log]) disk.remove(left);
+      for (const leftover of [paths.member, ...log]) disk.remove(leftover);
       next(null);
     };
     runInOrder([removeAll], (failure) => done(failure ?? error));

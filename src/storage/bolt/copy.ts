@@ -44,7 +44,7 @@ function* copyBucket(
       return true;
     };
     const isComplete = scanBucket(bucket, next, visit, memory);
-    if (tree.isRightEndFull) tree.flushFull();
+    if (tree.isLastLeafFull) tree.flushFull();
     if (isComplete) return null;
     remainingBytes -= copiedBytes;
     yield count * COST_ENTRY + copiedBytes * COST_BYTE;

@@ -75,7 +75,7 @@ export class Db {
   readonly #source: PageSource;
   #view: View;
   /** The high-water mark in the older meta page. Unknown until the first commit. */
-  #otherPageCount = Infinity;
+  #previousPageCount = Infinity;
   #tx: Tx | undefined;
   /** The unused page count at the start of the write transaction, before it freed any pages. */
   #unusedBefore = 0;
@@ -127,12 +127,12 @@ export class Db {
 
   /** The number of pages that either meta page may refer to. The file can be truncated to this. */
   get neededPageCount(): number {
-    return Math.max(this.#view.meta.pageCount, this.#otherPageCount);
+    return Math.max(this.#view.meta.pageCount, this.#previousPageCount);
   }
 
   /** The size of the unused pages that readers of older states may need. */
   get heldBytes(): number {
-    return this.freelist.heldPageCount * this.pageSize;
+    return this.freelist.pinnedPageCount * this.pageSize;
   }
 
   begin(): Tx {
@@ -149,7 +149,7 @@ export class Db {
     this.#tx = undefined;
     for (const { start, count } of tx.output.written) this.cache.invalidate(start, count);
     tx.memory.release();
-    this.#otherPageCount = this.#view.meta.pageCount;
+    this.#previousPageCount = this.#view.meta.pageCount;
     this.#view = new View(this.cache, tx.newMeta);
   }
 
@@ -296,7 +296,7 @@ class ReachabilityScan {
       throw this.#error(id, `${header.count} elements do not fit`);
     }
     if (lengthBytes > this.#pageSize) {
-      this.#visitWhole(id, header.count, isLeaf, next);
+      this.#visitOverflowingElements(id, header.count, isLeaf, next);
       return;
     }
     let element = at + PAGE_HEADER_BYTES;
@@ -310,7 +310,7 @@ class ReachabilityScan {
   }
 
   /** Visits a page whose elements continue in overflow pages. */
-  #visitWhole(id: number, count: number, isLeaf: boolean, next: number[]): void {
+  #visitOverflowingElements(id: number, count: number, isLeaf: boolean, next: number[]): void {
     for (let i = 0; i < count; i++) {
       const view = viewOf(this.#readAt(id, PAGE_HEADER_BYTES + i * ELEMENT_BYTES, ELEMENT_BYTES));
       if (!isLeaf) next.push(readUint64(view, 8));

@@ -111,19 +111,19 @@ export class FreePages {
   }
 
   /** Returns the window of at least `count` pages below `limit` that has the most free pages. */
-  emptiest(count: number, limit: number): Span {
+  emptiestWindow(count: number, limit: number): Span {
     const wordCount = Math.min(Math.ceil(count / WORD_PAGES), this.#words.length);
     let free = 0;
-    let most = 0;
-    let best = 0;
+    let mostFree = 0;
+    let bestWord = 0;
     for (let word = 0; word < Math.min(limit >>> 5, this.#words.length); word++) {
       free += bitCount(this.#words[word]!);
       if (word >= wordCount) free -= bitCount(this.#words[word - wordCount]!);
-      if (free <= most) continue;
-      most = free;
-      best = Math.max(0, word + 1 - wordCount);
+      if (free <= mostFree) continue;
+      mostFree = free;
+      bestWord = Math.max(0, word + 1 - wordCount);
     }
-    return { start: best * WORD_PAGES, count: wordCount * WORD_PAGES };
+    return { start: bestWord * WORD_PAGES, count: wordCount * WORD_PAGES };
   }
 
   /** Removes the free pages within [from, to) and returns them. */

@@ -27,9 +27,9 @@ export class Freelist {
   /** Pages freed since the last release. */
   #pending: FreedRun[] = [];
   /** Pages that a reader still needs. They are rechecked only after a reader unpins. */
-  #held: FreedRun[] = [];
+  #pinnedRuns: FreedRun[] = [];
   #wasUnpinned = false;
-  /** The number of pages in `#pending` and `#held`. */
+  /** The number of pages in `#pending` and `#pinnedRuns`. */
   #pendingPages = 0;
   /**
    * While the file is being shrunk, `allocateUpTo` prefers short runs below this page to long runs
@@ -82,7 +82,7 @@ export class Freelist {
   }
 
   /** The number of pending pages that open readers may be keeping from reuse. */
-  get heldPageCount(): number {
+  get pinnedPageCount(): number {
     return this.#readers.size === 0 ? 0 : this.#pendingPages;
   }
 
@@ -127,7 +127,7 @@ export class Freelist {
    */
   reserveEmptiest(count: number, limit: number): Span {
     this.unreserve();
-    const reserved = this.#free.emptiest(count, limit);
+    const reserved = this.#free.emptiestWindow(count, limit);
     this.#reserved = reserved;
     this.#withheld = this.#free.deleteWithin(reserved.start, reserved.start + reserved.count);
     for (const span of this.#withheld) this.#withheldPages += span.count;
@@ -169,8 +169,8 @@ export class Freelist {
     const candidates = this.#pending;
     this.#pending = [];
     if (this.#wasUnpinned) {
-      for (const run of this.#held) candidates.push(run);
-      this.#held = [];
+      for (const run of this.#pinnedRuns) candidates.push(run);
+      this.#pinnedRuns = [];
       this.#wasUnpinned = false;
     }
     const readers = [...this.#readers.keys()].sort((a, b) => a - b);
@@ -178,7 +178,7 @@ export class Freelist {
     const released: FreedRun[] = [];
     for (const run of candidates) {
       if (isNeeded(run, readers)) {
-        this.#held.push(run);
+        this.#pinnedRuns.push(run);
         continue;
       }
       this.#pendingPages -= run.count;
@@ -207,7 +207,7 @@ export class Freelist {
   /** Visits every page that is free or will become free. */
   forEachUnused(visit: (start: number, count: number) => void): void {
     this.#free.forEach(visit);
-    for (const runs of [this.#withheld, this.#pending, this.#held]) {
+    for (const runs of [this.#withheld, this.#pending, this.#pinnedRuns]) {
       for (const { start, count } of runs) visit(start, count);
     }
   }
@@ -251,9 +251,9 @@ export function readFreelist(source: PageSource, meta: Meta): Span[] {
   const bytes = new Uint8Array(lengthBytes);
   source.read(bytes, meta.freelist * meta.pageSize);
   const view = viewOf(bytes);
-  const escaped = header.count === COUNT_OVERFLOW;
-  const count = escaped ? readUint64(view, 16) : header.count;
-  const start = escaped ? 24 : 16;
+  const hasOverflowCount = header.count === COUNT_OVERFLOW;
+  const count = hasOverflowCount ? readUint64(view, 16) : header.count;
+  const start = hasOverflowCount ? 24 : 16;
   if (count < 0 || start + count * 8 > lengthBytes) throw problem(`${count} ids do not fit`);
   const spans: { start: number; count: number }[] = [];
   let previous = 1;

@@ -43,7 +43,7 @@ export class Shrinker {
    * evacuation, or Infinity if there has been no evacuation since the file last shrank. Used to
    * stop when evacuating makes no progress.
    */
-  #stuckBefore = Infinity;
+  #previousStuckPages = Infinity;
   #isDone = false;
 
   constructor(db: Db) {
@@ -97,13 +97,14 @@ export class Shrinker {
     let region: Span | null = null;
     if (last !== undefined && last.to === Infinity) {
       const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
-      const isLessStuck = last.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#stuckBefore;
-      if (!hasShrunk && isLessStuck) region = this.#reserveRegion(last, from);
+      const hasFewerStuckPages =
+        last.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
+      if (!hasShrunk && hasFewerStuckPages) region = this.#reserveRegion(last, from);
       if (!hasShrunk && region === null) {
         this.stop();
         return undefined;
       }
-      this.#stuckBefore = hasShrunk ? Infinity : last.stuckPages;
+      this.#previousStuckPages = hasShrunk ? Infinity : last.stuckPages;
     }
     freelist.contiguousBelow = from;
     const names = this.#db.view.bucketNames();

@@ -124,7 +124,7 @@ export class Tree {
   }
 
   /** True when the last leaf is large enough to be written as several pages. */
-  get isRightEndFull(): boolean {
+  get isLastLeafFull(): boolean {
     return this.#lastLeafBytes >= 2 * this.#store.pageSize;
   }
 
@@ -180,9 +180,9 @@ export class Tree {
     let top = root;
     for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = descend(depth)) {
       freePage(this.#store, top);
-      const only = top.inodes[0]!;
-      if (only.child === undefined && this.#store.isFresh(only.page)) {
-        this.#rootPage = only.page;
+      const onlyChild = top.inodes[0]!;
+      if (onlyChild.child === undefined && this.#store.isFresh(onlyChild.page)) {
+        this.#rootPage = onlyChild.page;
         this.root = undefined;
         return;
       }
@@ -220,9 +220,10 @@ export class Tree {
     const finger = this.#finger;
     if (finger !== undefined) {
       const first = finger.inodes[0];
-      const above = first !== undefined && compareInode(first, bytes, at, keySize) <= 0;
+      const isAtOrAfterFirst = first !== undefined && compareInode(first, bytes, at, keySize) <= 0;
       const end = this.#fingerEnd;
-      if (above && (end === undefined || compareInode(end, bytes, at, keySize) > 0)) return finger;
+      if (isAtOrAfterFirst && (end === undefined || compareInode(end, bytes, at, keySize) > 0))
+        return finger;
     }
     // Clear the finger first, because the descent may be aborted by a page cache miss.
     this.#finger = undefined;
@@ -429,7 +430,7 @@ class Merger {
       } else if (this.#isUnderfull(child)) {
         const merged = this.#mergeAt(parent, i);
         if (merged >= 0) i = merged - 1;
-      } else if (this.#formPair(inodes[i - 1]?.child, child)) {
+      } else if (this.#shouldPair(inodes[i - 1]?.child, child)) {
         this.#join(parent, --i);
       }
     }
@@ -445,7 +446,7 @@ class Merger {
    * Reports whether two leaves with one large value each should share their pages. Only modified
    * leaves qualify, because they are rewritten anyway.
    */
-  #formPair(left: Node | undefined, right: Node): boolean {
+  #shouldPair(left: Node | undefined, right: Node): boolean {
     if (left?.isLeaf !== true || left.inodes.length !== 1 || right.inodes.length !== 1)
       return false;
     const addedBytes = inodeBytes(right.inodes[0]!);

@@ -154,13 +154,13 @@ export function removeDatabasesBefore(
  */
 export function purgeSnapshots(disk: Disk, log: Logger, directory: string, maxCount: number): Job {
   const names = disk.list(directory);
-  const due = [(name: string) => parseSnapName(name) !== undefined, isDatabase].flatMap((matches) =>
-    names.filter(matches).slice(0, -maxCount),
+  const obsolete = [(name: string) => parseSnapName(name) !== undefined, isDatabase].flatMap(
+    (matches) => names.filter(matches).slice(0, -maxCount),
   );
   let at = 0;
   const step = (): boolean => {
-    if (at === due.length) return true;
-    const path = `${directory}/${due[at++]}`;
+    if (at === obsolete.length) return true;
+    const path = `${directory}/${obsolete[at++]}`;
     disk.remove(path);
     log.info("purged", { path });
     return false;

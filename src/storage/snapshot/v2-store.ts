@@ -61,8 +61,8 @@ export function encodeV2Store(membership: DumpedMembership): Uint8Array {
     const learner = member.isLearner ? ',"isLearner":true' : "";
     store.change("create", `${path}/raftAttributes`, `{"peerURLs":${goJson(peerUrls)}${learner}}`);
     if (clientUrls.length === 0) continue;
-    const named = name === "" ? "" : `"name":${goJson(name)},`;
-    store.change("set", `${path}/attributes`, `{${named}"clientURLs":${goJson(clientUrls)}}`);
+    const nameField = name === "" ? "" : `"name":${goJson(name)},`;
+    store.change("set", `${path}/attributes`, `{${nameField}"clientURLs":${goJson(clientUrls)}}`);
   }
   for (const id of membership.removed) {
     store.change("create", `/0/removed_members/${id.toString(16)}`, "");

@@ -107,7 +107,7 @@ export function* readLogSteps(
   readOptions: WalReadOptions = READ_ALL,
 ): Generator<undefined, ReadLog> {
   const segments = selectSegments(disk, directory, from.index);
-  const skipped = skippable(disk, directory, segments, readOptions);
+  const skipped = skippableSegments(disk, directory, segments, readOptions);
   for (const count of skipped.count === 0 ? [0] : [skipped.count, 0]) {
     const collector = new ReplayCollector(
       from,
@@ -122,7 +122,7 @@ export function* readLogSteps(
 }
 
 /** Counts the leading segments that can be skipped because all their entries would be omitted. */
-function skippable(
+function skippableSegments(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
@@ -163,7 +163,7 @@ export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
 
 /** The incremental form of `validSnapshots`. */
 function* validSnapshotsSteps(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
-  return committed(yield* snapshotRecordsSteps(disk, directory));
+  return committedSnapshots(yield* snapshotRecordsSteps(disk, directory));
 }
 
 /**
@@ -178,19 +178,24 @@ export function* newestSnapshotsSteps(
   let found: RecordedSnapshots = { snapshots: [], commit: 0 };
   for (let at = segments.length - 1; at >= 0; at--) {
     const isLast = at === segments.length - 1;
-    const { snapshots, commit } = yield* recordsOf(disk, directory, [segments[at]!], isLast);
+    const { snapshots, commit } = yield* scanSnapshotRecords(
+      disk,
+      directory,
+      [segments[at]!],
+      isLast,
+    );
     found = {
       snapshots: [...snapshots, ...found.snapshots],
       commit: isLast ? commit : found.commit,
     };
-    const valid = committed(found);
+    const valid = committedSnapshots(found);
     // Older segments end before this segment's first index, so they cannot have a newer snapshot.
     if (valid.length > 0 && valid.at(-1)!.index >= segments[at]!.firstIndex - 1) return valid;
   }
-  return committed(found);
+  return committedSnapshots(found);
 }
 
-function committed({ snapshots, commit }: RecordedSnapshots): WalSnapshot[] {
+function committedSnapshots({ snapshots, commit }: RecordedSnapshots): WalSnapshot[] {
   return snapshots
     .filter((snapshot) => snapshot.index <= commit)
     .sort((left, right) => left.index - right.index);
@@ -206,10 +211,15 @@ export function snapshotRecordsSteps(
   disk: Disk,
   directory: string,
 ): Generator<undefined, RecordedSnapshots> {
-  return recordsOf(disk, directory, lastContiguousRun(listSegments(disk, directory)), true);
+  return scanSnapshotRecords(
+    disk,
+    directory,
+    lastContiguousRun(listSegments(disk, directory)),
+    true,
+  );
 }
 
-function* recordsOf(
+function* scanSnapshotRecords(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
@@ -365,7 +375,7 @@ class ReplayCollector {
   #chunkUsed = CHUNK_BYTES;
   #metadata: Uint8Array | undefined;
   #hardState: HardState | undefined;
-  #found = false;
+  #hasStartSnapshot = false;
 
   /** `skippedBytes` is the size of the skipped segments, if any were skipped. */
   constructor(from: WalSnapshot, readOptions: WalReadOptions, skippedBytes?: number) {
@@ -379,7 +389,7 @@ class ReplayCollector {
     // The first entry read is below this index, so it becomes the base.
     this.#base = { index: Infinity, term: 0 };
     this.#sizeBytes = skippedBytes;
-    this.#found = true;
+    this.#hasStartSnapshot = true;
     this.#snapshots.push(from);
   }
 
@@ -412,7 +422,7 @@ class ReplayCollector {
   contents(directory: string): WalContents {
     const metadata = this.#metadata;
     if (metadata === undefined) throw new WalError(directory, undefined, "it has no metadata");
-    if (!this.#found) {
+    if (!this.#hasStartSnapshot) {
       const reason = `no snapshot record at index ${this.#from.index}`;
       throw new WalError(directory, undefined, reason);
     }
@@ -519,8 +529,8 @@ class ReplayCollector {
 
   #addMetadata(reader: SegmentReader): void {
     const metadata = reader.bytes.slice(reader.dataStart, reader.dataEnd);
-    const known = this.#metadata;
-    if (known !== undefined && !equal(known, metadata)) {
+    const previousMetadata = this.#metadata;
+    if (previousMetadata !== undefined && !equal(previousMetadata, metadata)) {
       throw reader.corruptionError("metadata differs from the previous segment's");
     }
     this.#metadata = metadata;
@@ -535,7 +545,7 @@ class ReplayCollector {
           `snapshot ${index} has term ${snapshot.term}, expected ${term}`,
         );
       }
-      this.#found = true;
+      this.#hasStartSnapshot = true;
     }
     this.#snapshots.push(snapshot);
   }
@@ -616,7 +626,7 @@ export class SegmentReader {
   dataStart = 0;
   dataEnd = 0;
   #storedCrc = 0;
-  /** The cursor for `#parseNumber`. */
+  /** The cursor for `#parseVarint`. */
   #parseAt = 0;
 
   constructor(options: SegmentReaderOptions) {
@@ -640,11 +650,11 @@ export class SegmentReader {
     if (this.#sizeBytes - start < FRAME_BYTES) return this.#torn("truncated record");
     const word = this.#load(start, FRAME_BYTES);
     const length = this.#lengthAt(word);
-    if (length === 0) return this.#zeroWord(start);
+    if (length === 0) return this.#checkZeroLength(start);
     const end = start + FRAME_BYTES + length;
     if (length < 0 || end > this.#sizeBytes) return this.#classifyInvalid(start, length);
     const at = this.#load(start + FRAME_BYTES, length);
-    if (!this.#parse(at, at + length) || !this.#checksum())
+    if (!this.#parse(at, at + length) || !this.#verifyChecksum())
       return this.#classifyInvalid(start, length);
     // The end of the file may cut off the padding.
     this.offset = Math.min(end + (-length & 7), this.#sizeBytes);
@@ -674,19 +684,19 @@ export class SegmentReader {
     if (end - start < 4 || bytes[start] !== 0x08 || bytes[start + 2] !== 0x10) return false;
     this.type = bytes[start + 1]!;
     this.#parseAt = start + 3;
-    this.#storedCrc = this.#parseNumber(end);
+    this.#storedCrc = this.#parseVarint(end);
     if (this.#storedCrc < 0) return false;
     this.dataStart = end;
     this.dataEnd = end;
     if (this.#parseAt === end) return this.type === RecordType.Crc;
     if (bytes[this.#parseAt++] !== 0x1a) return false;
-    const length = this.#parseNumber(end);
+    const length = this.#parseVarint(end);
     this.dataStart = this.#parseAt;
     return length === end - this.#parseAt;
   }
 
   /** Parses a varint of at most 5 bytes. Returns -1 if it is too long or truncated. */
-  #parseNumber(end: number): number {
+  #parseVarint(end: number): number {
     const bytes = this.#window;
     let value = 0;
     for (let scale = 1; this.#parseAt < end && scale < 2 ** 35; scale *= 128) {
@@ -697,7 +707,7 @@ export class SegmentReader {
     return -1;
   }
 
-  #checksum(): boolean {
+  #verifyChecksum(): boolean {
     const stored = this.#storedCrc;
     if (this.type === RecordType.Crc) {
       if (this.crc !== 0 && this.crc !== stored) return false;
@@ -712,7 +722,7 @@ export class SegmentReader {
    * A zero length word ends the segment, but only if the rest of its sector is zero too. Otherwise
    * the length word is corrupted.
    */
-  #zeroWord(start: number): "end" {
+  #checkZeroLength(start: number): "end" {
     const sectorEnd = Math.min(this.#sizeBytes, start - (start % SECTOR_BYTES) + SECTOR_BYTES);
     if (this.#isZero(start, sectorEnd)) return "end";
     throw this.corruptionError("zero record length followed by data");
@@ -729,9 +739,9 @@ export class SegmentReader {
     const sectorEnd = start - (start % SECTOR_BYTES) + SECTOR_BYTES;
     const headerEnd = Math.min(bodyAt + MAX_HEADER_BYTES, end);
     const nextEnd = Math.min(end, sectorEnd + SECTOR_BYTES, this.#sizeBytes);
-    const lost = headerEnd > sectorEnd && this.#isZero(sectorEnd, nextEnd);
-    if (lost) return this.#torn("partially written record");
-    if (!this.#headerAgrees(bodyAt, length)) {
+    const isHeaderTorn = headerEnd > sectorEnd && this.#isZero(sectorEnd, nextEnd);
+    if (isHeaderTorn) return this.#torn("partially written record");
+    if (!this.#headerMatchesLength(bodyAt, length)) {
       throw this.corruptionError("record header does not match its length");
     }
     if (end > this.#sizeBytes) return this.#torn("truncated record");
@@ -743,7 +753,7 @@ export class SegmentReader {
     throw this.corruptionError("record checksum mismatch");
   }
 
-  #headerAgrees(bodyAt: number, length: number): boolean {
+  #headerMatchesLength(bodyAt: number, length: number): boolean {
     const headerBytes = Math.min(MAX_HEADER_BYTES, length);
     // The file ends inside the header, so there is nothing to compare.
     if (bodyAt + headerBytes > this.#sizeBytes) return true;

@@ -260,7 +260,7 @@ const PAUSE_MS = 4;
 
 const zeros = new Uint8Array(CATCH_UP_CHUNK_BYTES);
 
-type Taker = (error: Error | null, file: File | undefined, isFilled: boolean) => void;
+type TakeCallback = (error: Error | null, file: File | undefined, isFilled: boolean) => void;
 
 class SegmentPreallocator {
   readonly path: string;
@@ -278,7 +278,7 @@ class SegmentPreallocator {
   #writingBytes = 0;
   #isClosed = false;
   #pause: Timer | undefined;
-  #taker: Taker | undefined;
+  #onTaken: TakeCallback | undefined;
 
   constructor(options: {
     disk: Disk;
@@ -316,8 +316,8 @@ class SegmentPreallocator {
   }
 
   /** Passes the file to `taker` once no write is in flight. `taker` must close it. */
-  take(taker: Taker): void {
-    this.#taker = taker;
+  take(taker: TakeCallback): void {
+    this.#onTaken = taker;
     this.#pause?.cancel();
     try {
       if (this.#file === undefined) this.#create();
@@ -380,8 +380,8 @@ class SegmentPreallocator {
       this.#fail(error as Error);
       return;
     }
-    const taker = this.#taker!;
-    this.#taker = undefined;
+    const taker = this.#onTaken!;
+    this.#onTaken = undefined;
     this.#file = undefined;
     this.#isClosed = true;
     taker(null, file, isFilled);
@@ -399,15 +399,15 @@ class SegmentPreallocator {
       return;
     }
     this.#filledBytes += writtenBytes;
-    if (this.#taker !== undefined) this.#handOver();
+    if (this.#onTaken !== undefined) this.#handOver();
     else if (this.#isBehind) this.#step();
     else this.#pause = this.#clock.after(PAUSE_MS, this.#step);
   };
 
   #fail(error: Error): void {
     this.#discard();
-    const taker = this.#taker;
-    this.#taker = undefined;
+    const taker = this.#onTaken;
+    this.#onTaken = undefined;
     if (taker !== undefined) {
       taker(error, undefined, false);
       return;

@@ -58,13 +58,13 @@ export class Wal {
   #sizeBytes: number;
   /** The latest hard state, possibly unwritten. Each new segment starts with it. */
   #state: HardState | undefined;
-  #stateIsBuffered = false;
+  #isStateBuffered = false;
   readonly #snapshots: SnapshotRecords;
   #isAppending = false;
   #isWriting = false;
   #isClosed = false;
   #areFilesClosed = false;
-  #waiting: QueuedAppend | undefined;
+  #queued: QueuedAppend | undefined;
   #done: Done | undefined;
   #writeStartMs = 0;
   #failure: Error | undefined;
@@ -201,13 +201,13 @@ export class Wal {
     if (entries.length === 0 && !mustSync) {
       if (hardState !== undefined) {
         this.#state = hardState;
-        this.#stateIsBuffered = true;
+        this.#isStateBuffered = true;
       }
       done(null);
       return;
     }
     this.#isAppending = true;
-    if (this.#isWriting) this.#waiting = { entries, hardState, done };
+    if (this.#isWriting) this.#queued = { entries, hardState, done };
     else this.#write(entries, hardState, done);
   }
 
@@ -227,7 +227,7 @@ export class Wal {
       return;
     }
     this.#isAppending = true;
-    if (this.#isWriting) this.#waiting = { entries: [], hardState, done, base };
+    if (this.#isWriting) this.#queued = { entries: [], hardState, done, base };
     else this.#resetToSnapshot(base, hardState, done);
     this.#snapshots.resetToSnapshot(base);
   }
@@ -271,7 +271,7 @@ export class Wal {
   #closeFiles(): void {
     this.#areFilesClosed = true;
     this.#files.stop();
-    if (this.#stateIsBuffered && this.#failure === undefined) this.#writeLastState();
+    if (this.#isStateBuffered && this.#failure === undefined) this.#writeLastState();
     this.#files.close();
     this.#lock.close();
   }
@@ -279,7 +279,7 @@ export class Wal {
   /** A failure here is harmless, because raft relearns the commit index. */
   #writeLastState(): void {
     this.#encoder.addState(this.#state!);
-    this.#stateIsBuffered = false;
+    this.#isStateBuffered = false;
     try {
       this.#files.writeNow(this.#encoder.view());
     } catch (error) {
@@ -293,11 +293,11 @@ export class Wal {
     done: Done | undefined,
   ): void {
     const encoder = this.#encoder;
-    if (this.#stateIsBuffered) {
+    if (this.#isStateBuffered) {
       // A snapshot record must be preceded by the hard state that committed it.
       const isNeeded = hardState === undefined || this.#snapshots.hasQueued;
       if (isNeeded) encoder.addState(this.#state!);
-      this.#stateIsBuffered = false;
+      this.#isStateBuffered = false;
     }
     this.#lastIndex = Math.max(this.#lastIndex, this.#snapshots.encode(encoder));
     if (entries.length > 0) this.#lastIndex = entries[entries.length - 1]!.index;
@@ -369,13 +369,13 @@ export class Wal {
     // `done` may have begun the next write or closed the log.
     if (this.#isWriting || this.#areFilesClosed) return;
     if (this.#failure !== undefined) this.#failQueued(this.#failure);
-    else this.#writeWaiting();
+    else this.#writeQueued();
     if (this.#isClosed && !this.#isWriting) this.#closeFiles();
   }
 
-  #writeWaiting(): void {
-    const waiting = this.#waiting;
-    this.#waiting = undefined;
+  #writeQueued(): void {
+    const waiting = this.#queued;
+    this.#queued = undefined;
     if (waiting?.base !== undefined) {
       this.#resetToSnapshot(waiting.base, waiting.hardState!, waiting.done);
     } else if (waiting !== undefined) this.#write(waiting.entries, waiting.hardState, waiting.done);
@@ -384,9 +384,9 @@ export class Wal {
 
   /** Fails all requests that were queued behind the failed write. */
   #failQueued(error: Error): void {
-    const waiting = this.#waiting;
-    const snapshotsDone = this.#snapshots.takeWaiting();
-    this.#waiting = undefined;
+    const waiting = this.#queued;
+    const snapshotsDone = this.#snapshots.takeQueued();
+    this.#queued = undefined;
     if (waiting !== undefined) {
       this.#isAppending = false;
       waiting.done(error);
@@ -404,7 +404,7 @@ export class Wal {
       encoder.addCrc();
       encoder.addMetadata(this.#metadata);
       if (this.#state !== undefined) encoder.addState(this.#state);
-      this.#stateIsBuffered = false;
+      this.#isStateBuffered = false;
       if (base !== undefined) encoder.addSnapshot(base);
       return encoder.view();
     };
@@ -479,7 +479,7 @@ interface QueuedSnapshot {
 
 export class SnapshotRecords {
   #newestIndex: number;
-  #waiting: QueuedSnapshot[] = [];
+  #queued: QueuedSnapshot[] = [];
   #beingWritten: Done[] = [];
 
   /** `newestIndex` is the index of the newest snapshot in the WAL. */
@@ -488,7 +488,7 @@ export class SnapshotRecords {
   }
 
   get hasQueued(): boolean {
-    return this.#waiting.length > 0;
+    return this.#queued.length > 0;
   }
 
   /** Reports whether the log has, or is about to get, a newer snapshot than this one. */
@@ -502,25 +502,25 @@ export class SnapshotRecords {
       return;
     }
     this.#newestIndex = snapshot.index;
-    this.#waiting.push({ snapshot, done });
+    this.#queued.push({ snapshot, done });
   }
 
   /** Drops the queued records that are older than `base`. */
   resetToSnapshot(base: SnapshotRecord): void {
     this.#newestIndex = base.index;
-    const waiting = this.#waiting;
-    this.#waiting = [];
+    const waiting = this.#queued;
+    this.#queued = [];
     for (const { snapshot, done } of waiting) this.add(snapshot, done);
   }
 
   /** Encodes the waiting records. Returns the index of the last one, or 0. */
   encode(encoder: RecordEncoder): number {
-    for (const { snapshot, done } of this.#waiting) {
+    for (const { snapshot, done } of this.#queued) {
       encoder.addSnapshot(snapshot);
       this.#beingWritten.push(done);
     }
-    const lastIndex = this.#waiting.at(-1)?.snapshot.index ?? 0;
-    this.#waiting = [];
+    const lastIndex = this.#queued.at(-1)?.snapshot.index ?? 0;
+    this.#queued = [];
     return lastIndex;
   }
 
@@ -532,9 +532,9 @@ export class SnapshotRecords {
   }
 
   /** Removes and returns the callbacks of the queued records, which will not be written. */
-  takeWaiting(): readonly Done[] {
-    const waiting = this.#waiting.map(({ done }) => done);
-    this.#waiting = [];
+  takeQueued(): readonly Done[] {
+    const waiting = this.#queued.map(({ done }) => done);
+    this.#queued = [];
     return waiting;
   }
 }

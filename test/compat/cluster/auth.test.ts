@@ -97,7 +97,7 @@ function authBucketsIn(dataDir: string): string[] {
       lines.push(`${name} ${hex(key)} ${hex(value)}`);
     });
   }
-  store.retire();
+  store.closeWhenUnused();
   return lines;
 }
 

@@ -97,7 +97,7 @@ for (const when of ["before", "during"]) {
       await new Promise<void>((done) => backend.close(done));
       const copy = openStore({ disk, path: join(root, "copy") });
       assert.deepEqual(copy.problems(), []);
-      copy.retire();
+      copy.closeWhenUnused();
       assert.ok(fs.statSync(path).size <= sizeBytes / 2, "the file was truncated");
     },
   );
