@@ -70,7 +70,7 @@ export interface TestOptions {
   readonly snapshotBytes?: number | undefined;
   /** The maximum size of the catch-up entries. Default: derived from `memoryBytes`. */
   readonly catchupBytes?: number | undefined;
-  /** How much of the database startup may have to read. Default: `READ_AT_START_BYTES`. */
+  /** The number of database bytes that startup may have to read. Default: `READ_AT_START_BYTES`. */
   readonly readAtStartBytes?: number | undefined;
   /** Keys per slice of a large request. Default: as many as take about 0.5 ms. */
   readonly sliceKeys?: number | undefined;

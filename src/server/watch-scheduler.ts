@@ -116,7 +116,7 @@ export class WatchScheduler {
 
   /**
    * Runs one delivery step, records its latency and returns the number of responses. The time is
-   * divided evenly among them, because reading the clock for each would be too expensive.
+   * divided evenly among the responses, because reading the clock for each would be too expensive.
    */
   #send(what: "flush" | "continueDelivery" | "step", beganMs: number): number {
     const store = this.#store;

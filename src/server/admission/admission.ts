@@ -4,7 +4,7 @@
 // order is visible to clients.
 //
 //   checkCall       every RPC, before its request is decoded    called by api/guard.ts
-//   write           writes, after the handler has validated     called by the handlers
+//   write           writes, once the request is validated       called by the handlers
 //   checkProposal   every log entry, including our own          called by Proposals.propose
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
@@ -122,7 +122,8 @@ export class Admission {
 
   /**
    * Stage 2. Proposes the request `bytes[start, end)` in the caller's name, or fails `waiter`.
-   * `field` is its field in InternalRaftRequest, and `costBytes` what it may add to the database.
+   * `field` is the request's field in InternalRaftRequest, and `costBytes` is how much the request
+   * may add to the database.
    */
   write(
     call: Caller,
@@ -143,7 +144,7 @@ export class Admission {
       else this.#writeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
       return;
     }
-    // After the permission check, because the error reveals how full a prefix is.
+    // This comes after the permission check, because a quota error reveals how full a prefix is.
     const admitted = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
     if (admitted !== null)
       this.#deps.proposals.propose(field, bytes, start, end, admitted, authInfo);
@@ -211,7 +212,10 @@ export class Admission {
     );
   }
 
-  /** Charges a write to the caller's throttles. Txn calls this once it knows that it writes. */
+  /**
+   * Charges a write to the caller's throttles. The Txn handler calls this once it knows that the
+   * transaction writes.
+   */
   checkThrottles(call: Caller): RpcError | null {
     const { auth, throttles, writers } = this.#deps;
     if (throttles.isEmpty) return null;
@@ -223,7 +227,7 @@ export class Admission {
 
   /**
    * Returns true if `costBytes` fit into the backend quota. Otherwise raises NOSPACE and fails
-   * `request` once the alarm is applied, so that a script that lists the alarms next finds it.
+   * `request` once the alarm is applied, so that a script that then lists the alarms sees NOSPACE.
    */
   checkQuota(costBytes: number, request: Rejectable): boolean {
     if (this.#deps.state.quota.isAvailable(costBytes)) return true;

@@ -38,7 +38,7 @@ const HYSTERESIS = 0.05;
  * reserve is capped at a quarter of the memory in small containers.
  */
 const RESERVED_BYTES: number = 64 << 20;
-/** The fraction of memory allowed for old revisions under pressure, and the size of one. */
+/** The fraction of memory allowed for old revisions under pressure, and the bytes per revision. */
 const HISTORY_MEMORY_RATIO = 0.025;
 const HISTORY_RECORD_BYTES = 20;
 /** Leases without keys may use this fraction of memory before their grants are limited. */
@@ -47,7 +47,7 @@ const EMPTY_LEASE_MEMORY_RATIO = 0.15;
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast memory fills when clients create keys at peak throughput. */
 const FILLED_BYTES_PER_MS = 20_000;
-/** Long keys fill memory faster than that, so this much index growth forces a measurement. */
+/** Long keys exceed `FILLED_BYTES_PER_MS`, so this much index growth forces a measurement. */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
 const MIN_PERIOD_MS = 500;
 const MAX_PERIOD_MS = 10_000;
@@ -61,7 +61,7 @@ export interface ProcessMemory {
   collectGarbage(): void;
   /**
    * Sets the budget for client buffers (partial requests and unread responses) to their current
-   * size plus `bytes`, which may be negative. Returns true if that evicts any.
+   * size plus `bytes`, which may be negative. Returns true if any buffers are evicted as a result.
    */
   adjustClientBudget?(bytes: number): boolean;
 }
@@ -172,7 +172,9 @@ export class MemoryAdmission {
     if (this.isExhausted) this.#countHistory();
   }
 
-  /** Sums over all prefixes, which is too slow to do for every put. */
+  /**
+   * Counts the old revisions. This sums over all prefixes, which is too slow to do for every put.
+   */
   #countHistory(): number {
     this.#historyRecords = this.#deps.mvcc.space.total(Column.HistoryRecords);
     return this.#historyRecords;
@@ -356,7 +358,8 @@ export class MemoryForecast {
   update(ratio: number): void {
     const { usedBytes, limitBytes } = this.#memory.read();
     const neededBytes = this.#beganBytes + (usedBytes - this.#beganBytes) / ratio;
-    // Any earlier, uncollected buffers would dominate the projection.
+    // Warn only near the limit, because before that, uncollected buffers would dominate the
+    // projection.
     const isNear = usedBytes >= WARNING_WATERMARK * limitBytes;
     if (this.#isWarned || !isNear || neededBytes < limitBytes) return;
     this.#isWarned = true;

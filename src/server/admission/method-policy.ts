@@ -100,7 +100,7 @@ const KV_WRITE_METHODS: ReadonlySet<string> = new Set(
 );
 
 // In etcd, the lock and election services are in-process clients of the member and pass on only the
-// text of its errors. All their errors therefore have the code Unknown.
+// message of the member's errors. All their errors therefore have the code Unknown.
 
 const LOCK_SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
 

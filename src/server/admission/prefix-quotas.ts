@@ -26,8 +26,8 @@ import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./qu
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 
 /**
- * Maximum number of quotas to list. The margin shows excess quotas with the reason they are
- * ignored.
+ * Maximum number of quotas to list. It exceeds `MAX_QUOTAS`, so that the excess quotas are listed
+ * with the reason why they are ignored.
  */
 const MAX_QUOTAS_LISTED: number = 2 * MAX_QUOTAS;
 /** Reservations to release per step, which takes about 0.1 ms. */
@@ -234,7 +234,7 @@ interface UsageSample {
 /** The puts of one key that are proposed and not applied yet. */
 interface PendingPut {
   count: number;
-  /** The growth in size caused by the largest of them. */
+  /** The growth in size caused by the largest of these puts. */
   addedBytes: number;
   readonly isNewKey: boolean;
 }
@@ -363,8 +363,8 @@ export class PrefixUsageTracker {
   }
 }
 
-// Incrementally sums the key sizes under a prefix that has no node in the accounting, because it
-// was merged into its parent before it had a quota.
+// Incrementally sums the record sizes under a prefix that has no node in the space accounting. That
+// happens if the prefix was merged into its parent before it had a quota.
 
 const KEYS_PER_STEP = 2000;
 /** Used only within one step, so all scans share it. */

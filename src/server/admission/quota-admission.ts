@@ -28,7 +28,7 @@ import type { MemberOptions } from "../options.ts";
 const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */
 const EXCESS_FACTOR = 2;
-/** The quota may be exceeded only if at least this fraction of it is reclaimable history. */
+/** The quota may be exceeded only if reclaimable history is at least this fraction of the quota. */
 const MIN_EXCESS_HISTORY = 0.05;
 
 interface QuotaAdmissionDeps {

@@ -1,6 +1,6 @@
 // Raises the NOSPACE alarm through Raft, and disarms the alarms of removed members, which would
-// otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so this
-// needs a separate entry. At most one proposal of each kind is in flight.
+// otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so
+// disarming needs a separate log entry. At most one proposal of each kind is in flight.
 
 import type { Logger } from "../../base/log.ts";
 import { idText } from "../../state/members.ts";

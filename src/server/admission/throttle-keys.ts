@@ -11,7 +11,7 @@ import type { ClientSelector, Throttle } from "../../wire/generated/messages/quo
 export const THROTTLE_PREFIX = "quorate.io/throttles/";
 /** Every write is matched against every throttle, so their number is limited. */
 export const MAX_THROTTLES = 100;
-/** Long enough to fix a client, and short enough that a forgotten throttle heals itself. */
+/** Long enough to fix a client, and short enough that a forgotten throttle soon expires. */
 export const DEFAULT_THROTTLE_MS = 3_600_000;
 
 /** The fields of a selector, by their names in keys and on the command line. */

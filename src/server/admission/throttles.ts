@@ -140,7 +140,7 @@ export class Throttles {
 
   /**
    * Deletes the keys of expired throttles. Every member calls this periodically, because the leader
-   * may be an etcd member, so a failed attempt needs no handling.
+   * may be an etcd member. A failed attempt needs no handling, because the next call repeats it.
    */
   deleteExpired(): void {
     const { clock, proposals, systemUser } = this.#deps;

@@ -105,7 +105,7 @@ export class Authentication implements AuthStoreListener {
     return { username: commonName, authRevision: authStore.revision };
   }
 
-  /** Like `identify`, for the header of a log entry. An invalid token counts as none. */
+  /** Like `identify`, for the header of a log entry. Returns NO_USER if the token is invalid. */
   authInfoOf(call: CallCredentials): AuthInfo {
     const authInfo = this.identify(call);
     return authInfo instanceof RpcError ? NO_USER : authInfo;

@@ -24,7 +24,7 @@ export interface PasswordHasher {
 
 /**
  * Maximum number of queued jobs. At 50 ms each, the last one starts about when its request times
- * out. Above the limit, the oldest job of the host with the most is rejected.
+ * out. Above the limit, the host with the most queued jobs has its oldest job rejected.
  */
 const MAX_QUEUED_JOBS = 100;
 /** Maximum number of logins that share one check, because they all complete in one step. */

@@ -7,8 +7,8 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
  * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
- * many tokens as there are free slots, so at most half. Beyond that, a login evicts the same user's
- * least recently used token, never another user's.
+ * many tokens as there are free slots, so at most half of this limit. Beyond that, a login evicts
+ * the same user's least recently used token, never another user's.
  */
 const MAX_TOKENS = 400_000;
 /** The number of tokens that a user may always hold, even if the table is full. */

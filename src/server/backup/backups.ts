@@ -77,7 +77,7 @@ export class Backups {
   readonly results: Family<Counter> = new Family(["result"], () => new Counter());
   /** The newest verified backup, which may be from before a restart. */
   latest: BackupFile | undefined;
-  /** Its size; NaN if it is from before a restart. */
+  /** The size of `latest`; NaN if that backup is from before a restart. */
   latestBytes: number = Number.NaN;
   /** Why the most recent attempt failed or is stuck; null after a success. */
   lastFailure: string | null = null;
@@ -147,9 +147,9 @@ export class Backups {
 
   /**
    * The first backup of a new cluster is empty or nearly so, and a day is too long to wait for the
-   * next. So another one is taken whenever the key count has doubled, until a backup with keys is
-   * one interval old. Doubling bounds the extra work, and the deadline keeps a runaway client from
-   * rotating the older backups of an established cluster away.
+   * next. So another backup is taken whenever the key count has doubled, until the oldest backup
+   * that has keys is one interval old. Doubling bounds the extra work. The deadline keeps a runaway
+   * client from triggering so many backups that an established cluster's older backups are deleted.
    */
   #planEarlyBackup(files: readonly BackupFile[]): void {
     const { clock, options } = this.#deps;
@@ -185,7 +185,8 @@ export class Backups {
     const { disk, options, source } = this.#deps;
     const { directory } = options;
     if (!disk.exists(directory)) disk.makeDirectory(directory);
-    // Left by a crash. Other files with our prefix, such as `….db.gz`, belong to the operator.
+    // Remove temporary files left by a crash. Other files with our prefix, such as `….db.gz`,
+    // belong to the operator.
     for (const name of disk.list(directory)) {
       if (name.startsWith(this.#prefix) && /\.db\.part(\.restore)?$/.test(name)) {
         disk.remove(`${directory}/${name}`);
@@ -257,7 +258,8 @@ export class Backups {
     this.latestBytes = sizeBytes;
     this.#latestMs = startedMs;
     this.lastFailure = null;
-    // Relative to the new backup's own time, so that it sorts last even if the clock has jumped.
+    // List the backups as of the new backup's time, so that it sorts last even if the clock has
+    // jumped.
     const files = this.#list(file.unixMs);
     for (const { name } of expiredBackups(files, options.keepCount)) {
       const path = `${options.directory}/${name}`;
@@ -327,7 +329,10 @@ function checkRestored(restored: ContentSummary | Error, expected: ContentSummar
     : new Error(`the backup has ${found}, but the member had ${wanted}`);
 }
 
-/** Writes and syncs a snapshot and its hash, and closes the snapshot. Yields the size in bytes. */
+/**
+ * Writes and syncs a snapshot and its hash, and closes the snapshot. `done` receives the size in
+ * bytes.
+ */
 function writeSnapshot(
   disk: Disk,
   snapshot: BackendSnapshot,

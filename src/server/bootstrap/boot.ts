@@ -84,8 +84,8 @@ import { findV2Keys, V2DataError } from "./v2-data.ts";
 const MAX_MESSAGE_BYTES = 1024 * 1024;
 const MAX_INFLIGHT_MESSAGES = 512;
 /**
- * etcd has no such limit. Without it, a follower that is far behind would be sent 512 MiB in one
- * step, most of which the transport would drop.
+ * etcd does not limit the bytes in flight. Without this limit, a follower that is far behind would
+ * be sent 512 MiB in one step, most of which the transport would drop.
  */
 const MAX_INFLIGHT_BYTES = 16 * 1024 * 1024;
 /** Estimated time to sort and checkpoint one key during startup. */
@@ -104,15 +104,15 @@ const STEP_RECORDS = 5000;
 /** Time between two log lines about the progress of a restore. */
 const PROGRESS_MS = 1000;
 /**
- * When to write the first partial checkpoint. A supervisor may kill a slow startup, and the next
- * one then resumes from the checkpoint. Writing it can take as long again, and must finish before
- * the kill.
+ * When to write the first partial index checkpoint. A supervisor may kill a slow startup, and the
+ * next startup then resumes from the checkpoint. Writing the checkpoint can take as long as the
+ * startup has taken so far, and must finish before the process is killed.
  */
 const FIRST_CHECKPOINT_MS = 5000;
 const CHECKPOINT_BACKOFF_FACTOR = 3;
 
 export interface Booted {
-  /** Routes the callbacks of `backend` and `state`, which exist before the member does, to it. */
+  /** Connects the callbacks of `backend` and `state` to the member, which is created after them. */
   connect(listeners: StoreListeners & { readonly authListener: AuthStoreListener }): void;
   /** Returns the corruption that a background check found before `connect`, if any. */
   readonly corruption: () => CorruptionError | undefined;
@@ -352,7 +352,8 @@ function stateOptionsOf(
 }
 
 /**
- * Reports whether two copies of the keys might not fit in memory. Their records are an upper bound.
+ * Reports whether two copies of the keys might not fit in memory. The size of the records is used
+ * as an upper bound for one copy.
  */
 function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
   const { usedBytes, limitBytes } = memory.read();
@@ -453,7 +454,8 @@ type BootedRaft = Pick<
 
 /**
  * Reports whether a crash interrupted the first startup of a new cluster's member. Nothing was
- * committed, so it can be bootstrapped again. A joining member gets its log from the leader anyway.
+ * committed, so the member can be bootstrapped again. A joining member gets its log from the leader
+ * anyway.
  */
 function* canBootstrapAgain(
   { disk, directory }: WalOptions,
@@ -721,7 +723,7 @@ export function* defragmentAtStart(
       yield* backend.defragmentNow();
     } catch (error) {
       if (!(error instanceof DiskSpaceError)) throw error;
-      // The member can serve without it and free the space later.
+      // The member can serve requests without defragmenting, and free the space later.
       log.warn("skipping defragmentation", { error: error.message });
     }
     return;

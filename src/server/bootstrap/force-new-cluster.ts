@@ -6,8 +6,8 @@
 //   state   term, vote, commit                 commit = the last of them
 //
 // Entries after the commit index are kept. That index is not synced on its own, so after a crash
-// any durable entry may have been acknowledged to a client. An entry that was never committed
-// belongs to a request without a response, which may take effect.
+// any durable entry may have been acknowledged to a client. Keeping an entry that was never
+// committed is safe, because its client got no response, and such a request may take effect.
 //
 // The other members now have a different history under the same cluster ID, so this member rejects
 // them from now on (cluster/incarnation.ts).
@@ -62,7 +62,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
   };
   const walOptions = { disk, clock, log, directory: dataDir.walDirectory };
   const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
-  // Otherwise the membership would come from an older database, or be empty.
+  // Finish an interrupted snapshot installation first. Otherwise the membership would come from an
+  // older database, or be empty.
   installReceivedDatabase(walOptions, dataDir, recorded);
   // Opening the backend would create an empty database, which ends the quarantine.
   if (dataDir.isQuarantined) {

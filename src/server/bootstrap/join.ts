@@ -166,8 +166,8 @@ async function matchMembers(
 }
 
 /**
- * Reports whether at least one member has a compatible cluster version and none an incompatible
- * one.
+ * Reports whether at least one member has a compatible cluster version, and no member has an
+ * incompatible version.
  */
 async function isCompatible(
   { network, log, options }: JoinDeps,

@@ -43,7 +43,9 @@ export function installReceivedDatabase(
   return dataDir.useReceivedDatabase(index);
 }
 
-/** etcd's error text for a database that is too old for its log. Tools search for it. */
+/**
+ * etcd's error message for a database that is too old for its log. Tools search for this message.
+ */
 const ETCD_ERROR_TEXT = "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 
 /**
@@ -143,7 +145,7 @@ function hasUnappliedConfChange({ entries }: WalContents, appliedIndex: number):
 }
 
 /**
- * Reports whether the database has members, but this one is neither a current nor a removed one.
+ * Reports whether the database has members, but `id` is neither a current nor a removed member.
  */
 function isForeign({ members }: State, id: bigint): boolean {
   const isKnown = members.find(id) !== undefined || members.removed().includes(id);
@@ -188,7 +190,8 @@ export function openBackendSteps(deps: {
     batchLimit: options.backendBatchLimit,
     overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
     backgroundScanMinBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
-    // With a threshold, the number of free pages decides whether the start defragments.
+    // With a threshold, wait for the scan, because the number of free pages decides whether startup
+    // defragments.
     freelistScanWaitMs:
       options.bootstrapDefragThresholdBytes > 0 ? Infinity : FREELIST_SCAN_WAIT_MS,
   });

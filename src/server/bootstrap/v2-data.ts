@@ -25,7 +25,7 @@ export class V2DataError extends Error {
     super();
     const examples = keys.slice(0, EXAMPLE_COUNT).map((key) => JSON.stringify(key));
     if (keys.length > EXAMPLE_COUNT) examples.push("...");
-    // The first clause is etcd 3.6's.
+    // The first clause matches etcd 3.6's error message.
     this.problem =
       "detected disallowed custom content in v2store: Quorate does not serve the v2 API, so " +
       `${keys.length} v2 ${keys.length === 1 ? "key" : "keys"} would be lost (${examples.join(", ")})`;

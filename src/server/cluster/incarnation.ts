@@ -16,9 +16,9 @@
 //   not in our membership                 it is vouched for
 //   removed by --force-new-cluster        never
 //
-// An admitted peer vouches for the members that it lists as published. That covers the case in
-// which we were down while they joined. The price is that such a member must reach one admitted
-// peer before it can follow the others.
+// An admitted peer vouches for the members that it lists as published. That covers members that
+// joined while we were down. The drawback is that we must then reach one admitted peer before we
+// can follow those members.
 //
 // Only members that were restored or forced have this guard. It has one blind spot: if this member
 // never started in the old incarnation, it cannot recognize an old member until it has published
@@ -103,7 +103,7 @@ class IncarnationGuard implements Network {
   readonly #admissions: Admissions;
   /** The peer URLs of all other members, admitted or not. */
   readonly #peers = new Map<bigint, readonly string[]>();
-  /** Admitted peers. These can include vouched-for members that we have not applied yet. */
+  /** Admitted peers, including vouched-for members whose addition we have not applied yet. */
   readonly #admitted = new Set<bigint>();
   /** The last sender since the previous probe that is not in our membership. */
   #unknownSender: bigint | undefined;
@@ -238,7 +238,8 @@ class IncarnationGuard implements Network {
         const suspects = [...results, unknown].filter((id) => id !== undefined);
         this.#requestVouches(suspects, () => {
           this.#probeTimer = undefined;
-          // An idle probe after an unknown sender limits the rate at which it can trigger probes.
+          // After an unknown sender, schedule another probe even if it has nothing to check. That
+          // limits the rate at which such a sender can trigger probes.
           if (results.length > 0 || unknown !== undefined) this.#scheduleProbe(PROBE_INTERVAL_MS);
         });
       },

@@ -70,8 +70,8 @@ export class Leadership {
   }
 
   /**
-   * `onDisconnected` is passed at shutdown. It is called instead of `done` if `to` disconnects.
-   * With it, the election of any other member counts as success.
+   * `onDisconnected` is passed only at shutdown, and is called instead of `done` if `to`
+   * disconnects. At shutdown, the election of any other member also counts as success.
    */
   #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
     const { clock, log, network, raft, members, memberId, options, wake } = this.#deps;

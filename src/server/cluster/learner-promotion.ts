@@ -25,7 +25,7 @@ const READY_RATIO = 0.9;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 100;
 
-/** The text of etcd's response when the member is not a learner. */
+/** etcd's error message for a member that is not a learner. */
 export const NOT_LEARNER_TEXT = "membership: can only promote a learner member";
 
 /** A promotion that was forwarded to the leader. */
@@ -63,7 +63,7 @@ export class LearnerPromotion {
     this.#deps = deps;
   }
 
-  /** Promotes a learner. `token` is the caller's; the leader checks its permission again. */
+  /** Promotes a learner. `token` is the caller's auth token, which the leader checks again. */
   promote(id: bigint, done: MembersDone, token?: string): void {
     const { clock, members, options } = this.#deps;
     const wasLearner = members.find(id)?.isLearner === true;

@@ -33,7 +33,9 @@ interface PublisherDeps {
   readonly onPublished: () => void;
 }
 
-/** Delay before retrying a failed proposal. It grows by this much, up to an election timeout. */
+/**
+ * Delay before retrying a failed proposal. Each attempt adds this much, up to an election timeout.
+ */
 const RETRY_MS = 100;
 /** Delay before the first resend, in election timeouts. It doubles with each resend. */
 const REPEAT_ELECTIONS = 1 / 2;

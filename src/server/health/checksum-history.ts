@@ -15,7 +15,10 @@ export interface ChecksumSample {
 /** The version of the checksum algorithm. Checksums of different versions are not comparable. */
 export const CHECKSUM_FORMAT = 2;
 const SAMPLE_INTERVAL = 64;
-/** How many entries `settled` trails the newest sample: tens of milliseconds at peak throughput. */
+/**
+ * The number of entries by which `settled` trails the newest sample. That is tens of milliseconds
+ * at peak throughput.
+ */
 const SETTLED_LAG = 16 * SAMPLE_INTERVAL;
 /** Covers 262,144 entries, which is five seconds at peak throughput. */
 const CAPACITY = 4096;
@@ -73,8 +76,8 @@ interface ChecksumComparison {
 }
 
 /**
- * Compares members at the newest index that the most members have a sample for. Members without
- * that sample are omitted.
+ * Compares members at the log index for which the largest number of members have a sample. A tie
+ * goes to the newest index. Members without that sample are omitted.
  */
 export function compareChecksums(
   samplesByMember: ReadonlyMap<bigint, readonly ChecksumSample[]>,

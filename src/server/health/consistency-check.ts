@@ -195,7 +195,8 @@ export class ConsistencyCheck {
    */
   compareRestored(done: (reason: string | null) => void): void {
     const { restored, lastIndex, memberId, corruption, clock, log } = this.#deps;
-    // Later entries came from a leader, or from --force-new-cluster, which needs no peers.
+    // Skip the comparison if the log has grown since the restore. The new entries came from a
+    // leader, or from --force-new-cluster, which needs no peers.
     if (restored === undefined || lastIndex() > restored.index) {
       done(null);
       return;
@@ -322,7 +323,7 @@ export class ConsistencyCheck {
 
 /**
  * Returns a peer that was restored to different data than `restored`. If no peer reports a restore
- * at that index, returns a peer that has advanced past it, because that means that only this member
+ * at that index, returns a peer that has advanced past the index, which shows that only this member
  * was restored.
  */
 function findDifferent(

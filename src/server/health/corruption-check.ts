@@ -369,7 +369,7 @@ export class CorruptionCheck {
     return isCorrupted;
   }
 
-  /** Raises the alarm for a member; 0 if it is unknown which one is corrupt. */
+  /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
   raise(memberID: bigint): void {
     const { proposals } = this.#deps;
     const alarm = AlarmType.CORRUPT;
@@ -398,7 +398,7 @@ interface CompactHashCheckDeps {
   /** Returns the hashes of this member's last compactions, in ascending order of revision. */
   readonly hashes: () => readonly KeyValueHash[];
   readonly fetchHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
-  /** Raises the CORRUPT alarm for a member; 0 if it is unknown which one is corrupt. */
+  /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
   readonly raise: (id: bigint) => void;
 }
 

@@ -5,7 +5,7 @@
 // one that is safe:
 //
 //   a majority agrees, but not this member     this member quarantines itself
-//   a majority agrees, including this member   log it; every member runs the same check on itself
+//   a majority agrees, including this member   log it; a diverged member quarantines itself
 //   the absent members could tip the balance   log it and wait for them
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //

@@ -97,7 +97,8 @@ interface HealthDeps {
 
 /**
  * Who receives a report. Only an administrator sees key prefixes and the identity of clients. An
- * unauthenticated caller sees no addresses or checksums either, which leaves what /metrics exposes.
+ * unauthenticated caller sees no addresses or checksums either, and so learns only what /metrics
+ * exposes.
  */
 export type Audience = "admin" | "user" | "unauthenticated";
 
@@ -325,7 +326,7 @@ export class Health {
     const resources = [this.#backendQuota()];
     if (stats === undefined) return resources;
     for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
-      // Only the data directory's file system has a history.
+      // Only the data directory's file system has a time series.
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
       resources.push(evaluateResource({ kind: "disk", scope: path, used, limit, growthPerMs }));
     }

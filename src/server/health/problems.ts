@@ -45,11 +45,11 @@ interface ClusterObservation {
   readonly leaderId: bigint;
   readonly unixMs: number;
   readonly uptimeMs: number;
-  /** Their `status` is not set yet. */
+  /** Each member's `status` is not set yet. */
   readonly members: readonly MemberHealth[];
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
-  /** Within `THRESHOLDS.leaderChangesWindowMinutes`. */
+  /** The number of leader changes within `THRESHOLDS.leaderChangesWindowMinutes`. */
   readonly leaderChanges: number;
 }
 
@@ -83,7 +83,8 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
 ];
 
 /**
- * Replacing a member is not suggested earlier, because a reboot or an upgrade can take this long.
+ * How long a member must be unreachable before we suggest replacing it. A reboot or an upgrade can
+ * take this long.
  */
 const REPLACE_AFTER_MS: number = 30 * 60_000;
 
@@ -169,7 +170,8 @@ function quorumProblems(cluster: Cluster): Problem[] {
       summary: `${reporter} cannot reach a quorum${isTls ? " because TLS handshakes are failing" : ""}${others}`,
       details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
       checks,
-      // The runbook for quorum loss ends in a forced recovery, which a certificate never warrants.
+      // The runbook for quorum loss ends in a forced recovery, which a certificate problem never
+      // warrants.
       runbook: isTls ? "certificates" : "quorum-loss",
     }),
   ];
@@ -468,7 +470,8 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
     .flatMap((member) => member.report.certificates.map((certificate) => ({ member, certificate })))
     .filter(({ certificate }) => certificate.severity !== "")
     .sort((a, b) => a.certificate.expiresUnixMs - b.certificate.expiresUnixMs);
-  // A CA, or a client, is usually the same on all members.
+  // Group identical certificates, because all members usually report the same CA and client
+  // certificates.
   const groups = groupBy(expiring, ({ certificate }) =>
     [certificateName(certificate), certificate.expiresUnixMs].join(),
   );

@@ -24,7 +24,10 @@ import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 
-/** Ticks that a former leader keeps forwarding the proposals that followers still send to it. */
+/**
+ * For this many ticks, a former leader keeps forwarding the proposals that followers still send to
+ * it.
+ */
 const FORWARDING_TICKS = 2;
 
 interface QuarantineDeps {

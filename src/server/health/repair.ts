@@ -10,8 +10,8 @@
 // data to its caller.
 //
 // The log is not touched. Startup accepts any database that lies between the log's last snapshot
-// record and its last entry, so the copy is put in place once the log has durably caught up with
-// it, and no snapshot records are written in the meantime.
+// record and its last entry. The copy is therefore put in place only once the log has durably
+// caught up with the copy, and no snapshot records are written in the meantime.
 
 import type { Logger } from "../../base/log.ts";
 import {
@@ -146,7 +146,7 @@ export class Repair {
     if (lastError !== this.lastError)
       log.warn("failed to repair this member", { error: lastError });
     this.lastError = lastError;
-    // Otherwise the log of a member that cannot be repaired would fill the disk.
+    // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
     snapshots.isSuspended = false;
     this.#after(delayMs, () => this.#attempt());
   }

@@ -48,7 +48,7 @@ interface Measurement {
   readonly scope?: string;
   readonly unit?: "bytes" | "count";
   readonly used: number;
-  /** Infinity if there is none. */
+  /** Infinity if there is no limit. */
   readonly limit: number;
   /** Omitted if usage does not grow steadily. */
   readonly growthPerMs?: number;

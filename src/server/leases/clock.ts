@@ -46,8 +46,9 @@ const RESET_RETRY_MS = 50;
 /** This many revokes may always be in flight, as in etcd. */
 const MIN_OUTSTANDING_REVOKES = 16;
 /**
- * A revoke takes two round trips, so reaching the full rate over a slow link needs more of them in
- * flight. They may delete only a limited number of keys, because client writes queue behind them.
+ * A revoke takes two round trips, so reaching the full rate over a slow link needs more revokes in
+ * flight. The extra revokes may delete only a limited number of keys, because client writes queue
+ * behind them.
  */
 const MAX_OUTSTANDING_REVOKES = 256;
 const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
@@ -350,8 +351,8 @@ function leaseText(id: bigint): string {
 /** Leases per step, which takes about 0.5 ms. */
 const STEP_LEASES = 250;
 /**
- * Delay of the first checkpoint after a promotion, doubled for each further one. This lets a lease
- * expire even if leaders change frequently.
+ * Delay of a lease's first checkpoint after this member becomes the leader. The delay doubles with
+ * each further checkpoint. This lets a lease expire even if leaders change frequently.
  */
 const FIRST_GAP_MS = 2000;
 /**
@@ -370,7 +371,10 @@ export class LeaseTimerStarter implements Job {
   readonly #firstMs: number;
   /** How many leases expire in each second. */
   readonly #counts = new Map<number, number>();
-  /** Maps each full second to a later one that may have capacity. */
+  /**
+   * Maps each second that has reached `EXPIRIES_PER_SECOND` to a later second that may have
+   * capacity.
+   */
   readonly #nextFreeSecond = new Map<number, number>();
 
   constructor(

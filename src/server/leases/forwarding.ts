@@ -3,7 +3,7 @@
 //
 // The renewals of one event-loop iteration go to a Quorate leader in batches. An etcd leader needs
 // one request, and therefore one connection, per renewal in flight. Requests in flight are limited
-// and clients are served round-robin, so a client with thousands of renewals delays only its own.
+// and clients are served round-robin, so a client with thousands of renewals delays only itself.
 //
 //   renew       POST <leader>/quorate/leases    see renewal-batch.ts
 //               POST <leader>/leases            a LeaseKeepAliveRequest
@@ -41,14 +41,15 @@ const REQUESTS_PER_ITERATION = 16;
 /** Bounds the renewals per event-loop iteration to a few milliseconds. */
 const RENEWALS_PER_ITERATION = 2 * MAX_RENEWAL_BATCH_SIZE;
 /**
- * Maximum queued requests. Above it, the oldest request of the client with the most is rejected.
+ * Maximum number of queued requests. Above the limit, the client with the most queued requests has
+ * its oldest request rejected.
  */
 const MAX_QUEUED = 50_000;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 50;
 /**
- * The timeout of one attempt, in election timeouts, after which the leader may have changed. Both
- * kinds of request are idempotent, so retrying is safe.
+ * The timeout of one attempt, in election timeouts, after which the leader may have changed.
+ * Renewals and time-to-live requests are idempotent, so retrying is safe.
  */
 const ATTEMPT_ELECTIONS = 2;
 
@@ -93,7 +94,7 @@ interface Exchange {
   readonly read: (response: PeerResponse) => Delivery;
 }
 
-/** The only field of LeaseInternalResponse, and the first of LeaseTimeToLiveResponse. */
+/** The tags of LeaseInternalResponse's only field and of LeaseTimeToLiveResponse's first field. */
 const RESPONSE_TAG = (1 << 3) | 2;
 const HEADER_TAG = (1 << 3) | 2;
 
@@ -243,7 +244,10 @@ export class LeaseForwarding {
     }
   }
 
-  /** Ends an attempt. If there are `retries`, it counts as in progress until they are requeued. */
+  /**
+   * Ends an attempt. If there are `retries`, the attempt counts as in flight until they are
+   * requeued.
+   */
   #finish(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
     const release = (): void => {
       this.#inFlight--;

@@ -31,7 +31,10 @@ const NOT_FOUND = "lease not found";
 const NOT_PRIMARY = "not a primary lessor";
 const TIMEOUT = "waiting for node to catch up its applied index has timed out";
 
-/** The tag of the only field of LeaseInternalResponse, and the longest tag and length. */
+/**
+ * The tag of the only field of LeaseInternalResponse, and the maximum size of that field's tag and
+ * length prefix.
+ */
 const RESPONSE_TAG = (1 << 3) | 2;
 const MAX_WRAPPER_BYTES = 6;
 

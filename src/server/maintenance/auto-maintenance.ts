@@ -5,8 +5,8 @@
 // - policy.ts: compaction, defragmentation and disarming NOSPACE, based on space and memory. It may
 //   compact ahead of the retention schedule, but never a revision that the flags retain.
 //
-// Actions of the second kind run one at a time, except that a compaction may overlap with a
-// defragmentation. Each is logged, recorded as an event and counted.
+// Actions from policy.ts run one at a time, except that a compaction may overlap with a
+// defragmentation. Each action is logged, recorded as an event and counted.
 //
 //   check ─ decide ──► none │ warn ─ logged once an hour
 //                      observe: logged, not executed
@@ -46,7 +46,8 @@ const TIMEOUT_MS = 2000;
 const URGENT_TIMEOUT_MS = 100;
 const RETRY_FIRST_MS = 30_000;
 /**
- * Short, because writes may be waiting for an urgent compaction that a leader change has failed.
+ * The first retry delay of an urgent compaction. It is short, because the compaction may have
+ * failed in a leader change while writes are waiting for it.
  */
 const URGENT_RETRY_FIRST_MS = 200;
 const MAX_RETRY_MS = 3600_000;
@@ -341,8 +342,8 @@ export class AutoMaintenance {
 }
 
 /**
- * Returns the backoff key of a decision. Urgent compactions have their own, so that the failure of
- * a normal compaction does not delay them.
+ * Returns the backoff key of a decision. Urgent compactions have their own key, so that the failure
+ * of a normal compaction does not delay them.
  */
 function backoffKeyOf(decision: Exclude<Decision, { action: "none" }>): string {
   return decision.action === "compact" && decision.isUrgent ? URGENT : decision.action;

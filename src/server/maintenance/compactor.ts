@@ -29,7 +29,8 @@ const PAUSE_FACTOR = 8;
  */
 const URGENT_PAUSE_FACTOR = 1;
 /**
- * A compaction is falling behind if clients add this fraction of the quota to a half-full store.
+ * A compaction is falling behind if the store is half full and clients have written this fraction
+ * of the quota since the compaction began.
  */
 const FALLING_BEHIND_RATIO = 1 / 32;
 /** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */

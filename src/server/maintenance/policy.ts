@@ -213,7 +213,8 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   );
   const needed = Math.min(retainedRevision, revisionToReclaim(inputs, goal));
   const target = isUrgent ? Math.max(old, needed) : old;
-  // The gain is only an estimate, so just before writes are rejected, compact all the flag allows.
+  // The gain is only an estimate, so just before writes are rejected, compact everything that the
+  // retention flag allows.
   const isLastResort = usage >= CRITICAL_WATERMARK;
   const minRevision = Math.min(
     revisionToReclaim(inputs, minGainBytes),
@@ -307,7 +308,9 @@ export class HistoryWindow {
    * Oldest first. The first sample predates the window, unless the process is younger than that.
    */
   readonly #samples: Sample[] = [];
-  /** The sample at which the write rate became too high; the latest sample if it is not. */
+  /**
+   * The sample at which the write rate became too high, or the latest sample if the rate is normal.
+   */
   #floodStart: Sample | undefined;
 
   constructor(quotaBytes: number) {
@@ -326,7 +329,7 @@ export class HistoryWindow {
 
   /**
    * Returns the revision that was current when the window began. All responses sent since then
-   * carry newer ones. Returns undefined if this process has not run for that long.
+   * carry newer revisions. Returns undefined if this process has not run for that long.
    */
   revision(nowMs: number): number | undefined {
     const last = this.#samples.at(-1);

@@ -8,7 +8,7 @@ const BUCKET_MS = 60_000;
 const BUCKETS: number = HISTORY_WINDOW_MS / BUCKET_MS + 1;
 
 export class RecentReaders {
-  /** The oldest revision of each of the last minutes; minute m is at m % BUCKETS. */
+  /** The oldest revision read in each recent minute. Minute m is at index m % BUCKETS. */
   readonly #oldest = new Float64Array(BUCKETS).fill(Number.POSITIVE_INFINITY);
   #minute = 0;
 
@@ -19,7 +19,9 @@ export class RecentReaders {
     if (revision < this.#oldest[at]!) this.#oldest[at] = revision;
   }
 
-  /** Returns the oldest revision that is not compacted, or Infinity if there is none. */
+  /**
+   * Returns the oldest recently read revision that is not compacted, or Infinity if there is none.
+   */
   oldest(nowMs: number, compactRevision: number): number {
     this.#rotate(nowMs);
     let oldest = Number.POSITIVE_INFINITY;

@@ -104,7 +104,8 @@ export class MaintenanceScheduler {
     const isBelowWatermark = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
     if (isBelowWatermark && !state.alarms.isActive(AlarmType.NOSPACE)) return;
     const leftMs = this.#lastCheckMs + MIN_CHECK_INTERVAL_MS - clock.monotonicMs();
-    // The last entry may be an alarm, after which nothing is applied.
+    // Delay the check instead of skipping it, because the last entry may be an alarm, after which
+    // nothing is applied.
     if (leftMs > 0) this.#pressureTimer ??= clock.after(leftMs, this.#check);
     else this.#check();
   }

@@ -1,6 +1,6 @@
-// Connects the Ready loop (replication/loop.ts) to the rest of the member, and contains corruption:
-// a CorruptionError during apply quarantines the member, after which entries are no longer applied
-// but the loop keeps running.
+// Connects the Ready loop (replication/loop.ts) to the rest of the member, and limits the damage
+// from corruption. A CorruptionError during apply quarantines the member, after which entries are
+// no longer applied but the loop keeps running.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -21,7 +21,7 @@ import type { SnapshotInstaller } from "../snapshots/install.ts";
 interface LoopListener {
   /** Raft's role or leader has changed, and this member is not the leader. */
   notLeader(): void;
-  /** A leader is known, and it is not the one that was known last. */
+  /** A leader is known, and it differs from the last known leader. */
   leaderChanged(lead: bigint): void;
   entryApplied(): void;
   /** A batch of entries was applied, or a snapshot was installed. Not called in quarantine. */
@@ -128,8 +128,8 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   /**
-   * During a downgrade a snapshot may be recorded at any entry, and the log must have its commit
-   * index first.
+   * During a downgrade, a snapshot may be recorded at any entry, and the WAL must already contain a
+   * commit index that covers that entry.
    */
   get canApplyEarly(): boolean {
     return !this.#deps.state.members.downgrade.enabled;
@@ -160,7 +160,10 @@ export class LoopCallbacks implements LoopHooks {
     this.#deps.fatal(error);
   }
 
-  /** Logs a change of the known leader with etcd's text, which diagnostic tools count. */
+  /**
+   * Logs a change of the known leader with etcd's exact message, because diagnostic tools count
+   * these lines.
+   */
   #logLeader(lead: bigint): void {
     const { log, memberId, raft } = this.#deps;
     const [self, from, to] = [memberId, this.#lastLead, lead].map((id) => id.toString(16));

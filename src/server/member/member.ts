@@ -45,7 +45,7 @@ import type { MemberStatus } from "./status.ts";
  * declare an interface for what they need.
  */
 export interface Member {
-  /** See `Lifecycle` for these three. */
+  /** See `Lifecycle` for `start`, `stop` and `abandon`. */
   start(): void;
   stop(done: () => void): void;
   abandon(): void;

@@ -1,5 +1,5 @@
-// Routes peer requests other than Raft messages. Status codes and texts match etcd's, because etcd
-// members rely on them to distinguish "not found" from "try again".
+// Routes peer requests other than Raft messages. Status codes and error messages match etcd's,
+// because etcd members rely on them to distinguish "not found" from "try again".
 //
 //   GET  /version              GET /members            POST /members/promote/<ID in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
@@ -242,7 +242,7 @@ export class PeerRequests {
   }
 }
 
-/** Peers use the status and the text to decide whether to retry. */
+/** Peers use the status code and the error message to decide whether to retry. */
 function failedPromotion(error: RpcError): PeerResponse {
   if (error === Errors.MemberNotFound) return plainText(404, "membership: ID not found");
   if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_TEXT);
@@ -269,7 +269,7 @@ function withoutZeros(fields: Readonly<Record<string, number>>): Record<string, 
 }
 
 /**
- * Strips "etcdserver: " to get the text of etcd's store errors, such as "mvcc: required revision
+ * Strips "etcdserver: " to get the message of etcd's store errors, such as "mvcc: required revision
  * …".
  */
 function withoutPrefix({ message }: RpcError): string {

@@ -57,7 +57,7 @@ export interface ApplierDeps {
 
 export class Applier {
   readonly #deps: ApplierDeps;
-  /** The term in which this member was last promoted to primary. */
+  /** The term in which this member last became the primary lessor (leases/clock.ts). */
   #promotedTerm = 0;
   /** The entry that is partly applied, if any. */
   #partial:

@@ -10,7 +10,8 @@
 //
 // Some peer messages need not wait for the write in progress: acknowledgments that commit the
 // previous group, heartbeats and forwarded requests. They are handled early (`Raft.earlyReady`). A
-// leader therefore survives a slow disk. It transfers leadership only if a follower's is faster.
+// leader therefore survives a slow disk. It transfers leadership only if a follower's disk is
+// faster.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain when it is full, after a conf change (because Raft counts
@@ -21,8 +22,8 @@
 // votes. Raft withholds committed entries until the new state is in place.
 //
 // Two invariants hold: a follower sends its messages only after its entries are durable, and an
-// entry is applied only once it is durable on this member. etcd lost an acknowledged write for lack
-// of the second (etcd #14370).
+// entry is applied only once it is durable on this member. etcd lost an acknowledged write because
+// it lacked the second invariant (etcd #14370).
 
 import { assert } from "../../base/assert.ts";
 import type { Clock, Done } from "../../io/io.ts";
@@ -368,11 +369,12 @@ function isConfChange(entry: Entry): boolean {
   return entry.type !== EntryType.Normal;
 }
 
-// Defers messages that only carry a new commit index, so that it can be piggybacked on the next
-// entries, which a leader under load sends a moment later. A separate message costs every member a
-// Ready cycle, a response and a write. With a single client, they were a third of all messages. A
-// member whose client is waiting for the index still gets it immediately (raft/replication.ts). The
-// cost is that watchers on other members see a change a few milliseconds later.
+// Defers messages that only carry a new commit index, so that the index can be piggybacked on the
+// next entries, which a leader under load sends a moment later. A separate message costs every
+// member a Ready cycle, a response and a write. With a single client, such messages were a third of
+// all messages. A member whose client is waiting for the index still gets it immediately
+// (raft/replication.ts). The cost is that watchers on other members see a change a few milliseconds
+// later.
 //
 //   entries ─► entries ─► committed … entries ─► committed … … … … send the commit index
 //      └─ ≤ 5 ms apart ─┘    └ piggybacked          └──── 5 ms ────┘

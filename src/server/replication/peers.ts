@@ -173,8 +173,8 @@ export class Peers implements PeerHandlers {
       "removed-remote-peer-urls": urls,
     });
     if (id === this.memberId) this.#deps.onRemoved();
-    // If it was the leader, do not wait for an election timeout, because its messages are now
-    // ignored.
+    // If the removed member was the leader, do not wait for an election timeout, because its
+    // messages are now ignored.
     else this.#raft.reportGone(id);
   }
 
@@ -345,7 +345,10 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 //
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
-/** More than followers forward during an election, at one message per Ready cycle each. */
+/**
+ * Exceeds what followers forward during an election, because each sends one message per Ready
+ * cycle.
+ */
 const MAX_HELD_MESSAGES = 1000;
 
 interface HeldMessage {

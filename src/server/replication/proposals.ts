@@ -35,12 +35,16 @@ export interface Waiter {
 }
 
 /**
- * Maximum total size of uncommitted entries, including held ones. Without it, clients could exhaust
- * memory during a disk stall or a few seconds without a leader.
+ * Maximum total size of uncommitted entries, including those that wait for a leader or for space.
+ * Without this limit, clients could exhaust memory during a disk stall or a few seconds without a
+ * leader.
  */
 export const MAX_UNCOMMITTED_BYTES: number = 512 * 1024 * 1024;
 
-/** Scales that limit to the member's memory. Two requests of the maximum size always fit. */
+/**
+ * Scales `MAX_UNCOMMITTED_BYTES` to the member's memory. Two requests of the maximum size always
+ * fit.
+ */
 export function maxUncommittedBytes(options: ProposalSizes): number {
   return Math.max(scaleToMemory(options, MAX_UNCOMMITTED_BYTES), 2 * options.maxRequestBytes);
 }
@@ -81,7 +85,7 @@ export function mayStillApply(error: RpcError): boolean {
 }
 
 /**
- * The error for a request that timed out without a leader and so was never proposed. The text
+ * The error for a request that timed out without a leader and so was never proposed. The message
  * matches etcd's.
  */
 const neverProposed: RpcError = new RpcError(Code.DeadlineExceeded, "context deadline exceeded");
@@ -102,7 +106,7 @@ export interface Proposer {
 }
 
 /**
- * The load of the proposal pipeline, for backpressure. The members are documented in `Proposals`.
+ * The load of the proposal pipeline, for backpressure. See `Proposals` for each property.
  */
 export interface ProposalLoad {
   readonly applyBacklog: number;
@@ -363,8 +367,8 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /**
-   * Reports whether a caller on this member waits for the entry. If not, reads in it can be
-   * skipped.
+   * Reports whether a caller on this member waits for the entry. If none does, apply can skip the
+   * entry's reads.
    */
   isAwaited(idHigh: number, idLow48: number): boolean {
     return idHigh === this.#ids.high && this.#waiting.get(idLow48) !== undefined;

@@ -26,7 +26,7 @@ export interface ReadWaiter {
   fail(error: RpcError): void;
 }
 
-/** The barrier of a linearizable read. The members are documented in `Reads`. */
+/** The barrier of a linearizable read. See `Reads` for each property. */
 export interface ReadBarrier {
   readonly isReady: boolean;
   readonly mayBeStale: boolean;
@@ -131,7 +131,8 @@ export class Reads implements ReadBarrier {
   }
 
   /**
-   * Called before each Ready cycle. Starts one round for all reads that arrived since the last one.
+   * Called before each Ready cycle. Starts one round for all reads that arrived since the last
+   * round.
    */
   begin(): void {
     if (this.#round === undefined) this.#startRound();

@@ -6,7 +6,7 @@ import type { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 
-/** One step takes up to 0.5 ms. */
+/** Sending this many responses takes up to 0.5 ms. */
 export const RESPONSES_PER_STEP = 256;
 
 interface Group<Item> {

@@ -159,7 +159,8 @@ export class OutgoingSnapshot {
 
   #keepOpenFor(durationMs: number): void {
     this.#timer?.cancel();
-    // Reporting a failure is harmless if the follower has finished, because Raft then knows that.
+    // Reporting a failure is harmless if the follower has finished, because Raft then already knows
+    // that the follower has the snapshot.
     this.#timer = this.#clock.after(durationMs, () => this.#end(false));
   }
 

@@ -36,7 +36,10 @@ const FINAL_THRESHOLD_DIVISOR = 64;
 const INTERVAL_MS = 10_000;
 /** The pause after a checkpoint, as a multiple of its duration. This limits the cost to 2%. */
 const PAUSE_FACTOR = 50;
-/** The pause is shorter before a compaction, which costs more than the checkpoint anyway. */
+/**
+ * The pause is shorter before a compaction, because the compaction costs more than the checkpoint
+ * anyway.
+ */
 const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const KEY_BYTES = 150;
@@ -102,7 +105,9 @@ export class IndexCheckpointer {
     this.#buildHashTable();
   }
 
-  /** Builds the key hash table in the background, which loading a checkpoint defers. */
+  /**
+   * Builds the key hash table in the background, because loading a checkpoint does not build it.
+   */
   #buildHashTable(): void {
     const { clock, state } = this.#deps;
     const { index } = state.mvcc;
@@ -183,8 +188,9 @@ export class IndexCheckpointer {
   }
 
   /**
-   * Writes a checkpoint if more than `missingBytes` of records are newer than the current one. A
-   * running checkpoint may be far behind or become invalid, so this is checked after it completes.
+   * Writes a checkpoint if more than `missingBytes` of records are newer than the current
+   * checkpoint. A checkpoint that is being written may be far behind or become invalid, so the
+   * condition is checked after that write completes.
    */
   #saveAbove(missingBytes: number, done: () => void): void {
     this.#afterSaving(() => {

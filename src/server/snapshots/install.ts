@@ -98,7 +98,7 @@ class IncomingIndex {
 
 export class SnapshotInstaller {
   readonly #deps: SnapshotInstallerDeps;
-  /** The index of the database that is still being received, and the timer that discards it. */
+  /** The key index of the database that is still being received, and the timer that discards it. */
   #preloaded: IncomingIndex | undefined;
   #preloadTimer: Timer | undefined;
   #isStopped = false;
@@ -120,7 +120,7 @@ export class SnapshotInstaller {
         this.#preloaded = preloaded = new IncomingIndex(state, savedIndex, checkpoint);
         return false;
       } catch {
-        // `replace` loads it again and logs the error.
+        // `replace` loads the checkpoint again and logs the error.
         this.#takePreloaded()?.close();
         return true;
       }
@@ -134,7 +134,9 @@ export class SnapshotInstaller {
     this.#preloadTimer ??= this.#deps.clock.after(PRELOAD_TTL_MS, () => this.#discardPreloaded());
   }
 
-  /** Drops the index of a database that was never installed, and removes its file. */
+  /**
+   * Drops the key index of a database that was never installed, and removes its checkpoint file.
+   */
   #discardPreloaded(): void {
     const { backend, disk, dataDir } = this.#deps;
     const preloaded = this.#takePreloaded();

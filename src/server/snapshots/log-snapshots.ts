@@ -1,8 +1,8 @@
 // Truncates the Raft log, on disk and in memory.
 //
 // On disk: every `--snapshot-count` entries or 256 MiB, the database is committed. A `.snap` file
-// and a WAL record then state that it contains everything up to that entry, so that older WAL
-// segments can be purged.
+// and a WAL record then state that the database contains everything up to that entry, so that older
+// WAL segments can be purged.
 //
 // In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
 // compacted down to the catch-up entries that a slow follower may still need.
@@ -38,8 +38,8 @@ const MAX_CATCHUP_BYTES = 512 * 1024 * 1024;
 const RESTORING_MEMORY_RATIO = 1 / 8;
 const MAX_RESTORING_BYTES = 2 * 1024 ** 3;
 /**
- * With only etcd's count limit (10,000), 1 MB entries would take 10 GB of disk, and startup would
- * read them all.
+ * The WAL growth that triggers a snapshot. With only etcd's count limit (10,000), 1 MB entries
+ * would take 10 GB of disk, and startup would read them all.
  */
 const SNAPSHOT_BYTES = 256 * 1024 * 1024;
 const PURGE_INTERVAL_MS = 30_000;

@@ -9,7 +9,7 @@
 //                   two would accept writes alone (#19557). New peer URLs and names are missing.
 //
 // Later versions load the membership from the database, and so does Quorate. We therefore compare
-// the two whenever another program wrote the database last.
+// the database with the WAL whenever another program wrote the database last.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";

@@ -272,9 +272,9 @@ class FileSink implements SnapshotSink {
   }
 
   /**
-   * True if this member already has the snapshot's index, because the leader missed that an earlier
-   * transfer succeeded. That database may be open under the same path, so renaming over it would
-   * lose later writes.
+   * True if this member has already committed the snapshot's index, because the leader did not
+   * learn that an earlier transfer succeeded. That transfer's database may be open under the same
+   * path, so renaming over it would lose later writes.
    */
   get #isObsolete(): boolean {
     return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);

@@ -188,7 +188,9 @@ export class SnapshotSender {
   }
 }
 
-/** Reports whether a MsgSnap is meant for health/repair.ts. Those from Raft always have a term. */
+/**
+ * Reports whether a MsgSnap is meant for health/repair.ts. A MsgSnap from Raft always has a term.
+ */
 export function isForRepair({ term }: Message): boolean {
   return term === 0;
 }

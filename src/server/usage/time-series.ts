@@ -172,8 +172,8 @@ function quantile(
 }
 
 // Growth estimation. Space that compaction and defragmentation reclaim must not offset the growth,
-// so only increases are summed. They are measured once a minute, because at a finer resolution
-// pages that one commit frees and the next reuses would count as growth.
+// so only increases are summed. Increases are measured once a minute. At a finer resolution, pages
+// that one commit frees and the next reuses would count as growth.
 
 const GROWTH_STEP_MS = 60_000;
 /** Shorter trends are misleading, because a new process is still filling its caches and WAL. */

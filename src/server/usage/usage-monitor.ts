@@ -20,7 +20,7 @@ import { Writers } from "./writers.ts";
 
 /** How often to check which prefixes have gained keys. */
 const COUNT_INTERVAL_MS = 60_000;
-/** Minimum time to cache a key survey, because `etcdctl top` polls every second. */
+/** Minimum time to cache a key survey (usage.ts), because `etcdctl top` polls every second. */
 const MIN_SURVEY_CACHE_MS = 5000;
 /**
  * Larger stores cache the survey for longer (a minute per million keys), so that open consoles

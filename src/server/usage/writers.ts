@@ -21,7 +21,7 @@ export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
 
 class WriterRow {
   readonly key: string;
-  /** Not truncated, because it validates the cached row. Only administrators can choose it. */
+  /** Not truncated, because `#cachedRow` compares it. Only administrators can choose user names. */
   readonly user: string;
   readonly certificateName: string;
   /** The client's address without the port. */
