@@ -58,14 +58,14 @@ function readSafely<Result>(
 /** Runs `send` for all targets concurrently. `done` receives the results in the same order. */
 export function requestAll<Target, Result>(
   targets: readonly Target[],
-  ask: (target: Target, done: (result: Result) => void) => void,
+  send: (target: Target, done: (result: Result) => void) => void,
   done: (results: Result[]) => void,
 ): void {
   const results = new Array<Result>(targets.length);
   let missing = targets.length;
   if (missing === 0) done(results);
   targets.forEach((target, at) => {
-    ask(target, (result) => {
+    send(target, (result) => {
       results[at] = result;
       missing--;
       if (missing === 0) done(results);

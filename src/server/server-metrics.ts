@@ -64,8 +64,9 @@ class LatencyByType {
     let pair = this.#pairs.get(field);
     if (pair === undefined) {
       const name = NAMES.get(field) ?? "unknown";
-      const of = (success: string): Histogram => this.family.with(...this.#labels(name, success));
-      pair = new HistogramPair(of("true"), () => of("false"));
+      const histogramFor = (success: string): Histogram =>
+        this.family.with(...this.#labels(name, success));
+      pair = new HistogramPair(histogramFor("true"), () => histogramFor("false"));
       this.#pairs.set(field, pair);
     }
     (isOk ? pair.ok : pair.failed()).observe(seconds);

@@ -26,7 +26,7 @@ const LAG_CHECK_MS = 500;
  */
 const PROGRESS_JITTER = 0.1;
 
-const LISTENING: JobLabel = { operation: "lock and election notifications", peer: null };
+const LISTENER_JOB_LABEL: JobLabel = { operation: "lock and election notifications", peer: null };
 
 type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
 
@@ -52,9 +52,9 @@ export class WatchScheduler {
   /** True if the continuation of a delivery is scheduled. */
   #isContinuing = false;
   /** True if a job that calls the key listeners is scheduled. */
-  #isCalling = false;
+  #isCallingListeners = false;
   /** The responses of the current delivery that count toward the pause after it. */
-  #responses = 0;
+  #fanOutCount = 0;
   #isScheduled = false;
   #isStopped = false;
   #appliedBefore = 0;
@@ -103,15 +103,15 @@ export class WatchScheduler {
     if (responses === 0) return;
     // Count only the fan-out, that is, responses beyond one per event. Pausing does not help if
     // each change goes to a different watcher.
-    this.#responses = responses - pendingEvents;
+    this.#fanOutCount = responses - pendingEvents;
     if (!this.#store.isDelivering) this.#pauseAfterDelivery();
   }
 
   #pauseAfterDelivery(): void {
     const { pauseMsPerResponse, minPauseMs, maxPauseMs } = this.#store.limits;
-    const pauseMs = Math.min(this.#responses * pauseMsPerResponse, maxPauseMs);
+    const pauseMs = Math.min(this.#fanOutCount * pauseMsPerResponse, maxPauseMs);
     if (pauseMs >= minPauseMs) this.#pausedUntilMs = this.#clock.monotonicMs() + pauseMs;
-    this.#responses = 0;
+    this.#fanOutCount = 0;
   }
 
   /**
@@ -143,11 +143,11 @@ export class WatchScheduler {
       this.#isScheduled = true;
       this.#clock.endOfTurn(this.#step);
     }
-    if (store.hasPendingListeners && !this.#isCalling) {
-      this.#isCalling = true;
+    if (store.hasPendingListeners && !this.#isCallingListeners) {
+      this.#isCallingListeners = true;
       const job = { step: () => this.#isStopped || store.callListeners() };
-      this.#clock.jobs.clients.add(job, LISTENING, () => {
-        this.#isCalling = false;
+      this.#clock.jobs.clients.add(job, LISTENER_JOB_LABEL, () => {
+        this.#isCallingListeners = false;
         this.wake();
       });
     }
@@ -158,7 +158,7 @@ export class WatchScheduler {
     const store = this.#store;
     if (this.#isStopped || !store.isDelivering) return;
     stallMeter.label("events for watchers");
-    this.#responses += this.#send("continueDelivery", this.#clock.monotonicMs());
+    this.#fanOutCount += this.#send("continueDelivery", this.#clock.monotonicMs());
     if (store.isDelivering) this.wake();
     else this.#pauseAfterDelivery();
   };

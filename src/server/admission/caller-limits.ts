@@ -129,8 +129,8 @@ export class CallerLimiter {
     let usage = this.#users.get(name);
     if (usage === undefined) {
       if (this.#users.size >= MAX_TRACKED_USERS) {
-        for (const [other, idle] of this.#users) {
-          if (idle.isIdle(nowMs)) this.#users.delete(other);
+        for (const [other, otherUsage] of this.#users) {
+          if (otherUsage.isIdle(nowMs)) this.#users.delete(other);
         }
       }
       usage = new CallerUsage(limits, nowMs);

@@ -107,7 +107,7 @@ const TOMBSTONE_BYTES = 50;
 const TOMBSTONE_COPIES = 2;
 /** Number of keys to sample when estimating the average key length of a range. */
 const SAMPLE_KEYS = 64;
-const sampled = new Uint32Array(SAMPLE_KEYS);
+const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 
 interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
@@ -159,7 +159,7 @@ export class MemoryAdmission {
     const usage = this.measure();
     if (usage === undefined) return undefined;
     const headroomBytes = Math.min(
-      REJECTION_WATERMARK * usableOf(usage.limitBytes) - usage.usedBytes,
+      REJECTION_WATERMARK * usableBytesOf(usage.limitBytes) - usage.usedBytes,
       REJECTION_WATERMARK * usage.heapLimitBytes - usage.heapUsedBytes,
     );
     const pressure = this.isExhausted ? "exhausted" : this.#isWarned ? "high" : "normal";
@@ -190,16 +190,18 @@ export class MemoryAdmission {
     if (memory === undefined || (nowMs < this.#nextMs && !hasGrown)) return;
     this.#measuredIndexBytes = indexBytes;
     let usage = this.measure()!;
-    const usableBytes = usableOf(usage.limitBytes);
+    const usableBytes = usableBytesOf(usage.limitBytes);
     const isSmall = RESERVED_BYTES > HYSTERESIS * usableBytes;
-    if (this.#mayChange(usage) && (isSmall || this.#hasEvicted)) {
+    if (this.#mayChangePressure(usage) && (isSmall || this.#hasEvicted)) {
       // Measure immediately, because writers can produce as much garbage again within 100 ms.
       memory.collectGarbage();
       usage = this.measure()!;
     }
     this.#freeBytes = usage.limitBytes - usage.usedBytes;
     const headroomBytes = WARNING_WATERMARK * usableBytes - usage.usedBytes;
-    const clientBudgetBytes = this.#mayChange(usage) ? headroomBytes : Math.max(0, headroomBytes);
+    const clientBudgetBytes = this.#mayChangePressure(usage)
+      ? headroomBytes
+      : Math.max(0, headroomBytes);
     if (!this.#hasEvicted && memory.adjustClientBudget?.(clientBudgetBytes)) {
       this.#hasEvicted = true;
       this.#nextMs = nowMs + EVICTION_DELAY_MS;
@@ -213,7 +215,7 @@ export class MemoryAdmission {
     this.#nextMs = nowMs + Math.min(MAX_PERIOD_MS, periodMs);
   }
 
-  #mayChange(usage: MemoryUsage): boolean {
+  #mayChangePressure(usage: MemoryUsage): boolean {
     return (
       this.isExhausted ||
       utilizationOf(usage) >= (this.#isWarned ? REJECTION_WATERMARK : WARNING_WATERMARK)
@@ -233,15 +235,17 @@ export class MemoryAdmission {
     const wasWarned = this.#isWarned;
     this.#isWarned = isAbove(WARNING_WATERMARK, wasWarned);
     if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
-    const allowed = Math.floor((HISTORY_MEMORY_RATIO * usage.limitBytes) / HISTORY_RECORD_BYTES);
-    this.maxHistoryRecords = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
+    const allowedRecords = Math.floor(
+      (HISTORY_MEMORY_RATIO * usage.limitBytes) / HISTORY_RECORD_BYTES,
+    );
+    this.maxHistoryRecords = this.#isWarned ? allowedRecords : Number.POSITIVE_INFINITY;
     const leaseBytes =
-      EMPTY_LEASE_MEMORY_RATIO * Math.min(usableOf(usage.limitBytes), usage.heapLimitBytes);
+      EMPTY_LEASE_MEMORY_RATIO * Math.min(usableBytesOf(usage.limitBytes), usage.heapLimitBytes);
     this.maxEmptyLeases = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
     const wasExhausted = this.isExhausted;
     this.isExhausted = isAbove(REJECTION_WATERMARK, wasExhausted);
     if (this.isExhausted && !wasExhausted) {
-      this.#rejectAtRecords = Math.max(this.#countHistory(), allowed) + allowed;
+      this.#rejectAtRecords = Math.max(this.#countHistory(), allowedRecords) + allowedRecords;
       log.warn("memory is full: new keys and leases are rejected", fields);
     } else if (wasExhausted && !this.isExhausted) {
       log.info("memory has recovered: new keys and leases are accepted", fields);
@@ -299,9 +303,9 @@ export class MemoryAdmission {
     const from = latin1(bytes, keyStart, keyEnd);
     const to = rangeEndText(bytes, rangeEndStart, rangeEndEnd);
     const count = index.countLive(from, to);
-    const sampleCount = index.collectLive(from, to, sampled, SAMPLE_KEYS);
+    const sampleCount = index.collectLive(from, to, sampledSlots, SAMPLE_KEYS);
     let keyBytes = 0;
-    for (let n = 0; n < sampleCount; n++) keyBytes += index.keyOf(sampled[n]!).length;
+    for (let n = 0; n < sampleCount; n++) keyBytes += index.keyOf(sampledSlots[n]!).length;
     const perKey = TOMBSTONE_BYTES + keyBytes / Math.max(1, sampleCount);
     return TOMBSTONE_COPIES * count * perKey;
   }
@@ -321,10 +325,10 @@ function utilizationOf({
   heapUsedBytes,
   heapLimitBytes,
 }: MemoryUsage): number {
-  return Math.max(usedBytes / usableOf(limitBytes), heapUsedBytes / heapLimitBytes);
+  return Math.max(usedBytes / usableBytesOf(limitBytes), heapUsedBytes / heapLimitBytes);
 }
 
-function usableOf(limitBytes: number): number {
+function usableBytesOf(limitBytes: number): number {
   return limitBytes - Math.min(RESERVED_BYTES, limitBytes / 4);
 }
 
@@ -345,19 +349,19 @@ export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void
 export class MemoryForecast {
   readonly #memory: ProcessMemory;
   readonly #log: Logger;
-  readonly #beganBytes: number;
+  readonly #initialBytes: number;
   #isWarned = false;
 
   constructor(memory: ProcessMemory, log: Logger) {
     this.#memory = memory;
     this.#log = log;
-    this.#beganBytes = memory.read().usedBytes;
+    this.#initialBytes = memory.read().usedBytes;
   }
 
   /** `ratio` is the fraction of the records that has been read. */
   update(ratio: number): void {
     const { usedBytes, limitBytes } = this.#memory.read();
-    const neededBytes = this.#beganBytes + (usedBytes - this.#beganBytes) / ratio;
+    const neededBytes = this.#initialBytes + (usedBytes - this.#initialBytes) / ratio;
     // Warn only near the limit, because before that, uncollected buffers would dominate the
     // projection.
     const isNear = usedBytes >= WARNING_WATERMARK * limitBytes;

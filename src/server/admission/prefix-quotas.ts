@@ -131,7 +131,7 @@ export class QuotaReservation implements Waiter {
   readonly #states: readonly QuotaState[];
   readonly #clock: Clock;
   readonly #waiter: Waiter;
-  #held: { readonly tracker: PrefixUsageTracker; readonly key: string }[] = [];
+  #reservedPuts: { readonly tracker: PrefixUsageTracker; readonly key: string }[] = [];
 
   constructor(states: readonly QuotaState[], clock: Clock, waiter: Waiter) {
     this.#states = states;
@@ -180,12 +180,12 @@ export class QuotaReservation implements Waiter {
     if (key.startsWith(QUOTA_KEY_PREFIX)) return true;
     for (const { quota, tracker } of this.#states) {
       if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
-      this.#held.push({ tracker, key });
+      this.#reservedPuts.push({ tracker, key });
       const exceeded = tracker.reserve(quota, key, put.valueEnd - put.valueStart);
       if (exceeded === null) continue;
       const prefix = JSON.stringify(quota.prefix);
-      const text = `etcdserver: quota of prefix ${prefix} exceeded: ${exceeded}`;
-      this.rejection = new RpcError(Code.ResourceExhausted, text);
+      const message = `etcdserver: quota of prefix ${prefix} exceeded: ${exceeded}`;
+      this.rejection = new RpcError(Code.ResourceExhausted, message);
       return false;
     }
     return true;
@@ -193,12 +193,12 @@ export class QuotaReservation implements Waiter {
 
   /** Time-sliced, because a transaction can have 10,000 puts, each under several quotas. */
   #release(isApplied: boolean): void {
-    const held = this.#held;
-    this.#held = [];
+    const reservedPuts = this.#reservedPuts;
+    this.#reservedPuts = [];
     const step = (): boolean => {
-      for (const { tracker, key } of held.splice(-RELEASED_PER_STEP))
+      for (const { tracker, key } of reservedPuts.splice(-RELEASED_PER_STEP))
         tracker.release(key, isApplied);
-      return held.length === 0;
+      return reservedPuts.length === 0;
     };
     this.#clock.jobs.internal.run(
       { step },
@@ -248,8 +248,8 @@ export class PrefixUsageTracker {
   #pendingBytes = 0;
   #pendingKeys = 0;
   /** The prefix's size at the last measurement, plus what this member has added since. */
-  #sumBytes = 0;
-  #sumUntilMs = Number.NEGATIVE_INFINITY;
+  #cachedBytes = 0;
+  #cacheExpiresMs = Number.NEGATIVE_INFINITY;
   #isScanning = false;
   #samples: UsageSample[] = [];
 
@@ -274,7 +274,7 @@ export class PrefixUsageTracker {
     const known = this.#exactBytes();
     if (known !== undefined) return known;
     if (!this.#isScanning) this.#scan();
-    return this.#sumBytes;
+    return this.#cachedBytes;
   }
 
   /** The baseline for the growth rate; undefined until the first sample. */
@@ -308,7 +308,7 @@ export class PrefixUsageTracker {
       pending.addedBytes = addedBytes;
     }
     if (maxBytes !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#exceeds(maxBytes)) {
-      return `${this.#sumBytes} of ${maxBytes} bytes`;
+      return `${this.#cachedBytes} of ${maxBytes} bytes`;
     }
     if (sizeBytes > 0 || maxKeys === Number.POSITIVE_INFINITY) return null;
     const keys = this.keys();
@@ -318,7 +318,7 @@ export class PrefixUsageTracker {
   /** Releases one reservation. `isApplied` is true if the put may have been applied. */
   release(key: string, isApplied: boolean): void {
     const pending = this.#pending.get(key)!;
-    if (isApplied) this.#sumBytes += pending.addedBytes;
+    if (isApplied) this.#cachedBytes += pending.addedBytes;
     if (--pending.count > 0) return;
     this.#pending.delete(key);
     this.#pendingBytes -= pending.addedBytes;
@@ -326,16 +326,16 @@ export class PrefixUsageTracker {
   }
 
   #exceeds(maxBytes: number): boolean {
-    const isExceeded = (): boolean => this.#sumBytes + this.#pendingBytes > maxBytes;
+    const isExceeded = (): boolean => this.#cachedBytes + this.#pendingBytes > maxBytes;
     const nowMs = this.#clock.monotonicMs();
-    const isOld = nowMs >= this.#sumUntilMs;
-    if (!isOld && !isExceeded()) return false;
+    const isCacheExpired = nowMs >= this.#cacheExpiresMs;
+    if (!isCacheExpired && !isExceeded()) return false;
     const known = this.#exactBytes();
     if (known !== undefined) {
-      this.#sumBytes = known;
-      this.#sumUntilMs = nowMs + SIZE_CACHE_MS;
-    } else if (isOld) {
-      this.#sumUntilMs = nowMs + SIZE_CACHE_MS + SIZE_CACHE_MS_PER_KEY * this.keys();
+      this.#cachedBytes = known;
+      this.#cacheExpiresMs = nowMs + SIZE_CACHE_MS;
+    } else if (isCacheExpired) {
+      this.#cacheExpiresMs = nowMs + SIZE_CACHE_MS + SIZE_CACHE_MS_PER_KEY * this.keys();
       this.bytes();
     }
     return isExceeded();
@@ -358,7 +358,7 @@ export class PrefixUsageTracker {
     const purpose = { operation: "prefix size scan", peer: null };
     this.#clock.jobs.internal.run(scan, purpose, () => {
       this.#isScanning = false;
-      this.#sumBytes = scan.bytes;
+      this.#cachedBytes = scan.bytes;
     });
   }
 }

@@ -58,7 +58,7 @@ export class Authentication implements AuthStoreListener {
   readonly #deps: AuthenticationDeps;
   readonly #options: AuthOptions;
   readonly #random: Random;
-  readonly #simple: SimpleTokens;
+  readonly #simpleTokens: SimpleTokens;
   readonly #jwt: JwtTokens | undefined;
   readonly #passwords: Passwords;
 
@@ -68,7 +68,7 @@ export class Authentication implements AuthStoreListener {
     this.#options = options.auth ?? DEFAULT_AUTH;
     this.#random = deps.random.fork("auth");
     const { tokens, simpleTokenTtlMs, bcryptCost } = this.#options;
-    this.#simple = new SimpleTokens(simpleTokenTtlMs);
+    this.#simpleTokens = new SimpleTokens(simpleTokenTtlMs);
     if (typeof tokens === "object") this.#jwt = new JwtTokens(tokens);
     this.#passwords = new Passwords({
       authStore: state.authStore,
@@ -207,14 +207,14 @@ export class Authentication implements AuthStoreListener {
         done(error);
         return;
       }
-      const checked = this.#hashOf(name);
-      const simpleToken = this.#options.tokens === "simple" ? this.#letters() : "";
+      const verifiedHash = this.#hashOf(name);
+      const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
       const body = encodeInternalAuthenticateRequest({ name, simpleToken });
       proposals.propose(RequestField.Authenticate, body, 0, body.length, {
         settle: ({ error: rejection, index, revision }) => {
           const authInfo = { username: name, authRevision: authStore.revision };
           if (rejection !== null) done(rejection);
-          else if (this.#hashOf(name) !== checked) {
+          else if (this.#hashOf(name) !== verifiedHash) {
             if (attempt === MAX_LOGIN_ATTEMPTS) done(Errors.AuthFailed);
             else this.logIn(call, name, password, done, attempt + 1);
           } else if (simpleToken !== "") {
@@ -233,16 +233,16 @@ export class Authentication implements AuthStoreListener {
 
   loggedIn(name: string, token: string): void {
     if (token !== "" && this.#options.tokens === "simple") {
-      this.#simple.add(token, name, this.#deps.clock.monotonicMs());
+      this.#simpleTokens.add(token, name, this.#deps.clock.monotonicMs());
     }
   }
 
   userChanged(name: string): void {
-    this.#simple.endSession(name);
+    this.#simpleTokens.endSession(name);
   }
 
   allChanged(): void {
-    this.#simple.clear();
+    this.#simpleTokens.clear();
   }
 
   permissionsReduced(): void {
@@ -253,7 +253,7 @@ export class Authentication implements AuthStoreListener {
     const { state, clock } = this.#deps;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;
     if (this.#jwt !== undefined) return this.#jwt.find(token, clock.wallMs());
-    return this.#simple.find(token, state.authStore.revision, clock.monotonicMs());
+    return this.#simpleTokens.find(token, state.authStore.revision, clock.monotonicMs());
   }
 
   #hashOf(name: string): string {
@@ -261,7 +261,7 @@ export class Authentication implements AuthStoreListener {
     return Buffer.from(password).toString("latin1");
   }
 
-  #letters(): string {
+  #randomLetters(): string {
     const pick = (): string => LETTERS[this.#random.below(LETTERS.length)]!;
     return Array.from({ length: TOKEN_LETTERS }, pick).join("");
   }

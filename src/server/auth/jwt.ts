@@ -52,7 +52,7 @@ export class JwtTokens {
    * The last issued token and its claims: logins of the same user within a second get the same
    * token.
    */
-  #issued = { claims: "", token: "" };
+  #lastIssued = { claims: "", token: "" };
 
   /** @throws Error if the keys do not match each other or the algorithm */
   constructor(options: JwtOptions) {
@@ -67,12 +67,12 @@ export class JwtTokens {
     if (!this.#canSign) return verifyOnly;
     const exp = Math.floor((wallMs + this.#ttlMs) / 1000);
     const claims = encode({ exp, revision: authRevision, username });
-    if (this.#issued.claims !== claims) {
+    if (this.#lastIssued.claims !== claims) {
       const signed = `${this.#header}.${claims}`;
       const signature = this.#signer.createSignature(Buffer.from(signed)).toString("base64url");
-      this.#issued = { claims, token: `${signed}.${signature}` };
+      this.#lastIssued = { claims, token: `${signed}.${signature}` };
     }
-    return this.#issued.token;
+    return this.#lastIssued.token;
   }
 
   /** Returns the token's user, or undefined if the token is invalid or expired. */

@@ -37,7 +37,7 @@ const MAX_PASSWORD_BYTES = 72;
 const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exceeds 72 bytes");
 
 /** Length of "$2a$", the cost and "$": a bcrypt hash without its salt and digest. */
-const COST_TEXT_LENGTH = 7;
+const HASH_PREFIX_LENGTH = 7;
 /** A salt and digest that match no known password. */
 const NO_PASSWORD = "abcdefghijklmnopqrstuuabcdefghijklmnopqrstuvwxyz01234";
 
@@ -85,9 +85,9 @@ export class Passwords {
       done(null);
       return;
     }
-    const others = this.#inFlight.get(key);
-    if (others !== undefined && others.length < MAX_COALESCED_CHECKS) {
-      others.push(done);
+    const pendingCallers = this.#inFlight.get(key);
+    if (pendingCallers !== undefined && pendingCallers.length < MAX_COALESCED_CHECKS) {
+      pendingCallers.push(done);
       return;
     }
     const callers = [done];
@@ -148,7 +148,7 @@ export class Passwords {
     const { authStore, cost } = this.#deps;
     const root = Buffer.from(authStore.user("root")?.password ?? []).toString();
     const defaultPrefix = `$2a$${String(cost).padStart(2, "0")}$`;
-    return (root === "" ? defaultPrefix : root.slice(0, COST_TEXT_LENGTH)) + NO_PASSWORD;
+    return (root === "" ? defaultPrefix : root.slice(0, HASH_PREFIX_LENGTH)) + NO_PASSWORD;
   }
 
   #enqueue(host: string, job: HashJob): void {

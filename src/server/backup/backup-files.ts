@@ -56,6 +56,8 @@ export function expiredBackups(files: readonly BackupFile[], keepCount: number):
   if (keepCount === 0) return [];
   const highestRevision = files.reduce((max, { revision }) => Math.max(max, revision), 0);
   const newestWithKeys = files.findLast(({ keyCount }) => keyCount > 0);
-  const furthest = files.findLast(({ revision }) => revision === highestRevision);
-  return files.slice(0, -keepCount).filter((file) => file !== newestWithKeys && file !== furthest);
+  const newestAtHighestRevision = files.findLast(({ revision }) => revision === highestRevision);
+  return files
+    .slice(0, -keepCount)
+    .filter((file) => file !== newestWithKeys && file !== newestAtHighestRevision);
 }

@@ -87,21 +87,24 @@ export class BackupSource {
     const consistency = this.#deps.consistency;
     const probedMs = clock.monotonicMs();
     consistency.probePeers(PEER_TIMEOUT_MS, () => {
-      const marks = new Map<bigint, readonly ChecksumSample[]>();
+      const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
       for (const [id, { atMs, response }] of consistency.lastResponses) {
-        if (atMs >= probedMs && response !== "unsupported") marks.set(id, response.marks);
+        if (atMs >= probedMs && response !== "unsupported") samplesByMember.set(id, response.marks);
       }
-      marks.set(memberId, consistency.own([...marks.values()].flat().map(({ index }) => index)));
-      const compared = compareChecksums(marks);
-      const own = compared.get(memberId);
+      samplesByMember.set(
+        memberId,
+        consistency.own([...samplesByMember.values()].flat().map(({ index }) => index)),
+      );
+      const compared = compareChecksums(samplesByMember);
+      const local = compared.get(memberId);
       // Member ID 0 means that the check could not tell which member is wrong.
       const hasAlarm = state.alarms
         .list(AlarmType.CORRUPT)
         .some(({ memberID }) => memberID === memberId || memberID === 0n);
-      if (own?.differs || consistency.isSuspect)
+      if (local?.differs || consistency.isSuspect)
         done(new Error("this member's data does not match a majority of its peers"));
       else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
-      else done(own === undefined ? 0 : compared.size - 1);
+      else done(local === undefined ? 0 : compared.size - 1);
     });
   }
 }

@@ -88,7 +88,7 @@ export class Backups {
   #dueMs = 0;
   #retryMs = MIN_RETRY_MS;
   /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
-  #early = { untilMs: 0, keyCount: 0 };
+  #earlyBackup = { untilMs: 0, keyCount: 0 };
   /** The next poll, or the timeout of the current step while an attempt is running. */
   #timer: Timer | undefined;
   #isStopped = false;
@@ -134,8 +134,8 @@ export class Backups {
     const nowMs = clock.monotonicMs();
     const isEarlyDue =
       this.lastFailure === null &&
-      nowMs < this.#early.untilMs &&
-      source.keyCount >= this.#early.keyCount;
+      nowMs < this.#earlyBackup.untilMs &&
+      source.keyCount >= this.#earlyBackup.keyCount;
     if (nowMs >= this.#dueMs || isEarlyDue) this.#begin();
     else this.#schedule();
   }
@@ -155,7 +155,7 @@ export class Backups {
     const { clock, options } = this.#deps;
     const oldest = files.find(({ keyCount }) => keyCount > 0);
     const ageMs = oldest === undefined ? 0 : Math.abs(clock.wallMs() - oldest.unixMs);
-    this.#early = {
+    this.#earlyBackup = {
       untilMs: clock.monotonicMs() - ageMs + options.intervalMs,
       keyCount: files.reduce((max, { keyCount }) => Math.max(max, 2 * keyCount), 1),
     };
@@ -199,23 +199,23 @@ export class Backups {
   #save(snapshot: BackendSnapshot, expected: ContentSummary): void {
     const { clock, disk, log, options, source, testRestore } = this.#deps;
     const startedMs = clock.monotonicMs();
-    const about = {
+    const metadata = {
       unixMs: clock.wallMs(),
       revision: expected.revision,
       keyCount: expected.keyCount,
     };
-    const file = { ...about, name: backupName(this.#prefix, about) };
+    const file = { ...metadata, name: backupName(this.#prefix, metadata) };
     const path = `${options.directory}/${file.name}`;
-    const part = `${path}.part`;
+    const partialPath = `${path}.part`;
     const discard = (error: Error): void => {
-      removeQuietly(disk, part);
+      removeQuietly(disk, partialPath);
       this.#fail(error);
     };
     const publish = (restored: ContentSummary | Error, sizeBytes: number, peers: number): void => {
       const error =
         checkRestored(restored, expected) ??
         attempt(() => {
-          disk.rename(part, path);
+          disk.rename(partialPath, path);
           disk.syncDirectory(options.directory);
         });
       if (error !== null) {
@@ -240,10 +240,10 @@ export class Backups {
         this.#fail(peers);
         return;
       }
-      writeSnapshot(disk, snapshot, part, (written) => {
+      writeSnapshot(disk, snapshot, partialPath, (written) => {
         if (written instanceof Error) discard(written);
         else if (!this.#isStopped) {
-          testRestore(part, (restored) => {
+          testRestore(partialPath, (restored) => {
             this.#awaitDirectory(() => publish(restored, written, peers));
           });
         }

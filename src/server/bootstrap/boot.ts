@@ -223,10 +223,10 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
     durable: !options.unsafeNoFsync,
   };
   const { hasWal, walDirectory } = dataDir;
-  const recorded = hasWal ? yield* newestSnapshotsSteps(world.disk, walDirectory) : [];
-  const wasInstalled = installReceivedDatabase(walOptions, dataDir, recorded);
-  if (!wasInstalled && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
-  const snapshot = recorded.at(-1);
+  const snapshotRecords = hasWal ? yield* newestSnapshotsSteps(world.disk, walDirectory) : [];
+  const wasInstalled = installReceivedDatabase(walOptions, dataDir, snapshotRecords);
+  if (!wasInstalled && !dataDir.isQuarantined) checkHasDatabase(dataDir, snapshotRecords);
+  const snapshot = snapshotRecords.at(-1);
   let loaded: Loaded | undefined;
   try {
     if (!dataDir.isQuarantined)
@@ -246,9 +246,10 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   loaded ??= yield* loadPlaceholder(deps, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
   const { backend, state } = loaded;
   const isRestart =
-    isRepairing || (hasWal && !(yield* canBootstrapAgain(walOptions, backend, options, recorded)));
+    isRepairing ||
+    (hasWal && !(yield* canBootstrapAgain(walOptions, backend, options, snapshotRecords)));
   const booted = isRestart
-    ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, recorded)
+    ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir });
   return {
     ...booted,
@@ -400,13 +401,14 @@ function* restoreWith(
   const beganMs = clock.monotonicMs();
   let loggedMs = beganMs;
   let saveAtMs = FIRST_CHECKPOINT_MS;
-  let first = 0;
+  let firstRevision = 0;
   while (!loader.step(STEP_RECORDS)) {
     const nowMs = clock.monotonicMs();
     const tookMs = nowMs - beganMs;
     const revision = loader.state.mvcc.currentRevision;
-    if (loader.recordCount === 0) first = revision;
-    const leftMs = (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - first);
+    if (loader.recordCount === 0) firstRevision = revision;
+    const leftMs =
+      (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - firstRevision);
     if (nowMs - loggedMs >= PROGRESS_MS) {
       loggedMs = nowMs;
       // Take the lower of two estimates. The one based on revisions is too high after an import of
@@ -414,7 +416,7 @@ function* restoreWith(
       const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, loader.readBytes) - 1);
       const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
       const left = { remaining: durationText(1000 * seconds) };
-      const fields = { records: loader.recordCount, ...(revision > first ? left : {}) };
+      const fields = { records: loader.recordCount, ...(revision > firstRevision ? left : {}) };
       log.info("restoring kvstore", fields);
       if (loader.recordCount > 0) forecast?.update(tookMs / (tookMs + leftMs));
     }
@@ -461,11 +463,11 @@ function* canBootstrapAgain(
   { disk, directory }: WalOptions,
   backend: Backend,
   options: BootOptions,
-  recorded: readonly WalSnapshot[],
+  snapshotRecords: readonly WalSnapshot[],
 ): Generator<undefined, boolean> {
   if (backend.appliedIndex > 0) return false;
   // The log may begin with a leader's snapshot, and then it cannot be read from the start.
-  if ((recorded.at(-1)?.index ?? 0) > 0) return false;
+  if ((snapshotRecords.at(-1)?.index ?? 0) > 0) return false;
   const { contents } = yield* readLogSteps(disk, directory, NO_SNAPSHOT);
   const { metadata, hardState, snapshots } = contents;
   if ((hardState !== undefined && hardState.term > 0) || snapshots.length > 1) return false;
@@ -526,12 +528,12 @@ function* restart(
     dataDir,
     isRepairing,
   }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
-  recorded: readonly WalSnapshot[],
+  snapshotRecords: readonly WalSnapshot[],
 ): Generator<undefined, BootedRaft> {
   const { log, world, options } = deps;
   const { appliedIndex } = backend;
-  const snapshot = checkWalStart(recorded, appliedIndex, state, dataDir);
-  dataDir.checkSnapshots(recorded);
+  const snapshot = checkWalStart(snapshotRecords, appliedIndex, state, dataDir);
+  dataDir.checkSnapshots(snapshotRecords);
   const { voters, learners } = state.members.confState();
   const hasFollowers = voters.length + learners.length > 1;
   const readOptions = {

@@ -344,7 +344,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     ...env,
     state,
     backend,
-    checkpointer: checkpointer,
+    checkpointer,
     sleepMs: options.compactionSleepMs,
     hasWaitingWrites: () => proposals.areWaitingForSpace || memory.awaitsCompaction,
   });

@@ -61,10 +61,10 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
     throw error;
   };
   const walOptions = { disk, clock, log, directory: dataDir.walDirectory };
-  const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
+  const snapshotRecords = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
   // Finish an interrupted snapshot installation first. Otherwise the membership would come from an
   // older database, or be empty.
-  installReceivedDatabase(walOptions, dataDir, recorded);
+  installReceivedDatabase(walOptions, dataDir, snapshotRecords);
   // Opening the backend would create an empty database, which ends the quarantine.
   if (dataDir.isQuarantined) {
     throw new Error(
@@ -75,7 +75,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
   }
   const backend = Job.finish(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
   try {
-    const snapshot = recorded.at(-1);
+    const snapshot = snapshotRecords.at(-1);
     if (snapshot === undefined) return;
     const { wal, contents } = Wal.open(walOptions, snapshot, {
       appliedIndex: backend.appliedIndex,
@@ -98,12 +98,12 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       const members = membersAt(backend, entries);
       const changes = changesToSingleMember(members, nodeID, state.term, lastKeptIndex);
       const hasDiscarded = entries.length < contents.entries.length;
-      const forced =
+      const forcedEntries =
         changes.length === 0 && hasDiscarded
           ? [emptyEntry(state.term, lastKeptIndex + 1)]
           : changes;
-      const last = lastKeptIndex + forced.length;
-      await append(wal, forced, { ...state, commit: last });
+      const last = lastKeptIndex + forcedEntries.length;
+      await append(wal, forcedEntries, { ...state, commit: last });
       const removed = [...members.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);
       log.info("forcing restart member", {
@@ -150,8 +150,8 @@ function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<big
   members.restore();
   const found = new Map(members.all().map(({ id, isLearner }) => [id, isLearner]));
   for (const entry of entries) {
-    const isKnown = entry.index <= backend.appliedIndex;
-    if (isKnown || entry.type !== EntryType.EntryConfChange) continue;
+    const isApplied = entry.index <= backend.appliedIndex;
+    if (isApplied || entry.type !== EntryType.EntryConfChange) continue;
     const change = changeOf(entry);
     if (change.type === ConfChangeType.ConfChangeRemoveNode) found.delete(change.nodeId);
     else if (change.type !== ConfChangeType.ConfChangeUpdateNode) {

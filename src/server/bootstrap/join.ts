@@ -132,9 +132,11 @@ async function matchMembers(
   { members, sameUrls }: JoinDeps,
   existing: readonly MemberRecord[],
 ): Promise<Map<string, bigint>> {
-  const shown = existing.map(({ id, peerUrls }) => `${idText(id)}=${peerUrls.join(",")}`);
+  const memberDescriptions = existing.map(
+    ({ id, peerUrls }) => `${idText(id)}=${peerUrls.join(",")}`,
+  );
   const fail = (detail: string): never => {
-    throw new Error(`error validating peerURLs {${shown.join(" ")}}: ${detail}`);
+    throw new Error(`error validating peerURLs {${memberDescriptions.join(" ")}}: ${detail}`);
   };
   if (existing.length !== members.length) fail("member count is unequal");
   const ids = new Map<string, bigint>();

@@ -46,7 +46,8 @@ export function installReceivedDatabase(
 /**
  * etcd's error message for a database that is too old for its log. Tools search for this message.
  */
-const ETCD_ERROR_TEXT = "failed to find database snapshot file (snap: snapshot file doesn't exist)";
+const ETCD_ERROR_MESSAGE =
+  "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 
 /**
  * Checks that the database exists, unless the WAL can rebuild it. Called before an empty database
@@ -61,7 +62,7 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
   if (snapshot === undefined || snapshot.index === 0) return;
   throw new UnusableDataError(
     `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
-      `after entry ${snapshot.index}; ${ETCD_ERROR_TEXT}`,
+      `after entry ${snapshot.index}; ${ETCD_ERROR_MESSAGE}`,
     "restore the missing database file",
   );
 }
@@ -100,7 +101,7 @@ export function checkWalStart(
     throw new UnusableDataError(
       `the database ${databasePath} has applied entries up to ${appliedIndex} only, but the log ` +
         `in ${walDirectory} begins after entry ${snapshot.index}: the database is older than ` +
-        `the log; ${ETCD_ERROR_TEXT}`,
+        `the log; ${ETCD_ERROR_MESSAGE}`,
       "restore the database that belongs to this log",
     );
   }

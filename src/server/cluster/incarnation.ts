@@ -260,7 +260,9 @@ class IncarnationGuard implements Network {
         return;
       }
       // If the ID is missing, a member with another ID has taken over the URL.
-      const [peer, self] = [id, memberId].map((one) => view.find((member) => member.id === one));
+      const [peer, self] = [id, memberId].map((wantedId) =>
+        view.find((member) => member.id === wantedId),
+      );
       const hasEmptyLog = view.length === 0;
       const areWeLate =
         self !== undefined && !isPublished(self) && !isPublished(members.find(memberId));
@@ -277,7 +279,7 @@ class IncarnationGuard implements Network {
       (witness, onDone: (result: undefined) => void) =>
         this.#fetchMembers(witness, (view) => {
           for (const id of suspects) {
-            const member = view?.find((one) => one.id === id);
+            const member = view?.find((listed) => listed.id === id);
             // For a member that we do not know, being listed is enough, because it may be a new
             // voter whose vote is required before it can publish.
             if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);

@@ -26,7 +26,7 @@ const READY_RATIO = 0.9;
 const RETRY_MS = 100;
 
 /** etcd's error message for a member that is not a learner. */
-export const NOT_LEARNER_TEXT = "membership: can only promote a learner member";
+export const NOT_LEARNER_MESSAGE = "membership: can only promote a learner member";
 
 /** A promotion that was forwarded to the leader. */
 interface ForwardedPromotion {
@@ -95,10 +95,10 @@ export class LearnerPromotion {
   #checkReady(id: bigint): RpcError | null {
     const { raft, log } = this.#deps;
     if (!raft.isLeader) return Errors.NotLeader;
-    const { progress, id: ownId } = raft.status();
+    const { progress, id: localId } = raft.status();
     const learner = progress.get(id);
     if (learner === undefined) return Errors.MemberNotFound;
-    const leaderMatch = progress.get(ownId)?.match ?? 0;
+    const leaderMatch = progress.get(localId)?.match ?? 0;
     const ratio = leaderMatch === 0 ? 1 : learner.match / leaderMatch;
     if (ratio >= READY_RATIO) return null;
     log.error("rejecting promote learner: learner is not ready", {
@@ -179,7 +179,7 @@ function resultOf({ status, body }: PeerResponse): MemberRecord[] | RpcError | E
   if (status === 404) return Errors.MemberNotFound;
   if (status === 412) {
     if (text.includes(Errors.LearnerNotReady.message)) return Errors.LearnerNotReady;
-    if (text.includes(NOT_LEARNER_TEXT)) return Errors.MemberNotLearner;
+    if (text.includes(NOT_LEARNER_MESSAGE)) return Errors.MemberNotLearner;
   }
   if (status !== 200) return new Error(`member promote: unknown error(${text.trim()})`);
   try {

@@ -60,7 +60,7 @@ const CHANGE_NAMES = Object.fromEntries(
 ) as Record<number, string>;
 
 const NO_CONTEXT = new Uint8Array(0);
-const dropped = new RpcError(Code.Unknown, "raft proposal dropped");
+const proposalDropped = new RpcError(Code.Unknown, "raft proposal dropped");
 
 export class Membership {
   readonly #deps: MembershipDeps;
@@ -157,16 +157,16 @@ export class Membership {
   /** Called on every tick: retries, and fails requests that have timed out. */
   expire(): void {
     const before = this.#deps.clock.monotonicMs() - this.#timeoutMs;
-    for (const [low, pending] of this.#pending) {
-      if (pending.proposedAtMs <= before) this.#fail(low, this.#timeoutError(pending));
-      else if (!pending.isProposed) this.#proposeToRaft(low, pending);
+    for (const [idLow, pending] of this.#pending) {
+      if (pending.proposedAtMs <= before) this.#fail(idLow, this.#timeoutError(pending));
+      else if (!pending.isProposed) this.#proposeToRaft(idLow, pending);
     }
   }
 
   stop(): void {
     this.#isStopped = true;
     this.advanced();
-    for (const low of [...this.#pending.keys()]) this.#fail(low, Errors.Stopped);
+    for (const idLow of [...this.#pending.keys()]) this.#fail(idLow, Errors.Stopped);
   }
 
   #propose(
@@ -179,29 +179,29 @@ export class Membership {
       done(Errors.Stopped);
       return;
     }
-    const low = this.#ids.nextLow();
-    const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(low) };
+    const idLow = this.#ids.nextLow();
+    const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(idLow) };
     const proposedAtMs = this.#deps.clock.monotonicMs();
     const pending: PendingChange = { change, proposedAtMs, done, isProposed: false };
-    this.#pending.set(low, pending);
-    this.#proposeToRaft(low, pending);
+    this.#pending.set(idLow, pending);
+    this.#proposeToRaft(idLow, pending);
   }
 
-  #proposeToRaft(low: number, pending: PendingChange): void {
+  #proposeToRaft(idLow: number, pending: PendingChange): void {
     const result = this.#deps.raft.proposeConfChange(pending.change);
     if (result === "unavailable") return;
     pending.isProposed = true;
     if (result === "ok") this.#deps.wake();
-    else this.#fail(low, dropped);
+    else this.#fail(idLow, proposalDropped);
   }
 
   #timeoutError({ proposedAtMs }: PendingChange): RpcError {
     return this.#deps.timeoutError(proposedAtMs);
   }
 
-  #fail(low: number, error: RpcError): void {
-    const pending = this.#pending.get(low);
-    this.#pending.delete(low);
+  #fail(idLow: number, error: RpcError): void {
+    const pending = this.#pending.get(idLow);
+    this.#pending.delete(idLow);
     pending?.done(error);
   }
 }

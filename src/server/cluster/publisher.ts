@@ -62,7 +62,7 @@ export class Publisher {
   /** Called when a snapshot has replaced the state, which may or may not include the attributes. */
   onSnapshotInstalled(): void {
     if (this.#state !== "publishing") return;
-    if (this.#isInState()) this.#published();
+    if (this.#isPublishedInState()) this.#markPublished();
     else this.#publish();
   }
 
@@ -101,11 +101,11 @@ export class Publisher {
       // member installs a snapshot.
       this.#publishLater(Math.min(attempt * RETRY_MS, options.electionMs));
     };
-    const waiter: Waiter = { settle: () => this.#published(), fail: failed };
+    const waiter: Waiter = { settle: () => this.#markPublished(), fail: failed };
     proposals.propose(RequestField.ClusterMemberAttrSet, body, 0, body.length, waiter);
   }
 
-  #published(): void {
+  #markPublished(): void {
     if (this.#state === "published") return;
     this.#state = "published";
     this.#retry?.cancel();
@@ -124,7 +124,7 @@ export class Publisher {
     };
   }
 
-  #isInState(): boolean {
+  #isPublishedInState(): boolean {
     const { options, memberId, state } = this.#deps;
     const local = state.members.find(memberId);
     return local?.name === options.name && local.clientUrls.join() === options.clientUrls.join();

@@ -38,16 +38,17 @@ export class ReconfigCheck {
       "requested-member-add": formatMember(added),
     };
     if (!added.isLearner && !this.#hasEnoughToAdd()) {
-      const text = "rejecting member add request; not enough healthy members";
-      return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
+      const message = "rejecting member add request; not enough healthy members";
+      return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
     }
     const voters = this.#voters();
     // Count the new member as down. A single member may always add a second one.
-    if (voters.length === 1 || this.#connected(voters) >= quorumOf(voters.length + 1)) return null;
-    const text =
+    if (voters.length === 1 || this.#countConnected(voters) >= quorumOf(voters.length + 1))
+      return null;
+    const message =
       "rejecting member add request; local member has not been connected to majority peers, " +
       "reconfigure breaks active quorum";
-    return this.#reject(text, fields, Errors.Unhealthy);
+    return this.#reject(message, fields, Errors.Unhealthy);
   }
 
   /** Returns why a member may not be removed now, or null. */
@@ -58,17 +59,17 @@ export class ReconfigCheck {
     const others = voters.filter((voter) => voter.id !== id);
     const fields = { "local-member-id": idText(memberId), "requested-member-remove": idText(id) };
     if (!this.#hasQuorum("remove", countStarted(others), others.length)) {
-      const text = "rejecting member remove request; not enough healthy members";
-      return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
+      const message = "rejecting member remove request; not enough healthy members";
+      return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
     }
     // Removing a member that is down does not reduce the number of healthy ones.
     if (id !== memberId && network.activeSinceMs(id) === undefined) return null;
-    const active = this.#connected(voters);
+    const active = this.#countConnected(voters);
     if (active - 1 >= quorumOf(voters.length - 1)) return null;
-    const text =
+    const message =
       "rejecting member remove request; local member has not been connected to all peers, " +
       "reconfigure breaks active quorum";
-    return this.#reject(text, { ...fields, "active-peers": active }, Errors.Unhealthy);
+    return this.#reject(message, { ...fields, "active-peers": active }, Errors.Unhealthy);
   }
 
   /** Returns why a learner may not become a voter now, or null. */
@@ -79,12 +80,12 @@ export class ReconfigCheck {
       "local-member-id": idText(this.#deps.memberId),
       "requested-member-remove-id": idText(id),
     };
-    const text = "rejecting member promote request; not enough healthy members";
-    return this.#reject(text, fields, Errors.MemberNotEnoughStarted);
+    const message = "rejecting member promote request; not enough healthy members";
+    return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
   }
 
   /** Returns how many of `members` are healthy, including this one. */
-  #connected(members: readonly MemberRecord[]): number {
+  #countConnected(members: readonly MemberRecord[]): number {
     const { clock, network, memberId } = this.#deps;
     const beforeMs = clock.monotonicMs() - HEALTHY_MS;
     const isConnected = ({ id }: MemberRecord): boolean => {
@@ -119,8 +120,8 @@ export class ReconfigCheck {
     return this.#deps.members.all().filter((member) => !member.isLearner);
   }
 
-  #reject(text: string, fields: Readonly<Record<string, unknown>>, error: RpcError): RpcError {
-    this.#deps.log.warn(text, { ...fields, error: error.message });
+  #reject(message: string, fields: Readonly<Record<string, unknown>>, error: RpcError): RpcError {
+    this.#deps.log.warn(message, { ...fields, error: error.message });
     return error;
   }
 }

@@ -60,7 +60,7 @@ export class VersionMonitor {
     this.#isBusy = true;
     this.#queryVersions((versions) => {
       this.#isBusy = false;
-      const newVersion = this.#decide(this.#lowest(versions));
+      const newVersion = this.#decide(this.#lowestVersion(versions));
       if (newVersion !== undefined && this.#deps.isLeader()) this.#setVersion(newVersion);
     });
   }
@@ -109,7 +109,7 @@ export class VersionMonitor {
   }
 
   /** Returns the lowest version that any member runs, or undefined if one of them is unknown. */
-  #lowest(all: readonly MemberVersions[]): string | undefined {
+  #lowestVersion(all: readonly MemberVersions[]): string | undefined {
     const { log } = this.#deps;
     let lowest: string | undefined;
     for (const { id, versions } of all) {

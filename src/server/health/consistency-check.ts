@@ -103,8 +103,8 @@ export class ConsistencyCheck {
   #isWaiting = false;
   /** Addresses at which a member of another cluster has responded. */
   readonly #foreignUrls = new Set<string>();
-  readonly #checksums: DivergenceDetector;
-  readonly #hashes: DivergenceDetector;
+  readonly #checksumDetector: DivergenceDetector;
+  readonly #hashKvDetector: DivergenceDetector;
   #isStopped = false;
 
   constructor(deps: ConsistencyCheckDeps) {
@@ -119,19 +119,19 @@ export class ConsistencyCheck {
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raise(0n);
       },
     };
-    this.#checksums = new DivergenceDetector(detectorDeps, "checksum");
-    this.#hashes = new DivergenceDetector(detectorDeps, "HashKV");
+    this.#checksumDetector = new DivergenceDetector(detectorDeps, "checksum");
+    this.#hashKvDetector = new DivergenceDetector(detectorDeps, "HashKV");
   }
 
   /** True while the latest comparison suggests that this member may have diverged. */
   get isSuspect(): boolean {
     const { memberId } = this.#deps;
-    return this.#checksums.suspects(memberId) || this.#hashes.suspects(memberId);
+    return this.#checksumDetector.suspects(memberId) || this.#hashKvDetector.suspects(memberId);
   }
 
   /** Reports whether two comparisons in a row have found a member outside the majority. */
   hasDiverged(id: bigint): boolean {
-    return this.#checksums.hasDiverged(id) || this.#hashes.hasDiverged(id);
+    return this.#checksumDetector.hasDiverged(id) || this.#hashKvDetector.hasDiverged(id);
   }
 
   /** Reports whether a peer was quarantined according to its latest response. */
@@ -143,7 +143,8 @@ export class ConsistencyCheck {
   start(): void {
     const { clock, intervalMs } = this.#deps;
     if (intervalMs === 0 || this.#isStopped) return;
-    const isUrgent = this.#checksums.needsConfirmation || this.#hashes.needsConfirmation;
+    const isUrgent =
+      this.#checksumDetector.needsConfirmation || this.#hashKvDetector.needsConfirmation;
     const delayMs = isUrgent ? Math.min(intervalMs, CONFIRM_MS) : intervalMs;
     this.#timer = clock.after(delayMs, () => this.#compare(() => this.start()));
   }
@@ -175,12 +176,12 @@ export class ConsistencyCheck {
   /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
   own(indexes: readonly number[]): ChecksumSample[] {
     if (this.#deps.quarantine.phase !== undefined) return [];
-    const marks = [
+    const samples = [
       this.#currentChecksum(),
       this.marks.newest,
       ...indexes.map((index) => this.marks.at(index)),
     ];
-    return marks.filter((mark) => mark !== undefined);
+    return samples.filter((candidate) => candidate !== undefined);
   }
 
   /** Probes all peers now. When `done` is called, `lastResponses` contains the results. */
@@ -204,7 +205,7 @@ export class ConsistencyCheck {
     this.#probe(this.#peers(), FIRST_CONTACT_MS, (results) => {
       const different = findDifferent(results, restored);
       if (different !== undefined) {
-        done(restoreMismatchText(memberId, different.member));
+        done(restoreMismatchMessage(memberId, different.member));
         return;
       }
       const reached = results.filter(({ response }) => response !== "unreachable");
@@ -218,7 +219,7 @@ export class ConsistencyCheck {
       if (unsupported.length === 0) done(null);
       else {
         const compared = (error: Error | null): void =>
-          done(error === null ? null : restoreMismatchText(memberId, unsupported[0]!));
+          done(error === null ? null : restoreMismatchMessage(memberId, unsupported[0]!));
         corruption.checkAtStart(compared, unsupported);
       }
     });
@@ -274,11 +275,11 @@ export class ConsistencyCheck {
       const quarantined = results
         .filter(({ response }) => typeof response === "object" && response.isQuarantined)
         .map(({ member }) => member.id);
-      this.#checksums.observe(this.#checksumsOf(results, before), quarantined);
+      this.#checksumDetector.observe(this.#checksumsOf(results, before), quarantined);
       if (unsupportedPeers(results).length > 0) this.#compareHashes(quarantined, done);
       else {
         // HashKV is no longer compared, so clear any earlier mismatch.
-        this.#hashes.observe(new Map(), quarantined);
+        this.#hashKvDetector.observe(new Map(), quarantined);
         done();
       }
     });
@@ -286,13 +287,16 @@ export class ConsistencyCheck {
 
   /** Returns the revisions and checksums at the log index that most members know. */
   #checksumsOf(results: readonly ProbeResult[], before: ChecksumSample | undefined): Digests {
-    const marks = new Map<bigint, readonly ChecksumSample[]>();
+    const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
     for (const { member, response } of results) {
-      if (typeof response === "object") marks.set(member.id, response.marks);
+      if (typeof response === "object") samplesByMember.set(member.id, response.marks);
     }
-    const own = this.own([...marks.values()].flat().map(({ index }) => index));
-    marks.set(this.#deps.memberId, before === undefined ? own : [before, ...own]);
-    const compared = [...compareChecksums(marks)];
+    const localSamples = this.own([...samplesByMember.values()].flat().map(({ index }) => index));
+    samplesByMember.set(
+      this.#deps.memberId,
+      before === undefined ? localSamples : [before, ...localSamples],
+    );
+    const compared = [...compareChecksums(samplesByMember)];
     return new Map(
       compared.map(([id, sample]) => [id, `${sample.fingerprint} at revision ${sample.revision}`]),
     );
@@ -304,8 +308,8 @@ export class ConsistencyCheck {
     const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
     const isDue =
       clock.monotonicMs() >= this.#hashesDueMs ||
-      this.#hashes.needsConfirmation ||
-      this.#checksums.needsConfirmation;
+      this.#hashKvDetector.needsConfirmation ||
+      this.#checksumDetector.needsConfirmation;
     if (!isComparable || !isDue) {
       done();
       return;
@@ -314,7 +318,7 @@ export class ConsistencyCheck {
       if (digests !== undefined) {
         const pauseMs = HASH_PAUSE_MS + state.mvcc.space.recordBytes * HASH_PAUSE_PER_BYTE_MS;
         this.#hashesDueMs = clock.monotonicMs() + pauseMs;
-        this.#hashes.observe(digests, quarantined);
+        this.#hashKvDetector.observe(digests, quarantined);
       }
       done();
     });
@@ -345,7 +349,7 @@ function unsupportedPeers(results: readonly ProbeResult[]): MemberRecord[] {
   return results.filter(({ response }) => response === "unsupported").map(({ member }) => member);
 }
 
-function restoreMismatchText(memberId: bigint, { id, name }: MemberRecord): string {
+function restoreMismatchMessage(memberId: bigint, { id, name }: MemberRecord): string {
   return (
     `this member was restored from different data than member ${idText(id)} (${name}). ` +
     'Restore the same backup on every host, with the same flags ("etcdutl snapshot ' +

@@ -596,8 +596,8 @@ function rejectionOf({ status, body }: PeerResponse): RpcError | undefined {
       text.includes(message.replace(/^etcdserver: /, "")),
     );
   }
-  const isOther = status === 412 && text.includes("cluster ID mismatch");
-  return isOther ? Errors.ClusterIDMismatch : undefined;
+  const isOtherCluster = status === 412 && text.includes("cluster ID mismatch");
+  return isOtherCluster ? Errors.ClusterIDMismatch : undefined;
 }
 
 /** @throws Error if the status is not 200 or the body is not JSON */
@@ -634,7 +634,7 @@ export function hashKv(
   { clock, state, metrics, log }: HashDeps,
   revision: number,
   done: (result: KeyValueHash | RpcError) => void,
-  isCancelled: () => boolean = () => false,
+  isCanceled: () => boolean = () => false,
 ): void {
   const job = state.hashJob(revision);
   if (!(job instanceof KeyValueHashJob)) {
@@ -645,7 +645,7 @@ export function hashKv(
   let failure: RpcError | undefined;
   const step = (): boolean => {
     try {
-      return isCancelled() || job.step(HASH_STEP_SIZE);
+      return isCanceled() || job.step(HASH_STEP_SIZE);
     } catch (error) {
       failure = toInternalError(log, error);
       return true;
@@ -654,7 +654,7 @@ export function hashKv(
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
   clock.jobs.clients.run({ step, whenReady }, { operation: "HashKV", peer: null }, () => {
     job.close();
-    if (isCancelled()) return;
+    if (isCanceled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
     done(failure ?? job.result());
   });

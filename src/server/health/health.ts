@@ -155,7 +155,9 @@ export class Health {
       dbSize: backend.sizeBytes,
       dbSizeInUse: backend.sizeInUseBytes,
       resources: this.#resources(stats),
-      certificates: (stats?.certificates ?? []).map((one) => certificateOf(one, clock.wallMs())),
+      certificates: (stats?.certificates ?? []).map((inUseCertificate) =>
+        certificateOf(inUseCertificate, clock.wallMs()),
+      ),
       requests: this.#requests.recent(stats?.requests ?? NO_REQUESTS),
       walFsyncP99Ms: this.#medianMs("wal_fsync_p99_us"),
       longestStallMs: this.#medianMs("longest_stall_us"),
@@ -173,8 +175,8 @@ export class Health {
 
   /** Returns the resources of this member. Prefix quotas reveal key names, so they are optional. */
   resources(includePrefixQuotas: boolean): Resource[] {
-    const own = this.#resources(this.#deps.processStats?.());
-    return includePrefixQuotas ? [...own, ...this.#prefixQuotas()] : own;
+    const memberResources = this.#resources(this.#deps.processStats?.());
+    return includePrefixQuotas ? [...memberResources, ...this.#prefixQuotas()] : memberResources;
   }
 
   /** Returns undefined if automatic backups are off. */
@@ -297,14 +299,14 @@ export class Health {
   }
 
   #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareChecksums> {
-    const marks = new Map<bigint, readonly ChecksumSample[]>();
+    const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
     for (const { id } of records) {
       const response = this.#responseOf(id);
-      if (typeof response === "object") marks.set(id, response.marks);
+      if (typeof response === "object") samplesByMember.set(id, response.marks);
     }
-    const indexes = [...marks.values()].flat().map(({ index }) => index);
-    marks.set(this.#deps.memberId, this.#deps.consistency.own(indexes));
-    return compareChecksums(marks);
+    const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
+    samplesByMember.set(this.#deps.memberId, this.#deps.consistency.own(indexes));
+    return compareChecksums(samplesByMember);
   }
 
   /** Returns the lag of a member that sends no report. Only the leader knows it. */
@@ -420,10 +422,10 @@ function redact(member: MemberHealth, audience: Audience): MemberHealth {
   const backup = member.report?.backup;
   const report = member.report && {
     ...member.report,
-    certificates: member.report.certificates.map((one) =>
-      one.kind === "client" ? { ...one, subject: "", source: "" } : one,
+    certificates: member.report.certificates.map((certificate) =>
+      certificate.kind === "client" ? { ...certificate, subject: "", source: "" } : certificate,
     ),
-    throttles: member.report.throttles.map((one) => ({ ...one, selector: undefined })),
+    throttles: member.report.throttles.map((throttle) => ({ ...throttle, selector: undefined })),
     // A verification error can contain key names and checksums.
     backup: backup?.lastError ? { ...backup, lastError: "visible to administrators only" } : backup,
   };

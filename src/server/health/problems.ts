@@ -92,7 +92,10 @@ export function evaluateCluster(
   observation: ClusterObservation,
 ): Pick<HealthReport, "status" | "summary" | "faultTolerance" | "members" | "problems"> {
   const { reporterId, leaderId } = observation;
-  const members = observation.members.map((one) => ({ ...one, status: statusOf(one, leaderId) }));
+  const members = observation.members.map((observed) => ({
+    ...observed,
+    status: statusOf(observed, leaderId),
+  }));
   const voters = members.filter(({ role }) => role !== "learner");
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
@@ -107,7 +110,8 @@ export function evaluateCluster(
     hasQuorum,
     reporter: nameIn({ members }, reporterId),
     reporting: members.filter(
-      (one): one is ReportingMember => one.reachable && one.report !== undefined,
+      (candidate): candidate is ReportingMember =>
+        candidate.reachable && candidate.report !== undefined,
     ),
   };
   const problems = RULES.flatMap((rule) => rule(cluster));
@@ -245,8 +249,8 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
   const details = [
     `From ${reporter}: ${member.probeError}.`,
     ...expired.map(
-      (one) =>
-        `${name} last reported the ${certificateName(one)} in ${one.source}, which expired ${spanText(unixMs - one.expiresUnixMs)} ago.`,
+      (certificate) =>
+        `${name} last reported the ${certificateName(certificate)} in ${certificate.source}, which expired ${spanText(unixMs - certificate.expiresUnixMs)} ago.`,
     ),
   ];
   if (member.raftConnected) {
@@ -430,10 +434,10 @@ function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): Problem
   const groups = groupBy(affected, ({ resource }) => `${resource.kind} ${resource.severity}`);
   const problems = groups.map(([{ member, resource }, ...others]) => {
     const problem = resourceProblem(resource, member);
-    const also = others.map(({ member, resource }) => {
+    const alsoAffected = others.map(({ member, resource }) => {
       return `${resourceName(resource)} on ${displayName(member)} (${percentOf(resource.used, resource.limit)})`;
     });
-    if (also.length > 0) problem.details.push(`Also affected: ${listOf(also)}.`);
+    if (alsoAffected.length > 0) problem.details.push(`Also affected: ${listOf(alsoAffected)}.`);
     return problem;
   });
   const fullPrefixes = prefixQuotas.filter(({ severity }) => severity !== "");
@@ -478,9 +482,9 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
   return groups.map((group) => {
     const [{ member, certificate }] = group;
     const { kind, expiresUnixMs, source } = certificate;
-    const places = groupBy(group, (one) => one.certificate.source).map((same) => {
-      const { source } = same[0].certificate;
-      const names = namesOf(same.map((one) => one.member));
+    const places = groupBy(group, (entry) => entry.certificate.source).map((sameSource) => {
+      const { source } = sameSource[0].certificate;
+      const names = namesOf(sameSource.map((entry) => entry.member));
       if (kind !== "client") return `${source} on ${names}`;
       return source === "" ? names : `${names} from ${source}`;
     });

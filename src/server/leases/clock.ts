@@ -354,11 +354,11 @@ const STEP_LEASES = 250;
  * Delay of a lease's first checkpoint after this member becomes the leader. The delay doubles with
  * each further checkpoint. This lets a lease expire even if leaders change frequently.
  */
-const FIRST_GAP_MS = 2000;
+const FIRST_CHECKPOINT_DELAY_MS = 2000;
 /**
  * Minimum delay per existing lease, so that checkpoints for a million leases do not flood the log.
  */
-const GAP_MS_PER_LEASE = 2;
+const CHECKPOINT_DELAY_MS_PER_LEASE = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
 
@@ -368,7 +368,7 @@ export class LeaseTimerStarter implements Job {
   readonly #add: (timer: LeaseTimer) => void;
   readonly #remaining: Iterator<Lease>;
   /** The expiry time of a lease with no remaining TTL. */
-  readonly #firstMs: number;
+  readonly #earliestExpiryMs: number;
   /** How many leases expire in each second. */
   readonly #counts = new Map<number, number>();
   /**
@@ -386,7 +386,7 @@ export class LeaseTimerStarter implements Job {
     this.#leases = leases;
     this.#timers = timers;
     this.#remaining = leases.all()[Symbol.iterator]();
-    this.#firstMs = firstMs;
+    this.#earliestExpiryMs = firstMs;
     this.#add = add;
   }
 
@@ -403,9 +403,12 @@ export class LeaseTimerStarter implements Job {
 
   /** Starts the timer of a lease that has none. */
   start(lease: Lease): LeaseTimer {
-    const expiryMs = this.#firstMs + this.#leases.remainingSeconds(lease) * 1000;
+    const expiryMs = this.#earliestExpiryMs + this.#leases.remainingSeconds(lease) * 1000;
     const timer = new LeaseTimer(lease, this.#spread(expiryMs));
-    timer.checkpointGapMs = Math.max(FIRST_GAP_MS, GAP_MS_PER_LEASE * this.#leases.count);
+    timer.checkpointGapMs = Math.max(
+      FIRST_CHECKPOINT_DELAY_MS,
+      CHECKPOINT_DELAY_MS_PER_LEASE * this.#leases.count,
+    );
     this.#add(timer);
     return timer;
   }

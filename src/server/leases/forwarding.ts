@@ -298,7 +298,7 @@ function timeToLiveExchange({ id, keys, caller }: ForwardedTimeToLive): Exchange
     path: "/leases/internal",
     body: encodeLeaseInternalRequest({ leaseTimeToLiveRequest: { id, keys } }),
     read: (response) => {
-      const timeToLive = readResponse(response, timeToLiveIn);
+      const timeToLive = readResponse(response, extractTimeToLive);
       return () => {
         caller.received(timeToLive);
         return [];
@@ -312,7 +312,7 @@ function timeToLiveExchange({ id, keys, caller }: ForwardedTimeToLive): Exchange
  *
  * @throws Error if the response is malformed
  */
-function timeToLiveIn(bytes: Uint8Array): Uint8Array {
+function extractTimeToLive(bytes: Uint8Array): Uint8Array {
   const outer = new Reader(bytes, 0, bytes.length);
   if (outer.at === outer.end || outer.tag() !== RESPONSE_TAG) {
     throw new Error("the response is empty");

@@ -47,7 +47,7 @@ export function handleLeaseRenewal(
   body: Body,
   respond: Respond,
 ): void {
-  const request = decoded(body, decodeLeaseKeepAliveRequest, respond);
+  const request = decodeOrReject(body, decodeLeaseKeepAliveRequest, respond);
   if (request === undefined) return;
   const { id } = request;
   deps.applied.wait((isApplied) => {
@@ -114,7 +114,7 @@ export function handleTimeToLive(
   body: Body,
   respond: Respond,
 ): void {
-  const request = decoded(body, decodeLeaseInternalRequest, respond);
+  const request = decodeOrReject(body, decodeLeaseInternalRequest, respond);
   if (request === undefined) return;
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
   deps.applied.wait((isApplied) => {
@@ -164,7 +164,7 @@ function internalResponse(head: Uint8Array, bytes: Uint8Array): Uint8Array {
   return bytes.subarray(start);
 }
 
-function decoded<Request>(
+function decodeOrReject<Request>(
   body: Body,
   decode: (bytes: Uint8Array) => Request,
   respond: Respond,

@@ -425,8 +425,12 @@ interface RetentionQuery {
 }
 
 export function retentionResponse({ revision, watched }: RetentionNeeds): PeerResponse {
-  const known = (value: number): number | undefined => (Number.isFinite(value) ? value : undefined);
-  const body = JSON.stringify({ revision: known(revision), watched: known(watched) });
+  const finiteOrUndefined = (value: number): number | undefined =>
+    Number.isFinite(value) ? value : undefined;
+  const body = JSON.stringify({
+    revision: finiteOrUndefined(revision),
+    watched: finiteOrUndefined(watched),
+  });
   return jsonResponse(200, body);
 }
 

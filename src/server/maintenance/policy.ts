@@ -202,17 +202,21 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   const usage = inUseBytes / quota;
   if (!inputs.isLeader || (usage < LOW_WATERMARK && !isNoSpace)) return NO_ACTION;
   const isHigh = isNoSpace || usage >= HIGH_WATERMARK;
-  const used = isNoSpace ? "NOSPACE is raised" : `${percent(usage)} of the quota is in use`;
+  const usageReason = isNoSpace ? "NOSPACE is raised" : `${percent(usage)} of the quota is in use`;
   const minGainBytes = MIN_COMPACTION_GAIN * quota;
-  const old = Math.min(inputs.windowRevision, inputs.readRevision, retainedRevision);
-  const reserve = reserveOf(inputs);
+  const oldestRecentRevision = Math.min(
+    inputs.windowRevision,
+    inputs.readRevision,
+    retainedRevision,
+  );
+  const reserve = reserveRatioOf(inputs);
   const isUrgent = usage >= (isNoSpace ? HIGH_WATERMARK : 1 - reserve);
-  const goal = Math.max(
+  const goalBytes = Math.max(
     minGainBytes,
     inUseBytes - (1 - reserve - Math.max(URGENT_RECLAIM_RATIO, reserve)) * quota,
   );
-  const needed = Math.min(retainedRevision, revisionToReclaim(inputs, goal));
-  const target = isUrgent ? Math.max(old, needed) : old;
+  const goalRevision = Math.min(retainedRevision, revisionToReclaim(inputs, goalBytes));
+  const target = isUrgent ? Math.max(oldestRecentRevision, goalRevision) : oldestRecentRevision;
   // The gain is only an estimate, so just before writes are rejected, compact everything that the
   // retention flag allows.
   const isLastResort = usage >= CRITICAL_WATERMARK;
@@ -225,29 +229,33 @@ function decideForQuota(inputs: PolicyInputs): Decision {
     revision >= minRevision &&
     revision > Math.max(0, inputs.compactRevision);
   if (isUrgent && !inputs.isUrgentCompactionBlocked && isWorthIt(target)) {
-    return urgentCompaction(inputs, used, target, minRevision);
+    return urgentCompaction(inputs, usageReason, target, minRevision);
   }
-  const revision = Math.min(old, watchedRevision);
+  const revision = Math.min(oldestRecentRevision, watchedRevision);
   if (!inputs.isCompactionBlocked && isWorthIt(revision)) {
-    return { action: "compact", reason: used, revision, minRevision, isUrgent: false };
+    return { action: "compact", reason: usageReason, revision, minRevision, isUrgent: false };
   }
   if (
     isHigh &&
     historyBytes >= minGainBytes &&
     retainedRevision < revisionToReclaim(inputs, minGainBytes)
   ) {
-    return warning(`${used}; history is kept by --auto-compaction-retention`);
+    return warning(`${usageReason}; history is kept by --auto-compaction-retention`);
   }
   if (isHigh && historyBytes >= minGainBytes && watchedRevision < target) {
-    return warning(`${used}; a watcher still needs history from revision ${watchedRevision}`);
+    return warning(
+      `${usageReason}; a watcher still needs history from revision ${watchedRevision}`,
+    );
   }
   return isHigh && inputs.liveBytes >= HIGH_WATERMARK * quota
-    ? warning(`${used} by live data, which compaction cannot reclaim: ${inputs.largestPrefixes()}`)
+    ? warning(
+        `${usageReason} by live data, which compaction cannot reclaim: ${inputs.largestPrefixes()}`,
+      )
     : NO_ACTION;
 }
 
 /** Returns the fraction of the quota that must still be free when an urgent compaction starts. */
-function reserveOf(inputs: PolicyInputs): number {
+function reserveRatioOf(inputs: PolicyInputs): number {
   const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = inputs;
   const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
   const expectedMs = compactionMs || COMPACTION_MS + readMs;
@@ -273,7 +281,7 @@ function decideDefragmentation(inputs: PolicyInputs): Decision {
   const quota = quotaOf(inputs);
   // At a high write rate, the file would soon grow back.
   const isGrowing = inputs.lastMinuteBytes > (1 - CRITICAL_WATERMARK) * quota;
-  if ((isGrowing || reserveOf(inputs) > 1 - CRITICAL_WATERMARK) && fileBytes < quota)
+  if ((isGrowing || reserveRatioOf(inputs) > 1 - CRITICAL_WATERMARK) && fileBytes < quota)
     return NO_ACTION;
   const freeBytes = fileBytes - inUseBytes;
   const isBloated =

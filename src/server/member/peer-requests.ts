@@ -20,7 +20,7 @@ import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import { type LearnerPromotion, NOT_LEARNER_TEXT } from "../cluster/learner-promotion.ts";
+import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
 import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
 import { hashKv } from "../health/corruption-check.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../health/repair.ts";
@@ -143,7 +143,7 @@ export class PeerRequests {
     else respond(methodNotAllowed(method));
   }
 
-  #withCluster(response: PeerResponse): PeerResponse {
+  #withClusterId(response: PeerResponse): PeerResponse {
     return { ...response, headers: { ...response.headers, ...this.#clusterHeader } };
   }
 
@@ -155,7 +155,7 @@ export class PeerRequests {
   }
 
   #members(): PeerResponse {
-    return this.#withCluster(jsonResponse(200, encodePeerMembers(this.#deps.members.all())));
+    return this.#withClusterId(jsonResponse(200, encodePeerMembers(this.#deps.members.all())));
   }
 
   /**
@@ -170,22 +170,22 @@ export class PeerRequests {
     });
     if (denial !== null) {
       log.warn("failed to promote a member", { error: denial.message });
-      respond(this.#withCluster(failedPromotion(denial)));
+      respond(this.#withClusterId(failedPromotion(denial)));
       return;
     }
     const text = path.slice(PROMOTE_PREFIX.length);
     const id = /^\d+$/.test(text) ? BigInt(text) : -1n;
     if (id < 0n || id > MAX_ID) {
-      respond(this.#withCluster(plainText(404, `member ${text} not found in cluster`)));
+      respond(this.#withClusterId(plainText(404, `member ${text} not found in cluster`)));
       return;
     }
     promotion.promote(id, (result) => {
       if (!(result instanceof RpcError)) {
-        respond(this.#withCluster(jsonResponse(200, encodePeerMembers(result))));
+        respond(this.#withClusterId(jsonResponse(200, encodePeerMembers(result))));
         return;
       }
       log.warn("failed to promote a member", { "member-id": idText(id), error: result.message });
-      respond(this.#withCluster(failedPromotion(result)));
+      respond(this.#withClusterId(failedPromotion(result)));
     });
   }
 
@@ -194,17 +194,17 @@ export class PeerRequests {
     const ready = (): void => {
       const body = Buffer.from(String(members.downgrade.enabled));
       const headers = { "content-type": "text/plain" };
-      respond(this.#withCluster({ status: 200, headers, body }));
+      respond(this.#withClusterId({ status: 200, headers, body }));
     };
     const fail = ({ message }: RpcError): void =>
-      respond(this.#withCluster(plainText(500, `failed linearized read: ${message}`)));
+      respond(this.#withClusterId(plainText(500, `failed linearized read: ${message}`)));
     if (confirmRead({ ready, fail })) ready();
   }
 
   #hashKv(request: PeerRequest, respond: Respond): void {
     const { clusterId, log, state } = this.#deps;
-    const given = request.headers?.[CLUSTER_ID] ?? "";
-    if (given !== "" && given !== idText(clusterId)) {
+    const requestClusterId = request.headers?.[CLUSTER_ID] ?? "";
+    if (requestClusterId !== "" && requestClusterId !== idText(clusterId)) {
       respond(plainText(412, "cluster ID mismatch"));
       return;
     }
@@ -230,7 +230,7 @@ export class PeerRequests {
           hash_revision: result.revision,
         }),
       };
-      respond(this.#withCluster(jsonResponse(200, JSON.stringify(body))));
+      respond(this.#withClusterId(jsonResponse(200, JSON.stringify(body))));
     });
   }
 
@@ -245,7 +245,7 @@ export class PeerRequests {
 /** Peers use the status code and the error message to decide whether to retry. */
 function failedPromotion(error: RpcError): PeerResponse {
   if (error === Errors.MemberNotFound) return plainText(404, "membership: ID not found");
-  if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_TEXT);
+  if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_MESSAGE);
   if (error === Errors.LearnerNotReady) return plainText(412, error.message);
   return jsonResponse(500, '{"message":"Internal Server Error"}');
 }

@@ -58,7 +58,7 @@ export class ApplyQueue {
   #isPartial = false;
   #isBehind = false;
   /** The number of entries added in this iteration, and the time at which its slice ends. */
-  #added = 0;
+  #addedCount = 0;
   #untilMs = 0;
   #whenStopped: (() => void) | undefined;
 
@@ -96,7 +96,7 @@ export class ApplyQueue {
       this.#queuedBytes += entry.data.length;
       return;
     }
-    if (this.#added++ === 0) this.#untilMs = this.#clock.monotonicMs() + SLICE_MS;
+    if (this.#addedCount++ === 0) this.#untilMs = this.#clock.monotonicMs() + SLICE_MS;
     this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
     for (let left = SLICE_STEPS; this.#isPartial && left > 0; left--) {
@@ -110,8 +110,8 @@ export class ApplyQueue {
 
   /** Ends the current batch and reports it as applied. */
   flush(): void {
-    if (this.#added === 0) return;
-    this.#added = 0;
+    if (this.#addedCount === 0) return;
+    this.#addedCount = 0;
     this.#hooks.applied();
   }
 

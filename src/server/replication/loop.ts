@@ -77,7 +77,7 @@ export class Loop {
   readonly #maxWithheldBytes: number;
   readonly #commitDeferral: CommitDeferral;
   readonly #queue: ApplyQueue;
-  #current: Ready | undefined;
+  #currentReady: Ready | undefined;
   /** How many of `#current.committed` were given to the apply queue. */
   #appliedCount = 0;
   #durableIndex: number;
@@ -87,7 +87,7 @@ export class Loop {
    * True if this member is the leader and the only voter, so there are no messages to handle early.
    */
   #isOnlyVoter = false;
-  #written = true;
+  #isWritten = true;
   #isInAppend = false;
   /** When a follower was first seen to have stored entries that this leader is still writing. */
   #outpacedMs = 0;
@@ -95,8 +95,8 @@ export class Loop {
   #isReplacing = false;
   /** The size of the entries stored since the installation began. */
   #withheldBytes = 0;
-  #scheduled = false;
-  #stopped = false;
+  #isScheduled = false;
+  #isStopped = false;
   #whenIdle: (() => void) | undefined;
   #whenDrained: (() => void) | undefined;
 
@@ -123,15 +123,15 @@ export class Loop {
    * Schedules a Ready cycle, after a tick, a message or a proposal that may have given Raft work.
    */
   readonly wake = (): void => {
-    if (this.#scheduled || this.#stopped) return;
-    if (this.#current !== undefined && this.#isOnlyVoter) return;
-    this.#scheduled = true;
+    if (this.#isScheduled || this.#isStopped) return;
+    if (this.#currentReady !== undefined && this.#isOnlyVoter) return;
+    this.#isScheduled = true;
     this.#clock.endOfTurn(this.#run);
   };
 
   /** Called on every tick. Most ticks produce no Ready. */
   onTick(): void {
-    if (this.#current !== undefined || this.#raft.hasReady()) this.wake();
+    if (this.#currentReady !== undefined || this.#raft.hasReady()) this.wake();
   }
 
   /** The commit index last passed to the WAL. A snapshot record must not be ahead of it. */
@@ -141,7 +141,7 @@ export class Loop {
 
   /** Stops the loop. Calls `done` when the current Ready cycle has ended. */
   stop(done: () => void): void {
-    this.#stopped = true;
+    this.#isStopped = true;
     this.#queue.stop(() => {
       this.#whenIdle = done;
       this.#checkIdle();
@@ -151,7 +151,7 @@ export class Loop {
   /** Calls the callback of `stop` if no work is in progress. */
   #checkIdle(): void {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
-    const isIdle = this.#current === undefined || this.#whenDrained !== undefined;
+    const isIdle = this.#currentReady === undefined || this.#whenDrained !== undefined;
     if (!isIdle || this.#isReplacing) return;
     const done = this.#whenIdle;
     this.#whenIdle = undefined;
@@ -162,7 +162,7 @@ export class Loop {
     const next = this.#whenDrained;
     this.#whenDrained = undefined;
     next?.();
-    if (this.#current === undefined) this.#hooks.advanced();
+    if (this.#currentReady === undefined) this.#hooks.advanced();
   };
 
   /** True while committed entries or a snapshot have yet to be applied. */
@@ -177,10 +177,10 @@ export class Loop {
   }
 
   readonly #run = (): void => {
-    this.#scheduled = false;
-    if (this.#stopped) return;
-    if (this.#current === undefined) this.#begin();
-    else this.#runDuringWrite(this.#current);
+    this.#isScheduled = false;
+    if (this.#isStopped) return;
+    if (this.#currentReady === undefined) this.#begin();
+    else this.#runDuringWrite(this.#currentReady);
   };
 
   /**
@@ -188,7 +188,7 @@ export class Loop {
    * responses.
    */
   #runDuringWrite(ready: Ready): void {
-    if (this.#isLeader && !this.#written) this.#checkDiskStall();
+    if (this.#isLeader && !this.#isWritten) this.#checkDiskStall();
     const isInOrder = this.#appliedCount === ready.committed.length;
     const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.begin();
@@ -219,10 +219,10 @@ export class Loop {
   /** Processes Readys until one has to wait for the disk. */
   #begin(): void {
     this.#hooks.begin();
-    while (this.#raft.hasReady() && !this.#stopped) {
+    while (this.#raft.hasReady() && !this.#isStopped) {
       this.#commitDeferral.begin();
       const ready = this.#raft.ready();
-      this.#current = ready;
+      this.#currentReady = ready;
       // Read the role once per cycle. If it changed during the write, messages could otherwise be
       // sent twice or not at all.
       this.#isLeader = this.#raft.isLeader;
@@ -240,21 +240,21 @@ export class Loop {
       if (this.#isReplacing) this.#withheldBytes += payloadBytes(ready.entries);
       if (ready.snapshot !== undefined) {
         const { snapshot } = ready;
-        this.#written = false;
-        this.#afterApply(() => this.#record(ready, snapshot));
+        this.#isWritten = false;
+        this.#afterApply(() => this.#recordSnapshot(ready, snapshot));
         return;
       }
-      this.#written = true;
+      this.#isWritten = true;
       if (ready.entries.length > 0 || ready.hardState !== undefined) {
-        this.#written = false;
+        this.#isWritten = false;
         this.#isInAppend = true;
         this.#wal.append(ready.entries, ready.hardState, ready.mustSync, this.#onWritten);
         this.#isInAppend = false;
       }
       this.#applyDurable(ready);
-      if (!this.#written || !this.#finish(ready)) return;
+      if (!this.#isWritten || !this.#finish(ready)) return;
     }
-    if (this.#stopped) this.#checkIdle();
+    if (this.#isStopped) this.#checkIdle();
   }
 
   readonly #onWritten = (error: Error | null): void => {
@@ -262,14 +262,14 @@ export class Loop {
       this.#hooks.fatal(error);
       return;
     }
-    const ready = this.#current;
+    const ready = this.#currentReady;
     assert(
-      ready !== undefined && !this.#written,
+      ready !== undefined && !this.#isWritten,
       "the WAL completed a write that the loop did not start",
     );
     const last = ready.entries.at(-1);
     if (last !== undefined) this.#durableIndex = last.index;
-    this.#written = true;
+    this.#isWritten = true;
     if (this.#isInAppend) return;
     if (this.#finish(ready)) this.#begin();
   };
@@ -278,7 +278,7 @@ export class Loop {
    * Resets the WAL to the snapshot, starts installing the snapshot, and concurrently appends the
    * entries that follow it.
    */
-  #record(ready: Ready, snapshot: Snapshot): void {
+  #recordSnapshot(ready: Ready, snapshot: Snapshot): void {
     const { hardState, entries } = ready;
     assert(hardState !== undefined, "a snapshot came without a new commit index");
     const { index } = snapshot.metadata!;
@@ -288,7 +288,7 @@ export class Loop {
         return;
       }
       this.#durableIndex = index;
-      if (!this.#stopped) {
+      if (!this.#isStopped) {
         this.#isReplacing = true;
         this.#hooks.replaceState(index, (replaceError) => this.#onReplaced(index, replaceError));
       }
@@ -300,7 +300,7 @@ export class Loop {
   #onReplaced(index: number, error: Error | null): void {
     this.#isReplacing = false;
     this.#withheldBytes = 0;
-    if (this.#stopped) {
+    if (this.#isStopped) {
       this.#checkIdle();
       return;
     }
@@ -322,7 +322,7 @@ export class Loop {
     const hasConfChange = ready.committed.some(isConfChange);
     if (hasConfChange) this.#applyDurable(ready);
     const isFull = this.#queue.isFull || this.#withheldBytes > this.#maxWithheldBytes;
-    if ((hasConfChange || isFull) && this.#isBehind && !this.#stopped) {
+    if ((hasConfChange || isFull) && this.#isBehind && !this.#isStopped) {
       this.#whenDrained = () => {
         this.#advance(ready);
         this.#begin();
@@ -343,7 +343,7 @@ export class Loop {
       ready.committed.at(-1)?.index,
     );
     this.#raft.advance(ready);
-    this.#current = undefined;
+    this.#currentReady = undefined;
     this.#hooks.advanced();
   }
 

@@ -363,7 +363,7 @@ export class HeldProposals {
    * see the write take effect much later.
    */
   readonly #holdMs: number;
-  #held: HeldMessage[] = [];
+  #heldMessages: HeldMessage[] = [];
 
   constructor(raft: Pick<Raft, "acceptsProposals" | "step">, holdMs: number) {
     this.#raft = raft;
@@ -374,15 +374,16 @@ export class HeldProposals {
   offer(message: Message, nowMs: number): void {
     this.release(nowMs);
     if (this.#raft.acceptsProposals) this.#raft.step(message);
-    else if (this.#held.length < MAX_HELD_MESSAGES) this.#held.push({ message, sinceMs: nowMs });
+    else if (this.#heldMessages.length < MAX_HELD_MESSAGES)
+      this.#heldMessages.push({ message, sinceMs: nowMs });
   }
 
   /** Passes the held proposals to Raft in order, if it accepts proposals now. */
   release(nowMs: number): void {
-    if (this.#held.length === 0) return;
-    const held = this.#held.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
+    if (this.#heldMessages.length === 0) return;
+    const unexpired = this.#heldMessages.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
     const isAccepted = this.#raft.acceptsProposals;
-    this.#held = isAccepted ? [] : held;
-    if (isAccepted) for (const { message } of held) this.#raft.step(message);
+    this.#heldMessages = isAccepted ? [] : unexpired;
+    if (isAccepted) for (const { message } of unexpired) this.#raft.step(message);
   }
 }

@@ -164,7 +164,7 @@ export class Proposals implements Proposer, ProposalLoad {
   #lostMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
-  #stopped = false;
+  #isStopped = false;
 
   constructor(deps: {
     clock: Clock;
@@ -220,7 +220,7 @@ export class Proposals implements Proposer, ProposalLoad {
     const { username, authRevision } = authInfo;
     const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
     const mustWait = this.#mustWait(field, sizeBytes, bytes, start, end);
-    const rejection = this.#stopped
+    const rejection = this.#isStopped
       ? Errors.Stopped
       : this.#admission.check(field, bytes, start, end, sizeBytes, mustWait);
     if (rejection !== null) {
@@ -259,10 +259,10 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #retryAwaitingSpace = (): void => {
     this.#spaceTimer = undefined;
     const nowMs = this.#clock.monotonicMs();
-    const held = this.#awaitingSpace;
+    const queue = this.#awaitingSpace;
     let count = 0;
-    for (; count < held.length; count++) {
-      const { low, data } = held[count]!;
+    for (; count < queue.length; count++) {
+      const { low, data } = queue[count]!;
       const waiter = this.#waiting.get(low);
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
       const hasSpace =
@@ -276,8 +276,8 @@ export class Proposals implements Proposer, ProposalLoad {
         this.#proposeToRaft(data, low);
       } else this.#admission.raiseNoSpace(() => this.#fail(low, Errors.NoSpace));
     }
-    held.splice(0, count);
-    if (held.length > 0 && !this.#stopped) {
+    queue.splice(0, count);
+    if (queue.length > 0 && !this.#isStopped) {
       this.#spaceTimer = this.#clock.after(SPACE_RETRY_MS, this.#retryAwaitingSpace);
     }
   };
@@ -303,9 +303,9 @@ export class Proposals implements Proposer, ProposalLoad {
    * Reports whether the queues can accept an entry. `mustWait` is true if it would wait for space.
    */
   hasCapacity(entryBytes: number, mustWait: boolean): boolean {
-    const heldBytes =
+    const queuedBytes =
       this.#raft.uncommittedBytes + this.#awaitingSpaceBytes + this.#awaitingLeaderBytes;
-    if (heldBytes + entryBytes > this.#maxUncommittedBytes) return false;
+    if (queuedBytes + entryBytes > this.#maxUncommittedBytes) return false;
     return !mustWait || this.#awaitingSpace.length < MAX_HELD_PROPOSALS;
   }
 
@@ -325,15 +325,17 @@ export class Proposals implements Proposer, ProposalLoad {
   leaderKnown(): void {
     if (this.#raft.term !== this.#term) {
       this.#term = this.#raft.term;
-      const held = new Set([...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low));
-      this.#inDoubt = this.#waiting.ids().filter((low) => !held.has(low));
+      const unproposedIds = new Set(
+        [...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low),
+      );
+      this.#inDoubt = this.#waiting.ids().filter((low) => !unproposedIds.has(low));
       this.#lostMs = Number.POSITIVE_INFINITY;
     }
     if (this.#awaitingLeader.length === 0) return;
-    const held = this.#awaitingLeader;
+    const queued = this.#awaitingLeader;
     this.#awaitingLeader = [];
     this.#awaitingLeaderBytes = 0;
-    for (const { low, data } of held)
+    for (const { low, data } of queued)
       if (this.#waiting.get(low) !== undefined) this.#proposeToRaft(data, low);
   }
 
@@ -386,9 +388,9 @@ export class Proposals implements Proposer, ProposalLoad {
     for (let low = this.#waiting.oldest(); low !== undefined; low = this.#waiting.oldest()) {
       const waiter = this.#waiting.get(low)!;
       if (waiter.proposedAtMs! > before) break;
-      const isHeld = low === this.#awaitingLeader[0]?.low;
-      const error = isHeld ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
-      if (isHeld) this.#awaitingLeaderBytes -= this.#awaitingLeader.shift()!.data.length;
+      const isAwaitingLeader = low === this.#awaitingLeader[0]?.low;
+      const error = isAwaitingLeader ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
+      if (isAwaitingLeader) this.#awaitingLeaderBytes -= this.#awaitingLeader.shift()!.data.length;
       this.#take(low);
       failures.push({ waiter, error });
     }
@@ -404,7 +406,7 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   stop(): void {
-    this.#stopped = true;
+    this.#isStopped = true;
     this.#spaceTimer?.cancel();
     for (const { waiter, error } of this.#failures.drain()) waiter.fail(error);
     for (const low of this.#waiting.ids()) this.#fail(low, Errors.Stopped);

@@ -61,7 +61,7 @@ export class Reads implements ReadBarrier {
   readonly #wake: () => void;
   readonly #timeoutMs: number;
   #nextContext: bigint;
-  #next: ReadWaiter[] = [];
+  #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
    * Confirmed reads whose index has not been applied yet, in ascending order of index. Reads with
@@ -126,7 +126,7 @@ export class Reads implements ReadBarrier {
       this.#awaitApplied(this.#raft.commit, [waiter]);
       return;
     }
-    this.#next.push(waiter);
+    this.#nextRoundWaiters.push(waiter);
     if (this.#round === undefined) this.#wake();
   }
 
@@ -139,15 +139,15 @@ export class Reads implements ReadBarrier {
   }
 
   #startRound(): void {
-    if (this.#next.length === 0) return;
+    if (this.#nextRoundWaiters.length === 0) return;
     const nowMs = this.#clock.monotonicMs();
     this.#round = {
       startedAtMs: nowMs,
-      waiters: this.#next,
+      waiters: this.#nextRoundWaiters,
       contexts: new Set(),
       lastSentMs: nowMs,
     };
-    this.#next = [];
+    this.#nextRoundWaiters = [];
     this.#requestReadIndex(this.#round);
   }
 
@@ -253,11 +253,11 @@ export class Reads implements ReadBarrier {
   stop(): void {
     const all = [
       ...this.#responses.drain(),
-      ...this.#next,
+      ...this.#nextRoundWaiters,
       ...(this.#round?.waiters ?? []),
       ...this.#unapplied.flatMap((group) => group.waiters),
     ];
-    this.#next = [];
+    this.#nextRoundWaiters = [];
     this.#round = undefined;
     this.#unapplied = [];
     for (const waiter of all) waiter.fail(Errors.Stopped);

@@ -147,12 +147,12 @@ export class IndexCheckpointer {
    * them. Otherwise this starts a new checkpoint, and the caller must retry. An urgent compaction
    * discards the checkpoint instead of waiting.
    */
-  mayDelete({ revision, isScanned: isCounted }: CompactionJob, isUrgent: boolean): boolean {
+  mayDelete({ revision, isScanned }: CompactionJob, isUrgent: boolean): boolean {
     const { backend } = this.#deps;
     const progress = this.#compactionProgress;
     if (this.#isSaving && !isUrgent) return false;
     if (backend.savedIndex === 0 || hasScanned(progress, revision)) return true;
-    if (!isUrgent && !isCounted) return false;
+    if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
     const hasPaused = progress.revision === revision || this.#hasPaused(COMPACTION_PAUSE_FACTOR);
     const mayTry = this.#triedRevision !== revision && hasPaused;
@@ -227,7 +227,8 @@ export class IndexCheckpointer {
       this.#endedMs = clock.monotonicMs();
       this.#tookMs = this.#endedMs - beganMs;
       if (error !== null) log.warn("failed to write the index checkpoint", { error });
-      if (error === null && checkpoint.isValid) this.#use(id, writtenBytes, checkpoint.counted);
+      if (error === null && checkpoint.isValid)
+        this.#adoptCheckpoint(id, writtenBytes, checkpoint.counted);
       else removeQuietly(disk, checkpointPath(dataDir, id));
       for (const done of this.#waiting.splice(0)) done();
     };
@@ -268,7 +269,7 @@ export class IndexCheckpointer {
     }
   }
 
-  #use(id: number, writtenBytes: number, progress: CompactionProgress): void {
+  #adoptCheckpoint(id: number, writtenBytes: number, progress: CompactionProgress): void {
     const { backend, disk, dataDir } = this.#deps;
     const before = backend.savedIndex;
     backend.setSavedIndex(id);

@@ -186,7 +186,7 @@ export class SnapshotInstaller {
   replace(index: number, done: Done): void {
     const { dataDir, backend, state, watch, log, metrics } = this.#deps;
     const path = dataDir.receivedDatabasePath(index);
-    const isFree = (): boolean => state.mvcc.pins.count === 0;
+    const hasNoPins = (): boolean => state.mvcc.pins.count === 0;
     log.info("restoring mvcc store");
     this.#prepare(path, (prepared) => {
       if (prepared instanceof Error) {
@@ -196,7 +196,7 @@ export class SnapshotInstaller {
       const { store } = prepared;
       watch.flush();
       state.mvcc.pins.revoke();
-      backend.replaceBy(store, isFree, () => {
+      backend.replaceBy(store, hasNoPins, () => {
         this.#reopen(index, prepared);
         metrics.snapshotApplyInProgress.set(0);
         log.info("applied snapshot", { "incoming-leader-snapshot-index": index });
@@ -224,7 +224,7 @@ export class SnapshotInstaller {
         if (this.#isStopped) throw new Error("the member is stopping");
         store ??= opening.next().value;
         if (store === undefined) return false;
-        incoming ??= this.#keysOf(store);
+        incoming ??= this.#incomingIndexOf(store);
         incoming.store = store;
         return incoming.keys.step(options.sliceKeys ?? STEP_RECORDS);
       } catch (error) {
@@ -249,7 +249,7 @@ export class SnapshotInstaller {
     });
   }
 
-  #keysOf(store: Store): IncomingIndex {
+  #incomingIndexOf(store: Store): IncomingIndex {
     const { state, disk, dataDir } = this.#deps;
     const { savedIndex } = contentsOf(store);
     const checkpoint = openCheckpoint(disk, dataDir, savedIndex);

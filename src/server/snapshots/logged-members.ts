@@ -55,8 +55,8 @@ export function correctMembers({
   if (logged === undefined) return;
   const corrections = state.members.corrections(logged);
   state.members.correct(corrections);
-  for (const { id, description: what } of corrections) {
-    const fields = { "member-id": idText(id), "according-to-the-log": what };
+  for (const { id, description } of corrections) {
+    const fields = { "member-id": idText(id), "according-to-the-log": description };
     log.warn("corrected a member that an older etcd left wrong in the database", fields);
   }
 }

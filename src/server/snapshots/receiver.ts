@@ -44,7 +44,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
 export class SnapshotReceiver {
   readonly #deps: SnapshotReceiverDeps;
   #count = 0;
-  #last: FileSink | undefined;
+  #lastSink: FileSink | undefined;
   #isStopped = false;
 
   constructor(deps: SnapshotReceiverDeps) {
@@ -56,10 +56,10 @@ export class SnapshotReceiver {
     const index = message.snapshot?.metadata?.index ?? 0;
     if (index === 0) return new RejectingSink(new Error("the snapshot message has no index"));
     try {
-      this.#last?.stopFetching();
+      this.#lastSink?.stopFetching();
       const isStopped = (): boolean => this.#isStopped;
-      this.#last = new FileSink(this.#deps, { message, urls }, this.#count++, isStopped);
-      return this.#last;
+      this.#lastSink = new FileSink(this.#deps, { message, urls }, this.#count++, isStopped);
+      return this.#lastSink;
     } catch (error) {
       return new RejectingSink(error as Error);
     }
@@ -68,7 +68,7 @@ export class SnapshotReceiver {
   /** Stops the receiver: transfers that end later are not passed to Raft. */
   stop(): void {
     this.#isStopped = true;
-    this.#last?.stopFetching();
+    this.#lastSink?.stopFetching();
   }
 }
 
@@ -110,12 +110,12 @@ class FileSink implements SnapshotSink {
   #afterSync: (() => void) | undefined;
   #isFinished = false;
   /** Fetches the rest after the connection broke. */
-  #resumed: { stop(): void } | undefined;
+  #resumedFetch: { stop(): void } | undefined;
 
   constructor(
     deps: SnapshotReceiverDeps,
     { message, urls }: { message: Message; urls: readonly string[] },
-    number: number,
+    transferNumber: number,
     isStopped: () => boolean,
   ) {
     this.#deps = deps;
@@ -126,18 +126,18 @@ class FileSink implements SnapshotSink {
     this.#isStopped = isStopped;
     const { disk, dataDir, clock } = deps;
     this.#beganMs = clock.monotonicMs();
-    this.#path = `${dataDir.snapDirectory}/tmp-${index}-${number}.snap.db`;
+    this.#path = `${dataDir.snapDirectory}/tmp-${index}-${transferNumber}.snap.db`;
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
-    this.#checkpointFetcher = new CheckpointFetcher(deps, this.#source, (number) =>
-      deps.installer.checkpointArrived(number),
+    this.#checkpointFetcher = new CheckpointFetcher(deps, this.#source, (checkpointId) =>
+      deps.installer.checkpointArrived(checkpointId),
     );
   }
 
   /** Cancels the checkpoint fetch and any resumed transfer. */
   stopFetching(): void {
     this.#checkpointFetcher.stop();
-    this.#resumed?.stop();
+    this.#resumedFetch?.stop();
   }
 
   write(bytes: Uint8Array, done: Done): void {
@@ -252,7 +252,7 @@ class FileSink implements SnapshotSink {
     const from = { file: this.#file, positionBytes: this.#sizeBytes };
     const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
     this.#deps.log.info("fetching the rest of the database snapshot", fields);
-    this.#resumed = resumeDatabase(this.#deps, this.#source, from, (isComplete) => {
+    this.#resumedFetch = resumeDatabase(this.#deps, this.#source, from, (isComplete) => {
       if (isComplete) this.#save(() => {});
       else this.#discard();
     });

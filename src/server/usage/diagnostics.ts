@@ -87,8 +87,8 @@ export class Diagnostics {
       (result) => {
         if (!(result instanceof Error)) done(result);
         else {
-          const text = `etcdserver: failed to query ${displayName(member)}: ${result.message}`;
-          done(new RpcError(Code.Unavailable, text));
+          const message = `etcdserver: failed to query ${displayName(member)}: ${result.message}`;
+          done(new RpcError(Code.Unavailable, message));
         }
       },
     );

@@ -114,7 +114,7 @@ export class SampleRing {
   /** Returns the last values of one series, by default all, oldest first; -1 where unknown. */
   values(name: SeriesName, maxCount?: number): number[] {
     return this.#last(
-      SERIES.findIndex(([one]) => one === name),
+      SERIES.findIndex(([seriesName]) => seriesName === name),
       maxCount,
     );
   }
@@ -141,7 +141,8 @@ export class SampleRing {
     const histograms = latencies[name];
     const bounds = histograms[0]?.bounds ?? [];
     const counts = new Float64Array(bounds.length + 1);
-    for (const one of histograms) one.counts.forEach((count, at) => void (counts[at]! += count));
+    for (const histogram of histograms)
+      histogram.counts.forEach((count, at) => void (counts[at]! += count));
     const before = this.#countsBefore.get(name);
     const added = counts.map((count, at) => count - (before?.[at] ?? 0));
     this.#countsBefore.set(name, counts);
@@ -155,11 +156,11 @@ export class SampleRing {
  * undefined if the histogram is empty.
  */
 function quantile(
-  share: number,
+  fraction: number,
   bounds: readonly number[],
   counts: Float64Array,
 ): number | undefined {
-  const rank = share * counts.reduce((sum, count) => sum + count, 0);
+  const rank = fraction * counts.reduce((sum, count) => sum + count, 0);
   if (rank === 0) return undefined;
   let below = 0;
   for (const [at, bound] of bounds.entries()) {

@@ -82,13 +82,14 @@ function addTo(row: PrefixRow, childRow: PrefixRow): void {
  */
 export function largestPrefixesText(space: SpaceUsage): string {
   const { tree } = space;
-  const liveOf = ({ node }: PrefixRow): number => tree.counters[node * COLUMNS + Column.LiveBytes]!;
+  const liveBytesOf = ({ node }: PrefixRow): number =>
+    tree.counters[node * COLUMNS + Column.LiveBytes]!;
   const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;
   return rows
-    .sort((a, b) => liveOf(b) - liveOf(a))
+    .sort((a, b) => liveBytesOf(b) - liveBytesOf(a))
     .slice(0, LARGEST_PREFIX_COUNT)
-    .filter((row) => liveOf(row) > 0)
-    .map((row) => `${row.prefix || "(no prefix)"} (${humanSize(liveOf(row))})`)
+    .filter((row) => liveBytesOf(row) > 0)
+    .map((row) => `${row.prefix || "(no prefix)"} (${humanSize(liveBytesOf(row))})`)
     .join(", ");
 }
 
@@ -261,7 +262,7 @@ function rewrittenKeys(input: PatternInput): Finding[] {
         pattern: "rewritten-key" as const,
         subject: key,
         text:
-          `written ${count(version)} times since revision ${createRevision}, ` +
+          `written ${formatCount(version)} times since revision ${createRevision}, ` +
           `${percent(share)} of all revisions since; history is kept from revision ${oldestRevision}`,
         advice: "write it less often, or let history be compacted (--auto-compaction-retention)",
       };
@@ -273,26 +274,26 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
   const findings: Finding[] = [];
   const visit = (node: number): void => {
     const at = node * COLUMNS;
-    const of = (column: number): number => tree.counters[at + column]!;
+    const counterOf = (column: number): number => tree.counters[at + column]!;
     const prefix = tree.pathOf(node);
-    if (isPolledLock(of)) {
+    if (isPolledLock(counterOf)) {
       findings.push({
         pattern: "polled-lock",
         subject: prefix,
         text:
-          `${count(of(Column.LockCreates))} keys named after leases were created and ` +
-          `${count(of(Column.Deletes))} deleted, ${count(of(Column.Keys))} remain: ` +
+          `${formatCount(counterOf(Column.LockCreates))} keys named after leases were created and ` +
+          `${formatCount(counterOf(Column.Deletes))} deleted, ${formatCount(counterOf(Column.Keys))} remain: ` +
           "a client is polling for a lock",
         advice: "wait with Lock instead of TryLock in a loop, or poll by reading the key",
       });
-    } else if (isEventStream(of) && intervalsOf(node) >= MIN_EVENTS_INTERVALS) {
+    } else if (isEventStream(counterOf) && intervalsOf(node) >= MIN_EVENTS_INTERVALS) {
       findings.push({
         pattern: "unexpired-events",
         subject: prefix,
         text:
-          `${count(of(Column.Creates))} keys were created, ${count(of(Column.Deletes))} deleted, ` +
-          `${count(of(Column.Updates))} updated; ${count(of(Column.Keys))} remain ` +
-          `and hold ${count(of(Column.LiveBytes))} bytes`,
+          `${formatCount(counterOf(Column.Creates))} keys were created, ${formatCount(counterOf(Column.Deletes))} deleted, ` +
+          `${formatCount(counterOf(Column.Updates))} updated; ${formatCount(counterOf(Column.Keys))} remain ` +
+          `and hold ${formatCount(counterOf(Column.LiveBytes))} bytes`,
         advice: "put them with a lease, so that they expire, or delete old ones",
       });
     }
@@ -302,19 +303,20 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
   return findings;
 }
 
-function isPolledLock(of: (column: number) => number): boolean {
-  const rounds = of(Column.LockCreates);
+function isPolledLock(counterOf: (column: number) => number): boolean {
+  const rounds = counterOf(Column.LockCreates);
   return (
     rounds >= MIN_LOCK_ROUNDS &&
-    rounds >= 0.5 * of(Column.Creates) &&
-    of(Column.Deletes) >= (1 - MAX_REMAINING_LOCKS_RATIO) * of(Column.Creates) &&
-    of(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * rounds
+    rounds >= 0.5 * counterOf(Column.Creates) &&
+    counterOf(Column.Deletes) >= (1 - MAX_REMAINING_LOCKS_RATIO) * counterOf(Column.Creates) &&
+    counterOf(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * rounds
   );
 }
 
-function isEventStream(of: (column: number) => number): boolean {
-  const created = of(Column.Creates);
-  const others = of(Column.Updates) + of(Column.Deletes) + of(Column.LeasedCreates);
+function isEventStream(counterOf: (column: number) => number): boolean {
+  const created = counterOf(Column.Creates);
+  const others =
+    counterOf(Column.Updates) + counterOf(Column.Deletes) + counterOf(Column.LeasedCreates);
   return created >= MIN_EVENTS && others <= MAX_MODIFIED_EVENTS_RATIO * created;
 }
 
@@ -324,13 +326,13 @@ function emptyLeases(leaseCount: number, emptyCount: number): Finding[] {
     {
       pattern: "empty-leases",
       subject: "",
-      text: `${count(emptyCount)} of ${count(leaseCount)} leases have no key`,
+      text: `${formatCount(emptyCount)} of ${formatCount(leaseCount)} leases have no key`,
       advice: "use one lease per session instead of one per request, and revoke unused leases",
     },
   ];
 }
 
-function count(value: number): string {
+function formatCount(value: number): string {
   return value.toLocaleString("en-US");
 }
 
