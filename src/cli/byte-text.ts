@@ -13,7 +13,7 @@ const SURROGATE_BASE = 0xdc00;
 /** With the `u` flag, this matches only unpaired surrogates. */
 const ESCAPED_BYTE = /([\udc80-\udcff])/u;
 
-/** Decodes UTF-8, mapping each invalid byte to a lone surrogate. The inverse of `bytesOf`. */
+/** Decodes UTF-8, mapping each invalid byte to a lone surrogate. `bytesOf` is the inverse. */
 export function byteText(bytes: Uint8Array): string {
   const text = fromUtf8(bytes);
   if (!text.includes(REPLACEMENT_CHARACTER)) return text;

@@ -23,7 +23,10 @@ export interface CommandBody<Context> {
    * Returns a one-line error if the arguments or flags are invalid. The usage is printed after it.
    */
   readonly validate?: (args: readonly string[], flags: FlagSet) => string | undefined;
-  /** The exit code for usage errors, if the command gives the default of 1 another meaning. */
+  /**
+   * The exit code for usage errors. The default is 1, so a command for which 1 has another meaning
+   * must set this.
+   */
   readonly usageExitCode?: number;
   /** Shell completion candidates for the arguments. By default, file names are completed. */
   readonly values?: readonly string[];
@@ -153,7 +156,10 @@ export function commandName<Context>(root: Command<Context>, words: readonly str
   return commands.map(({ name }) => name).join(" ");
 }
 
-/** A loaded command. `own` holds its flags and `--help`; `all` adds the inherited flags. */
+/**
+ * A loaded command. `own` holds the command's own flags and `--help`. `all` also includes the flags
+ * that it inherits from its parents.
+ */
 export interface PreparedCommand<Context> {
   readonly body: CommandBody<Context>;
   readonly own: FlagSet;

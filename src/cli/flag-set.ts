@@ -93,7 +93,7 @@ const lists: FlagType<readonly string[]> = {
   typeName: "strings",
   implied: "",
   zero: (value) => value.length === 0,
-  // The first use replaces the default; later ones append.
+  // The first occurrence of the flag replaces the default. Later occurrences append to the list.
   parse: (text, before, changed) => (changed ? [...before, ...splitList(text)] : splitList(text)),
   show: (value) => `[${value.join(",")}]`,
   showDefault: (value) => `[${value.join(",")}]`,
@@ -188,7 +188,9 @@ export class FlagSet {
     return this.#define(durations, name, value, usage, options);
   }
 
-  /** Adds a flag from another set, unless its name is taken. Both sets then share its value. */
+  /**
+   * Adds a flag from another set, unless the name is taken. Both sets then share the flag's value.
+   */
   add(flag: Flag<unknown>): void {
     if (this.#flags.has(flag.name)) return;
     this.#flags.set(flag.name, flag);

@@ -31,7 +31,8 @@ import type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./e
 import { MemberDisk } from "./member-disk.ts";
 
 /**
- * Speeds up the election that precedes serving clients. Short timeouts are safe on a single host.
+ * Short timeouts speed up the first election, which must finish before clients are served. They are
+ * safe on a single host.
  */
 const TIMING_FLAGS = ["--heartbeat-interval=20", "--election-timeout=200"];
 
@@ -224,7 +225,8 @@ export class StartedMember implements EmbeddedMember {
     try {
       const running = await start(await loadConfig(embeddedSurroundings(flags, disk, log)), host);
       if (running.isStopped) {
-        // Wait for shutdown to close the ports, which it does last and which needs the files open.
+        // Wait for shutdown to close the ports. That is its last step, and it cannot get there if
+        // the files have already been closed.
         await running.stop();
         throw new MemberFailure(`${name} was stopped during startup`);
       }
@@ -239,8 +241,8 @@ export class StartedMember implements EmbeddedMember {
   }
 }
 
-// Stand-ins for the process: flags only, an empty environment, a logger that invokes a callback,
-// and no way to exit.
+// Replacements for what the `etcd` binary gets from its process. An embedded member has flags, an
+// empty environment, a logger that invokes a callback, and no way to exit.
 
 /** Thrown where the `etcd` binary would exit. */
 class MemberFailure extends Error {

@@ -20,7 +20,7 @@ import type { GrpcProxyOptions } from "./grpc-proxy.ts";
 const LISTEN = "127.0.0.1:23790";
 const MEMBER = "127.0.0.1:2379";
 const SECOND_NS = 1e9;
-/** etcd's message. */
+/** The wording matches etcd's warning. */
 const SKIP_VERIFY_WARNING =
   "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd " +
   "server TLS certificates. This option should be enabled only for testing purposes.";
@@ -287,7 +287,8 @@ function connectionFlags(
       "timeout for pings to members",
     ),
   };
-  // Accepted for compatibility. Our connections always allow such pings.
+  // This flag is accepted only for compatibility, because our connections always allow pings
+  // without an active call.
   flags.boolean("permit-without-stream", false, "ping members even when no call is active");
   return () => ({
     maxRequestBytes: Number(maxSend.value),

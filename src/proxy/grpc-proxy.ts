@@ -72,7 +72,9 @@ export interface GrpcProxyOptions {
   readonly syncIntervalMs: number;
   /** The prefix for leasing keys (see leasing.ts), or "" to disable leasing. */
   readonly leasingPrefix: string;
-  /** Guarantees monotonic reads: a range never returns an older revision than an earlier range. */
+  /**
+   * Guarantees monotonic reads: a read never returns an older revision than an earlier read did.
+   */
   readonly isOrdered: boolean;
   readonly logsMessages: boolean;
   /** The handler for /debug/pprof/, or undefined if profiling is disabled. */
@@ -290,7 +292,10 @@ export class GrpcProxy {
     throw NO_NEWER_STATE;
   }
 
-  /** Returns "" if the read is not cacheable. Includes the token, so users never share entries. */
+  /**
+   * Returns a read's cache key, or "" if the read is not cacheable. The key includes the token, so
+   * that users never share entries.
+   */
   #cacheKey(call: Caller, request: Uint8Array): string {
     readRange(request, 0, request.length, range);
     if (!range.serializable || this.#options.isOrdered) return "";

@@ -1,5 +1,6 @@
 // Serves linearizable single-key reads from a local cache, using the protocol of etcd's
-// `client/v3/leasing` package. A proxy may cache a key while it owns the key's leasing key:
+// `client/v3/leasing` package. Each key has a leasing key under the leasing prefix, which acts as
+// an ownership marker. A proxy may cache a key only while it owns that key's leasing key:
 //
 //   read     no leasing key exists ─► create it in the transaction that reads the key
 //   write    another proxy owns it ─► set it to "REVOKE" and wait until it is deleted
@@ -7,8 +8,8 @@
 //
 // Every write is wrapped in a transaction that fails while another proxy owns an affected leasing
 // key. While one of this proxy's writes is in flight, reads of the same keys bypass the cache. If
-// the proxy is partitioned, its lease expires and its leasing keys are deleted. It stops serving
-// from the cache before that can happen.
+// the proxy is partitioned, its lease expires and its leasing keys are deleted. The proxy stops
+// serving from the cache before the lease can expire.
 
 import { latin1 } from "../base/latin1.ts";
 import { maxOf } from "../base/lists.ts";

@@ -25,7 +25,10 @@ const KEYED: ReadonlySet<string> = new Set([
   Paths.Lease.LeaseTimeToLive,
 ]);
 
-/** etcd's other services, which pass through. An allowlist, so new services are rejected. */
+/**
+ * etcd's other services, which are forwarded unchanged. This is an allowlist, so that any new
+ * service is rejected by default.
+ */
 const PASS_THROUGH: ReadonlySet<string> = new Set(
   [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
     Object.values<string>(service),
@@ -102,7 +105,10 @@ function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void 
   });
 }
 
-/** Such a request must stay empty so that the member rejects it. Prefixing would make it valid. */
+/**
+ * Reports whether a request has neither a key nor a range end. It must stay empty so that the
+ * member rejects it, because adding the prefix would make it valid.
+ */
 function isEmptyRange({ key, rangeEnd }: Keyed): boolean {
   return key!.length === 0 && (rangeEnd?.length ?? 0) === 0;
 }

@@ -77,7 +77,10 @@ export class WatchCoalescer {
     watch.run().catch((error: unknown) => watch.fail(error));
   }
 
-  /** Merges a caught-up watch with its equivalent. The watch at the lower revision survives. */
+  /**
+   * Merges a caught-up watch with the watch that has the same request and token, if there is one.
+   * The watch at the lower revision survives.
+   */
   coalesce(watch: UpstreamWatch): void {
     const other = this.#coalesced.get(watch.key);
     if (other === watch) return;
@@ -251,7 +254,7 @@ class ClientWatcher {
   readonly create: WatchCreate;
   /** Watchers with the same key can be coalesced. */
   readonly key: string;
-  /** Resolves when the create request has been responded to. */
+  /** Resolves when the client has been sent the response to its create request. */
   readonly responded: Promise<void>;
   onResponded: () => void = () => {};
   #isCreated = false;
@@ -275,7 +278,8 @@ class ClientWatcher {
   }
 
   created({ header }: WatchResponse): void {
-    // A detached slow client gets a new upstream watch, which must be invisible to it.
+    // A slow client that was detached gets a new upstream watch, but must not see a second
+    // `created` response.
     if (this.#isCreated) return;
     this.#isCreated = true;
     this.stream.header = header;
@@ -290,8 +294,9 @@ class ClientWatcher {
     if (cancelReason === Errors.NoLeader.message) this.stream.fail(Errors.NoLeader);
     else if (!created && compactRevision === 0) {
       // The watch could not be resumed, usually because the client's token has expired. Only the
-      // client can get a new one. It reconnects and resumes after `Unavailable`, whereas etcd's
-      // client treats a canceled watcher as one that it closed itself.
+      // client can get a new token. Fail the stream with `Unavailable`, which makes the client
+      // reconnect and resume. Canceling the watcher would not work, because etcd's client assumes
+      // that it canceled the watcher itself.
       this.stream.fail(new RpcError(Code.Unavailable, `failed to resume watch: ${cancelReason}`));
     } else {
       const rest = { compactRevision, cancelReason };
@@ -370,7 +375,10 @@ class ClientStream implements StreamHandler {
     this.call.fail(error instanceof RpcError ? error : new RpcError(Code.Internal, `${error}`));
   }
 
-  /** Resolves when the send queue has drained. Shared, because a call allows one drain callback. */
+  /**
+   * Resolves when the send queue has drained. All waiters share one promise, because a call allows
+   * only one drain callback.
+   */
   drained(): Promise<void> {
     this.#drained ??= new Promise((resolve) => {
       this.call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
@@ -438,7 +446,10 @@ class ClientStream implements StreamHandler {
     }
   }
 
-  /** Blocks later requests, because clients match responses to create requests by order. */
+  /**
+   * Creates a watcher. Later requests wait for it, because clients match responses to create
+   * requests by their order.
+   */
   async #create(request: WatchCreateRequest): Promise<void> {
     if (request.watchId !== 0 && this.#watchers.has(request.watchId)) {
       const rejection = { created: true, canceled: true, cancelReason: DUPLICATE_ID };

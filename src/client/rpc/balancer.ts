@@ -36,7 +36,10 @@ export class Balancer {
     this.replace(connections);
   }
 
-  /** Replaces the set of connections. Those already in use keep their state. */
+  /**
+   * Replaces the set of connections. A connection that is in both the old and the new set keeps its
+   * state.
+   */
   replace(connections: readonly Connection[]): void {
     const before = this.#routes.splice(0);
     for (const connection of connections) {

@@ -44,8 +44,8 @@ export interface UnaryMethod<Request, Response> {
 export interface StreamMethod<Request, Response> {
   readonly path: string;
   /**
-   * True if the stream may be aborted to fail over from an unhealthy member, because it needs a
-   * leader and its owner reopens it after `Unavailable`.
+   * True if the stream may be aborted to fail over from an unhealthy member. Set it for streams
+   * that need a leader and that the caller reopens after `Unavailable`.
    */
   readonly isRetryable?: true;
   encode(request: Request): Uint8Array;
@@ -102,7 +102,7 @@ interface CallEngineOptions {
   readonly clock: Clock;
   readonly random: Jitter;
   readonly onFailure?: ((failure: FailedAttempt) => void) | undefined;
-  /** Default for calls that do not set their own. */
+  /** The default for calls that do not set `CallOptions.connectTimeoutMs`. */
   readonly connectTimeoutMs?: number | undefined;
   /** A fixed token. If it is not set, `authenticate` fetches one. */
   readonly token?: string | undefined;
@@ -130,7 +130,7 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
   Errors.UserEmpty,
 ];
 
-/** Timeout for the first attempt of an idempotent call. It doubles each time it expires. */
+/** Timeout for the first attempt of an idempotent call. It doubles after each timed-out attempt. */
 const ATTEMPT_TIMEOUT_MS = 1_500;
 
 /** 1 Mbit/s. On links at least this fast, a request is never resent while it is still uploading. */
@@ -165,7 +165,9 @@ export class CallEngine {
   /** The number of in-flight unary calls. */
   #openCalls = 0;
   #onIdle: () => void = () => {};
-  /** "" for none; undefined if the next call must fetch one first. */
+  /**
+   * The auth token. It is "" if calls need no token, and undefined if the next call must fetch one.
+   */
   #token: string | undefined;
   #login: Promise<void> | undefined;
   #lastMetadata:
@@ -233,7 +235,10 @@ export class CallEngine {
     this.#balancer.close();
   }
 
-  /** Waits for in-flight calls, revokes all leases and closes the connections, within CLOSE_MS. */
+  /**
+   * Waits for in-flight calls, revokes all leases and closes the connections. Takes at most
+   * `CLOSE_TIMEOUT_MS`.
+   */
   closeGracefully(): Promise<void> {
     this.#finished ??= this.#closeGracefully();
     return this.#finished;
@@ -359,8 +364,9 @@ export class CallEngine {
   }
 
   /**
-   * Reports whether the server has rejected the token, and the client can fetch a new one. If so,
-   * the next call fetches it, unless another call has done so meanwhile.
+   * Reports whether the server has rejected the token and the client can fetch a new one. If so,
+   * also discards the token, unless another call has already replaced it. The next call then
+   * fetches a new token.
    */
   isTokenError(error: unknown, token: string | undefined = this.#token): boolean {
     if (this.#options.authenticate === undefined) return false;
@@ -446,7 +452,10 @@ export class CallEngine {
     return Math.max(0, deadlineMs - this.clock.monotonicMs());
   }
 
-  /** Reuses the same object while nothing changes, because connections cache its encoding. */
+  /**
+   * Returns a call's metadata. Reuses the previous object if nothing has changed, because
+   * connections cache the encoded form of each metadata object.
+   */
   #metadata({ requireLeader = false, token = this.#token }: CallOptions): Metadata {
     const last = this.#lastMetadata;
     if (last?.token === token && last?.requireLeader === requireLeader) return last.metadata;

@@ -94,8 +94,8 @@ export class Candidate {
 
   /**
    * Joins the queue and waits until all earlier sessions have left. A session that is already
-   * queued keeps its position and updates its value, if one is given. On failure, leaves the queue
-   * unless it was already the owner.
+   * queued keeps its position, and its value is updated if `value` is given. If the call fails, the
+   * session leaves the queue unless it was already the owner.
    * @throws RpcError, including `SESSION_EXPIRED`, and "context canceled" if the signal aborts
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
@@ -183,7 +183,7 @@ export class Candidate {
     return reader.run((then) => awaitLock(reader, { createRevision, confirm }, then));
   }
 
-  /** Tries to delete the session's key; if that fails, the key expires with its lease. */
+  /** Tries to delete the session's key. If that fails, the key expires with its lease. */
   async #abandon(created: number): Promise<void> {
     const options = { timeoutMs: this.#session.ttlSeconds * 1000 };
     try {
@@ -296,7 +296,8 @@ class RemoteReader implements QueueReader<QueueObservation> {
       this.puts = value && kv && puts;
       if (value && !kv) {
         await puts.return(undefined);
-        // A response may span several revisions, so start the next watch right after this key's.
+        // A response may span several revisions, so the next watch must start right after this
+        // key's mod revision rather than after the response's revision.
         value.header.revision = value.kv.modRevision;
       }
       then(value ?? { header, kv: undefined });

@@ -2,7 +2,8 @@
 //
 // If a transaction's outcome is unknown, for example after a leader change, it can be resent safely
 // as long as its own writes invalidate its conditions. The first attempt to arrive is applied, and
-// all others fail their comparison.
+// all later attempts fail their comparison. Hedging means sending another attempt without waiting
+// for the previous one to fail.
 //
 // By default a server accepts 128 conditions or operations per transaction, so a larger transaction
 // is split into nested transactions (groups). One group cannot see another's result, but the server
@@ -82,7 +83,8 @@ function inGroups({ compare, success }: Commit): Commit {
   for (let from = 0; from < Math.max(compare.length, success.length); from += GROUP_SIZE) {
     const conditions = compare.slice(from, from + GROUP_SIZE);
     const operations = success.slice(from, from + GROUP_SIZE);
-    // A user who may compare a key may also read it.
+    // Reading a key from the conditions needs no extra permission, because a user who may compare a
+    // key may also read it.
     const failure = conditions.slice(0, 1).map(({ key }) => ({
       requestRange: { key, revision: Number.MAX_SAFE_INTEGER },
     }));

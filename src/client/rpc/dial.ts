@@ -68,7 +68,8 @@ async function fetchToken(engine: CallEngine, options: ClientOptions): Promise<s
   const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
   const response = await new Auth(engine).authenticate(
     { name: options.username ?? "", password: options.password ?? "" },
-    // Zero means no timeout. Authenticate is safe to retry, but etcd's own clients do not retry it.
+    // A dial timeout of 0 means no timeout. Authenticate is safe to retry, but etcd's own clients
+    // do not retry it.
     {
       timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
       token: "",
@@ -142,7 +143,7 @@ function tcpAddress(authority: string): Address {
 }
 
 export function parseEndpoint(text: string): Endpoint {
-  // Many lists have a space after each comma.
+  // Endpoint lists often have a space after each comma.
   const target = text.trim();
   const match = /^(https?|unixs?):(?:\/\/)?(.*)$/s.exec(target);
   if (match === null || (!target.includes("://") && target.startsWith("http"))) {

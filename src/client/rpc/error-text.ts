@@ -32,8 +32,8 @@ const clientErrors: readonly RpcError[] = [
 ];
 
 /**
- * Returns the text that etcd's tools print: only the message for etcd's own errors, the gRPC status
- * for all others.
+ * Formats an error as etcd's tools print it: only the message for etcd's own errors, and the full
+ * gRPC status for all others.
  */
 export function errorText(error: unknown): string {
   if (error instanceof RpcError) {

@@ -34,8 +34,9 @@ const FAST_PROBE_INTERVAL_MS = 200;
 /** Longer than any pause that a healthy member is expected to have. */
 const PROBE_TIMEOUT_MS = 1_000;
 /**
- * How long to stay with an unhealthy member when there is no alternative. Longer than an election,
- * and doubled each time, because reconnecting rarely helps in that case.
+ * How long to wait before reconnecting to an unhealthy member when there is no healthy alternative.
+ * Reconnecting rarely helps in that case, so the delay is longer than an election and doubles after
+ * each attempt.
  */
 const RECONNECT_BACKOFF_MS = 3_000;
 const MAX_RECONNECT_BACKOFF_MS = 60_000;
@@ -96,8 +97,8 @@ export class HealthChecker {
   }
 
   /**
-   * Sends the probes that are due, including to idle members, which are failover targets. Returns
-   * the delay until the next run, or undefined if no call is open.
+   * Sends the probes that are due. Members without open calls are probed too, because they are
+   * failover targets. Returns the delay until the next run, or undefined if no call is open.
    */
   run(): number | undefined {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
@@ -134,8 +135,8 @@ export class HealthChecker {
   }
 
   /**
-   * Fails over the calls on a draining connection, as after GOAWAY. Probes no longer reach its
-   * member, and an open watch would delay that member's shutdown.
+   * Fails over the calls on a connection that is draining, for example after GOAWAY. Probes no
+   * longer reach the member on that connection, and an open watch would delay its shutdown.
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
@@ -144,7 +145,8 @@ export class HealthChecker {
   }
 
   /**
-   * Sends a probe if the last is `pauseMs` old, or checks whether the pending probe has timed out.
+   * Sends a probe if the previous one was sent at least `intervalMs` ago. If a probe is still
+   * pending, checks whether it has timed out instead.
    */
   #check(route: Route, pauseMs: number): void {
     if (!route.isReady) return;
@@ -172,7 +174,8 @@ export class HealthChecker {
   }
 
   /**
-   * Rounds up by half a tick, so that timer imprecision does not delay an action by a whole tick.
+   * Returns the time since `sinceMs`. Adds half a tick, so that timer imprecision does not delay an
+   * action by a whole tick.
    */
   #ageMs(sinceMs: number): number {
     return this.#clock.monotonicMs() - sinceMs + TICK_MS / 2;
@@ -226,7 +229,7 @@ export class HealthChecker {
       this.#stateOf(other).healthyMs >= unhealthySinceMs;
     const hasNoAlternative = !this.#routes.some(isAlternative);
     const sinceMs = Math.max(unhealthySinceMs, reconnectedMs);
-    // Skip if the error was observed on the previous connection.
+    // Do nothing if the error was observed on the previous connection.
     if (!route.isReady || evaluatedMs < reconnectedMs) return;
     if (hasNoAlternative && nowMs - sinceMs < backoffMs) return;
     if (hasNoAlternative) {

@@ -1,6 +1,6 @@
 // Helpers for the half-open key ranges [key, rangeEnd) that requests use.
 
-/** As the end of a range: no upper bound. As both key and end: all keys. */
+/** As `rangeEnd`, means no upper bound. As both `key` and `rangeEnd`, selects all keys. */
 export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
 
 /** Returns the end of the range of all keys that begin with `prefix`. */

@@ -1,8 +1,9 @@
 // Multiplexes a client's watchers on one gRPC stream, as etcd's client does. Servers and proxies
-// limit the streams of a connection (nginx to 128), and a watch would hold its stream forever.
+// limit the streams per connection (nginx to 128), and each watch would occupy a stream forever.
 //
 // Each `Watcher` gets a `WatchSubscription`, which behaves like a stream that carries only that
-// watcher. So resuming, retrying and token renewal stay in `Watcher`, for both kinds of stream.
+// watcher. Resuming, retrying and token renewal therefore stay in `Watcher`, whether its stream is
+// shared or dedicated.
 //
 // - A slow consumer must not stall the others, and must not buffer without limit. When its buffer
 //   is full its subscription ends, and its `Watcher` resumes from the next revision after it has
@@ -19,23 +20,27 @@ import type { WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
 import type { CallEngine } from "./call-engine.ts";
 import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
-/** Limits the unread responses of one watcher; the same as the window of a dedicated stream. */
+/** Limits a watcher's unread responses. It equals the flow-control window of a dedicated stream. */
 const MAX_BUFFERED_BYTES = 4 << 20;
-/** A response is a view that keeps a read buffer alive, and an event is several objects. */
+/**
+ * Estimated memory overheads. A response keeps the read buffer that it points into alive, and an
+ * event consists of several objects.
+ */
 const RESPONSE_OVERHEAD_BYTES = 4096;
 const EVENT_OVERHEAD_BYTES = 256;
 
 /**
  * Responses are matched to create requests by their order. etcd's grpc-proxy may reorder them, so
- * creates are sent one at a time until the server has shown that it is not that proxy: the proxy
- * ignores the IDs that we choose, and counts from 0.
+ * create requests are sent one at a time until we know that the server is not that proxy. We detect
+ * the proxy by its watch IDs: it ignores the large IDs that we choose and counts from 0.
  */
 const FIRST_WATCH_ID = 2 ** 30;
 const MAX_PIPELINED_CREATES = 100;
 
 /**
- * Limits the streams with a rejected token that keep their watchers. Moving a quiet watcher is
- * avoided where possible, because the revision from which it would resume may be compacted.
+ * A stream is retired when the server rejects its token: it keeps its existing watchers but accepts
+ * no new ones. This limits the number of retired streams. We avoid moving a watcher that rarely
+ * gets events, because the revision from which it would resume may have been compacted.
  */
 const MAX_RETIRED_STREAMS = 8;
 
@@ -43,7 +48,7 @@ const MAX_RETIRED_STREAMS = 8;
 interface StreamPool {
   /** The stream that accepts new watchers. */
   current: SharedStream | undefined;
-  /** Oldest first. */
+  /** The streams whose token was rejected, oldest first. */
   readonly retired: Set<SharedStream>;
 }
 

@@ -208,7 +208,7 @@ class Attempt implements Stm {
 
   commit(): Promise<TxnResponse> {
     const conflicts = this.#conflicts();
-    // On a conflict, the transaction reads the keys again, which saves a call.
+    // On a conflict, the failure branch reads the keys again, which saves a round trip.
     const failure =
       this.#isSerializable && conflicts.length > 0 && this.#reads.size <= MAX_TXN_OPS
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))

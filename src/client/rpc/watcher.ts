@@ -30,8 +30,8 @@ interface WatcherOptions extends CallOptions {
 const MAX_SHARED_KEY_BYTES = 64 * 1024;
 
 /**
- * Limits the new tokens fetched in a row for one watcher. Users may change meanwhile, but a token
- * that is rejected every time must not cause an endless loop.
+ * Limits consecutive token renewals for one watcher. Users and roles may change between renewals,
+ * but a token that is rejected every time must not cause an endless loop.
  */
 const MAX_TOKEN_REJECTIONS = 5;
 
@@ -153,7 +153,8 @@ export class Watcher {
   }
 
   /**
-   * Defers the request until the watcher is created, because the server would ignore it earlier.
+   * Sends a pending progress request. Waits until the watcher is created, because the server would
+   * ignore an earlier request.
    */
   #sendProgressRequest(): void {
     if (!this.#wantsProgress || !this.#isCreated) return;

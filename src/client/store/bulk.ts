@@ -1,6 +1,6 @@
 // Bulk reads and writes. Keys are batched into transactions that fit a server's default limits.
-// All read batches use the revision of the first, so they form one snapshot. Write batches run
-// concurrently unless they share a key.
+// All read batches use the revision of the first batch, so they form one snapshot. Write batches
+// run concurrently unless they share a key.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";

@@ -25,7 +25,9 @@ import { anySignal, type DecodeOptions, quote, type RequestOptions, Scope } from
 import type { Store } from "./store.ts";
 import { type LeaseOptions, releaseSession, wholeSeconds } from "./ttl.ts";
 
-/** Creates a store. Passed as a parameter, because importing the store here would be circular. */
+/**
+ * Creates a store. It is passed as a parameter, because importing `Store` here would be circular.
+ */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
 /** Long enough to survive a raft leader change, and short enough for a prompt failover. */
@@ -314,9 +316,9 @@ interface Acquisition {
 }
 
 /**
- * Joins the queue with a new session and waits until it is first. The calls are safe to retry,
- * because any key that a lost attempt created is deleted with the session. Starts over if the
- * session expires during an outage.
+ * Joins the queue with a new session and waits until that session is first. The calls are safe to
+ * retry, because any key that an unacknowledged attempt created is deleted with the session. Starts
+ * over if the session expires during an outage.
  */
 async function acquireOwnership(
   scope: Scope<unknown, never>,
@@ -364,7 +366,7 @@ function isTransient(error: unknown): boolean {
   return code === Code.Unavailable || code === Code.DeadlineExceeded;
 }
 
-/** Opens a session for a new candidate, and closes it unless `take` succeeds. */
+/** Opens a session for a new candidate, and closes the session unless `acquire` returns true. */
 async function enter(
   scope: Scope<unknown, never>,
   name: string,

@@ -143,7 +143,10 @@ export class Registration<Input = string> {
     }
   }
 
-  /** Resolves with false when the key has been deleted, or the session has ended. */
+  /**
+   * Resolves when the key has been deleted or the session has ended. The result is always false,
+   * which tells the caller that it did not come from `session.lost`.
+   */
   async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
     const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
@@ -178,7 +181,7 @@ export class Registration<Input = string> {
     }
   }
 
-  /** Retries until the key is registered. Returns false on a permanent error, such as a close. */
+  /** Retries until the key is registered. Returns false on a permanent error, such as `Closed`. */
   async #reregister(): Promise<boolean> {
     const { signal } = this.#closing;
     for (;;) {

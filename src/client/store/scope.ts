@@ -94,8 +94,9 @@ export interface Entry<Value = string> {
 export const DEFAULT_TIMEOUT_MS = 10_000;
 
 /**
- * A read at a revision that another member reported fails with `FutureRev` until the responding
- * member has applied it. Followers lag by a few milliseconds under load, so such reads are retried.
+ * Members lag behind each other by a few milliseconds under load. A read at a revision that one
+ * member reported fails with `FutureRev` on a member that has not applied it yet, so such reads are
+ * retried.
  */
 const LAG_PAUSE_MS = 100;
 const MAX_LAG_ATTEMPTS = 10;

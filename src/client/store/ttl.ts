@@ -60,12 +60,12 @@ interface TtlWrite {
 /**
  * Returns a new or freshly renewed lease for a write with `ttlSeconds`.
  *
- * A new lease for each write would leave the previous one behind until it expires, so rewriting a
- * key renews its current lease instead. That lease could also belong to a lock, a registration or
- * other keys. To tell them apart, the high half of IDs granted here is a checksum of the keys and
- * TTL. The low half is random, because equal keys in different proxy namespaces must not share a
- * lease. Revoking the previous lease instead would delete a key that another client has just
- * attached to it.
+ * Granting a new lease for each write would leave the previous lease behind until it expires, so
+ * rewriting a key renews its current lease instead. However, the current lease could also belong to
+ * a lock, a registration or other keys. To recognize a lease that is safe to renew, the high 32
+ * bits of each ID granted here are a checksum of the keys and the TTL. The low 32 bits are random,
+ * because equal keys in different proxy namespaces must not share a lease. We do not revoke the
+ * previous lease, because that would delete any key that another client has just attached to it.
  */
 export async function ttlLease(
   scope: Scope<unknown, never>,
@@ -77,7 +77,7 @@ export async function ttlLease(
   const { keys, ttl } = write;
   const service = new Lease(engine);
   const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
-  // Positive and not zero.
+  // Keep the lease ID positive and nonzero.
   const tag = BigInt(checksum >>> 1 || 1);
   const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
     scope.call("lease for", name, "read", deadline.remaining(), run);
@@ -88,7 +88,7 @@ export async function ttlLease(
       return { id: current, isNew: false };
     }
   } catch (error) {
-    // The lease has just expired, or the user may only write.
+    // The lease has just expired, or the user has write permission but not read permission.
     if (!isEtcdError(error, "LeaseNotFound") && !isEtcdError(error, "PermissionDenied"))
       throw error;
   }

@@ -153,8 +153,8 @@ export class Writes<Value, Input> {
 
   /**
    * Runs `write` with the lease that the options specify. A newly granted lease is revoked if the
-   * write returns false or definitely failed. Otherwise it expires on its own, because it is not
-   * kept alive.
+   * write returns false or has definitely failed. In all other cases the lease expires after its
+   * TTL, because nothing keeps it alive.
    */
   async #withLease<Result>(
     key: Key,

@@ -51,7 +51,7 @@ import type { UtlSession } from "./utl-session.ts";
 
 const MAX_PREFIX_ROWS = 10;
 
-/** We do not know the member's flags, but none of these affect whether it can start. */
+/** We do not know the member's flags, but none of these options affects whether it can start. */
 const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
   initialCluster: new Map(),
@@ -624,7 +624,7 @@ class Report {
     this.findings.push({ severity: "error", path, message, advice });
   }
 
-  /** Reports corruption. `instead` is a more specific fix to suggest before the default advice. */
+  /** Reports corruption. `specificAdvice` is suggested before the default advice. */
   corrupted(path: string, message: string, instead?: string): void {
     this.error(
       path,

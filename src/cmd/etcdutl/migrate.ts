@@ -116,7 +116,9 @@ function setStorageVersion(backend: Backend, target: StorageVersion): void {
   else backend.delete(Bucket.meta, MetaKey.storageVersion);
 }
 
-/** Logs every version between the two, because etcd migrates step by step. */
+/**
+ * Logs every version between `current` and `target`, because etcd migrates one version at a time.
+ */
 function reportSteps({ log }: UtlSession, current: StorageVersion, target: StorageVersion): void {
   const step = Math.sign(target.minor - current.minor);
   for (let { minor } = current; minor !== target.minor; ) {

@@ -102,7 +102,7 @@ export async function runEtcdutl(words: readonly string[], deps: UtlDeps): Promi
   const { console } = deps;
   const streams = {
     out: (text: string) => console.out(text),
-    // etcdutl repeats such an error after the usage.
+    // etcd's etcdutl prints a usage error a second time, after the usage text.
     err: (text: string) => console.err(text + (USAGE_ERROR.exec(text)?.[0] ?? "")),
   };
   try {

@@ -27,7 +27,8 @@ export interface UtlGlobals {
 /** The polling interval for a locked file. Each attempt may spawn a process. */
 const RETRY_MS = 100;
 /**
- * The exit code if a database cannot be opened. etcdutl panics in that case, which exits with 2.
+ * The exit code if a database cannot be opened. etcd's etcdutl panics in that case, and a Go panic
+ * exits with 2.
  */
 export const PANIC_EXIT_CODE = 2;
 /** Batch limits high enough that all of a command's changes go into one commit. */
@@ -177,7 +178,7 @@ function valueText(value: unknown): string {
   return typeof value === "string" ? goJson(value) : (JSON.stringify(value) ?? "null");
 }
 
-/** Reports required flags that are missing, with cobra's text. */
+/** Returns a validator that reports missing required flags with cobra's error message. */
 export function requireFlags(
   ...names: readonly string[]
 ): (args: readonly string[], flags: FlagSet) => string | undefined {

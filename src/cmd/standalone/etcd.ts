@@ -28,7 +28,7 @@ async function start(): Promise<void> {
 
 /**
  * Guesses whether we were started by nohup(1): we have a controlling terminal, but our output is
- * redirected. Node.js resets nohup's ignored SIGHUP, so we have to ignore it again.
+ * redirected. nohup sets SIGHUP to be ignored, but Node.js resets that, so we ignore it again.
  */
 function isNohup(): boolean {
   if (isatty(1) || isatty(2)) return false;

@@ -314,7 +314,10 @@ interface PutOptions {
   readonly valueBytes: number;
 }
 
-/** Runs `workers` concurrent loops. Each awaits `next` before a put, and stops if that is false. */
+/**
+ * Runs `workers` concurrent loops. Each loop awaits `next` before a put, and stops when it returns
+ * false.
+ */
 async function runLoad(
   session: CtlSession,
   connections: readonly CallEngine[],

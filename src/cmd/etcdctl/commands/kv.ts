@@ -74,7 +74,7 @@ function keyRange(args: readonly string[], range: { prefix: boolean; fromKey: bo
       "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
     );
   }
-  // An empty key means the smallest possible one.
+  // An empty key means the smallest possible key.
   if (key.length === 0) return { key: SMALLEST_KEY, rangeEnd: EVERYTHING_AFTER };
   return { key, rangeEnd: range.prefix ? prefixEnd(key) : EVERYTHING_AFTER };
 }
@@ -381,11 +381,16 @@ export const compactionCommand: CommandBody<CtlSession> = {
 
 const SLASH = 0x2f;
 const ZERO = Uint8Array.of(0);
-/** The page size while skipping large directories, where all keys but the first are wasted. */
+/**
+ * The page size while skipping large directories. It is small because only the first key of each
+ * directory is used.
+ */
 const MIN_PAGE_KEYS = 16;
-/** The page size doubles up to this limit while there is little to skip. */
+/** While few keys are being skipped, the page size doubles up to this limit. */
 const MAX_PAGE_KEYS = 4096;
-/** A skip pays off above this many keys, which take longer to read than an extra request. */
+/**
+ * Skipping pays off above this many keys, because reading them takes longer than another request.
+ */
 const LARGE_SKIP_KEYS = 256;
 
 type ReadRange = (range: {

@@ -207,8 +207,9 @@ export const leaseList: CommandBody<CtlSession> = {
 };
 
 /**
- * Reproduces etcdctl's error for `lease revoke -w protobuf`, which it cannot encode. Its message
- * includes a pointer, for which we print the base address of Go's heap.
+ * Reproduces the error that etcd's etcdctl prints for `lease revoke -w protobuf`, because it cannot
+ * encode that response. The message includes a pointer, for which we print the base address of Go's
+ * heap.
  */
 function noProtobuf({ header }: LeaseRevokeResponse): Exit {
   const dump = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;

@@ -110,7 +110,10 @@ function sessionTtl(session: CtlSession, seconds: bigint): number {
   return SESSION_TTL_SECONDS;
 }
 
-/** Connects to the cluster. @throws Exit if interrupted first, when there is nothing to clean up */
+/**
+ * Connects to the cluster. @throws Exit if interrupted before the connection is established. There
+ * is nothing to clean up at that point.
+ */
 async function connect(session: CtlSession, interrupted: Promise<void>): Promise<CallEngine> {
   const canceled = interrupted.then(() => {
     throw new Exit(ExitCode.Error, CONTEXT_CANCELED.message);

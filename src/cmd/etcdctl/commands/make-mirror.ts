@@ -87,7 +87,9 @@ async function destinationOptions(
   };
 }
 
-/** Reports whether --rev skips the initial sync. As nothing precedes revision 1, that does not. */
+/**
+ * Reports whether --rev skips the initial sync. `--rev=1` does not, because no revision precedes 1.
+ */
 function skipsInitialSync(flags: MirrorFlags): boolean {
   return flags.rev.value > 1n;
 }
@@ -95,7 +97,7 @@ function skipsInitialSync(flags: MirrorFlags): boolean {
 /** Returns a function that renames keys for the destination. */
 function renamer(flags: MirrorFlags): (key: Uint8Array) => Uint8Array {
   const from = bytesOf(flags.prefix.value);
-  // etcdctl also removes the prefix with --rev.
+  // etcd's etcdctl also removes the prefix when --rev is given.
   const keepsPrefix = !flags.noDestPrefix.value && !skipsInitialSync(flags);
   if (keepsPrefix && flags.destPrefix.value === "") return (key) => key;
   const to = bytesOf(flags.noDestPrefix.value ? "" : flags.destPrefix.value);

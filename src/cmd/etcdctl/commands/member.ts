@@ -178,7 +178,7 @@ is learner.`,
     const level = flags.string("consistency", LINEARIZABLE, "linearizable (l) or serializable (s)");
     return async (session) => {
       if (level.value !== LINEARIZABLE && level.value !== "s") {
-        // etcdctl prints the default here instead of the given value.
+        // etcd's etcdctl prints the default here instead of the given value.
         const text = `unknown consistency flag ${quote(LINEARIZABLE)}`;
         throw new Exit(ExitCode.BadFeature, text);
       }

@@ -44,7 +44,7 @@ export function permissionRange(flags: FlagSet): (words: readonly string[]) => P
       throw badArguments("--from-key and --prefix flags are mutually exclusive");
     }
     const key = bytesOf(words[0] ?? "");
-    // An empty key means the smallest possible one.
+    // An empty key means the smallest possible key.
     const first = key.length === 0 ? EVERYTHING_AFTER : key;
     if (!prefix.value && !fromKey.value) {
       return { key: first, rangeEnd: bytesOf(words[1] ?? "") };

@@ -138,7 +138,10 @@ function invalid(text: string): Exit {
   return new Exit(ExitCode.InvalidInput, text);
 }
 
-/** Some invalid comparisons pass etcdctl's validation and make it panic. We mimic that exit. */
+/**
+ * Some invalid comparisons pass validation in etcd's etcdctl and then make it panic. This
+ * reproduces the panic's output and exit code.
+ */
 function panic(deps: CtlDeps, text: string): Exit {
   deps.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);
   return new Exit(2);

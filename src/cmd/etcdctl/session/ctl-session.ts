@@ -124,8 +124,8 @@ export class CtlSession {
   }
 
   /**
-   * Called before the process exits. Exiting closes the connections faster than we can, so they are
-   * closed explicitly only with `--debug`, whose log shows the shutdown.
+   * Called before the process exits. Letting the exit close the connections is faster, so they are
+   * closed explicitly only with `--debug`, where the log should show the shutdown.
    */
   end(): void {
     if (!this.globals.debug.value) return;
@@ -265,7 +265,9 @@ interface TlsFlags {
   readonly serverName: string | undefined;
 }
 
-/** Returns undefined if no flag enables TLS. An https:// endpoint still uses it. @throws Exit */
+/**
+ * Returns undefined if no flag enables TLS. An https:// endpoint uses TLS even then. @throws Exit
+ */
 export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined> {
   const cert = fileFlag(flags.cert);
   const key = fileFlag(flags.key);
@@ -276,7 +278,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   }
   const usesTls = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
   if (!usesTls && serverName === undefined) return undefined;
-  // Read again for every connection, because a `watch` can outlive its certificates.
+  // Reread the files for every connection, because a `watch` can outlive its certificates.
   const file = (path: string) => (path === "" ? undefined : () => readPem(path));
   const tls: ClientTls = {
     cert: file(cert),

@@ -19,7 +19,7 @@ export class Interrupts {
   constructor() {
     this.#firstSignal = new Promise((resolve) => {
       for (const signal of SIGNALS) {
-        // Add ours before removing the old handlers, so that the default action never applies.
+        // Add our handler before removing the old ones, so that the default action never applies.
         const early = process.listeners(signal);
         process.on(signal, () => {
           const isSecond = this.#received !== undefined;

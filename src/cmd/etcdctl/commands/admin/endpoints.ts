@@ -64,7 +64,7 @@ export async function endpointClients(session: CtlSession): Promise<EndpointClie
   return endpoints.map((endpoint) => new EndpointClient(session, endpoint));
 }
 
-/** Hedged requests: the next endpoint is tried as well if there is no response within this time. */
+/** If an endpoint has not responded within this time, the request is also sent to the next one. */
 const HEDGE_AFTER_MS = 1000;
 
 type Request<Response> = (admin: Admin) => Promise<Response>;
@@ -100,7 +100,7 @@ export async function queryAny<Response>(
   return result;
 }
 
-/** Returns the response of the first of --endpoints that works. @throws as `queryAny` */
+/** Returns the response from the first working endpoint in --endpoints. Throws like `queryAny`. */
 export async function queryFirst<Response>(
   session: CtlSession,
   request: Request<Response>,

@@ -29,9 +29,12 @@ import { alignedTable, render } from "../../../common/printers.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 
-/** Above 90% of the quota the alarm would return almost immediately, so it is left active. */
+/**
+ * If the database still exceeds 90% of the quota, the alarm is left active, because it would be
+ * raised again almost immediately.
+ */
 const MAX_QUOTA_RATIO = 0.9;
-/** A member that lags by more entries is unhealthy, and should be fixed first. */
+/** A member that lags by more than this many entries is unhealthy, and should be fixed first. */
 const MAX_LAG_ENTRIES = 5000;
 /** The lease of the test write expires by itself if the command is killed. */
 const TEST_LEASE_TTL_SECONDS = 10;
@@ -188,8 +191,9 @@ class Reclaim {
   }
 
   /**
-   * A physical compaction waits only for the member that receives the request. Repeating it on each
-   * other member fails with ErrCompacted, but only once that member has freed its pages too.
+   * Compacts and waits for every voter. A physical compaction waits only for the member that
+   * receives the request, so the request is repeated on each of the other members. There it fails
+   * with ErrCompacted, but only after that member has also freed its pages.
    */
   async #compact(voters: readonly MemberInfo[], revision: number): Promise<void> {
     for (const { endpoint, role } of voters) {
@@ -205,7 +209,8 @@ class Reclaim {
 
   async #defragment(member: MemberInfo): Promise<void> {
     const beforeBytes = member.status.dbSize;
-    // No timeout, because the member would continue and the operator would not see the result.
+    // No timeout, because the member would continue defragmenting after it expired, and the
+    // operator would not see the result.
     await member.maintenance.defragment(this.#session.longRunningOptions);
     member.status = await member.maintenance.status(this.#session.callOptions);
     const afterBytes = member.status.dbSize;

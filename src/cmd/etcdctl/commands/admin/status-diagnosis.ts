@@ -74,7 +74,8 @@ function hasQuorum(report: HealthReport): boolean {
 }
 
 /**
- * Prefers a quorum, then more reachable members, then the leader, which knows every member's lag.
+ * Scores a report. Prefers a reporter that has a quorum, then one that reaches more members, and
+ * then the leader, because it knows every member's lag.
  */
 function rank(report: HealthReport): number {
   const reachable = report.members.filter((member) => member.reachable).length;
@@ -136,7 +137,7 @@ function sharesMembers(a: HealthReport, b: HealthReport): boolean {
   );
 }
 
-/** Reports whether `b`'s reporter is a member of the cluster as `a` knows it. */
+/** Reports whether the member that produced report `b` is in the cluster that `a` describes. */
 function includes(a: HealthReport, b: HealthReport): boolean {
   const isSameCluster = a.header?.clusterId === b.header?.clusterId;
   return isSameCluster && a.members.some(({ id }) => id === b.reporterId);
@@ -213,7 +214,8 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
   const isolated = partitioned(merged, memberId, `responds to this client and ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     problem.code === "member-unreachable" && problem.memberId === memberId;
-  // Only the member itself can report its certificates, disks and so on now.
+  // The member is unreachable for its peers, so only its own report covers local problems, such as
+  // certificates and disks.
   const local = other.problems.filter(
     (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
   );
@@ -228,7 +230,10 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
   );
 }
 
-/** Supersedes the reporter's guess that a member may be down, and any advice to replace it. */
+/**
+ * Returns the problem for a member that is running but partitioned. It replaces the reporter's
+ * guess that the member may be down, and any advice to replace the member.
+ */
 function partitioned(report: HealthReport, memberId: bigint, evidence: string): Problem {
   const name = nameIn(report, memberId);
   const observer = reporterName(report);
@@ -260,7 +265,7 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
   });
 }
 
-/** Finds the members that `other` cannot reach although the reporter of `best` can. */
+/** Finds the members that the reporter of `best` can reach but the reporter of `other` cannot. */
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
   const missed = other.members.filter(
@@ -281,13 +286,16 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   ];
 }
 
-/** Replaces "the others may still be serving" if this client has evidence about them. */
+/**
+ * Refines a "no-quorum" problem. One member can only say that the others may still be serving, but
+ * this client may have evidence about them.
+ */
 function refineNoQuorum(
   problem: Problem,
   reports: readonly HealthReport[],
   failed: readonly FailedEndpoint[],
 ): Problem {
-  // If TLS is the cause, the report already says the most useful thing.
+  // If TLS is the cause, the existing problem already has the most useful advice.
   if (problem.code !== "no-quorum" || problem.runbook === "certificates") return problem;
   const best = reports[0]!;
   const voters = best.members.filter(({ role }) => role !== "learner");

@@ -66,7 +66,7 @@ function shortError(error: string): string {
   return error.includes("tls: ") ? "TLS error" : error.replace(/^.*: /, "");
 }
 
-/** Shows each endpoint's result, unless they all agree. */
+/** Shows each endpoint's result. Returns "" if all endpoints agree. */
 function endpointTable(endpoints: readonly EndpointStatus[]): string {
   const rows = endpoints.map(({ endpoint, member, leader, hasQuorum, error }) => [
     endpoint,

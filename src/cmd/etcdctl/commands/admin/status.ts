@@ -22,7 +22,7 @@ import {
 } from "./status-diagnosis.ts";
 import { statusScreen } from "./status-screen.ts";
 
-/** These follow the Nagios plugin convention. */
+/** The exit codes follow the Nagios plugin convention. */
 const EXIT_CODES: Readonly<Record<string, number>> = { HEALTHY: 0, DEGRADED: 1, CRITICAL: 2 };
 const EXIT_UNKNOWN = 3;
 
@@ -40,7 +40,8 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
-      // Authentication needs a leader, so a leaderless member serves its report without it.
+      // Logging in requires a leader, so a member without a leader serves its report to
+      // unauthenticated clients.
       if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
       return request({ username: "" });
     });
@@ -90,7 +91,7 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
   return diagnose([...given, ...(discover ? await queryAll(remainingEndpoints(given)) : [])]);
 }
 
-/** Longer than a member caches its probe results. */
+/** Members cache their probe results, so the second check must wait until those have expired. */
 const RECHECK_AFTER_MS = 1200;
 
 export const statusCommand: CommandBody<CtlSession> = {

@@ -20,7 +20,10 @@ import { keyText, rateText } from "./maintenance.ts";
 import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
 
 const MAX_ROWS = 12;
-/** Larger than the number of rows, because the busiest client now may have a low total. */
+/**
+ * Larger than MAX_ROWS, because the server ranks clients by total writes, and the client with the
+ * highest current rate may have a low total.
+ */
 const SAMPLED_WRITERS = 100;
 const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
 const WRITER_HEADERS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADERS];
@@ -57,7 +60,7 @@ const PREFIX_COUNTS = [
   "writtenBytes",
 ] as const;
 
-/** Subtracts the children from each prefix, so that a busy leaf is not hidden by its parents. */
+/** Subtracts the children's counts from each prefix, so that parents do not outrank a busy leaf. */
 function exclusiveUsage(rows: readonly PrefixUsage[]): Map<string, PrefixUsage> {
   const exclusive = new Map<string, PrefixUsage>();
   const path: PrefixUsage[] = [];
