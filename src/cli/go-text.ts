@@ -65,13 +65,13 @@ export function quoteCharacter(character: string): string {
 
 /** Decodes a double-quoted or back-quoted Go string. Returns undefined if it is malformed. */
 export function unquote(text: string): Uint8Array | undefined {
-  const mark = text[0];
-  if (text.length < 2 || text[text.length - 1] !== mark) return undefined;
+  const delimiter = text[0];
+  if (text.length < 2 || text[text.length - 1] !== delimiter) return undefined;
   const body = text.slice(1, -1);
-  if (mark === "`") {
+  if (delimiter === "`") {
     return body.includes("`") ? undefined : bytesOf(body.replaceAll("\r", ""));
   }
-  if (mark !== '"' || body.includes("\n")) return undefined;
+  if (delimiter !== '"' || body.includes("\n")) return undefined;
   const out: number[] = [];
   let at = 0;
   for (const match of body.matchAll(escapes)) {
@@ -93,13 +93,13 @@ function append(out: number[], text: string): void {
 function appendToken(out: number[], match: RegExpExecArray): boolean {
   const { hex, octal, simple, short, long, plain } = match.groups ?? {};
   const byte = hex ?? octal;
-  const point = short ?? long;
+  const codePoint = short ?? long;
   if (byte !== undefined) {
     out.push(Number.parseInt(byte, hex === undefined ? 8 : 16));
   } else if (simple !== undefined) {
     out.push(/\w/.test(simple) ? codeOfEscapeLetter(simple) : simple.charCodeAt(0));
-  } else if (point !== undefined) {
-    const rune = Number.parseInt(point, 16);
+  } else if (codePoint !== undefined) {
+    const rune = Number.parseInt(codePoint, 16);
     if (rune > 0x10ffff || (rune >= 0xd800 && rune < 0xe000)) return false;
     append(out, String.fromCodePoint(rune));
   } else append(out, plain ?? "");

@@ -10,8 +10,8 @@ const IN_URL = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
 /** Returns a copy of the command line with every password replaced by `***`. */
 export function redactSecrets(words: readonly string[]): string[] {
-  const shown = redactPasswords(words);
-  return shown.map((word) => (word.includes("@") ? word.replace(IN_URL, "$1:***@") : word));
+  const redacted = redactPasswords(words);
+  return redacted.map((word) => (word.includes("@") ? word.replace(IN_URL, "$1:***@") : word));
 }
 
 /**
@@ -27,15 +27,15 @@ function redactPasswords(words: readonly string[]): string[] {
   // Most command lines have no secrets, and compiling the expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];
   const isAdding = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";
-  const addedAt = words.findIndex((_, at) => isAdding(at - 2));
+  const userAddArgsAt = words.findIndex((_, at) => isAdding(at - 2));
   return words.map((word, at) => {
-    const before = words[at - 1] ?? "";
-    if (PASSWORD.test(before) && !before.includes("=")) return "***";
+    const previousWord = words[at - 1] ?? "";
+    if (PASSWORD.test(previousWord) && !previousWord.includes("=")) return "***";
     const [, flag, value] = PASSWORD.exec(word) ?? [];
     if (flag !== undefined) return value === undefined || value === "=" ? word : `${flag}=***`;
-    if (addedAt >= 0 && at >= addedAt && NEW_USER.test(word))
+    if (userAddArgsAt >= 0 && at >= userAddArgsAt && NEW_USER.test(word))
       return word.replace(NEW_USER, "$1:***");
-    if (!/^--?(?:[\w-]*-)?user(?:=|$)/.test(word.includes("=") ? word : before)) return word;
+    if (!/^--?(?:[\w-]*-)?user(?:=|$)/.test(word.includes("=") ? word : previousWord)) return word;
     return word.replace(USER, "$1$2:***");
   });
 }

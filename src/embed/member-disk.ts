@@ -94,15 +94,15 @@ class MemberFile implements File {
   }
 
   sizeBytes(): number {
-    return this.#open.sizeBytes();
+    return this.#openFile.sizeBytes();
   }
 
   read(target: Uint8Array, position: number): number {
-    return this.#open.read(target, position);
+    return this.#openFile.read(target, position);
   }
 
   readCached(target: Uint8Array, position: number): boolean {
-    return this.#open.readCached(target, position);
+    return this.#openFile.readCached(target, position);
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
@@ -110,7 +110,7 @@ class MemberFile implements File {
   }
 
   writeNow(bytes: Uint8Array, position: number): void {
-    this.#open.writeNow(bytes, position);
+    this.#openFile.writeNow(bytes, position);
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
@@ -122,11 +122,11 @@ class MemberFile implements File {
   }
 
   syncNow(): void {
-    this.#open.syncNow();
+    this.#openFile.syncNow();
   }
 
   truncate(sizeBytes: number): void {
-    this.#open.truncate(sizeBytes);
+    this.#openFile.truncate(sizeBytes);
   }
 
   truncateGradually(sizeBytes: number, done: Done): void {
@@ -134,15 +134,15 @@ class MemberFile implements File {
   }
 
   linkCount(): number {
-    return this.#open.linkCount();
+    return this.#openFile.linkCount();
   }
 
   isOpenElsewhere(): boolean {
-    return this.#open.isOpenElsewhere();
+    return this.#openFile.isOpenElsewhere();
   }
 
   tryLock(kind: LockKind): boolean {
-    return this.#open.tryLock(kind);
+    return this.#openFile.tryLock(kind);
   }
 
   close(): void {
@@ -152,7 +152,7 @@ class MemberFile implements File {
   }
 
   /** @throws Error after `release`, because the file descriptor may have been reused */
-  get #open(): File {
+  get #openFile(): File {
     if (this.#onIdle !== undefined) throw releasedError(this.path);
     return this.#file;
   }

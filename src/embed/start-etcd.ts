@@ -127,14 +127,14 @@ async function reserveUrls(options: StartOptions, ports: PortReservations): Prom
   const isSecure = flags.some((flag) => /^--(auto-tls|cert-file)\b/.test(flag));
   const scheme = isSecure ? "https" : "http";
   const isPersistent = dataDir !== undefined && options.memory !== true;
-  const known = isPersistent ? readPeerUrls(dataDir, count) : undefined;
+  const storedPeerUrls = isPersistent ? readPeerUrls(dataDir, count) : undefined;
   const urls: MemberUrls[] = [];
   for (let index = 0; index < count; index++) {
     const client = `${scheme}://127.0.0.1:${port === undefined ? 0 : port + index}`;
-    const peer = known?.[index] ?? "http://127.0.0.1:0";
+    const peer = storedPeerUrls?.[index] ?? "http://127.0.0.1:0";
     urls.push({ client: await ports.reserve(client), peer: await ports.reserve(peer) });
   }
-  if (isPersistent && known === undefined) {
+  if (isPersistent && storedPeerUrls === undefined) {
     writePeerUrls(
       dataDir,
       urls.map(({ peer }) => peer),
@@ -223,7 +223,7 @@ export class StartedMember implements EmbeddedMember {
       bind,
     });
     try {
-      const running = await start(await loadConfig(embeddedSurroundings(flags, disk, log)), host);
+      const running = await start(await loadConfig(embeddedConfigDeps(flags, disk, log)), host);
       if (running.isStopped) {
         // Wait for shutdown to close the ports. That is its last step, and it cannot get there if
         // the files have already been closed.
@@ -249,7 +249,7 @@ class MemberFailure extends Error {
   override readonly name = "MemberFailure";
 }
 
-function embeddedSurroundings(
+function embeddedConfigDeps(
   args: readonly string[],
   disk: Disk,
   log: ((line: LogLine) => void) | undefined,

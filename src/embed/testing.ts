@@ -57,8 +57,8 @@ function forwardingStore(
   for (const [name, { value }] of Object.entries(members)) {
     const read = (): unknown => Reflect.get(current(), name);
     const call = (...args: never[]): unknown => Reflect.apply(value, current(), args);
-    const own = value === undefined ? { get: read } : { value: call, writable: true };
-    Object.defineProperty(store, name, { ...own, configurable: true });
+    const descriptor = value === undefined ? { get: read } : { value: call, writable: true };
+    Object.defineProperty(store, name, { ...descriptor, configurable: true });
   }
   return store as TestStore;
 }

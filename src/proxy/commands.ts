@@ -314,7 +314,7 @@ With --namespace, clients are transparently confined to the keys under a prefix.
   prepare(flags) {
     const findMembers = memberFlags(flags);
     const membersTls = clientTls(flags);
-    const ownTls = listenerTls(flags);
+    const serverTls = listenerTls(flags);
     const resolver = resolverFlags(flags);
     const service = serviceFlags(flags);
     const connections = connectionFlags(flags);
@@ -335,7 +335,7 @@ With --namespace, clients are transparently confined to the keys under a prefix.
         log: logger,
         endpoints,
         upstreamTls: membersTls(logger, endpoints),
-        tls: await ownTls(logger, address.value),
+        tls: await serverTls(logger, address.value),
         advertisedUrl: advertised.value,
         ...registration,
         ...(await service()),

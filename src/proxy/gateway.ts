@@ -50,8 +50,11 @@ export class Gateway {
     const { host, port } = targetOf(address);
     for (const target of this.#targets) {
       if (target.port !== port) continue;
-      const [own, other] = await Promise.all([addressesOf(host), addressesOf(target.host)]);
-      if (!other.some((candidate) => own.includes(candidate))) continue;
+      const [listenAddresses, targetAddresses] = await Promise.all([
+        addressesOf(host),
+        addressesOf(target.host),
+      ]);
+      if (!targetAddresses.some((candidate) => listenAddresses.includes(candidate))) continue;
       const what = `SRV or endpoint (${target.address}) should not resolve to`;
       throw new Error(`${what} the gateway listen addr (${address})`);
     }
@@ -81,8 +84,8 @@ export class Gateway {
   /** Connects the client to the next reachable target in `untried`, or disconnects it. */
   #forward(client: Socket, untried: readonly Target[]): void {
     const up = untried.filter(({ isDown }) => !isDown);
-    const choice = up.length > 0 ? up : untried;
-    const target = choice[this.#next++ % choice.length];
+    const candidates = up.length > 0 ? up : untried;
+    const target = candidates[this.#next++ % candidates.length];
     if (target === undefined || client.destroyed) {
       client.destroy();
       return;

@@ -107,11 +107,11 @@ const MAX_CACHE_ENTRIES = 2048;
 /** Larger responses are not cached, which bounds the cache's memory use. */
 const MAX_CACHE_ENTRY_BYTES: number = 64 << 10;
 const HEALTH_TIMEOUT_MS = 1000;
-const CLOSE_MS = 5000;
+const CLOSE_TIMEOUT_MS = 5000;
 /** How long a shutdown waits for the revocation of the proxy's leases. */
-const REVOKE_MS = 2000;
+const REVOKE_TIMEOUT_MS = 2000;
 /** How often to scan for requests that their clients have canceled. */
-const SWEEP_MS = 500;
+const SWEEP_INTERVAL_MS = 500;
 /** Attempts per member to get a read that satisfies the ordering guarantee. */
 const ORDERED_ATTEMPTS = 5;
 const NO_NEWER_STATE = new RpcError(
@@ -176,10 +176,10 @@ export class GrpcProxy {
       [...METHODS.values()].map((item) => [item.path, this.#methodOf(item)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
-    const pages = this.#pages([
+    const pages = this.#httpRoutes([
       ...processMetrics(),
       ...grpcServerMetrics(grpcMetrics),
-      ...this.#metricRows(),
+      ...this.#proxyMetrics(),
     ]);
     const { log, tls, limits, syncIntervalMs, pprof } = this.#options;
     const common = { clock: this.#clock, log, tls, limits };
@@ -197,7 +197,7 @@ export class GrpcProxy {
     if (metricsUrl !== "") await open(metricsUrl, new Map());
     void this.#registration?.run();
     void this.#leasing?.run();
-    this.#timers.push(setInterval(() => this.#sweep(), SWEEP_MS));
+    this.#timers.push(setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS));
     if (syncIntervalMs > 0) {
       this.#timers.push(setInterval(() => void this.#syncEndpoints(), syncIntervalMs));
     }
@@ -207,14 +207,14 @@ export class GrpcProxy {
     for (const timer of this.#timers) clearInterval(timer);
     const revoked = Promise.all([this.#registration?.close(), this.#leasing?.close()]);
     // If no member is reachable, the leases expire by themselves.
-    await withTimeout(this.#clock, revoked, REVOKE_MS).catch(() => {});
-    await Promise.all(this.#servers.map((server) => server.close(CLOSE_MS)));
+    await withTimeout(this.#clock, revoked, REVOKE_TIMEOUT_MS).catch(() => {});
+    await Promise.all(this.#servers.map((server) => server.close(CLOSE_TIMEOUT_MS)));
     this.#upstream.close();
   }
 
   #methodOf({ path, kind }: ServiceMethod): Method {
     if (kind === "unary") return this.#unary(path);
-    const open = (call: StreamCall): StreamHandler => this.#observed(path, call);
+    const open = (call: StreamCall): StreamHandler => this.#openLoggedStream(path, call);
     if (kind === "bidi-stream") return { kind, open };
     return {
       kind: "server-stream",
@@ -315,7 +315,7 @@ export class GrpcProxy {
   }
 
   /** Opens a stream, and logs its messages if message logging is enabled. */
-  #observed(path: string, call: StreamCall): StreamHandler {
+  #openLoggedStream(path: string, call: StreamCall): StreamHandler {
     if (!this.#options.logsMessages) return this.#stream(path, call);
     const seen = new ObservedStreamCall(
       call,
@@ -355,7 +355,7 @@ export class GrpcProxy {
       rejection === undefined
         ? this.#upstream.stream({ path, encode: identity, decode: copy }, options)
         : Promise.reject(rejection);
-    const pass = async (): Promise<void> => {
+    const forwardResponses = async (): Promise<void> => {
       const member = await stream;
       for (let item = await member.next(); item !== undefined; item = await member.next()) {
         if (ended.signal.aborted) return;
@@ -368,18 +368,18 @@ export class GrpcProxy {
       }
       call.end();
     };
-    pass().catch((error: unknown) => {
+    forwardResponses().catch((error: unknown) => {
       if (!ended.signal.aborted) failWith(this.#options, path, call, error);
     });
-    const then = (act: (member: Awaited<typeof stream>) => void): void => {
+    const withUpstream = (act: (member: Awaited<typeof stream>) => void): void => {
       stream.then(act).catch(() => {});
     };
     return {
       onMessage: (bytes, start, end) => {
         const message = request(bytes.slice(start, end));
-        then((member) => member.send(message));
+        withUpstream((member) => member.send(message));
       },
-      onEnd: () => then((member) => member.end()),
+      onEnd: () => withUpstream((member) => member.end()),
       onCancel: () => ended.abort(),
     };
   }
@@ -409,7 +409,10 @@ export class GrpcProxy {
   /** Refreshes the endpoints from the cluster's member list. */
   async #syncEndpoints(): Promise<void> {
     try {
-      const { members } = await new Cluster(this.#upstream).memberList({}, { timeoutMs: CLOSE_MS });
+      const { members } = await new Cluster(this.#upstream).memberList(
+        {},
+        { timeoutMs: CLOSE_TIMEOUT_MS },
+      );
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
       const { upstreamTls, endpoints: configured } = this.#options;
       // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
@@ -425,7 +428,7 @@ export class GrpcProxy {
     }
   }
 
-  #metricRows(): Metric[] {
+  #proxyMetrics(): Metric[] {
     const { savedWatchers, savedResponses } = this.#watches;
     return [
       ...gauges({
@@ -449,7 +452,7 @@ export class GrpcProxy {
     ];
   }
 
-  #pages(
+  #httpRoutes(
     metrics: readonly Metric[],
   ): (request: HttpRequest) => ReturnType<HttpHandler> | undefined {
     return (request) => {

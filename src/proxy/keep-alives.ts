@@ -47,7 +47,7 @@ export class KeepAliveCoalescer {
     stream.clients++;
     let last: Promise<unknown> = Promise.resolve();
     let isOpen = true;
-    let waiting = 0;
+    let pendingCount = 0;
     const leave = (): void => {
       if (!isOpen) return;
       isOpen = false;
@@ -60,10 +60,10 @@ export class KeepAliveCoalescer {
       leave();
       call.fail(error instanceof RpcError ? error : new RpcError(Code.Internal, `${error}`));
     };
-    const renew = async (id: bigint, before: Promise<unknown>): Promise<void> => {
+    const renew = async (id: bigint, previousRenewal: Promise<unknown>): Promise<void> => {
       const response = await stream.renew(id);
-      await before;
-      waiting--;
+      await previousRenewal;
+      pendingCount--;
       if (!isOpen) return;
       const bytes = encodeMessage(LeaseKeepAliveResponse_DESCRIPTOR, response);
       const offset = call.reserve(bytes.length);
@@ -73,7 +73,7 @@ export class KeepAliveCoalescer {
     return {
       onMessage(bytes, start, end) {
         const { id } = decodeMessage(LeaseKeepAliveRequest_DESCRIPTOR, bytes, start, end);
-        if (++waiting > MAX_PENDING_KEEP_ALIVES) fail(Errors.RequestTooManyRequests);
+        if (++pendingCount > MAX_PENDING_KEEP_ALIVES) fail(Errors.RequestTooManyRequests);
         else last = renew(id, last).catch(fail);
       },
       onEnd() {

@@ -86,7 +86,7 @@ export class Leasing {
     this.#log = log;
     this.#namespace = Buffer.from(namespace).toString("latin1");
     this.#prefix = Buffer.from(prefix).toString("latin1");
-    this.#expectChange();
+    this.#resetChangePromise();
   }
 
   /** Runs the protocol until the upstream client is closed. */
@@ -160,7 +160,7 @@ export class Leasing {
     const session = this.#session;
     if (!isPlain || session === undefined || session.leftMs <= 0) return undefined;
     const name = latin1(key);
-    if ([...this.#writes].some((writes) => writes.some((item) => isIn(name, item))))
+    if ([...this.#writes].some((writes) => writes.some((item) => isInRange(name, item))))
       return undefined;
     const cached = this.#cache.get(name);
     if (cached?.response !== undefined) return cached.response;
@@ -265,7 +265,7 @@ export class Leasing {
       else this.#cache.set(name, { created, response: undefined, isReading: false });
       return created;
     }
-    for (const name of this.#cache.keys()) if (isIn(name, written)) this.#cache.delete(name);
+    for (const name of this.#cache.keys()) if (isInRange(name, written)) this.#cache.delete(name);
     return 0;
   }
 
@@ -302,7 +302,7 @@ export class Leasing {
         await this.#release(kv!);
       }
       const onChange = this.#onChange;
-      this.#expectChange();
+      this.#resetChangePromise();
       onChange();
     }
   }
@@ -322,7 +322,7 @@ export class Leasing {
     }
   }
 
-  #expectChange(): void {
+  #resetChangePromise(): void {
     this.#changed = new Promise((resolve) => {
       this.#onChange = resolve;
     });
@@ -341,9 +341,12 @@ export class Leasing {
   #leasingKeysOf({ key, rangeEnd }: WriteRange): WriteRange {
     const of = (bytes: Uint8Array): Uint8Array => this.#leasingKeyOf(latin1(bytes));
     if (rangeEnd.length === 0) return { key: of(key), rangeEnd };
-    const isOpen =
+    const isUnbounded =
       Buffer.compare(rangeEnd, prefixEnd(Buffer.from(this.#namespace, "latin1"))) === 0;
-    return { key: of(key), rangeEnd: isOpen ? prefixEnd(this.#leasingKeyOf("")) : of(rangeEnd) };
+    return {
+      key: of(key),
+      rangeEnd: isUnbounded ? prefixEnd(this.#leasingKeyOf("")) : of(rangeEnd),
+    };
   }
 }
 
@@ -351,7 +354,7 @@ function textOf(bytes: Uint8Array): string {
   return Buffer.from(bytes).toString();
 }
 
-function isIn(name: string, { key, rangeEnd }: WriteRange): boolean {
+function isInRange(name: string, { key, rangeEnd }: WriteRange): boolean {
   const from = latin1(key);
   if (rangeEnd.length === 0) return name === from;
   const end = latin1(rangeEnd);

@@ -50,18 +50,20 @@ const UNCHANGED: Translation = { request: identity, response: identity };
 /** Returns the translation for the method `path` under `prefix`. */
 export function translationOf(path: string, prefix: string): Translation {
   if (prefix === "" || !KEYED.has(path)) return UNCHANGED;
-  const head = Buffer.from(prefix);
+  const prefixBytes = Buffer.from(prefix);
   const { request, response } = METHODS.get(path)!;
   return {
-    request: rewriter(request, (keyed) => addPrefix(keyed, head, path === Paths.Watch.Watch)),
-    response: rewriter(response, (keyed) => removePrefix(keyed, head)),
+    request: rewriter(request, (keyed) =>
+      addPrefix(keyed, prefixBytes, path === Paths.Watch.Watch),
+    ),
+    response: rewriter(response, (keyed) => removePrefix(keyed, prefixBytes)),
   };
 }
 
 /** Returns a function that strips the prefix from a decoded response, in place. */
 export function prefixStripper(prefix: string): (response: object) => void {
-  const head = Buffer.from(prefix);
-  return prefix === "" ? () => {} : (response) => removePrefix(response, head);
+  const prefixBytes = Buffer.from(prefix);
+  return prefix === "" ? () => {} : (response) => removePrefix(response, prefixBytes);
 }
 
 function rewriter(
@@ -100,8 +102,8 @@ function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void 
     keyed.key = Buffer.concat([prefix, keyed.key]);
     const end = keyed.rangeEnd;
     if (end === undefined || end.length === 0) return;
-    const isOpen = end.length === 1 && end[0] === 0;
-    keyed.rangeEnd = isOpen ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
+    const isUnbounded = end.length === 1 && end[0] === 0;
+    keyed.rangeEnd = isUnbounded ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
   });
 }
 

@@ -112,16 +112,16 @@ class UpstreamWatch {
   readonly clients: Set<ClientWatcher> = new Set();
   /** All events before this revision have been delivered. */
   nextRevision: number;
-  readonly #owner: WatchCoalescer;
+  readonly #coalescer: WatchCoalescer;
   readonly #watcher: Watcher;
   #isLagging = false;
 
-  constructor(owner: WatchCoalescer, client: ClientWatcher) {
-    this.#owner = owner;
+  constructor(coalescer: WatchCoalescer, client: ClientWatcher) {
+    this.#coalescer = coalescer;
     this.key = client.key;
     this.nextRevision = client.nextRevision;
     const create = { ...client.create, startRevision: client.nextRevision };
-    this.#watcher = new Watcher(owner.upstream, create, client.stream.options);
+    this.#watcher = new Watcher(coalescer.upstream, create, client.stream.options);
     this.add(client);
   }
 
@@ -134,12 +134,12 @@ class UpstreamWatch {
     this.clients.delete(client);
     client.watch = undefined;
     if (this.clients.size === 0) this.close();
-    else this.#owner.savedWatchers.add(-1);
+    else this.#coalescer.savedWatchers.add(-1);
   }
 
   close(): void {
     this.clients.clear();
-    this.#owner.leave(this);
+    this.#coalescer.leave(this);
     this.#watcher.close();
   }
 
@@ -173,7 +173,7 @@ class UpstreamWatch {
       client.created(response);
     }
     if (this.clients.size === 0) return;
-    if (hasCaughtUp) this.#owner.coalesce(this);
+    if (hasCaughtUp) this.#coalescer.coalesce(this);
     else this.#catchUp();
   }
 
@@ -183,7 +183,7 @@ class UpstreamWatch {
     const poll = (): void => {
       if (!this.#isLagging || this.clients.size === 0) return;
       this.requestProgress();
-      this.#owner.upstream.clock.after(PROGRESS_POLL_MS, poll).unref?.();
+      this.#coalescer.upstream.clock.after(PROGRESS_POLL_MS, poll).unref?.();
     };
     poll();
   }
@@ -191,8 +191,8 @@ class UpstreamWatch {
   #deliver(response: WatchResponse): void {
     const first = response.events[0]!.kv!.modRevision;
     this.nextRevision = response.events.at(-1)!.kv!.modRevision + 1;
-    this.#owner.translate(response);
-    this.#owner.savedResponses.add(this.clients.size - 1);
+    this.#coalescer.translate(response);
+    this.#coalescer.savedResponses.add(this.clients.size - 1);
     const message = encodeWatchResponse({ ...response, watchId: 0 });
     for (const client of this.clients) {
       if (first >= client.nextRevision) client.stream.sendEncoded(client.id, message);
@@ -215,7 +215,7 @@ class UpstreamWatch {
     }
     if (!isRequested) return;
     this.#isLagging = false;
-    this.#owner.coalesce(this);
+    this.#coalescer.coalesce(this);
   }
 
   /** Forwards the member's rejection or cancellation of the watch. */
@@ -234,7 +234,7 @@ class UpstreamWatch {
       const { stream } = client;
       if (stream.call.queuedBytes <= MAX_QUEUED_BYTES) continue;
       if (this.clients.size === 1) {
-        this.#owner.leave(this);
+        this.#coalescer.leave(this);
         await stream.drained();
         this.#catchUp();
         return;
@@ -242,7 +242,7 @@ class UpstreamWatch {
       client.nextRevision = Math.max(client.nextRevision, this.nextRevision);
       this.remove(client);
       void stream.drained().then(() => {
-        if (stream.has(client)) this.#owner.start(client);
+        if (stream.has(client)) this.#coalescer.start(client);
       });
     }
   }
@@ -317,8 +317,8 @@ class ClientWatcher {
 class ClientStream implements StreamHandler {
   readonly call: StreamCall;
   readonly options: CallOptions;
-  readonly #owner: WatchCoalescer;
-  readonly #request: (bytes: Uint8Array) => Uint8Array;
+  readonly #coalescer: WatchCoalescer;
+  readonly #translateRequest: (bytes: Uint8Array) => Uint8Array;
   readonly #watchers = new Map<number, ClientWatcher>();
   #nextId = 0;
   #last: Promise<void> = Promise.resolve();
@@ -334,20 +334,20 @@ class ClientStream implements StreamHandler {
   #reportedRevision = 0;
 
   constructor(
-    owner: WatchCoalescer,
+    coalescer: WatchCoalescer,
     call: StreamCall,
     options: CallOptions,
     request: (bytes: Uint8Array) => Uint8Array,
   ) {
-    this.#owner = owner;
+    this.#coalescer = coalescer;
     this.call = call;
     this.options = options;
-    this.#request = request;
+    this.#translateRequest = request;
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
     // Copy, because the parsed request keeps views into the connection's buffer.
-    const request = parseWatchRequest(this.#request(bytes.slice(start, end)));
+    const request = parseWatchRequest(this.#translateRequest(bytes.slice(start, end)));
     if (++this.#queuedRequests > MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
     const sizeBytes = end - start + REQUEST_OVERHEAD_BYTES;
     this.call.charge?.(sizeBytes);
@@ -457,7 +457,7 @@ class ClientStream implements StreamHandler {
       return;
     }
     this.#pending = new ClientWatcher(this, request);
-    this.#owner.start(this.#pending);
+    this.#coalescer.start(this.#pending);
     await this.#pending.responded;
     this.#pending = undefined;
   }

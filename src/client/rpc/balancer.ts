@@ -41,15 +41,15 @@ export class Balancer {
    * state.
    */
   replace(connections: readonly Connection[]): void {
-    const before = this.#routes.splice(0);
+    const previousRoutes = this.#routes.splice(0);
     for (const connection of connections) {
-      const known = before.find((route) => route.connection === connection);
-      this.#routes.push(known ?? new Route(connection));
-      if (known !== undefined) continue;
+      const existing = previousRoutes.find((route) => route.connection === connection);
+      this.#routes.push(existing ?? new Route(connection));
+      if (existing !== undefined) continue;
       connection.onChange(() => this.#wakeWaiters());
       if (this.#opened) connection.connect();
     }
-    for (const { connection } of before) {
+    for (const { connection } of previousRoutes) {
       if (connections.includes(connection)) continue;
       this.#clock.after(DRAIN_TIMEOUT_MS, () => connection.close()).unref?.();
     }
@@ -133,16 +133,16 @@ export class Balancer {
     return this.#routes[index]!;
   }
 
-  #checkLater(pauseMs: number): void {
-    this.#timer = this.#clock.after(pauseMs, () => this.#checkMembers());
+  #checkLater(delayMs: number): void {
+    this.#timer = this.#clock.after(delayMs, () => this.#checkMembers());
     // Open calls keep the process alive. Health checks must not.
     this.#timer.unref?.();
   }
 
   #checkMembers(): void {
     this.#timer = undefined;
-    const pauseMs = this.#isClosed ? undefined : this.#healthChecker?.run();
-    if (pauseMs !== undefined) this.#checkLater(pauseMs);
+    const delayMs = this.#isClosed ? undefined : this.#healthChecker?.run();
+    if (delayMs !== undefined) this.#checkLater(delayMs);
   }
 
   /** Keeps the process alive while a call waits for a connection attempt. */

@@ -161,7 +161,7 @@ export class CallEngine {
   readonly #closing = new AbortController();
   /** Leases to revoke when the client closes. `closeGracefully` waits for their `close`. */
   readonly leases: Set<{ close(): Promise<void> }> = new Set();
-  #finished: Promise<void> | undefined;
+  #closePromise: Promise<void> | undefined;
   /** The number of in-flight unary calls. */
   #openCalls = 0;
   #onIdle: () => void = () => {};
@@ -240,8 +240,8 @@ export class CallEngine {
    * `CLOSE_TIMEOUT_MS`.
    */
   closeGracefully(): Promise<void> {
-    this.#finished ??= this.#closeGracefully();
-    return this.#finished;
+    this.#closePromise ??= this.#closeGracefully();
+    return this.#closePromise;
   }
 
   async #closeGracefully(): Promise<void> {
@@ -338,12 +338,12 @@ export class CallEngine {
         return method.decode(await response);
       } catch (thrown) {
         if (thrown instanceof Unreachable) throw thrown;
-        const error = normalizeDeadlineError(errorOf(thrown), deadlineMs);
+        const error = normalizeDeadlineError(toRpcError(thrown), deadlineMs);
         const reason = route === undefined ? this.#balancer.lastError : "";
         this.#options.onFailure?.({
           method: method.path,
           attempt,
-          error: reason === "" ? error : new RpcError(error.code, unreachableText(reason)),
+          error: reason === "" ? error : new RpcError(error.code, connectionErrorMessage(reason)),
           peer: route?.connection.peer,
         });
         if (attempt + 1 >= MAX_ATTEMPTS) throw error;
@@ -401,7 +401,12 @@ export class CallEngine {
           method.path,
           this.#attemptOptions(options, route, remainingMs, method.isRetryable === true),
         );
-        return typed(stream, method, deadlineMs, (error) => void this.isTokenError(error, token));
+        return typedStream(
+          stream,
+          method,
+          deadlineMs,
+          (error) => void this.isTokenError(error, token),
+        );
       } catch (error) {
         if (!(error instanceof Unprocessed)) throw error;
         await this.#backOff(attempt, deadlineMs);
@@ -439,7 +444,7 @@ export class CallEngine {
     } catch (error) {
       if (error !== CONTEXT_DEADLINE_EXCEEDED) throw error;
       const reason = this.#balancer.lastError || CONTEXT_DEADLINE_EXCEEDED.message;
-      throw new Unreachable(Code.Unavailable, unreachableText(reason));
+      throw new Unreachable(Code.Unavailable, connectionErrorMessage(reason));
     }
   }
 
@@ -477,12 +482,12 @@ export class CallEngine {
 }
 
 /** Formats a connection error as grpc-go does. */
-function unreachableText(reason: string): string {
+function connectionErrorMessage(reason: string): string {
   const text = reason.startsWith("error reading") ? reason : `transport: ${reason}`;
   return `latest balancer error: connection error: desc = "${text}"`;
 }
 
-function errorOf(thrown: unknown): RpcError {
+function toRpcError(thrown: unknown): RpcError {
   if (thrown instanceof RpcError) return thrown;
   if (thrown instanceof Unprocessed) return thrown.error;
   throw thrown;
@@ -495,7 +500,7 @@ function normalizeDeadlineError(error: RpcError, deadlineMs: number): RpcError {
     : error;
 }
 
-function typed<Request, Response>(
+function typedStream<Request, Response>(
   stream: ClientStream,
   method: StreamMethod<Request, Response>,
   deadlineMs: number,
@@ -510,7 +515,7 @@ function typed<Request, Response>(
         const message = await stream.next();
         return message === undefined ? undefined : method.decode(message);
       } catch (thrown) {
-        const error = normalizeDeadlineError(errorOf(thrown), deadlineMs);
+        const error = normalizeDeadlineError(toRpcError(thrown), deadlineMs);
         onError(error);
         throw error;
       }

@@ -100,25 +100,25 @@ export class Candidate {
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
     const { lease, signal } = this.#session;
-    const joined = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
-    const waiting = { ...options, signal: joined.signal };
+    const combinedAbort = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
+    const waitOptions = { ...options, signal: combinedAbort.signal };
     const reads = [
       { requestRange: { key: this.key } },
       { requestRange: queueRangeRequest(this.#prefix) },
     ];
-    let created = 0;
+    let createRevision = 0;
     try {
       const join = joinQueue({ key: this.key, lease, value }, reads);
-      const { header, responses } = await this.#kv.txn(join, waiting);
-      created = createRevisionOf(responses.at(-2));
-      if (createRevisionOf(responses.at(-1)) === created) this.#header = header;
-      else await this.#awaitOwnership(created, waiting);
-      this.#revision = created;
+      const { header, responses } = await this.#kv.txn(join, waitOptions);
+      createRevision = createRevisionOf(responses.at(-2));
+      if (createRevisionOf(responses.at(-1)) === createRevision) this.#header = header;
+      else await this.#awaitOwnership(createRevision, waitOptions);
+      this.#revision = createRevision;
     } catch (error) {
-      if (this.#revision === 0) await this.#abandon(created);
+      if (this.#revision === 0) await this.#abandon(createRevision);
       throw signal.aborted ? SESSION_EXPIRED : error;
     } finally {
-      joined.release();
+      combinedAbort.release();
     }
   }
 
@@ -184,12 +184,15 @@ export class Candidate {
   }
 
   /** Tries to delete the session's key. If that fails, the key expires with its lease. */
-  async #abandon(created: number): Promise<void> {
+  async #abandon(createRevision: number): Promise<void> {
     const options = { timeoutMs: this.#session.ttlSeconds * 1000 };
     try {
       // The key may exist even if the outcome of joining is unknown.
-      const remove = leaveQueue(this.key, created);
-      const removed = this.#kv.txn(created > 0 ? remove : { success: remove.success }, options);
+      const remove = leaveQueue(this.key, createRevision);
+      const removed = this.#kv.txn(
+        createRevision > 0 ? remove : { success: remove.success },
+        options,
+      );
       await withTimeout(this.#session.engine.clock, removed, CLEANUP_TIMEOUT_MS, undefined);
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
@@ -276,18 +279,21 @@ class RemoteReader implements QueueReader<QueueObservation> {
     });
   }
 
-  read(range: RangeRequestInit, then: (seen: QueueObservation) => void): void {
+  read(range: RangeRequestInit, then: (observation: QueueObservation) => void): void {
     readFirstKey(new Kv(this.#engine), range, this.#options).then(then).catch(this.fail);
   }
 
-  search(before: number | undefined, then: (seen: QueueObservation) => void): void {
-    this.read(queueRangeRequest(this.#prefix, before), (seen) => {
-      if (seen.kv && this.#options.rejectUnleased) rejectUnleased(seen.kv);
-      then(seen);
+  search(before: number | undefined, then: (observation: QueueObservation) => void): void {
+    this.read(queueRangeRequest(this.#prefix, before), (observation) => {
+      if (observation.kv && this.#options.rejectUnleased) rejectUnleased(observation.kv);
+      then(observation);
     });
   }
 
-  awaitChange({ header, kv }: QueueObservation, then: (seen: QueueObservation) => void): void {
+  awaitChange(
+    { header, kv }: QueueObservation,
+    then: (observation: QueueObservation) => void,
+  ): void {
     const prefix = this.#prefix;
     const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: queueRangeEnd(prefix) };
     const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });

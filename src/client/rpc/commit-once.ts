@@ -70,7 +70,7 @@ export async function commitOnce(
       : new Kv(engine).txn(request, options);
   if (Math.max(compare.length, success.length) <= MAX_TXN_OPS) return send(commit);
   try {
-    return await send(inGroups(commit));
+    return await send(splitIntoGroups(commit));
   } catch (error) {
     if (!isError(error, Errors.FutureRev)) throw error;
     return { ...(await new Kv(engine).txn({ success: failure }, options)), succeeded: false };
@@ -78,7 +78,7 @@ export async function commitOnce(
 }
 
 /** Splits a transaction into groups that fail with `FutureRev` if any condition is false. */
-function inGroups({ compare, success }: Commit): Commit {
+function splitIntoGroups({ compare, success }: Commit): Commit {
   const groups: RequestOpInit[] = [];
   for (let from = 0; from < Math.max(compare.length, success.length); from += GROUP_SIZE) {
     const conditions = compare.slice(from, from + GROUP_SIZE);
@@ -108,8 +108,8 @@ async function sendHedged(
   let rejected: TxnResponse | undefined;
   let ambiguous: RpcError | undefined;
   let failure: unknown;
-  const send = async (leftMs: number): Promise<void> => {
-    const timeoutMs = Number.isFinite(leftMs) ? Math.max(1, leftMs) : undefined;
+  const send = async (remainingMs: number): Promise<void> => {
+    const timeoutMs = Number.isFinite(remainingMs) ? Math.max(1, remainingMs) : undefined;
     try {
       const response = await kv.txn(commit, { ...options, timeoutMs, idempotent: false });
       if (response.succeeded) applied = response;
@@ -123,11 +123,11 @@ async function sendHedged(
     }
   };
   for (let waitMs = firstWaitMs; ; waitMs *= 2) {
-    const leftMs = deadlineMs - clock.monotonicMs();
+    const remainingMs = deadlineMs - clock.monotonicMs();
     // A false condition stays false, so another attempt would get the same result.
     const isUndecided = rejected === undefined && failure === undefined;
-    if (isUndecided && (leftMs > RETRY_MS || ambiguous === undefined)) {
-      const attempt: Promise<void> = send(leftMs).finally(() => attempts.delete(attempt));
+    if (isUndecided && (remainingMs > RETRY_MS || ambiguous === undefined)) {
+      const attempt: Promise<void> = send(remainingMs).finally(() => attempts.delete(attempt));
       attempts.add(attempt);
     }
     await waitForAny(attempts, clock, isUndecided ? waitMs : undefined);

@@ -19,7 +19,7 @@ const unrecognized: ReadonlySet<ErrorName> = new Set<ErrorName>([
   "TimeoutWaitAppliedIndex",
 ]);
 
-const knownTexts: ReadonlySet<string> = new Set(
+const knownMessages: ReadonlySet<string> = new Set(
   Object.entries(Errors)
     .filter(([name]) => !unrecognized.has(name as ErrorName))
     .map(([, error]) => error.message),
@@ -37,7 +37,7 @@ const clientErrors: readonly RpcError[] = [
  */
 export function errorText(error: unknown): string {
   if (error instanceof RpcError) {
-    if (clientErrors.includes(error) || knownTexts.has(error.message)) return error.message;
+    if (clientErrors.includes(error) || knownMessages.has(error.message)) return error.message;
     return statusText(error);
   }
   return error instanceof Error ? error.message : String(error);

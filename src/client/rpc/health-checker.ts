@@ -105,7 +105,7 @@ export class HealthChecker {
     const hasUnhealthy = this.#routes.some(({ healthError }) => healthError !== undefined);
     for (const route of this.#routes) {
       // A pending probe would keep the process alive.
-      if (isIdle) abandonAll(this.#stateOf(route).probes, CONTEXT_CANCELED);
+      if (isIdle) abortAll(this.#stateOf(route).probes, CONTEXT_CANCELED);
       else this.#check(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
       if (!isIdle && route.healthError !== undefined)
         this.#failOver(route, this.#clock.monotonicMs());
@@ -115,9 +115,9 @@ export class HealthChecker {
 
   /** See `CallEngine.unhealthyMs`. */
   get unhealthyMs(): number {
-    const known = this.#routes.filter(({ isReady, healthError }) => isReady || healthError);
-    if (known.length === 0 || known.some(({ healthError }) => !healthError)) return 0;
-    const lastMs = known.reduce(
+    const candidates = this.#routes.filter(({ isReady, healthError }) => isReady || healthError);
+    if (candidates.length === 0 || candidates.some(({ healthError }) => !healthError)) return 0;
+    const lastMs = candidates.reduce(
       (ms, route) => Math.max(ms, this.#stateOf(route).unhealthySinceMs),
       0,
     );
@@ -140,23 +140,23 @@ export class HealthChecker {
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
-    const movable = new Set([...calls].filter(({ isRetryable }) => isRetryable));
-    this.#clock.after(GRACE_MS, () => abandonAll(movable, DRAINING)).unref?.();
+    const retryableCalls = new Set([...calls].filter(({ isRetryable }) => isRetryable));
+    this.#clock.after(GRACE_MS, () => abortAll(retryableCalls, DRAINING)).unref?.();
   }
 
   /**
    * Sends a probe if the previous one was sent at least `intervalMs` ago. If a probe is still
    * pending, checks whether it has timed out instead.
    */
-  #check(route: Route, pauseMs: number): void {
+  #check(route: Route, intervalMs: number): void {
     if (!route.isReady) return;
     const state = this.#stateOf(route);
     if (state.probes.size === 0) {
-      if (this.#ageMs(state.probedMs) >= pauseMs) void this.#probe(route);
+      if (this.#ageMs(state.probedMs) >= intervalMs) void this.#probe(route);
     } else if (this.#hasTimedOut(route)) {
       // If the event loop was blocked, the response may already be in the socket buffer.
       this.#clock.endOfTurn(() => {
-        if (this.#hasTimedOut(route)) abandonAll(state.probes, UNRESPONSIVE);
+        if (this.#hasTimedOut(route)) abortAll(state.probes, UNRESPONSIVE);
       });
     }
   }
@@ -245,12 +245,12 @@ export class HealthChecker {
       nowMs - reconnectedMs >= RECONNECT_BACKOFF_MS
     ) {
       state.reconnectedMs = nowMs;
-      abandonAll(probes, CONTEXT_CANCELED);
+      abortAll(probes, CONTEXT_CANCELED);
       connection.renew?.(healthError!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
     }
   }
 }
 
-function abandonAll(calls: Set<OpenCall>, error: RpcError): void {
+function abortAll(calls: Set<OpenCall>, error: RpcError): void {
   for (const call of [...calls]) call.abort(error);
 }

@@ -145,7 +145,7 @@ class Attempt implements Stm {
    * Values read after the last conflict, all at one revision. They join this attempt's read set
    * only when the function reads them.
    */
-  readonly #known: ReadSet;
+  readonly #rereadValues: ReadSet;
   readonly #reads: ReadSet = new Map();
   readonly #writes = new Map<string, Write>();
   /** The revision of the first read; 0 before it. */
@@ -158,7 +158,7 @@ class Attempt implements Stm {
     this.#kv = new Kv(engine);
     this.#options = options;
     this.#isolation = options.isolation ?? "serializable snapshot";
-    this.#known = known;
+    this.#rereadValues = known;
   }
 
   /** Reports whether reads use the revision of the first read. */
@@ -175,18 +175,18 @@ class Attempt implements Stm {
   }
 
   async getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]> {
-    const wanted = keys.map(toBytes);
-    await this.#fetch(wanted.filter((key) => !this.#writes.has(keyString(key))));
-    return wanted.map((key) => {
+    const requested = keys.map(toBytes);
+    await this.#fetch(requested.filter((key) => !this.#writes.has(keyString(key))));
+    return requested.map((key) => {
       const write = this.#writes.get(keyString(key));
       return write === undefined ? this.#reads.get(keyString(key))?.kv?.value : write.value;
     });
   }
 
   async revision(key: string | Uint8Array): Promise<number> {
-    const wanted = toBytes(key);
-    await this.#fetch([wanted]);
-    return this.#reads.get(keyString(wanted))?.kv?.modRevision ?? 0;
+    const requested = toBytes(key);
+    await this.#fetch([requested]);
+    return this.#reads.get(keyString(requested))?.kv?.modRevision ?? 0;
   }
 
   revisionRead(key: Uint8Array): number | undefined {
@@ -251,7 +251,7 @@ class Attempt implements Stm {
   async #read(keys: readonly Uint8Array[]): Promise<void> {
     for (const key of keys) {
       const name = keyString(key);
-      const known = this.#known.get(name);
+      const known = this.#rereadValues.get(name);
       if (known !== undefined) this.#add(name, known);
     }
     const missing = keys.filter((key) => !this.#reads.has(keyString(key)));

@@ -79,11 +79,11 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
   /** The key count when the watch started, and the net change since. See the module comment. */
   readonly #initialKeyCount: Promise<number | undefined>;
   #keyCountDelta = 0;
-  #last: KeyValue | undefined;
+  #lastChange: KeyValue | undefined;
   #isClosed = false;
-  /** The events in the last response. The first `#taken` have been delivered. */
+  /** The events in the last response. The first `#deliveredCount` have been delivered. */
   #events: readonly Event[] = [];
-  #taken = 0;
+  #deliveredCount = 0;
   #receiving: Promise<unknown> | undefined;
 
   constructor(
@@ -157,9 +157,9 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
 
   #take(): Promise<IteratorResult<Change<Value>, void>> {
     for (;;) {
-      const event = this.#events[this.#taken];
+      const event = this.#events[this.#deliveredCount];
       if (event === undefined) return this.#receive();
-      this.#taken++;
+      this.#deliveredCount++;
       try {
         return Promise.resolve({ done: false, value: this.#change(event) });
       } catch (thrown) {
@@ -183,7 +183,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
 
   /** Refills `#events` once it is drained. Returns false when the watch has ended. */
   async #refill(): Promise<boolean> {
-    while (this.#taken === this.#events.length) {
+    while (this.#deliveredCount === this.#events.length) {
       const response = await this.#next;
       if (response === undefined) return false;
       if (response.canceled && !(await this.#resumeAfterCompaction(response))) {
@@ -195,10 +195,10 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
       for (const { type, kv } of response.events) {
         if (type === EventType.DELETE) this.#keyCountDelta--;
         else if (kv!.version === 1) this.#keyCountDelta++;
-        this.#last = kv;
+        this.#lastChange = kv;
       }
       this.#events = response.events;
-      this.#taken = 0;
+      this.#deliveredCount = 0;
     }
     return true;
   }
@@ -213,8 +213,8 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
       const changed = { minModRevision: nextRevision, keysOnly: true, limit: 1 };
       const { kvs, count } = await this.#read({ ...changed, revision: compactRevision });
       if (kvs.length > 0 || count !== before + this.#keyCountDelta) return false;
-      if (this.#last !== undefined) {
-        const { key, version, modRevision } = this.#last;
+      if (this.#lastChange !== undefined) {
+        const { key, version, modRevision } = this.#lastChange;
         const { kvs } = await this.#read({ key, rangeEnd: undefined, revision: compactRevision });
         // A delete event has version 0.
         if (kvs[0]?.modRevision !== (version === 0 ? undefined : modRevision)) return false;

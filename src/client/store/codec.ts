@@ -99,11 +99,11 @@ function validate<Value>(schema: Schema<Value, unknown>, value: unknown): Value 
   const result = schema["~standard"].validate(value);
   if (result instanceof Promise) throw new TypeError("the schema must not be asynchronous");
   if (result.issues === undefined) return result.value;
-  const texts = result.issues.map(({ message, path = [] }) => {
+  const messages = result.issues.map(({ message, path = [] }) => {
     const names = path.map((part) => String(typeof part === "object" ? part.key : part));
     return names.length === 0 ? message : `${names.join(".")}: ${message}`;
   });
-  throw new TypeError(texts.join("; "));
+  throw new TypeError(messages.join("; "));
 }
 
 /** Encodes a string as UTF-8 and returns bytes unchanged. @throws TypeError for other types */

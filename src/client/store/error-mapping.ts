@@ -60,10 +60,10 @@ export function watchCancelError(response: WatchResponse, operation: string): un
     const text = `${operation}: changes before revision ${revision} are compacted`;
     return new EtcdError("Compacted", text, { cause: Errors.Compacted, revision });
   }
-  const known = Object.values(Errors).find(({ message }) => reason.includes(message));
-  return known === undefined
+  const serverError = Object.values(Errors).find(({ message }) => reason.includes(message));
+  return serverError === undefined
     ? new EtcdError("Unknown", `${operation}: ${reason}`)
-    : toEtcdError(known, operation, "read");
+    : toEtcdError(serverError, operation, "read");
 }
 
 /** Converts a failure to connect to an EtcdError, with a hint if the cause is a common mistake. */

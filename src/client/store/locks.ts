@@ -330,10 +330,12 @@ async function acquireOwnership(
   const { clock } = scope.options.engine;
   const { timeoutMs = 0 } = options;
   const timeout = new AbortController();
-  const text = `${verb} ${quote(name)}: not acquired within ${timeoutMs} ms`;
+  const timeoutMessage = `${verb} ${quote(name)}: not acquired within ${timeoutMs} ms`;
   const timer =
     timeoutMs > 0
-      ? clock.after(timeoutMs, () => timeout.abort(new EtcdError("DeadlineExceeded", text)))
+      ? clock.after(timeoutMs, () =>
+          timeout.abort(new EtcdError("DeadlineExceeded", timeoutMessage)),
+        )
       : undefined;
   const signal = anySignal(options.signal, timer && timeout.signal);
   try {

@@ -168,18 +168,18 @@ export class Mirror<Value = string>
     const { engine } = this.#scope.options;
     const isClosed = (): boolean => this.#signal.aborted || engine.closed.aborted;
     // Used to suppress repeats of the same error.
-    let reported = "";
+    let lastReportedError = "";
     for (let mustLoad = false; !isClosed(); mustLoad = true) {
       try {
         if (mustLoad) await this.#load();
         await this.#watch(() => {
-          reported = "";
+          lastReportedError = "";
         });
       } catch (error) {
         if (isClosed()) return;
         if (isEtcdError(error, "Compacted")) continue;
-        if (String(error) !== reported) this.emit("error", error);
-        reported = String(error);
+        if (String(error) !== lastReportedError) this.emit("error", error);
+        lastReportedError = String(error);
         await this.#scope.pause(RETRY_MS);
       } finally {
         this.#staleSinceMs = engine.clock.monotonicMs() - this.staleMs;

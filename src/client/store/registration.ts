@@ -37,7 +37,7 @@ const REWATCH_MS = 5_000;
 const UPDATE_POLL_MS = 50;
 
 /** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
-class NamelessScope extends Scope<undefined, never> {
+class UndecodedKeyScope extends Scope<undefined, never> {
   override name(): string {
     return "";
   }
@@ -149,7 +149,7 @@ export class Registration<Input = string> {
    */
   async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
-    const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
+    const scope = new UndecodedKeyScope({ ...this.#scope.options, codec: nothing });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
     while (!session.signal.aborted) {
       try {

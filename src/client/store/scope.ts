@@ -98,7 +98,7 @@ export const DEFAULT_TIMEOUT_MS = 10_000;
  * member reported fails with `FutureRev` on a member that has not applied it yet, so such reads are
  * retried.
  */
-const LAG_PAUSE_MS = 100;
+const LAG_BACKOFF_MS = 100;
 const MAX_LAG_ATTEMPTS = 10;
 
 /** A fencing condition: `key` must still have the create revision `token`. */
@@ -248,8 +248,8 @@ export class Scope<Value, Input> {
   ): Promise<Result> {
     const { defaults } = this.options;
     const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? DEFAULT_TIMEOUT_MS;
-    const joined = joinSignals(options?.signal, defaults.signal);
-    const signal = joined?.signal ?? options?.signal ?? defaults.signal;
+    const combinedAbort = joinSignals(options?.signal, defaults.signal);
+    const signal = combinedAbort?.signal ?? options?.signal ?? defaults.signal;
     signal?.throwIfAborted();
     const idempotent = (options?.retry ?? defaults.retry) === "idempotent";
     const merged = { timeoutMs: timeoutMs > 0 ? timeoutMs : undefined, signal, idempotent };
@@ -263,11 +263,11 @@ export class Scope<Value, Input> {
           if (!isLagging || attempt === MAX_LAG_ATTEMPTS) {
             throw toEtcdError(thrown, `${verb} ${quote(key)}`, effect);
           }
-          await this.pause(LAG_PAUSE_MS);
+          await this.pause(LAG_BACKOFF_MS);
         }
       }
     } finally {
-      joined?.release();
+      combinedAbort?.release();
     }
   }
 }

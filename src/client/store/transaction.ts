@@ -81,11 +81,11 @@ const MISSING_AWAIT =
 /** The argument that `Store.transaction` passes to its callback. */
 export class Transaction<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
-  readonly #run: Invocation;
+  readonly #invocation: Invocation;
 
   constructor(scope: Scope<Value, Input>, run: Invocation) {
     this.#scope = scope;
-    this.#run = run;
+    this.#invocation = run;
     const { guard } = scope.options;
     if (guard !== undefined) run.guarded.set(guard.compare, scope);
   }
@@ -107,7 +107,7 @@ export class Transaction<Value = string, Input = Value> {
     if (scope.options.engine !== this.#scope.options.engine) {
       throw new TypeError("transaction: the store belongs to another client");
     }
-    return new Transaction(scope, this.#run);
+    return new Transaction(scope, this.#invocation);
   }
 
   /**
@@ -124,7 +124,7 @@ export class Transaction<Value = string, Input = Value> {
    */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
     const names = keys.map((key) => this.#scope.key(key));
-    const values = await this.#run.read(names).catch((error) => {
+    const values = await this.#invocation.read(names).catch((error) => {
       // `transact` catches this error and restarts the transaction.
       if (isError(error, Errors.Compacted)) throw error;
       throw toEtcdError(error, `transaction: get ${quote(keys[0]!)}`, "read");
@@ -132,14 +132,14 @@ export class Transaction<Value = string, Input = Value> {
     return values.map((value, index) =>
       value === undefined
         ? undefined
-        : this.#scope.decode(names[index]!, value, this.#run.revisionRead(names[index]!)),
+        : this.#scope.decode(names[index]!, value, this.#invocation.revisionRead(names[index]!)),
     );
   }
 
   /** Writes a key when the transaction commits, optionally attaching it to `options.lease`. */
   put(key: Key, value: Input, options?: { readonly lease?: LeaseId | undefined }): void {
     checkOptions("put", options, TRANSACTION_PUT_OPTIONS);
-    this.#run.stm.put(
+    this.#invocation.stm.put(
       this.#scope.key(key),
       this.#scope.encode(key, value),
       parseLeaseId(options?.lease),
@@ -148,7 +148,7 @@ export class Transaction<Value = string, Input = Value> {
 
   /** Deletes a key when the transaction commits. */
   delete(key: Key): void {
-    this.#run.stm.delete(this.#scope.key(key));
+    this.#invocation.stm.delete(this.#scope.key(key));
   }
 }
 
@@ -173,8 +173,8 @@ export async function transaction<Value, Input, Result>(
       });
     }
     if (++attempts >= maxAttempts) {
-      const text = `transaction: aborted after ${attempts} consecutive conflicts with other clients`;
-      throw new EtcdError("Conflict", text);
+      const message = `transaction: aborted after ${attempts} consecutive conflicts with other clients`;
+      throw new EtcdError("Conflict", message);
     }
     await scope.pause(Math.min(MAX_CONFLICT_BACKOFF_MS, CONFLICT_BACKOFF_MS * attempts));
     leaveQueue = await enterKeyQueue(

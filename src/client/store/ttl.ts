@@ -126,16 +126,16 @@ export async function timeToLive(
   scope: Scope<unknown, never>,
   key: Key,
   kv: KeyValue | undefined,
-  isRenewed: boolean,
+  shouldRenew: boolean,
   options: RequestOptions | undefined,
 ): Promise<number | undefined> {
   if (kv === undefined) return undefined;
   const id = kv.lease;
   if (id === 0n) return Number.POSITIVE_INFINITY;
   const service = new Lease(scope.options.engine);
-  return scope.call(isRenewed ? "touch" : "ttl", key, "read", options, async (call) => {
+  return scope.call(shouldRenew ? "touch" : "ttl", key, "read", options, async (call) => {
     try {
-      const response = isRenewed
+      const response = shouldRenew
         ? await service.leaseKeepAliveOnce(id, call)
         : await service.leaseTimeToLive({ id }, call);
       return response.ttl < 0 ? undefined : response.ttl;

@@ -263,21 +263,21 @@ export interface PermissionRange {
   readonly rangeEnd: Uint8Array;
 }
 
-function isOpen(rangeEnd: Uint8Array): boolean {
+function isUnbounded(rangeEnd: Uint8Array): boolean {
   return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }
 
 /** Formats a range as `key`, `[key, end)` or `[key, <open ended>`. */
 export function rangeChunks({ key, rangeEnd }: PermissionRange): OutputChunk[] {
   if (rangeEnd.length === 0) return [key];
-  if (isOpen(rangeEnd)) return ["[", key, ", <open ended>"];
+  if (isUnbounded(rangeEnd)) return ["[", key, ", <open ended>"];
   return ["[", key, ", ", rangeEnd, ")"];
 }
 
 function permissionLine(permission: Permission): OutputChunk[] {
   const { key, rangeEnd } = permission;
   const isPrefix =
-    rangeEnd.length > 0 && !isOpen(rangeEnd) && Buffer.compare(prefixEnd(key), rangeEnd) === 0;
+    rangeEnd.length > 0 && !isUnbounded(rangeEnd) && Buffer.compare(prefixEnd(key), rangeEnd) === 0;
   return ["\t", ...rangeChunks(permission), ...(isPrefix ? [" (prefix ", key, ")"] : []), "\n"];
 }
 

@@ -33,8 +33,8 @@ async function run(signals: StopSignals): Promise<void> {
     if (code !== 0) throw new StartupAborted(code);
     return;
   }
-  const surroundings = processConfigDeps(words);
-  const loaded = await loadConfig(surroundings);
+  const configDeps = processConfigDeps(words);
+  const loaded = await loadConfig(configDeps);
   const { log } = loaded;
   signals.logTo(log);
   process.on("uncaughtException", (error) => {
@@ -52,7 +52,7 @@ async function run(signals: StopSignals): Promise<void> {
   });
   startGcTuning();
   const host = {
-    ...processHost(surroundings.disk, signals, log),
+    ...processHost(configDeps.disk, signals, log),
     // Never repeat --force-new-cluster, because members may have been added since startup.
     restart: () =>
       void launch({

@@ -163,7 +163,7 @@ function dryRunStartup(
   const disk = new MemoryDisk();
   disk.overlay(deps.disk, dataDir);
   if (walDir !== undefined) disk.overlay(deps.disk, walDir);
-  const parts = {
+  const bootDeps = {
     world: { clock: deps.clock, disk, random: new NodeRandom() },
     log: silentLogger,
     options: { ...DRY_RUN_OPTIONS, dataDir, walDir },
@@ -172,7 +172,7 @@ function dryRunStartup(
     },
   };
   try {
-    Job.finish(boot(parts));
+    Job.finish(boot(bootDeps));
     report.ok("dry-run start");
   } catch (error) {
     if (error instanceof V2DataError) report.error(dataDir, error.problem, error.advice);
@@ -349,9 +349,9 @@ function checkAccounting(mvcc: Mvcc, path: string, scan: RecordScan, report: Rep
     ["live bytes", space.total(Column.LiveBytes), liveBytes],
     ["history bytes", space.total(Column.HistoryBytes), historyBytes],
   ] as const;
-  for (const [what, accounted, counted] of pairs) {
-    if (accounted === counted) continue;
-    const text = `${what}: the index reports ${accounted}, but the scan found ${counted}`;
+  for (const [what, indexValue, scanValue] of pairs) {
+    if (indexValue === scanValue) continue;
+    const text = `${what}: the index reports ${indexValue}, but the scan found ${scanValue}`;
     report.error(path, text, "this is a bug; please report it and keep the file");
   }
 }
@@ -575,7 +575,7 @@ function checkMembers(
   members.restore();
   const index = records.get("meta", MetaKey.consistentIndex);
   try {
-    const logged = loggedMembers({
+    const walMembers = loggedMembers({
       disk,
       snapDirectory,
       entries,
@@ -583,8 +583,8 @@ function checkMembers(
       snapshot: { index: firstIndex - 1 },
       appliedIndex: index === undefined ? 0 : readUint64(index),
     });
-    if (logged === undefined) return;
-    const corrections = members.corrections(logged);
+    if (walMembers === undefined) return;
+    const corrections = members.corrections(walMembers);
     for (const { id, description: what } of corrections) {
       const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
       report.error(database, text, MEMBERSHIP_ADVICE);
@@ -625,11 +625,13 @@ class Report {
   }
 
   /** Reports corruption. `specificAdvice` is suggested before the default advice. */
-  corrupted(path: string, message: string, instead?: string): void {
+  corrupted(path: string, message: string, specificAdvice?: string): void {
     this.error(
       path,
       message,
-      instead === undefined ? this.#defaultAdvice : `${instead}; or, ${this.#defaultAdvice}`,
+      specificAdvice === undefined
+        ? this.#defaultAdvice
+        : `${specificAdvice}; or, ${this.#defaultAdvice}`,
     );
   }
 

@@ -19,7 +19,7 @@ import { Exit } from "../common/exit.ts";
 import { drawTable, field, type View } from "../common/printers.ts";
 import { PANIC_EXIT_CODE, type UtlSession } from "./utl-session.ts";
 
-const STEP = 10_000;
+const HASH_BATCH = 10_000;
 const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
@@ -31,7 +31,7 @@ function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   const error = hashError(mvcc, revision);
   if (error !== null) return error;
   const job = new KeyValueHashJob(mvcc, revision);
-  while (!job.step(STEP));
+  while (!job.step(HASH_BATCH));
   return job.result();
 }
 

@@ -21,7 +21,7 @@ import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 const MINIMUM: StorageVersion = { major: 3, minor: 5 };
 
-const short = ({ major, minor }: StorageVersion): string => `${major}.${minor}`;
+const shortVersion = ({ major, minor }: StorageVersion): string => `${major}.${minor}`;
 
 /** Parses the version like etcd, which appends ".0" and parses a semantic version. */
 function parseNumbers(text: string): StorageVersion {
@@ -45,13 +45,18 @@ function parseTarget(text: string): StorageVersion {
     throw badArguments(`failed to parse target version: ${error.message}`);
   }
   if (target.major < MINIMUM.major || (target.major === 3 && target.minor < MINIMUM.minor)) {
-    throw badArguments(`target version "${text}" not supported. Minimal "${short(MINIMUM)}"`);
+    throw badArguments(
+      `target version "${text}" not supported. Minimal "${shortVersion(MINIMUM)}"`,
+    );
   }
   return target;
 }
 
 /** Returns the stored version, or infers 3.5 from the presence of the term field. */
-function detect(version: Uint8Array | undefined, term: Uint8Array | undefined): StorageVersion {
+function detectStorageVersion(
+  version: Uint8Array | undefined,
+  term: Uint8Array | undefined,
+): StorageVersion {
   if (version === undefined) {
     if (term === undefined) {
       throw new Exit(1, "cannot detect storage schema version: missing term information");
@@ -91,9 +96,9 @@ async function migrate(
   const backend = await session.openToWrite(path);
   try {
     const written = backend.get(Bucket.meta, MetaKey.storageVersion);
-    const current = detect(written, backend.get(Bucket.meta, MetaKey.term));
-    if (short(current) === short(target)) {
-      session.log.info("storage version up-to-date", { "storage-version": short(target) });
+    const current = detectStorageVersion(written, backend.get(Bucket.meta, MetaKey.term));
+    if (shortVersion(current) === shortVersion(target)) {
+      session.log.info("storage version up-to-date", { "storage-version": shortVersion(target) });
       return;
     }
     const problem = findProblem(session, dataDir, current, target);
@@ -131,7 +136,7 @@ function reportSteps({ log }: UtlSession, current: StorageVersion, target: Stora
 function reportForce({ log }: UtlSession, problem: string, target: StorageVersion): void {
   log.info("normal migrate failed, trying with force", { error: problem });
   if (hasVersionField(target)) {
-    log.warn("forcefully set storage version", { "storage-version": short(target) });
+    log.warn("forcefully set storage version", { "storage-version": shortVersion(target) });
   } else log.warn("forcefully cleared storage version");
 }
 

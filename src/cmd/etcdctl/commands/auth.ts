@@ -107,12 +107,12 @@ interface AccessDecision {
 
 /** Accepts "put", "KV/Put", "member-add" or "MemberAdd". @throws Exit */
 function methodOf(text: string): string {
-  const plain = (name: string): string => name.toLowerCase().replaceAll("-", "");
-  const wanted = plain(text);
+  const normalize = (name: string): string => name.toLowerCase().replaceAll("-", "");
+  const wanted = normalize(text);
   const found = [...METHOD_PERMISSIONS.keys()].find((path) => {
     const [service = "", name = ""] = path.slice(1).split("/");
     const full = `${service.split(".").at(-1)}/${name}`;
-    return wanted === plain(name) || wanted === plain(full) || wanted === plain(path);
+    return wanted === normalize(name) || wanted === normalize(full) || wanted === normalize(path);
   });
   const path = COMMANDS[wanted] ?? found;
   if (path === undefined) throw badArguments(`unknown method ${text}`);

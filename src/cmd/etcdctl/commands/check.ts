@@ -40,19 +40,19 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
   const progress = new ProgressLine(session.console, nowMs);
   const startMs = nowMs();
   const total = writesPerSecond * DURATION_SECONDS;
-  let granted = 0;
+  let putsStarted = 0;
   return async () => {
-    if (granted >= total) {
+    if (putsStarted >= total) {
       progress.end();
       return false;
     }
-    const dueMs = startMs + (granted++ * 1000) / writesPerSecond;
+    const dueMs = startMs + (putsStarted++ * 1000) / writesPerSecond;
     const waitMs = dueMs - nowMs();
     if (waitMs > 0) await sleep(waitMs);
     const elapsedSeconds = Math.floor((nowMs() - startMs) / 1000);
     // Stop on time even if the cluster has not kept up.
-    if (elapsedSeconds >= DURATION_SECONDS) granted = total;
-    progress.update(elapsedSeconds, DURATION_SECONDS, `${granted} of ${total} puts`);
+    if (elapsedSeconds >= DURATION_SECONDS) putsStarted = total;
+    progress.update(elapsedSeconds, DURATION_SECONDS, `${putsStarted} of ${total} puts`);
     return true;
   };
 }
@@ -152,14 +152,14 @@ async function residentBytesOrExit(
 
 function counter(session: CtlSession, pairs: number): () => Promise<boolean> {
   const progress = new ProgressLine(session.console, session.deps.nowMs);
-  let granted = 0;
+  let putsStarted = 0;
   return async () => {
-    if (granted >= pairs) {
+    if (putsStarted >= pairs) {
       progress.end();
       return false;
     }
-    granted++;
-    progress.update(granted, pairs, `${granted} of ${pairs} puts`);
+    putsStarted++;
+    progress.update(putsStarted, pairs, `${putsStarted} of ${pairs} puts`);
     return true;
   };
 }

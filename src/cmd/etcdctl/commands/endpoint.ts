@@ -110,7 +110,7 @@ interface EndpointHealth {
   readonly error: string;
 }
 
-function textOf(thrown: unknown): string {
+function errorMessage(thrown: unknown): string {
   return thrown instanceof Exit ? (thrown.text ?? "") : errorText(thrown);
 }
 
@@ -120,22 +120,22 @@ async function check(session: CtlSession, endpoint: string): Promise<EndpointHea
   const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);
   try {
     const config = await session.config();
-    const caller = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
+    const engine = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
     try {
-      await new Kv(caller).range({ key: bytes("health") }, session.callOptions);
+      await new Kv(engine).range({ key: bytes("health") }, session.callOptions);
     } catch (error) {
       // A permission error proves that the cluster works.
       if (!isError(error, Errors.PermissionDenied)) throw error;
     }
     const latency = took();
-    const { alarms } = await new Maintenance(caller)
+    const { alarms } = await new Maintenance(engine)
       .alarm({ action: AlarmAction.GET }, session.callOptions)
       .catch(() => Promise.reject(new Exit(ExitCode.Error, "Unable to fetch the alarm list")));
     if (alarms.length === 0) return { endpoint, took: latency, error: "" };
     const names = alarms.map(({ alarm }) => `${AlarmType_DESCRIPTOR.nameOf.get(alarm)} `);
     return { endpoint, took: latency, error: `Active Alarm(s): ${names.join("")}` };
   } catch (error) {
-    return { endpoint, took: took(), error: textOf(error) };
+    return { endpoint, took: took(), error: errorMessage(error) };
   }
 }
 

@@ -184,14 +184,14 @@ export async function save(
 ): Promise<SavedSnapshot> {
   const startMs = session.deps.nowMs();
   const config = await session.config();
-  const caller = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
+  const engine = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
   const target = await openTarget(session, path);
   const { part, descriptor } = target;
   try {
     // Backups have no timeout unless the user sets one.
     const { callOptions, longRunningOptions } = session;
     const options = session.globals.commandTimeoutNs.changed ? callOptions : longRunningOptions;
-    const chunks = new Maintenance(caller).snapshot(options);
+    const chunks = new Maintenance(engine).snapshot(options);
     info(session, "fetching snapshot", { endpoint });
     const saved = await receive(session, chunks, target);
     if (part !== undefined) fsyncSync(descriptor);

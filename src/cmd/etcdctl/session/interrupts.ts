@@ -20,7 +20,7 @@ export class Interrupts {
     this.#firstSignal = new Promise((resolve) => {
       for (const signal of SIGNALS) {
         // Add our handler before removing the old ones, so that the default action never applies.
-        const early = process.listeners(signal);
+        const previousListeners = process.listeners(signal);
         process.on(signal, () => {
           const isSecond = this.#received !== undefined;
           this.#received = signal;
@@ -28,7 +28,7 @@ export class Interrupts {
           if (isSecond || (this.#hasStarted && !this.#isAwaited)) exitWithSignal(signal);
           else resolve();
         });
-        for (const listener of early) process.removeListener(signal, listener);
+        for (const listener of previousListeners) process.removeListener(signal, listener);
       }
     });
   }

@@ -34,8 +34,8 @@ export class EndpointClient {
       for (const reject of this.#pending) reject(this.#failure);
     };
     // Callers report failures themselves, so the client's retry log would only be noise.
-    const own = { ...options, onState, onFailure: () => {} };
-    this.#open = async () => new Admin(await session.clientFor(endpoint, own));
+    const clientOptions = { ...options, onState, onFailure: () => {} };
+    this.#open = async () => new Admin(await session.clientFor(endpoint, clientOptions));
   }
 
   /** @throws ConnectionError, RpcError, or Exit if the login failed */
@@ -89,7 +89,7 @@ export async function queryAny<Response>(
     if ((await Promise.race([failed, succeeded, ...hedge])) !== undefined) break;
   }
   const result = await Promise.any(attempts).catch(() => {
-    throw allFailed(errors);
+    throw combinedError(errors);
   });
   for (const skipped of clients.slice(0, clients.indexOf(result.client))) {
     const reason = errors.has(skipped) ? failureText(errors.get(skipped)) : "no response";
@@ -122,7 +122,7 @@ export async function writeOnce<Response>(
     admin.maintenanceLog({ ...session.callOptions, requireLeader: true }),
   );
   return client.call(request).catch((error: unknown) => {
-    throw allFailed(new Map([[client, error]]));
+    throw combinedError(new Map([[client, error]]));
   });
 }
 
@@ -142,7 +142,7 @@ export async function queryAll<Response>(
     if (result.status === "fulfilled") responses.set(clients[at]!, result.value);
     else errors.set(clients[at]!, result.reason);
   }
-  if (responses.size === 0) throw allFailed(errors);
+  if (responses.size === 0) throw combinedError(errors);
   for (const [{ endpoint }, error] of errors) {
     session.console.err(`warning: ${endpoint} is not included: ${failureText(error)}\n`);
   }
@@ -156,7 +156,7 @@ export function failureText(error: unknown): string {
 /**
  * Returns the error to exit with, preferring a running member's rejection to a connection error.
  */
-function allFailed(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
+function combinedError(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
   const unavailable = [Code.Unimplemented, Code.Unavailable, Code.DeadlineExceeded, undefined];
   const rejection = [...errors.values()].find(
     (error) => !unavailable.some((code) => code === codeOf(error)),

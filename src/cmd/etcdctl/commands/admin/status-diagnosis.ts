@@ -38,9 +38,10 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   const failed = results.filter((result) => result.failure !== undefined);
   const endpoints = results.map((result) => endpointStatus(result, reports));
   const [best, ...others] = reports;
-  if (best === undefined) return unknown(endpointProblems(failed, "UNKNOWN"), endpoints);
+  if (best === undefined) return unknownReport(endpointProblems(failed, "UNKNOWN"), endpoints);
   const unrelated = others.filter((other) => !sharesMembers(best, other));
-  if (unrelated.length > 0) return unknown([differentClusters([best, ...unrelated])], endpoints);
+  if (unrelated.length > 0)
+    return unknownReport([differentClusters([best, ...unrelated])], endpoints);
 
   const merged = { ...best, endpoints };
   const quorums = findCompetingQuorums(reports);
@@ -57,7 +58,7 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     .map(({ endpoint }) => memberAt(best, endpoint)?.id);
   merged.problems = merged.problems.map((problem) =>
     problem.code === "member-unreachable" && running.includes(problem.memberId)
-      ? partitioned(best, problem.memberId, "responds to this client")
+      ? partitionedProblem(best, problem.memberId, "responds to this client")
       : problem,
   );
   const unexplained = unexplainedFailures(best, failed);
@@ -116,7 +117,7 @@ function endpointStatus(result: EndpointResult, reports: readonly HealthReport[]
   };
 }
 
-function unknown(problems: Problem[], endpoints: EndpointStatus[]): HealthReport {
+function unknownReport(problems: Problem[], endpoints: EndpointStatus[]): HealthReport {
   const summary = `${problems[0]?.summary ?? "no endpoints were given"}.`;
   return {
     ...newHealthReport(),
@@ -138,7 +139,7 @@ function sharesMembers(a: HealthReport, b: HealthReport): boolean {
 }
 
 /** Reports whether the member that produced report `b` is in the cluster that `a` describes. */
-function includes(a: HealthReport, b: HealthReport): boolean {
+function includesReporter(a: HealthReport, b: HealthReport): boolean {
   const isSameCluster = a.header?.clusterId === b.header?.clusterId;
   return isSameCluster && a.members.some(({ id }) => id === b.reporterId);
 }
@@ -155,7 +156,7 @@ function findCompetingQuorums(
     const b = serving.find(
       (b) =>
         a.header?.clusterId !== b.header?.clusterId ||
-        (a.leaderId !== b.leaderId && !(includes(a, b) && includes(b, a))),
+        (a.leaderId !== b.leaderId && !(includesReporter(a, b) && includesReporter(b, a))),
     );
     if (b !== undefined) return [a, b];
   }
@@ -201,7 +202,7 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
 /** Merges another member's observations into `merged`. */
 function compareWith(merged: HealthReport, other: HealthReport): void {
   const memberId = other.reporterId;
-  if (!includes(merged, other)) {
+  if (!includesReporter(merged, other)) {
     merged.problems = [...merged.problems, staleMember(merged, other)];
     return;
   }
@@ -211,7 +212,7 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
     return;
   }
   const state = hasQuorum(other) ? "still has a quorum" : "cannot reach a quorum";
-  const isolated = partitioned(merged, memberId, `responds to this client and ${state}`);
+  const isolated = partitionedProblem(merged, memberId, `responds to this client and ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     problem.code === "member-unreachable" && problem.memberId === memberId;
   // The member is unreachable for its peers, so only its own report covers local problems, such as
@@ -219,14 +220,14 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
   const local = other.problems.filter(
     (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
   );
-  const own = other.members.find(({ id }) => id === memberId);
+  const selfReported = other.members.find(({ id }) => id === memberId);
   const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;
   merged.problems = [
     ...merged.problems.map((item) => (isUnreachable(item) ? isolated : item)),
     ...local,
   ];
   merged.members = merged.members.map((item) =>
-    item === member ? { ...member, status, report: own?.report } : item,
+    item === member ? { ...member, status, report: selfReported?.report } : item,
   );
 }
 
@@ -234,7 +235,7 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
  * Returns the problem for a member that is running but partitioned. It replaces the reporter's
  * guess that the member may be down, and any advice to replace the member.
  */
-function partitioned(report: HealthReport, memberId: bigint, evidence: string): Problem {
+function partitionedProblem(report: HealthReport, memberId: bigint, evidence: string): Problem {
   const name = nameIn(report, memberId);
   const observer = reporterName(report);
   const { probeError } = report.members.find(({ id }) => id === memberId)!;
@@ -268,20 +269,22 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
 /** Finds the members that the reporter of `best` can reach but the reporter of `other` cannot. */
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
-  const missed = other.members.filter(
+  const unreachable = other.members.filter(
     ({ id, reachable }) =>
       !reachable && best.members.some((item) => item.id === id && item.reachable),
   );
-  if (missed.length === 0) return [];
+  if (unreachable.length === 0) return [];
   return [
     newProblem("peer-link", {
       severity: "WARNING",
       memberId: other.reporterId,
-      summary: `${name} cannot reach ${listOf(missed.map(displayName))}`,
-      details: missed.map(
+      summary: `${name} cannot reach ${listOf(unreachable.map(displayName))}`,
+      details: unreachable.map(
         (item) => `From ${name} to ${displayName(item)}: ${item.probeError || "no response"}.`,
       ),
-      runbook: missed.some(({ status }) => status === "TLS error") ? "certificates" : "member-down",
+      runbook: unreachable.some(({ status }) => status === "TLS error")
+        ? "certificates"
+        : "member-down",
     }),
   ];
 }
@@ -299,8 +302,10 @@ function refineNoQuorum(
   if (problem.code !== "no-quorum" || problem.runbook === "certificates") return problem;
   const best = reports[0]!;
   const voters = best.members.filter(({ role }) => role !== "learner");
-  const silent = voters.filter(({ id }) => !reports.some(({ reporterId }) => reporterId === id));
-  if (silent.length < voters.length / 2) {
+  const votersWithoutReport = voters.filter(
+    ({ id }) => !reports.some(({ reporterId }) => reporterId === id),
+  );
+  if (votersWithoutReport.length < voters.length / 2) {
     return {
       ...problem,
       summary: "quorum is lost: a majority is running, but its members cannot reach each other",
@@ -309,7 +314,7 @@ function refineNoQuorum(
       runbook: "no-leader",
     };
   }
-  if (silent.length === voters.length / 2) {
+  if (votersWithoutReport.length === voters.length / 2) {
     const detail = "Too few other voting members remain to form a quorum elsewhere.";
     const summary = `quorum is lost: ${listOf(reports.map(reporterName))} cannot reach a majority`;
     return { ...problem, summary, details: [...problem.details, detail], checks: [] };
@@ -319,8 +324,8 @@ function refineNoQuorum(
       ({ endpoint, failure }) =>
         failure.kind === "connection" && memberAt(best, endpoint) === member,
     );
-  if (!silent.every(wasTried)) return problem;
-  const names = listOf(silent.map(displayName));
+  if (!votersWithoutReport.every(wasTried)) return problem;
+  const names = listOf(votersWithoutReport.map(displayName));
   return {
     ...problem,
     summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${names} either`,
@@ -361,19 +366,19 @@ function endpointProblems(
   );
   for (const { failure } of sorted) {
     const { summary, advice } = explain(failure);
-    const same = sorted.filter((item) => {
+    const sameCause = sorted.filter((item) => {
       const explanation = explain(item.failure);
       return explanation.summary === summary && explanation.advice === advice;
     });
-    const endpoints = listOf(same.map(({ endpoint }) => endpoint));
+    const endpoints = listOf(sameCause.map(({ endpoint }) => endpoint));
     const isConnection = failure.kind === "connection";
     const target =
-      same.length === failed.length && severity === "UNKNOWN" ? "any endpoint" : endpoints;
+      sameCause.length === failed.length && severity === "UNKNOWN" ? "any endpoint" : endpoints;
     const problem = newProblem(`endpoint-${failure.kind}`, {
       severity,
       summary: isConnection ? `${summary} ${target}` : summary,
       details: [
-        ...same.map((item) => `${item.endpoint}: ${item.failure.message}.`),
+        ...sameCause.map((item) => `${item.endpoint}: ${item.failure.message}.`),
         isConnection && severity === "WARNING"
           ? "Check --endpoints, and the network between this client and the member."
           : advice,

@@ -34,14 +34,14 @@ const COLORS: Readonly<Record<string, number>> = {
 };
 
 export function statusScreen(report: HealthReport, useColor: boolean): string {
-  const paint = (word: string): string =>
+  const colorize = (word: string): string =>
     useColor && word in COLORS ? `${ESCAPE}[1;${COLORS[word]}m${word}${ESCAPE}[0m` : word;
   const hasReport = report.members.length > 0;
   const sections = [
-    `${paint(report.status)}: ${report.summary}\n`,
+    `${colorize(report.status)}: ${report.summary}\n`,
     ...(hasReport ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
     ...(hasReport ? [resourceTable(report), summaryLines(report)] : []),
-    ...report.problems.map((problem) => problemText(problem, paint)),
+    ...report.problems.map((problem) => problemText(problem, colorize)),
   ];
   return sections.filter((section) => section !== "").join("\n");
 }
@@ -92,8 +92,9 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     2 * ["", "WARNING", "CRITICAL"].indexOf(severity) + (limit > 0 ? Math.min(1, used / limit) : 0);
   const worst = new Map<string, (typeof all)[number]>();
   for (const resource of all) {
-    const known = worst.get(resource.kind);
-    if (known === undefined || score(resource) > score(known)) worst.set(resource.kind, resource);
+    const currentWorst = worst.get(resource.kind);
+    if (currentWorst === undefined || score(resource) > score(currentWorst))
+      worst.set(resource.kind, resource);
   }
   const fullIn = (ms: number): string => (ms < 0 ? "-" : ms === 0 ? "now" : spanText(ms));
   const rows = [...worst.values()].map((item) => [
@@ -133,12 +134,12 @@ function backupLines({ members }: HealthReport): string[] {
   });
 }
 
-function problemText(problem: Problem, paint: (word: string) => string): string {
+function problemText(problem: Problem, colorize: (word: string) => string): string {
   const { severity, summary, details, checks, fixes, runbook } = problem;
   const labeled = (label: string, commands: readonly string[]): string[] =>
     commands.map((command, at) => `  ${(at === 0 ? label : "").padEnd(10)}${command}\n`);
   return [
-    `${paint(severity)}  ${summary}\n`,
+    `${colorize(severity)}  ${summary}\n`,
     ...details.map(indented),
     ...labeled("Check:", checks),
     ...labeled("Fix:", fixes),

@@ -67,10 +67,10 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
   const all = [...responses];
   const writers = new Map<string, Writer>();
   for (const writer of all.flatMap((response) => response.writers)) {
-    const known = writers.get(clientKey(writer)) ?? { ...writer };
-    if (writers.has(clientKey(writer))) for (const name of COUNTS) known[name] += writer[name];
-    known.idleMs = Math.min(known.idleMs, writer.idleMs);
-    writers.set(clientKey(writer), known);
+    const total = writers.get(clientKey(writer)) ?? { ...writer };
+    if (writers.has(clientKey(writer))) for (const name of COUNTS) total[name] += writer[name];
+    total.idleMs = Math.min(total.idleMs, writer.idleMs);
+    writers.set(clientKey(writer), total);
   }
   const busiest = [...writers.values()].sort((a, b) => writesOf(b) - writesOf(a));
   return {
