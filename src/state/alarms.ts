@@ -38,7 +38,7 @@ export class Alarms {
     return this.#active.size;
   }
 
-  /** Reports whether any member has raised such an alarm. */
+  /** Reports whether an alarm of this type is active for any member. */
   isActive(alarm: number): boolean {
     return this.#active.size > 0 && (this.#counts.get(alarm) ?? 0) > 0;
   }

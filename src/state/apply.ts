@@ -62,7 +62,10 @@ import {
 } from "./txn/txn.ts";
 import { txnCostBytes } from "./txn/txn-plan.ts";
 
-/** Parse errors that Go members hit too. Such an entry would crash them, so it is safe to skip. */
+/**
+ * Parse errors that Go members also hit. Such an entry would crash a Go member, so skipping it
+ * cannot cause divergence.
+ */
 const MALFORMED_MESSAGES: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);
 
 const proposal = new Proposal();
@@ -388,7 +391,8 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
     leases.checkpoint(id, remainingTTL, false, persist);
   }
   // A deposed leader's proposal may be forwarded to the next leader, which may have renewed the
-  // leases since. Only its resets still apply, because they cannot shorten a lease.
+  // leases since. From such a proposal, apply only the checkpoints that reset a lease to its full
+  // TTL, because those cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
   if (isCurrent) leases.epoch.declare();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {

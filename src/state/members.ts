@@ -10,7 +10,9 @@ import { type ConfChange, ConfChangeType } from "../wire/generated/messages/raft
 import { Code, RpcError } from "../wire/status.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 
-/** The error for a malformed change. No member proposes such a change, which would crash etcd. */
+/**
+ * The error for a malformed change. No member proposes such a change, because it would crash etcd.
+ */
 const MalformedChange = new RpcError(Code.Unknown, "membership: malformed configuration change");
 
 type MemberStore = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
@@ -27,7 +29,7 @@ export interface ConfState {
   readonly autoLeave: boolean;
 }
 
-/** The part of raft's ConfState that membership decides. */
+/** The part of raft's ConfState that is derived from the membership. */
 interface VotersAndLearners {
   readonly voters: bigint[];
   readonly learners: bigint[];

@@ -21,8 +21,8 @@ export class ApplyOutcome {
   /** The revision for the response header. Valid even if there is an error. */
   revision = 0;
   /**
-   * The reason why a committed entry was skipped as invalid, or null. All members skip it alike, so
-   * it only merits a warning.
+   * The reason why a committed entry was skipped as invalid, or null. All members skip the same
+   * entries, so a skip only merits a warning.
    */
   skipped: string | null = null;
   /** True if the entry had already been applied before a restart. No other result is set then. */

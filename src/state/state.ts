@@ -151,7 +151,8 @@ export class State {
 
   /**
    * Switches to the state that `prepareReplacement` loaded, after the records have been replaced.
-   * The components keep their identity. No revision may be pinned (`mvcc.pins`).
+   * The components are updated in place, so references to them stay valid. No revision may be
+   * pinned (`mvcc.pins`).
    */
   replace({ mvcc, leases, authStore, unfinishedCompactions }: KeySpaceLoader): void {
     this.compaction.clear();
@@ -322,7 +323,10 @@ export class KeySpaceLoader {
     this.#restore = new Restore(mvcc, log, checkpoint);
   }
 
-  /** Does one step of the work that needs only the checkpoint, not the records. True when done. */
+  /**
+   * Does one step of the work that needs only the checkpoint, not the records. Returns true when
+   * done.
+   */
   loadAhead(): boolean {
     return this.#restore.load() && this.mvcc.index.hashMore();
   }

@@ -5,7 +5,10 @@
 import { decodeWatchRequest, type WatchRequest } from "./generated/messages/rpc-watch.ts";
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 
-/** Maps each field to count to the fields to count inside it, or "numbers" for a packed list. */
+/**
+ * The fields whose elements are counted, by field number. Each value lists the nested fields to
+ * count, or is "numbers" for a packed list.
+ */
 interface Fields {
   readonly [field: number]: Fields | "numbers";
 }

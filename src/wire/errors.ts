@@ -1,5 +1,6 @@
-// etcd's 63 well-known errors (api/v3rpc/rpctypes/error.go). Clients match on the exact text, so it
-// must not change. Each key is etcd's name without the `Err` prefix. Compare errors by identity.
+// etcd's 63 well-known errors (api/v3rpc/rpctypes/error.go). Clients match on the exact messages,
+// so they must not change. Each key is etcd's name without the `Err` prefix. Compare errors by
+// identity.
 
 import { Code, RpcError } from "./status.ts";
 

@@ -36,7 +36,8 @@ export function decodeLegacyRequest(bytes: Uint8Array): LegacyRequest | undefine
     while (reader.at < reader.end) {
       const tag = reader.tag();
       if (tag === METHOD_TAG) request.method = text();
-      // The method comes first. Without it, these fields are requests of the v3 API.
+      // A v2 request has its method first. In an entry without a method, the same field numbers
+      // hold v3 requests.
       else if (request.method === "") reader.skip(tag);
       else if (tag === PATH_TAG) request.path = text();
       else if (tag === VALUE_TAG) request.value = text();

@@ -125,7 +125,10 @@ export function awaitLock<Read extends QueueRead>(
   check();
 }
 
-/** Calls `then` with the first leader value after `last`, or the current value without `last`. */
+/**
+ * Calls `then` with the first leader value after `last`, or with the current value if `last` is
+ * undefined.
+ */
 export function awaitLeader<Read extends QueueRead>(
   reader: QueueReader<Read>,
   last: Read | undefined,

@@ -26,9 +26,11 @@ export class ClientInfo {
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** A slot in which the per-client usage statistics cache their entry for this client. */
+  /** The per-client usage statistics cache their entry for this client here. */
   memo: object | null = null;
-  /** The connection's own instance. Use it as the key for per-connection state. */
+  /**
+   * The instance that represents the whole connection. Use it as the key for per-connection state.
+   */
   connection: ClientInfo = this;
 
   constructor(remoteAddress: string, commonName = "", agent = "") {
@@ -171,7 +173,10 @@ export interface HttpRequest {
   readonly query: URLSearchParams;
   readonly header: (name: string) => string | undefined;
   readonly remoteAddress: string;
-  /** The request may come from a DNS rebinding attack, so omit sensitive data such as key names. */
+  /**
+   * True if the request may come from a DNS rebinding attack. The handler must then omit sensitive
+   * data such as key names.
+   */
   readonly mayBeRebound?: boolean;
 }
 
@@ -188,6 +193,7 @@ export type HttpHandler = (
 
 /**
  * The PING payload with which `etcdctl status` opens a connection. A member that is still waiting
- * for a quorum serves such connections, but holds other gRPC clients. Other servers just echo it.
+ * for a quorum serves such connections, but makes other gRPC clients wait. Other servers just echo
+ * the PING.
  */
 export const STATUS_GREETING = "q-status";

@@ -28,7 +28,7 @@ export type Code = (typeof Code)[keyof typeof Code];
  */
 export class RpcError {
   readonly code: Code;
-  /** The full text that is sent in `grpc-message`. */
+  /** The full error message, as sent in `grpc-message`. */
   readonly message: string;
   constructor(code: Code, message: string) {
     this.code = code;

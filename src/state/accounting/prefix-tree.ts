@@ -59,7 +59,7 @@ export class PrefixTree {
   readonly #children: (Map<string, number> | undefined)[] = [undefined];
   readonly #free: number[] = [];
   readonly #pinned = new Set<number>();
-  /** Like `#pinned`, but replaced by each call to `hold`. */
+  /** Nodes that are also exempt from pruning. Each call to `hold` replaces this set. */
   #held: ReadonlySet<number> = new Set<number>();
   #count = 1;
   /** Incremented by each `prune`, which invalidates node IDs. */
@@ -110,7 +110,7 @@ export class PrefixTree {
     return this.#count;
   }
 
-  /** True if the directories of one more key might not fit. */
+  /** True if adding one more key might need more nodes than are free. */
   get isFull(): boolean {
     return this.#count + MAX_DEPTH > this.#maxNodes;
   }

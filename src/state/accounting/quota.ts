@@ -20,7 +20,8 @@ export class Quota {
 
   /**
    * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
-   * it. `reclaimableBytes` returns the part of the file that does not count against the quota.
+   * the quota. `reclaimableBytes` returns the part of the file that does not count against the
+   * quota.
    */
   constructor(
     quotaBytes: number,

@@ -64,10 +64,13 @@ export interface AuthStoreListener {
 /** Names are bbolt keys, and exceeding bbolt's key size limit would crash a Go member. */
 const MAX_NAME_BYTES = 32_768;
 
-/** The role assignments that one step of `deleteRole` visits. Rewriting them takes about 0.5 ms. */
+/**
+ * The number of role assignments that one step of `deleteRole` visits. Rewriting them takes about
+ * 0.5 ms.
+ */
 const ROLES_PER_STEP = 400;
 
-/** Indexed by number. */
+/** The names of the permission types, indexed by enum value. */
 const PERMISSION_NAMES = Object.keys(PermissionType);
 
 const encoder = new TextEncoder();
@@ -297,7 +300,10 @@ export class AuthStore {
     return Job.of([removeFromUsers, remove]);
   }
 
-  /** Grants a permission. If the role has one for the same range, the new type replaces it. */
+  /**
+   * Grants a permission. If the role already has a permission for the same range, that permission
+   * is replaced.
+   */
   grantPermission(name: string, permission: Permission | undefined): RpcError | null {
     if (permission === undefined) return Errors.PermissionNotGiven;
     if (!isValidRange(keyRangeOf(permission))) return Errors.InvalidAuthMgmt;
@@ -365,8 +371,8 @@ const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
 
 /**
  * Returns the bcrypt hash that the proposing member put in the request, or undefined if it is not
- * valid base64. Before 3.5, etcd logged the plaintext password and each member hashed it with its
- * own salt. We ignore such a password, so that user has to set a new password.
+ * valid base64. Before 3.5, etcd wrote the plaintext password to the raft log, and each member
+ * hashed it with its own salt. We ignore such a password, so the user has to set a new one.
  */
 function passwordOf(request: { readonly hashedPassword: string }): Uint8Array | undefined {
   const text = request.hashedPassword.replace(/[\r\n]/g, "");

@@ -1,8 +1,8 @@
 // Reproduces the exact output order of Go's `sort.Sort` (pattern-defeating quicksort,
 // arxiv.org/abs/2106.05123). etcd stores a role's permissions in the order that this unstable sort
-// produces, and if two permissions have the same key, a later grant updates the first. Quorate and
-// etcd members must therefore break ties identically. `Array.sort` would match only up to 12 items,
-// where Go uses insertion sort.
+// produces, and if two permissions have the same key, a later grant updates whichever comes first.
+// Quorate and etcd members must therefore break ties identically. `Array.sort` would match Go only
+// for up to 12 items, for which Go uses a stable insertion sort.
 
 const MAX_INSERTION_SORT = 12;
 /** Shorter ranges skip partial insertion sort, and use a median-of-three pivot, not the ninther. */

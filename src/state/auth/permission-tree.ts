@@ -110,7 +110,7 @@ export class PermissionTree {
 class Node {
   readonly from: string;
   readonly to: string;
-  /** The largest end at or below this node. */
+  /** The largest range end in this node's subtree. */
   maxTo = "";
   isRed = true;
   parent: Node | undefined;

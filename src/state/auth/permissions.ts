@@ -132,11 +132,11 @@ export function coversKeys(
 }
 
 // Checks that a user may write all keys of a lease. Revoking a lease deletes its keys, so etcd
-// requires this permission to revoke it, to attach a key and to renew it.
+// requires this permission to revoke a lease, to attach a key to it, and to renew it.
 //
 // A lease may have a million keys, and every put with the lease needs this check. The result is
 // therefore cached per user, and only keys attached since the last check are examined. If there are
-// many, the decision is deferred:
+// many such keys, the decision is deferred:
 //
 //   check() ─► null             allowed
 //           ─► RpcError         rejected
@@ -144,7 +144,7 @@ export function coversKeys(
 
 /** Keys checked in one step: less than a millisecond. */
 const KEYS_PER_STEP = 1000;
-/** The most users per lease whose results are cached. */
+/** The maximum number of users whose results are cached for one lease. */
 const MAX_CACHED_USERS = 100;
 
 /** The cached result of checking one user against one lease. */
@@ -158,7 +158,8 @@ interface LeaseCheckResult {
 type SlotCheck = (slot: number) => RpcError | null;
 
 /**
- * Checks many keys incrementally. It extends RpcError so that callers that ignore it fail closed.
+ * Checks many keys incrementally. It extends RpcError so that a caller that does not run the job
+ * rejects the request (fails closed).
  */
 export class LeaseCheckJob extends RpcError implements Job {
   readonly #slots: Iterator<number>;

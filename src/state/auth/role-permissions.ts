@@ -1,5 +1,5 @@
-// A role's permissions, sorted by key as in etcd. If several have the same key, a new grant is
-// compared only with the first.
+// A role's permissions, sorted by key as in etcd. If several permissions have the same key, a new
+// grant is compared only with the first of them.
 //
 // A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
 // keep that fast, permissions stay encoded, and keys are held as strings, which compare faster than
@@ -165,7 +165,7 @@ export function grantPermission(
 // Small unions are merged, because a user may have many roles. Inverted ranges fall back to
 // `PermissionTree`, which reproduces etcd's behavior for them.
 
-/** The most ranges to merge, which takes a fraction of a millisecond. */
+/** The maximum number of ranges to merge. Merging this many takes a fraction of a millisecond. */
 const MAX_MERGED_RANGES = 1000;
 
 export class GrantedKeys {

@@ -1,5 +1,5 @@
 // Replicated lease state: each lease's TTL and attached keys. Expiry is not decided here, because
-// this layer has no clock. The leader tracks it (server/leases/) and proposes a revocation.
+// this layer has no clock. The leader tracks expiry (server/leases/) and proposes a revocation.
 //
 // Keys are identified by their index slots, which are stable because an attached key is always
 // live. Attachments are not persisted. Startup rebuilds them from each key's newest record.
@@ -41,11 +41,15 @@ export interface Lease {
   readonly ttl: number;
   /** Seconds left at the last checkpoint, or 0 for the full TTL. See `Leases.remainingSeconds`. */
   remainingTtl: number;
-  /** The epoch in which a private checkpoint is valid, or 0 for a checkpoint shared with etcd. */
+  /**
+   * The epoch in which a private (Quorate-only) checkpoint is valid, or 0 for a checkpoint that Go
+   * members also apply. See `LeaseEpoch`.
+   */
   remainingEpoch: number;
   readonly slots: ShardedMap<number, true>;
   /**
-   * The total number of attachments and the most recent slots, for incremental permission checks.
+   * The number of times that a key was attached, and the slots of the most recently attached keys.
+   * Both are used for incremental permission checks.
    */
   attachedCount: number;
   readonly lastAttached: number[];
@@ -150,7 +154,8 @@ export class Leases implements LeaseAttachments {
    */
   checkpoint(id: bigint, remainingTtl: number, isOurs: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
-    // A private checkpoint must not hide a shared one, which the leader has to reset on Go members.
+    // A private checkpoint must not overwrite a shared checkpoint, because the leader still has to
+    // reset the shared checkpoint on Go members.
     if (lease === undefined || (isOurs && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
     lease.remainingEpoch = isOurs && remainingTtl > 0 ? this.epoch.number : 0;
@@ -242,19 +247,20 @@ function newLease(id: bigint, ttl: number): Lease {
   };
 }
 
-// Tracks whether private lease checkpoints are still valid.
+// Tracks whether private lease checkpoints, which only Quorate members apply, are still valid.
 //
 // A Quorate leader checkpoints remaining TTLs in the log, and resets a lease's checkpoint through
 // the log before it acknowledges a renewal. Go members ignore both entries, because they would
 // otherwise expire leases early. A renewal on a Go leader leaves no trace in the log, however, so
-// checkpoints are valid only during an unbroken run of Quorate leaders. Each such run is an epoch:
+// checkpoints are valid only during an unbroken run of Quorate leaders. Each such run is an epoch.
+// A leader "declares itself" as Quorate by committing a lease checkpoint entry in its own term:
 //
 //   term 4, Quorate   declares itself; lease 7 has 30 s left            epoch 1
 //   term 5, Quorate   declares itself; lease 7 still has 30 s           epoch 1
 //   term 6, Go        does not declare itself; may renew lease 7        epoch 1
 //   term 7, Quorate   lease 7 gets its full TTL, as in etcd             epoch 2
 //
-// The epoch also ends if etcd has run on this data directory, because it ignored the private
+// The epoch also ends if etcd has run on this data directory, because etcd ignores the private
 // entries.
 
 const NUMBER_BYTES = 8;

@@ -5,7 +5,10 @@
 const MAX_STALE_REFS = 64;
 
 export class TxnChanges {
-  /** The most changes to list. Watchers read larger transactions from the store, in slices. */
+  /**
+   * The maximum number of changes to list. Watchers read larger transactions from the store, in
+   * slices.
+   */
   readonly #maxListed: number;
 
   /** The main revision of all changes. A change's index is its sub revision. */

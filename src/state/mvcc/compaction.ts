@@ -2,14 +2,15 @@
 // keep being served in between. A job goes through these phases:
 //
 //   schedule  reads below the revision start to fail; meta/scheduledCompactRev is written
-//   index     compact the key index, some keys per step; this determines the keep set
-//   records   scan the records in order: hash each, and queue those outside the keep set
+//   index     compact the key index, some keys per step; this determines the keep set (hash.ts)
+//   records   scan the records in order: hash each one, and queue it unless it is in the keep set
 //   delete    delete the queued records, during the scan or after the next index checkpoint
 //   finished  meta/finishedCompactRev is written together with the last deletions
 //
 // Loading an index checkpoint (index-checkpoint.ts) replays the records written after it, so
-// deleting them would invalidate the checkpoint. The server can therefore defer the deletions until
-// it has written a new checkpoint. That way a usable checkpoint exists at all times.
+// deleting those records would invalidate the checkpoint. The server can therefore defer the
+// deletions until it has written a new checkpoint. That way a usable checkpoint exists at all
+// times.
 //
 // Jobs run one at a time, in FIFO order. After a crash the two meta keys differ and the job runs
 // again, which is safe because it is idempotent. This module has no clock: the server calls `step`
@@ -31,7 +32,7 @@ import { RecordScan, recordCost, type SliceVisitor } from "./record-store.ts";
 const INDEX_STEP_KEYS = 512;
 /** Records scanned per step: about 0.5 ms. */
 const MAX_RECORDS_PER_STEP = 200;
-/** A step may delete this many times as many records as it may scan. */
+/** The ratio of the records that one step may delete to the records that it may scan. */
 const DELETED_PER_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 

@@ -8,9 +8,10 @@
 // - compacted revisions outside the keep set, unless the keep set is empty;
 // - a tombstone exactly at the compact revision.
 //
-// Each compaction also hashes the records as they were before it, and the last ten of these hashes
-// are retained for members to compare. This reproduces an etcd quirk: compacting revision 0 stores
-// a hash for revision 0, which is then also returned for requests for the current revision.
+// Each compaction also hashes the records as they were before that compaction. The last ten of
+// these hashes are retained for members to compare. This reproduces an etcd quirk: compacting
+// revision 0 stores a hash for revision 0, and a later request for the current revision (revision
+// 0) returns that stored hash.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -37,7 +38,7 @@ export interface KeyValueHash {
   readonly revision: number;
 }
 
-/** Hashes records in ascending order by the rules above. */
+/** Hashes records in ascending revision order, by the rules at the top of this file. */
 export class KeyValueHasher {
   readonly #compactRevision: number;
   readonly #revision: number;
@@ -206,7 +207,10 @@ export function keyOfRecord(bytes: Uint8Array, start: number, end: number): stri
 
 let foundKeyStart = 0;
 
-/** Locates the key field, which comes first if present. Sets `foundKeyStart`, returns the end. */
+/**
+ * Locates the key field, which comes first if present. Stores the key's start offset in
+ * `foundKeyStart` and returns its end offset.
+ */
 function findKey(bytes: Uint8Array, start: number, end: number): number {
   foundKeyStart = start;
   if (start === end || bytes[start] !== KEY_TAG) return start;

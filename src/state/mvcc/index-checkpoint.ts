@@ -6,13 +6,14 @@
 // Sections use the index's in-memory layout, so loading adopts their arrays without copying.
 //
 // This is a fuzzy checkpoint, taken while clients keep writing. If it starts at revision r, each
-// key is copied at r or later. The loader therefore replays all records after r and skips those
-// that a key already includes.
+// key is copied at r or later. The loader therefore replays all records after r, and skips any
+// record that the key's checkpointed history already includes.
 //
 // Compaction would delete records that this replay needs, so it defers its deletions until there is
-// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). Its index pass
-// must not run while a checkpoint is being written. Its record scan can take minutes on a large
-// store and may overlap with a checkpoint, which then records the scan's progress.
+// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). A compaction's
+// index pass must not run while a checkpoint is being written. Its record scan can take minutes on
+// a large store and may overlap with a checkpoint, in which case the checkpoint stores the scan's
+// progress.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -73,7 +74,10 @@ interface Tail {
 /** Writes a checkpoint incrementally. The result is usable only if `isValid` holds at the end. */
 export class IndexCheckpointWriter {
   readonly #mvcc: Mvcc;
-  /** Used to detect that a snapshot from the leader has replaced the index. */
+  /**
+   * The index at the start of the checkpoint, to detect that a snapshot from the leader has
+   * replaced it.
+   */
   readonly #index: Mvcc["index"];
   readonly #leases: LeaseLookup;
   readonly #head: Head;

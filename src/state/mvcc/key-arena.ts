@@ -132,7 +132,7 @@ export class KeyArena {
     return sum;
   }
 
-  /** Copies the key of a slot of `from`. */
+  /** Copies the key in `fromSlot` of the arena `from` to `slot` of this arena. */
   copy(slot: number, from: KeyArena, fromSlot: number): void {
     const length = from.#join(fromSlot);
     if (length === IS_LONG) {

@@ -72,7 +72,7 @@ export class KeyHistory {
   foundSub = 0;
   foundCreated = 0;
   foundVersion = 0;
-  /** The number of nodes visited by the last walk. */
+  /** The number of list nodes that the last lookup visited. */
   walked = 0;
 
   readonly #rows: Segment[] = [];
@@ -392,7 +392,10 @@ export class KeyHistory {
     return this.#nodes.length === (nodeCount === 0 ? 0 : (nodeCount >>> NODE_BITS) + 1);
   }
 
-  /** Moves the newest revision from the row to the list, before a newer one replaces it. */
+  /**
+   * Moves the newest revision from the row to the list, before the revision (`main`, `sub`)
+   * replaces it.
+   */
   #demoteNewest(
     doubles: Float64Array,
     words: Uint32Array,

@@ -224,8 +224,8 @@ export class KeyIndex {
 
   /**
    * Adds a batch of checkpointed keys to the hash table. Returns true once all are added. Until
-   * then, lookups fall back to the tree, so startup does not have to wait, but no key may be
-   * removed.
+   * then, no key may be removed, and lookups fall back to the B+ tree so that startup does not have
+   * to wait.
    */
   hashMore(): boolean {
     const first = this.#hashedEnd;

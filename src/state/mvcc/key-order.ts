@@ -213,7 +213,7 @@ class Group extends AbbreviatedKeys {
   readonly #firsts: string[] = [];
 
   constructor() {
-    // One more, because a full group is split after the insertion.
+    // Reserve one extra entry, because a full group is split only after the insertion.
     super(GROUP_LEAVES + 1);
   }
 

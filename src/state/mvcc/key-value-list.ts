@@ -18,8 +18,9 @@ export class KeyValueList implements KeyValueColumns {
 
   /**
    * If the list is large, moves its entries into `chunks`, encoded with field tag `tag`. This
-   * bounds the list, because growing an array of a million elements blocks for 65 ms and its views
-   * pin database pages. Returns false if it must be called again before more entries are added.
+   * bounds the list, because growing an array of a million elements blocks for 65 ms, and because
+   * the entries are views that pin database pages. Returns false if it must be called again before
+   * more entries are added.
    */
   flushIfLarge(tag: number): boolean {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;

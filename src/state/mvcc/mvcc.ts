@@ -64,9 +64,9 @@ export class Mvcc {
   space: SpaceUsage;
   checksums: LiveChecksums = new LiveChecksums();
   /**
-   * Whether multi-key reads verify each record's checksum. That makes listing small values about
-   * 33% more expensive, so the scrubber disables it after its first pass. Single-key reads always
-   * verify.
+   * Whether multi-key reads verify each record's checksum. Verification makes listing small values
+   * about 33% more expensive, so the scrubber (the background check of all records) disables it
+   * after its first pass. Single-key reads always verify.
    */
   verifiesRanges = true;
   index: KeyIndex;
@@ -78,10 +78,11 @@ export class Mvcc {
    * Revisions in use by multi-step readers. Compaction waits for them, so pins must be released.
    */
   readonly pins: RevisionPins = new RevisionPins();
-  /** Keys that one step of a large request reads. */
+  /** The number of keys that one step of a large request reads. */
   readonly sliceKeys: number;
   /**
-   * Keys that one step of a large request writes. Lower, because each costs several cache misses.
+   * The number of keys that one step of a large request writes. It is lower than `sliceKeys`,
+   * because each write costs several CPU cache misses.
    */
   readonly writeSliceKeys: number;
 
@@ -143,7 +144,10 @@ export class Mvcc {
     this.#isPaused = false;
   }
 
-  /** Returns the error for a read at `revision`, or null. A revision <= 0 means the current one. */
+  /**
+   * Returns the error for a read at `revision`, or null. A revision <= 0 means the current
+   * revision.
+   */
   revisionError(revision: number): RpcError | null {
     if (revision > this.readRevision) return Errors.FutureRev;
     return revision > 0 && revision < this.compactRevision ? Errors.Compacted : null;

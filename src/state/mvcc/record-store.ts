@@ -31,11 +31,13 @@ export interface RecordStore {
    */
   attempt(read: () => void): boolean;
   /**
-   * Calls `task` once the records that recent attempts missed are cached, possibly synchronously.
+   * Calls `task`, possibly synchronously, once the records that recent `attempt` calls missed are
+   * cached.
    */
   afterPrefetch(task: () => void): void;
   /**
-   * Copies a batch of existing records, none a tombstone. Returns false on a miss, like `attempt`.
+   * Copies a batch of existing records, which must not be tombstones. Like `attempt`, it returns
+   * false on a cache miss.
    */
   copyRecords(copies: RecordCopies): boolean;
   /**

@@ -3,8 +3,8 @@
 // faster than inserting each in order.
 //
 // With an index checkpoint (index-checkpoint.ts), only the records after the checkpoint are read.
-// The caller must ensure that the checkpoint belongs to this database, using the marker stored in
-// it.
+// The caller must use the marker stored in the database to ensure that the checkpoint belongs to
+// this database.
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -46,7 +46,10 @@ export class Restore {
   recordCount = 0;
   /** The size of the records read so far. */
   readBytes = 0;
-  /** The sum of their checksums. Without a checkpoint, it ends up covering all records. */
+  /**
+   * The sum of the checksums of the records read so far. Without a checkpoint, it ends up covering
+   * all records.
+   */
   recordsSum = 0;
   /** Compactions that must be resumed. Valid once the restore has finished. */
   readonly unfinishedCompactions: CompactionProgress[] = [];
@@ -73,7 +76,9 @@ export class Restore {
     return false;
   }
 
-  /** Reads about `budget` records, after `checkLoaded`. Returns true when there are no more. */
+  /**
+   * Reads about `budget` records. Call `checkLoaded` first. Returns true when no records remain.
+   */
   step(budget: number): boolean {
     let left = budget;
     let isDone = true;

@@ -33,7 +33,7 @@ const TOTALS = 3;
 interface Block {
   /** Size of the newest record; 0 when the key is deleted. */
   readonly sizes: Uint32Array;
-  /** The node that counts the key. */
+  /** The prefix tree node that counts the key. */
   readonly nodes: Uint16Array;
 }
 
@@ -240,7 +240,10 @@ export class SpaceUsage {
     counters[row + Column.Tombstones]!++;
   }
 
-  /** Takes a few milliseconds per million keys. It is rare, because folded nodes stay folded. */
+  /**
+   * Prunes the prefix tree, which takes a few milliseconds per million keys. Pruning is rare,
+   * because folded nodes stay folded.
+   */
   #prune(): void {
     const moved = this.tree.prune();
     for (const { nodes } of this.#blocks) {

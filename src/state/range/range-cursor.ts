@@ -30,7 +30,8 @@ type RangeFilter = Pick<
 >;
 
 /**
- * Reports whether the result is in ascending key order. Any other target is sorted even for NONE.
+ * Reports whether the result is in ascending key order. A sort target other than KEY causes sorting
+ * even if the sort order is NONE.
  */
 export function isKeyOrder(view: RangeView): boolean {
   return view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
@@ -78,7 +79,10 @@ export abstract class KeyScan {
   /** The estimated cost of loading the keys selected in this step. `take` adds to it. */
   protected weight = 0;
 
-  /** The caller must have checked `revisionError`. `now` is the newest revision that it may see. */
+  /**
+   * The caller must have checked `revisionError`. `now` is the newest revision that the read may
+   * see.
+   */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
     this.mvcc = mvcc;
     this.view = { ...view };
@@ -239,8 +243,8 @@ export class RecordLoader {
 
   /**
    * Loads records until `budget` is exhausted or a record is not cached. An infinite budget blocks
-   * on the disk instead. Returns the remaining budget, which is 0 exactly if records are still
-   * missing.
+   * on the disk instead. Returns the remaining budget, which is 0 if and only if some records are
+   * not loaded yet.
    */
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);

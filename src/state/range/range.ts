@@ -42,7 +42,7 @@ export function range(
 
 /**
  * Reads a single key without a cursor. The caller must have checked `revisionError`. `now` is the
- * newest revision that it may see.
+ * newest revision that the read may see.
  */
 export function rangeOne(
   mvcc: Mvcc,
@@ -81,7 +81,7 @@ export interface RangeReader {
 
 /**
  * Opens an incremental reader. The caller must have checked `revisionError`. `now` is the newest
- * revision that it may see.
+ * revision that the read may see.
  */
 export function openRange(
   mvcc: Mvcc,

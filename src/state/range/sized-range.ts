@@ -28,11 +28,11 @@ const copiedSlots = new Uint32Array(MAX_COPIES);
 const SPARE_KEYS = 8;
 
 export class SizedRange {
-  /** Size of the field `kvs`: all entries with tag and length. */
+  /** The encoded size of the response's `kvs` field, including each entry's tag and length. */
   sizeBytes = 0;
-  /** Keys of the response. */
+  /** The number of keys in the response. */
   keyCount = 0;
-  /** The field `count`, which ignores limit and filters. */
+  /** The response's `count` field, which ignores the limit and the filters. */
   total = 0;
   more = false;
   /** The header revision, which is the store's revision and not the requested revision. */
@@ -57,8 +57,8 @@ export class SizedRange {
   }
 
   /**
-   * `revisionError` must have accepted the revision. `onRevoked` is called when the records are
-   * about to be replaced; it must call `close`.
+   * `revisionError` must have accepted the revision. `onRevoked` is called when a snapshot is about
+   * to replace the store, and must call `close`.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onRevoked: () => void) {
     this.#mvcc = mvcc;
@@ -219,7 +219,9 @@ export class SizedRange {
     if (!this.#isTotalKnown) this.total++;
   }
 
-  /** Returns the size of the found KeyValue. */
+  /**
+   * Returns the encoded size of the KeyValue whose revision is in the history's `found*` fields.
+   */
   #sizeOf(slot: number): number {
     const { index, space, records } = this.#mvcc;
     const { history } = index;

@@ -244,7 +244,9 @@ class Selection {
 // Incremental, stable top-k selection over the indexes 0 … n-1. It avoids sorting a million keys
 // for a small limit.
 
-/** The largest k, because the candidates are sorted in one step. */
+/**
+ * The largest k for top-k selection. It is limited because the candidates are sorted in one step.
+ */
 const MAX_TOP_K = 1000;
 
 class TopKSelect implements Job {

@@ -35,7 +35,7 @@ interface Frame {
   holds: boolean;
   /** The tag of the branch taken, or 0 in the first pass, which evaluates all compares. */
   takenTag: number;
-  /** Its index in the list of operations; -1 for the outermost transaction. */
+  /** This transaction's index in the list of operations, or -1 for the outermost transaction. */
   readonly opIndex: number;
   readonly outer: Frame | null;
 }

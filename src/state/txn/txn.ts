@@ -261,7 +261,9 @@ export class TxnJob implements Job {
   }
 }
 
-/** Reports whether a single-key write needs the key's previous record and that is not cached. */
+/**
+ * Reports whether a single-key write needs the key's previous record and that record is not cached.
+ */
 export function isPreviousUncached(
   mvcc: Mvcc,
   bytes: Uint8Array,

@@ -28,10 +28,13 @@ import { type DeliveryGate, FanOut } from "./fan-out.ts";
 import { type Watcher, type WatchLimits, type WatchStream, WRITE_COST } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
-/** Watchers that are sent a large revision per step. Each response may have thousands of chunks. */
+/**
+ * The number of watchers that are sent a large revision in one step. It is low because each
+ * response may have thousands of chunks.
+ */
 const LARGE_SENDS = 16;
 
-/** The most watchers per round. Sorting them takes about 2 ms. */
+/** The maximum number of watchers per round. Sorting them takes about 2 ms. */
 const ROUND_WATCHERS = 10_000;
 
 /** A slice that is being sent. */
@@ -113,7 +116,7 @@ export class CatchUp implements DeliveryGate {
       this.#advance(watcher, through);
     }
     if (this.#isBeforeLarge) this.#beginLarge(through + 1, members);
-    // Watchers whose start the slice did not reach go first in the next slice.
+    // Watchers whose next revision is beyond this slice go first in the next slice.
     while (this.#at > 0 && this.#round[this.#at - 1]!.nextRevision > through + 1) this.#at--;
   }
 
@@ -196,7 +199,7 @@ export class CatchUp implements DeliveryGate {
   *#unsyncedWatchers(): Iterator<Watcher> {
     for (const stream of this.ready) {
       for (const watcher of stream.watchers.values()) {
-        // A watcher in a group waits for a large revision.
+        // An unsynced watcher that has a group is waiting for a `LargeRevision`, so skip it.
         if (watcher.state === "unsynced" && watcher.group === null) yield watcher;
       }
     }
@@ -329,7 +332,7 @@ class LargeRevision {
     return !this.#isOpen;
   }
 
-  /** Reads the next records. Closes itself if all members have left. */
+  /** Reads the next records, or closes this reader if none of its watchers is still unsynced. */
   read(): void {
     if (!this.members.some(({ state }) => state === "unsynced")) {
       this.close();
@@ -368,8 +371,8 @@ class LargeRevision {
   }
 
   /**
-   * Calls `send` for the next member and releases it. Returns the member, or null if `send`
-   * returned false, or undefined if no member is left.
+   * Calls `send` for the next watcher and removes that watcher from the index. Returns the watcher,
+   * or null if `send` returned false, or undefined if no watcher is left.
    */
   takeMember(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
     const watcher = this.members[this.#next++];
@@ -382,7 +385,7 @@ class LargeRevision {
     return isSent ? watcher : null;
   }
 
-  /** Sends a member its events, if it wants any of them. */
+  /** Sends the watcher its events, if any match. */
   sendTo(watcher: Watcher, sender: EventSender): void {
     const events = this.#events.get(watcher.group!);
     if (events === undefined) return;
@@ -390,14 +393,14 @@ class LargeRevision {
     sender.sendChunks(watcher, events, this.#mvcc.currentRevision);
   }
 
-  /** Releases all remaining members. They have not been sent the revision and do not advance. */
+  /** Releases all remaining watchers. They have not been sent the revision and do not advance. */
   readonly close = (): void => {
     if (!this.#isOpen) return;
     this.#isOpen = false;
     const { pins } = this.#mvcc;
     pins.remove(this.revision - 1);
     pins.revocable.delete(this.close);
-    // Earlier members are synced by now, or in another group.
+    // The watchers before `#next` are synced by now, or in another group.
     for (; this.#next < this.members.length; this.#next++) {
       this.#index.remove(this.members[this.#next]!);
     }

@@ -21,7 +21,10 @@ const FRAGMENT_TAG = 7 << 3;
 const FRAGMENT_BYTES = 2;
 /** Copying this many bytes takes about as long as the fixed work for a small response. */
 const COST_BYTES = 512;
-/** A response below this offset starts a new output buffer, and therefore costs a socket write. */
+/**
+ * A response at an offset below this value starts a new output buffer, and therefore costs a socket
+ * write.
+ */
 const NEW_BUFFER_OFFSET = 64;
 
 /** Encoded events that all watchers of a group share. */
@@ -379,8 +382,8 @@ export class EventBatch {
   }
 
   /**
-   * Returns the key's previous record, unless this event created the key or the record is
-   * compacted.
+   * Returns the key's previous record, or null if this event created the key or the previous record
+   * is compacted.
    */
   #previousOf(at: number): RecordView | null {
     const before = this.revisions[at]! - 1;

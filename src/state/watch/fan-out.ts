@@ -30,7 +30,8 @@ export class FanOut {
   readonly #found: WatcherGroup[] = [];
   #dirty: WatcherGroup[] = [];
   /**
-   * The delivery cursor: the current group in `#dirty`, and the response's range in its `pending`.
+   * The delivery cursor: the index of the current group in `#dirty`, and the range of that group's
+   * `pending` events that the current response contains.
    */
   #at = 0;
   #from = 0;
@@ -167,7 +168,10 @@ export class FanOut {
     batch.clear();
   }
 
-  /** Sends one group its events, and clears them once all its members have been served. */
+  /**
+   * Sends one group its events, and clears the events once every watcher in the group has been
+   * served.
+   */
   #deliverTo(
     group: WatcherGroup,
     sender: EventSender,

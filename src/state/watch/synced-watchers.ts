@@ -63,7 +63,7 @@ export class SyncedWatchers implements DeliveryGate {
     this.#fanOut = new FanOut(deps.mvcc, deps.limits);
   }
 
-  /** The number of events that are being delivered or will be by the next flush. */
+  /** The number of events that are being delivered or are waiting for the next flush. */
   get pendingEventCount(): number {
     return this.#fanOut.count;
   }
@@ -76,7 +76,7 @@ export class SyncedWatchers implements DeliveryGate {
 
   /**
    * Synced watchers without pending events have received everything up to this revision. It is the
-   * current one, except during a delivery.
+   * current revision, except during a delivery.
    */
   get sentRevision(): number {
     return this.isDelivering ? this.#offeredRevision : this.#mvcc.currentRevision;
@@ -107,7 +107,7 @@ export class SyncedWatchers implements DeliveryGate {
     else this.#fanOut.index.remove(watcher);
   }
 
-  /** Takes the changes of a transaction, before its revision is current. */
+  /** Receives the changes of a transaction, before its revision becomes current. */
   offer(changes: TxnChanges): void {
     if (this.#missingFrom > 0) return;
     if (this.#fanOut.index.count === 0 && !this.isDelivering) return;
@@ -130,7 +130,7 @@ export class SyncedWatchers implements DeliveryGate {
     }
   }
 
-  /** Handles a snapshot having replaced the store, which was at revision `before`. */
+  /** Called after a snapshot has replaced the store. `before` is the store's previous revision. */
   replaced(before: number): void {
     if (!this.isDelivering) {
       this.isDelivering = true;
@@ -262,7 +262,8 @@ export class SyncedWatchers implements DeliveryGate {
 // A min-heap of the watchers whose start revision is in the future.
 
 /**
- * Canceled watchers are deleted lazily. The heap is purged only once it has more than this many.
+ * Canceled watchers are deleted lazily. The heap is purged only once it contains more than this
+ * many of them.
  */
 const MAX_CANCELED_IN_HEAP = 1000;
 
@@ -295,7 +296,8 @@ class FutureWatchers {
   }
 
   /**
-   * Called for each canceled watcher. It stays in the heap until it is due or the heap is purged.
+   * Called for each canceled watcher. The watcher stays in the heap until it is due or the heap is
+   * purged.
    */
   noteCanceled(): void {
     const isMany = ++this.#canceledCount > MAX_CANCELED_IN_HEAP;

@@ -191,9 +191,9 @@ export class WatchableStore {
 
   /**
    * Reports whether a progress notification at `sentRevision` may be sent: the watcher has received
-   * everything up to it, and its stream is not blocked. This is never true before the watcher's
-   * start revision, because a client resuming from the notification would get events that it did
-   * not request.
+   * everything up to that revision, and its stream is not blocked. This is never true before the
+   * watcher's start revision, because a client resuming from the notification would get events that
+   * it did not request.
    */
   isUpToDate(watcher: Watcher): boolean {
     if (!this.#synced.isServed(watcher) || this.sentRevision < watcher.startRevision) return false;
@@ -235,7 +235,7 @@ export class WatchableStore {
     }
   }
 
-  /** The number of events that are being delivered or will be by the next flush. */
+  /** The number of events that are being delivered or are waiting for the next flush. */
   get pendingEventCount(): number {
     return this.#synced.pendingEventCount;
   }
@@ -280,8 +280,8 @@ export class WatchableStore {
   }
 
   /**
-   * Handles a snapshot having replaced the store. Watchers that were synced at revision `before`
-   * read the events that they missed from history.
+   * Called after a snapshot has replaced the store. Watchers that were synced at revision `before`
+   * catch up on the missed events from history.
    */
   replaced(before: number): void {
     if (this.revision > before) this.#synced.replaced(before);
@@ -374,7 +374,10 @@ export class WatchableStore {
     this.#deps.onWork();
   }
 
-  /** Returns false, and blocks the stream until it has mostly drained, if it is over its budget. */
+  /**
+   * Reports whether the stream can accept a response. A stream that is over its budget is blocked
+   * until it has mostly drained.
+   */
   #canSend(stream: WatchStream): boolean {
     if (stream.isClosed || stream.isBlocked) return false;
     const budgetBytes = streamBudgetBytes(this.limits, this.streams.size);

@@ -8,7 +8,7 @@ import { assert } from "../../base/assert.ts";
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { EVENT_FLAGS, type Watcher, WatchFlag } from "./watcher.ts";
 
-/** A longer list of pending events is released after use. */
+/** A group releases its `pending` array after a delivery if the array is longer than this. */
 const MAX_RETAINED_PENDING = 256;
 
 // Shared empty arrays for new groups. Most groups have a single watcher, so this saves about 200
@@ -20,7 +20,7 @@ export class WatcherGroup {
   readonly from: string;
   readonly to: string | undefined;
   readonly flags: number;
-  /** Members do not receive events before this revision. */
+  /** The group's watchers do not receive events before this revision. */
   readonly since: number;
   members: Watcher[] = noMembers;
   next: WatcherGroup | null = null;

@@ -44,7 +44,10 @@ export interface WatcherOptions {
 export class Watcher {
   readonly stream: WatchStream;
   readonly id: number;
-  /** Replaced by the group's strings on joining, so that equal ranges are stored only once. */
+  /**
+   * Replaced by the group's strings when the watcher joins a group, so that equal ranges are stored
+   * only once.
+   */
   from: string;
   to: string | undefined;
   readonly flags: number;
@@ -87,7 +90,8 @@ export class Watcher {
 
 // The watchers of one client stream, with backpressure. When more bytes are queued than the
 // stream's budget, it is blocked: nothing more is sent, and its watchers become unsynced. Once the
-// client has read most of the queue, the stream is unblocked and they catch up from history.
+// client has read most of the queue, the stream is unblocked and its watchers catch up from
+// history.
 
 /** The part of a call that watchers write to. */
 export type WatchSink = Pick<
@@ -148,9 +152,9 @@ export interface WatchLimits {
    */
   stepCost: number;
   /**
-   * Limits the events queued during a delivery. Beyond it, all watchers become unsynced. Delivering
-   * one change to 100,000 watchers can take 500 ms, during which up to 30,000 more changes are
-   * applied.
+   * Limits the events queued during a delivery. Beyond this limit, all watchers become unsynced.
+   * Delivering one change to 100,000 watchers can take 500 ms, during which up to 30,000 more
+   * changes are applied.
    */
   queuedEvents: number;
   /** Limits the size of the records that the queued events keep in memory. */
@@ -162,15 +166,18 @@ export interface WatchLimits {
   /** The size of a history slice: about 1 ms of work, and no more revisions than one response. */
   sliceRecords: number;
   sliceBytes: number;
-  /** A revision with more records is read in several steps. */
+  /** A revision with more records than this is read in several steps. */
   revisionRecords: number;
   /** Larger responses are split for watchers that allow it. */
   fragmentBytes: number;
-  /** After a delivery, events are batched for this long per response sent. */
+  /**
+   * After a delivery, new events are batched during a pause of this many milliseconds for each
+   * response sent.
+   */
   pauseMsPerResponse: number;
   /** Shorter pauses are skipped. */
   minPauseMs: number;
-  /** Limits the pause. */
+  /** The upper limit for the pause. */
   maxPauseMs: number;
 }
 

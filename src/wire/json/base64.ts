@@ -19,7 +19,7 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   if (Buffer.byteLength(text) !== text.length) return undefined;
   const hasLineBreaks = text.includes("\n") || text.includes("\r");
   let count = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
-  // Go expects padding exactly if the input length, including line breaks, is a multiple of 4.
+  // Go expects padding if and only if the input length, including line breaks, is a multiple of 4.
   if (text.length % 4 === 0) {
     if (count % 4 !== 0) return undefined;
     count -= countPadding(text);

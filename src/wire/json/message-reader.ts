@@ -68,7 +68,7 @@ export class JsonMessageReader implements JsonEvents {
   #skipping = 0;
   /** The first field error, deferred until `take`. Syntax errors are thrown immediately. */
   #error: JsonError | undefined;
-  /** The last field name as written in the text, and its position. */
+  /** The last field name as written in the input, and its position. */
   #name = "";
   #namePosition: Position = { line: 1, column: 1 };
 
@@ -245,7 +245,7 @@ export class JsonMessageReader implements JsonEvents {
     else this.#output.end(packed);
   }
 
-  /** Rejects a second value for the same oneof. */
+  /** Marks the field's oneof as set. If it is already set, records an error and returns false. */
   #entersOneof({ descriptor, oneofs }: Frame, { oneof }: FieldDescriptor): boolean {
     if (oneof === undefined) return true;
     if (oneofs.has(oneof)) {
@@ -460,7 +460,7 @@ class NestedOutput {
   readonly #prefixOffsets: number[] = [];
   /** The lengths of large messages, parallel to `#prefixOffsets`. */
   readonly #lengths: number[] = [];
-  /** Bytes that those prefixes need in addition to their reserved byte. */
+  /** The total bytes that the length prefixes of large messages need beyond their reserved byte. */
   #extraBytes = 0;
 
   /** Grows the buffer so that `bytes` more fit. */

@@ -186,7 +186,7 @@ export class JsonScanner implements Token {
    */
   finish(): boolean {
     if (!this.#hasBegun) return false;
-    // A number at the top level is complete only when the text ends.
+    // A number at the top level is complete only when the input ends.
     if (this.#state === State.Number && this.#open.length === 0 && mayEnd(this.#numberState)) {
       this.start = 0;
       this.#finishToken(EMPTY, 0);
@@ -465,7 +465,7 @@ for (const [letter, char] of ["b\b", "f\f", "n\n", "r\r", "t\t"]) {
   UNESCAPED[letter!.charCodeAt(0)] = char!.charCodeAt(0);
 }
 
-/** Returns the token as written in the text. */
+/** Returns the token as written in the input. */
 export function rawText({ bytes, start, end, hasHighByte }: Token): string {
   return textOf(bytes, start, end, hasHighByte);
 }
@@ -578,7 +578,7 @@ export class JsonError extends Error {
   override readonly name: string = "JsonError";
 }
 
-/** The text ends inside a value. */
+/** The input ends inside a value. */
 const UNEXPECTED_EOF: JsonError = new JsonError("unexpected EOF");
 
 const QUOTE = 39;

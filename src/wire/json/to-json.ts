@@ -185,7 +185,7 @@ const MAX_FIELD_HEADER_BYTES = 20;
 /** Printer state for one open message. */
 interface Frame {
   readonly descriptor: MessageDescriptor;
-  /** Offset of its end in the outermost message. */
+  /** The offset of this message's end within the outermost message. */
   readonly end: number;
   isEmpty: boolean;
   /** The repeated field whose JSON list is open. */

@@ -13,7 +13,7 @@ export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
 
 /**
  * Limits message nesting to protect the stack, which holds several thousand levels. Valid requests
- * stay below it, because each nested transaction uses up one of the 128 allowed operations.
+ * stay below the limit, because each nested transaction uses up one of the 128 allowed operations.
  */
 const MAX_DEPTH = 1000;
 
@@ -27,13 +27,13 @@ const MAX_UINT64_DOUBLE = 2 ** 64 - 2048;
 
 /**
  * Strings up to this length are built byte by byte, which is faster than calling TextDecoder.
- * Longer strings are not, because each byte allocates an intermediate string.
+ * Longer strings use TextDecoder, because each byte would allocate an intermediate string.
  */
 const SHORT_STRING_BYTES = 12;
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** Splits a 64-bit value into its words, or joins them. */
+/** Scratch memory for splitting a 64-bit value into two 32-bit words, or for joining the words. */
 export const bigScratch: BigUint64Array = new BigUint64Array(1);
 const bigSignedScratch = new BigInt64Array(bigScratch.buffer);
 export const wordScratch: Uint32Array = new Uint32Array(bigScratch.buffer);
@@ -169,7 +169,10 @@ export class Reader {
     return (this.low | this.high) !== 0;
   }
 
-  /** Reads the length of a length-delimited field and checks that it lies in the range. */
+  /**
+   * Reads the length of a length-delimited field and checks that the field fits in the current
+   * message.
+   */
   length(): number {
     const first = this.bytes[this.at]!;
     let length = first;

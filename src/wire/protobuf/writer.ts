@@ -84,8 +84,8 @@ export function writeBool(target: Uint8Array, at: number, value: boolean): numbe
 /**
  * Writes a length prefix and the bytes.
  *
- * @throws TypeError for a string, which would be copied as zeros. As a range end, a zero byte means
- * "all keys".
+ * @throws TypeError if `bytes` is a string. A string would be copied as zero bytes, and a zero byte
+ * as a range end means "all keys".
  */
 export function writeBytes(target: Uint8Array, at: number, bytes: Uint8Array): number {
   if (typeof bytes === "string") throw new TypeError("expected a Uint8Array, got a string");
@@ -191,7 +191,7 @@ export function utf8Length(text: string): number {
   return length;
 }
 
-/** Writes length and string. */
+/** Writes a length prefix and the string as UTF-8. */
 export function writeString(target: Uint8Array, at: number, text: string): number {
   let offset = writeUint32(target, at, utf8Length(text));
   for (let i = 0; i < text.length; i++) {
