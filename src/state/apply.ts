@@ -40,7 +40,7 @@ import {
   readRange,
 } from "../wire/kv-requests.ts";
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
-import { INVALID_UTF8_TEXT, MALFORMED_TEXT, ProtoError } from "../wire/protobuf/reader.ts";
+import { INVALID_UTF8_MESSAGE, MALFORMED_MESSAGE, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
 import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./accounting/quota.ts";
 import { LeaseCheckJob } from "./auth/permissions.ts";
@@ -66,7 +66,10 @@ import { txnCostBytes } from "./txn/txn-plan.ts";
  * Parse errors that Go members also hit. Such an entry would crash a Go member, so skipping it
  * cannot cause divergence.
  */
-const MALFORMED_MESSAGES: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);
+const SKIPPABLE_PARSE_ERRORS: ReadonlySet<string> = new Set([
+  MALFORMED_MESSAGE,
+  INVALID_UTF8_MESSAGE,
+]);
 
 const proposal = new Proposal();
 
@@ -131,7 +134,7 @@ export function applySlice(state: State, outcome: ApplyOutcome): boolean {
  */
 function skipMalformed(error: unknown, outcome: ApplyOutcome): void {
   if (!(error instanceof ProtoError)) throw error;
-  if (!MALFORMED_MESSAGES.has(error.message)) {
+  if (!SKIPPABLE_PARSE_ERRORS.has(error.message)) {
     const what = `a request with an unsupported encoding (${error.message})`;
     throw new UnsupportedEntry(outcome.index, what);
   }
@@ -166,7 +169,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
     checkNoSpaceAlarm(state, field, data, start, end) ??
     state.authorizer.check(proposal, field, data, start, end);
   if (outcome.error instanceof LeaseCheckJob) {
-    outcome.continuation = applyAfter(outcome.error, state, data, outcome);
+    outcome.continuation = applyAfterLeaseCheck(outcome.error, state, data, outcome);
     outcome.error = null;
     return;
   }
@@ -178,7 +181,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
 }
 
 /** Returns a job that finishes a lease permission check and then retries the request. */
-function applyAfter(
+function applyAfterLeaseCheck(
   leaseCheck: LeaseCheckJob,
   state: State,
   data: Uint8Array,

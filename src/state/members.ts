@@ -180,16 +180,22 @@ export class Members {
   corrections(logged: Members): MemberCorrection[] {
     const found: MemberCorrection[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
-      const known = logged.find(id);
+      const loggedMember = logged.find(id);
       const add = (description: string): void => {
         // Attributes are republished at every startup, so the database may have the newer values.
-        const named = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
-        found.push({ id, description, expected: known && { ...known, ...named } });
+        const attributes = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
+        found.push({
+          id,
+          description,
+          expected: loggedMember && { ...loggedMember, ...attributes },
+        });
       };
-      if (known === undefined) add("was removed from the cluster");
-      else if (isLearner !== known.isLearner) add(`is a ${known.isLearner ? "learner" : "voter"}`);
-      else if (peerUrls.join() !== known.peerUrls.join()) add(`has the URLs ${known.peerUrls}`);
-      else if (name === "" && known.name !== "") add(`has the name ${known.name}`);
+      if (loggedMember === undefined) add("was removed from the cluster");
+      else if (isLearner !== loggedMember.isLearner)
+        add(`is a ${loggedMember.isLearner ? "learner" : "voter"}`);
+      else if (peerUrls.join() !== loggedMember.peerUrls.join())
+        add(`has the URLs ${loggedMember.peerUrls}`);
+      else if (name === "" && loggedMember.name !== "") add(`has the name ${loggedMember.name}`);
     }
     for (const expected of logged.all()) {
       if (this.#members.has(expected.id) || this.#removed.has(expected.id)) continue;

@@ -113,9 +113,9 @@ export class State {
 
   /** Loads the state synchronously. `onProgress` receives the number of records read so far. */
   static open(options: StateOptions, onProgress?: (recordCount: number) => void): State {
-    const opening = new StateLoader(options, new State(options));
-    while (!opening.step(RESTORE_STEP_RECORDS)) onProgress?.(opening.recordCount);
-    return opening.state;
+    const loader = new StateLoader(options, new State(options));
+    while (!loader.step(RESTORE_STEP_RECORDS)) onProgress?.(loader.recordCount);
+    return loader.state;
   }
 
   /**
@@ -305,9 +305,9 @@ export class KeySpaceLoader {
   readonly leases: Leases;
   readonly authStore: AuthStore;
   readonly #restore: Restore;
-  #first: Job | undefined;
+  #beforeRecordsJob: Job | undefined;
   #phase: "first" | "records" | "rest" = "first";
-  #rest: Job | undefined;
+  #finishJob: Job | undefined;
 
   /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
   constructor(
@@ -350,7 +350,7 @@ export class KeySpaceLoader {
 
   /** See `Restore.writeCheckpoint`. */
   writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
-    return this.#restore.saving(write);
+    return this.#restore.writeCheckpoint(write);
   }
 
   get canCheckpoint(): boolean {
@@ -361,16 +361,16 @@ export class KeySpaceLoader {
   step(budget: number): boolean {
     switch (this.#phase) {
       case "first":
-        this.#first ??= this.#beforeRecords();
-        if (this.#first.step()) this.#phase = "records";
+        this.#beforeRecordsJob ??= this.#beforeRecords();
+        if (this.#beforeRecordsJob.step()) this.#phase = "records";
         return false;
       case "records":
         if (!this.#restore.step(budget)) return false;
-        this.#rest = this.#restore.finish(this.leases, this.leases.exists);
+        this.#finishJob = this.#restore.finish(this.leases, this.leases.exists);
         this.#phase = "rest";
         return false;
       case "rest":
-        return this.#rest!.step();
+        return this.#finishJob!.step();
     }
   }
 

@@ -114,26 +114,26 @@ export type ErrorName =
   | keyof typeof UNAVAILABLE;
 
 export const Errors: Readonly<Record<ErrorName, RpcError>> = {
-  ...make(Code.Canceled, CANCELED),
-  ...make(Code.DataLoss, DATA_LOSS),
-  ...make(Code.DeadlineExceeded, DEADLINE_EXCEEDED),
-  ...make(Code.FailedPrecondition, FAILED_PRECONDITION),
-  ...make(Code.InvalidArgument, INVALID_ARGUMENT),
-  ...make(Code.NotFound, NOT_FOUND),
-  ...make(Code.OutOfRange, OUT_OF_RANGE),
-  ...make(Code.PermissionDenied, PERMISSION_DENIED),
-  ...make(Code.ResourceExhausted, RESOURCE_EXHAUSTED),
-  ...make(Code.Unauthenticated, UNAUTHENTICATED),
-  ...make(Code.Unavailable, UNAVAILABLE),
+  ...defineErrors(Code.Canceled, CANCELED),
+  ...defineErrors(Code.DataLoss, DATA_LOSS),
+  ...defineErrors(Code.DeadlineExceeded, DEADLINE_EXCEEDED),
+  ...defineErrors(Code.FailedPrecondition, FAILED_PRECONDITION),
+  ...defineErrors(Code.InvalidArgument, INVALID_ARGUMENT),
+  ...defineErrors(Code.NotFound, NOT_FOUND),
+  ...defineErrors(Code.OutOfRange, OUT_OF_RANGE),
+  ...defineErrors(Code.PermissionDenied, PERMISSION_DENIED),
+  ...defineErrors(Code.ResourceExhausted, RESOURCE_EXHAUSTED),
+  ...defineErrors(Code.Unauthenticated, UNAUTHENTICATED),
+  ...defineErrors(Code.Unavailable, UNAVAILABLE),
 };
 
-function make<Name extends string>(
+function defineErrors<Name extends string>(
   code: Code,
-  texts: Readonly<Record<Name, string>>,
+  messages: Readonly<Record<Name, string>>,
 ): Record<Name, RpcError> {
   const errors = {} as Record<Name, RpcError>;
-  for (const name of Object.keys(texts) as Name[]) {
-    errors[name] = new RpcError(code, `etcdserver: ${texts[name]}`);
+  for (const name of Object.keys(messages) as Name[]) {
+    errors[name] = new RpcError(code, `etcdserver: ${messages[name]}`);
   }
   return errors;
 }

@@ -11,7 +11,7 @@
 // A request ID is 16 bits of the member ID followed by 48 bits of timestamp and counter. The low 48
 // bits fit in a number and are unique per member, so the hot path needs no bigint.
 
-import { ProtoError, Reader, TWO_REQUESTS_TEXT } from "./protobuf/reader.ts";
+import { ProtoError, Reader, TWO_REQUESTS_MESSAGE } from "./protobuf/reader.ts";
 import {
   copyRange,
   sizeDelimited,
@@ -216,7 +216,7 @@ export function readProposal(
       r.at += length;
       if (out.field !== 0) {
         if (!KNOWN_FIELDS.has(tag >>> 3)) continue;
-        if (KNOWN_FIELDS.has(out.field)) throw new ProtoError(TWO_REQUESTS_TEXT);
+        if (KNOWN_FIELDS.has(out.field)) throw new ProtoError(TWO_REQUESTS_MESSAGE);
       }
       out.field = tag >>> 3;
       out.start = start;

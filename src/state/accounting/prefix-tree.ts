@@ -60,7 +60,7 @@ export class PrefixTree {
   readonly #free: number[] = [];
   readonly #pinned = new Set<number>();
   /** Nodes that are also exempt from pruning. Each call to `hold` replaces this set. */
-  #held: ReadonlySet<number> = new Set<number>();
+  #protectedNodes: ReadonlySet<number> = new Set<number>();
   #count = 1;
   /** Incremented by each `prune`, which invalidates node IDs. */
   pruneCount = 0;
@@ -158,12 +158,12 @@ export class PrefixTree {
    * whenever the tree is full.
    */
   hold(prefixes: readonly string[], prune: () => void): void {
-    const held = new Set<number>();
-    this.#held = held;
+    const protectedNodes = new Set<number>();
+    this.#protectedNodes = protectedNodes;
     for (const prefix of prefixes) {
       if (this.isFull) prune();
       const node = this.findOrAdd(prefix);
-      if (this.pathOf(node) === prefix) held.add(node);
+      if (this.pathOf(node) === prefix) protectedNodes.add(node);
     }
   }
 
@@ -215,7 +215,7 @@ export class PrefixTree {
     const target = Math.floor(this.#maxNodes * PRUNE_TARGET_FRACTION);
     while (this.#count > target) {
       const leaves = this.#leaves();
-      const pinnedCount = this.#pinned.size + this.#held.size;
+      const pinnedCount = this.#pinned.size + this.#protectedNodes.size;
       assert(leaves.length > 0, "all leaves of the prefix tree are pinned", pinnedCount);
       const weights = new Map(leaves.map((id) => [id, this.#weight(id)]));
       leaves.sort((a, b) => weights.get(a)! - weights.get(b)! || a - b);
@@ -262,7 +262,7 @@ export class PrefixTree {
     const visit = (node: number): void => {
       const children = this.#children[node];
       if (children === undefined || children.size === 0) {
-        const isKept = node === ROOT || this.#pinned.has(node) || this.#held.has(node);
+        const isKept = node === ROOT || this.#pinned.has(node) || this.#protectedNodes.has(node);
         if (!isKept) result.push(node);
       } else for (const child of children.values()) visit(child);
     };

@@ -110,13 +110,13 @@ export class AuthStore {
     const roles = visitEntries(records, Bucket.authRoles, (key, value) => {
       this.#roles.set(decoder.decode(key), decodeRole(value));
     });
-    const rest = (): boolean => {
+    const loadSettings = (): boolean => {
       this.isEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
       const revision = records.get(Bucket.auth, AuthKey.revision);
       if (revision !== undefined) this.revision = readUint64(revision);
       return true;
     };
-    return Job.of([() => users.step(), () => roles.step(), rest]);
+    return Job.of([() => users.step(), () => roles.step(), loadSettings]);
   }
 
   finishRestore(): void {
@@ -250,7 +250,7 @@ export class AuthStore {
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
     if (!user.roles.includes(role)) return Errors.RoleNotGranted;
-    const changed = without(user, role);
+    const changed = withoutRole(user, role);
     this.#saveUser(name, changed);
     this.#incrementRevision();
     this.listener?.permissionsReduced();
@@ -284,7 +284,7 @@ export class AuthStore {
         const { value, done } = users.next();
         if (done === true) return true;
         const [userName, user] = value;
-        if (user.roles.includes(name)) this.#saveUser(userName, without(user, name));
+        if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
         left -= 1 + user.roles.length;
       }
       return false;
@@ -362,7 +362,7 @@ function rangeFields({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd">) {
   return { key: decoder.decode(key), "range-end": decoder.decode(rangeEnd) };
 }
 
-function without(user: User, role: string): User {
+function withoutRole(user: User, role: string): User {
   return { ...user, roles: user.roles.filter((item) => item !== role) };
 }
 

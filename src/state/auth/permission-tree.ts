@@ -39,7 +39,7 @@ export class PermissionTree {
   /** Reports whether one of the ranges contains the key. */
   has(key: string): boolean {
     if (key === "") return false;
-    let at = this.#searchable();
+    let at = this.#searchableRoot();
     while (at !== undefined && (key < at.from || (key >= at.to && at.to !== ""))) {
       const { left } = at;
       at = left !== undefined && compare(left.maxTo, key) > 0 ? left : at.right;
@@ -50,12 +50,12 @@ export class PermissionTree {
   /** Reports whether the ranges together cover [from, to). */
   covers(from: string, to: string): boolean {
     const cover = new Coverage();
-    visit(this.#searchable(), from, to, cover);
+    visit(this.#searchableRoot(), from, to, cover);
     return cover.isContiguous && compare(cover.to, to) >= 0 && compare(cover.from, from) <= 0;
   }
 
   /** Brings `maxTo` up to date and returns the root. */
-  #searchable(): Node | undefined {
+  #searchableRoot(): Node | undefined {
     if (!this.#isSearchable) setMax(this.#root);
     this.#isSearchable = true;
     return this.#root;

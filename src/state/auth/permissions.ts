@@ -219,18 +219,20 @@ class LeasePermissions {
       if (error !== null) return error;
       break;
     }
-    const added = attachedCount - cached.attachedCount;
-    const isKnown = added <= lastAttached.length;
-    if (added === 0) return null;
-    const left = isKnown ? lastAttached.slice(lastAttached.length - added) : slots.keys();
+    const addedCount = attachedCount - cached.attachedCount;
+    const areAllTracked = addedCount <= lastAttached.length;
+    if (addedCount === 0) return null;
+    const uncheckedSlots = areAllTracked
+      ? lastAttached.slice(lastAttached.length - addedCount)
+      : slots.keys();
     const onAllowed = (): void => {
       cached.attachedCount = attachedCount;
     };
-    if ((isKnown ? added : slots.size) > KEYS_PER_STEP) {
+    if ((areAllTracked ? addedCount : slots.size) > KEYS_PER_STEP) {
       const checkAttached: SlotCheck = (slot) => (slots.has(slot) ? check(slot) : null);
-      return new LeaseCheckJob(left, checkAttached, onAllowed);
+      return new LeaseCheckJob(uncheckedSlots, checkAttached, onAllowed);
     }
-    for (const slot of left) {
+    for (const slot of uncheckedSlots) {
       const error = slots.has(slot) ? check(slot) : null;
       if (error !== null) return error;
     }

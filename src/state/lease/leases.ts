@@ -73,7 +73,7 @@ export class Leases implements LeaseAttachments {
   readonly #minTtl: number;
   #leases = new ShardedMap<bigint, Lease>();
   #leaseOf = new ShardedMap<number, Lease>();
-  #usedCount = 0;
+  #nonEmptyCount = 0;
 
   /** `minTtl` is the shortest time to live in seconds. */
   constructor(records: RecordStore, minTtl: number) {
@@ -99,7 +99,7 @@ export class Leases implements LeaseAttachments {
     this.epoch.adopt(other.epoch);
     this.#leases = other.#leases;
     this.#leaseOf = other.#leaseOf;
-    this.#usedCount = other.#usedCount;
+    this.#nonEmptyCount = other.#nonEmptyCount;
   }
 
   get count(): number {
@@ -108,7 +108,7 @@ export class Leases implements LeaseAttachments {
 
   /** The number of leases without keys. */
   get emptyCount(): number {
-    return this.#leases.size - this.#usedCount;
+    return this.#leases.size - this.#nonEmptyCount;
   }
 
   /** Returns all leases. They are in grant order only while there are at most a few thousand. */
@@ -152,13 +152,13 @@ export class Leases implements LeaseAttachments {
    * checkpoint that only Quorate members apply. Pass `persist` if the cluster version persists
    * checkpoints.
    */
-  checkpoint(id: bigint, remainingTtl: number, isOurs: boolean, persist: boolean): void {
+  checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
     // A private checkpoint must not overwrite a shared checkpoint, because the leader still has to
     // reset the shared checkpoint on Go members.
-    if (lease === undefined || (isOurs && hasSharedCheckpoint(lease))) return;
+    if (lease === undefined || (isPrivate && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
-    lease.remainingEpoch = isOurs && remainingTtl > 0 ? this.epoch.number : 0;
+    lease.remainingEpoch = isPrivate && remainingTtl > 0 ? this.epoch.number : 0;
     if (persist) this.#save(lease);
     this.listener?.checkpointed(lease);
   }
@@ -186,7 +186,7 @@ export class Leases implements LeaseAttachments {
     // ignore_lease refers to that lease again.
     if (lease === undefined) return;
     countWrite(lease, writtenBytes);
-    if (lease.slots.size === 0) this.#usedCount++;
+    if (lease.slots.size === 0) this.#nonEmptyCount++;
     lease.slots.set(slot, true);
     trackAttachment(lease, slot);
     this.#leaseOf.set(slot, lease);
@@ -196,17 +196,17 @@ export class Leases implements LeaseAttachments {
     const lease = this.#leaseOf.get(slot);
     if (lease === undefined) return;
     lease.slots.delete(slot);
-    if (lease.slots.size === 0) this.#usedCount--;
+    if (lease.slots.size === 0) this.#nonEmptyCount--;
     this.#leaseOf.delete(slot);
   }
 
   #save(lease: Lease): void {
     const { id, ttl, remainingTtl, remainingEpoch: quorateEpoch } = lease;
-    const left =
+    const checkpointFields =
       quorateEpoch > 0
         ? { quorateEpoch, quorateRemainingTTL: remainingTtl }
         : { remainingTTL: remainingTtl };
-    this.#records.put(Bucket.lease, uint64Bytes(id), encodeLease({ id, ttl, ...left }));
+    this.#records.put(Bucket.lease, uint64Bytes(id), encodeLease({ id, ttl, ...checkpointFields }));
   }
 }
 

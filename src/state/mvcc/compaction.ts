@@ -33,7 +33,7 @@ const INDEX_STEP_KEYS = 512;
 /** Records scanned per step: about 0.5 ms. */
 const MAX_RECORDS_PER_STEP = 200;
 /** The ratio of the records that one step may delete to the records that it may scan. */
-const DELETED_PER_RECORD = 4;
+const DELETES_PER_SCANNED_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
 /**
@@ -78,7 +78,7 @@ export class CompactionJob {
   /** See `CompactionProgress`. Ahead of `scan` if the job resumed from an index checkpoint. */
   scannedMain: number;
   scannedSub: number;
-  readonly #waiting: (() => void)[] = [];
+  readonly #doneCallbacks: (() => void)[] = [];
 
   constructor({ revision, main, sub }: CompactionProgress, previous: number, storesHash: boolean) {
     this.revision = revision;
@@ -91,12 +91,12 @@ export class CompactionJob {
   /** Runs `task` when the job is done, or immediately if it already is. */
   whenDone(task: () => void): void {
     if (this.isDone) task();
-    else this.#waiting.push(task);
+    else this.#doneCallbacks.push(task);
   }
 
   done(): void {
     this.isDone = true;
-    for (const task of this.#waiting.splice(0)) task();
+    for (const task of this.#doneCallbacks.splice(0)) task();
   }
 }
 
@@ -150,12 +150,12 @@ export class Compaction {
     const { compactRevision, currentRevision } = this.#mvcc;
     if (revision > currentRevision) return Errors.FutureRev;
     const requested = this.#requestedRevision;
-    const isFirst = by === "client" && revision > requested;
-    if (revision <= compactRevision && !isFirst) return Errors.Compacted;
+    const isNewClientRequest = by === "client" && revision > requested;
+    if (revision <= compactRevision && !isNewClientRequest) return Errors.Compacted;
     if (revision > compactRevision) {
       this.#add(new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, true));
     }
-    this.#setRequested(isFirst ? revision : Math.max(0, requested));
+    this.#setRequested(isNewClientRequest ? revision : Math.max(0, requested));
     return null;
   }
 
@@ -264,13 +264,13 @@ export class Compaction {
   #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
-    let left = DELETED_PER_RECORD * this.#stepRecords;
+    let left = DELETES_PER_SCANNED_RECORD * this.#stepRecords;
     for (; left > 0 && pendingDeletes.next(); left -= recordCost(pendingDeletes.sizeBytes)) {
       records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
       this.deletedTotal++;
       this.deletedBytes += pendingDeletes.sizeBytes;
     }
-    this.#visited ||= (this.deletedTotal - before) / DELETED_PER_RECORD;
+    this.#visited ||= (this.deletedTotal - before) / DELETES_PER_SCANNED_RECORD;
   }
 }
 

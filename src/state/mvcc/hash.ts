@@ -154,7 +154,7 @@ export class KeyValueHashJob {
     for (let left = budget; left > 0; left -= slots.length) {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
       for (let i = 0; i < count; i++) {
-        if (!this.#keepSet.hasAnyOf(slots[i]!)) continue;
+        if (!this.#keepSet.findKeptRevision(slots[i]!)) continue;
         this.#begin(false);
         return false;
       }
@@ -259,18 +259,21 @@ export class KeepSet {
     const cached = this.#longWalks.get(slot);
     if (cached !== undefined) return cached.main === main && cached.sub === sub;
     const history = this.#index.history;
-    const isAny = this.hasAnyOf(slot);
-    const isThis = isAny && history.foundMain === main && history.foundSub === sub;
+    const hasKeptRevision = this.findKeptRevision(slot);
+    const isKept = hasKeptRevision && history.foundMain === main && history.foundSub === sub;
     if (history.walked > LONG_WALK) {
-      this.#longWalks.set(slot, { main: isAny ? history.foundMain : 0, sub: history.foundSub });
+      this.#longWalks.set(slot, {
+        main: hasKeptRevision ? history.foundMain : 0,
+        sub: history.foundSub,
+      });
     }
-    return isThis;
+    return isKept;
   }
 
   /**
    * Reports whether the key has a kept revision, and leaves it in the history's `found*` fields.
    */
-  hasAnyOf(slot: number): boolean {
+  findKeptRevision(slot: number): boolean {
     const history = this.#index.history;
     history.search(slot, this.#atMain);
     return history.foundMain !== 0 && (this.#withTombstones || history.foundVersion > 0);

@@ -268,15 +268,17 @@ function jsonSection(kind: number, value: Head | Tail): Uint8Array {
   return encodeSection([kind], [Buffer.from(JSON.stringify(value))]);
 }
 
-function keysSection(rows: Float64Array, texts: KeyArenaBlock, columns: Columns): Uint8Array {
+function keysSection(rows: Float64Array, keyBlock: KeyArenaBlock, columns: Columns): Uint8Array {
   const { checksums, sizes, nodes, leased } = columns;
-  const { bytes, starts, lengths, long } = texts;
+  const { bytes, starts, lengths, long } = keyBlock;
   const leases = BigUint64Array.from(leased, ([, lease]) => lease);
   const leasedSlots = Uint32Array.from(leased, ([slot]) => slot);
-  const longText = latin1Bytes(long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""));
-  const head = [Kind.Keys, lengths.length, leased.length, longText.length];
+  const longKeyBytes = latin1Bytes(
+    long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""),
+  );
+  const head = [Kind.Keys, lengths.length, leased.length, longKeyBytes.length];
   const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, nodes];
-  return encodeSection(head, [...arrays, longText, bytes]);
+  return encodeSection(head, [...arrays, longKeyBytes, bytes]);
 }
 
 /** Reads a section's arrays in sequence, without copying them. */
@@ -284,8 +286,8 @@ class SectionReader {
   readonly #section: Uint8Array;
   #at = HEADER_WORDS * 4;
 
-  constructor(saved: Uint8Array) {
-    this.#section = saved;
+  constructor(section: Uint8Array) {
+    this.#section = section;
   }
 
   take<T>(
@@ -325,9 +327,9 @@ export class IndexCheckpointLoader {
    *
    * @throws IndexCheckpointError if the section is malformed or earlier sections are missing
    */
-  add(saved: Uint8Array, attach: (slot: number, lease: bigint) => void): void {
-    const [kind, count, leaseCount, longBytes] = new SectionHeader(saved).words;
-    const reader = new SectionReader(saved);
+  add(section: Uint8Array, attach: (slot: number, lease: bigint) => void): void {
+    const [kind, count, leaseCount, longBytes] = new SectionHeader(section).words;
+    const reader = new SectionReader(section);
     const { index, space } = this.#mvcc;
     if (kind === Kind.Head) {
       this.#head = JSON.parse(textOf(reader)) as Head;

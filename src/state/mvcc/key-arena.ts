@@ -66,16 +66,16 @@ export class KeyArena {
 
   /** Reports whether the key of the slot is `bytes[start, end)`. */
   equals(slot: number, bytes: Uint8Array, start: number, end: number): boolean {
-    const { bytes: own, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const { bytes: blockBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
     if (length === IS_LONG) return this.#long.get(slot) === latin1(bytes, start, end);
     const shared = starts[at]! & MAX_SHARED_BYTES;
     if (shared + length !== end - start) return false;
-    for (let i = 0; i < shared; i++) if (own[1 + i] !== bytes[start + i]) return false;
+    for (let i = 0; i < shared; i++) if (blockBytes[1 + i] !== bytes[start + i]) return false;
     const suffixStart = starts[at]! >>> SHARED_BITS;
     for (let i = 0; i < length; i++)
-      if (own[suffixStart + i] !== bytes[start + shared + i]) return false;
+      if (blockBytes[suffixStart + i] !== bytes[start + shared + i]) return false;
     return true;
   }
 

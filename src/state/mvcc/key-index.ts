@@ -19,10 +19,10 @@ import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
 
 /** Slots collected per step of `finishRestore`: a few tenths of a millisecond. */
-const COLLECTED_SLOTS = 8192;
+const COLLECT_SLOTS_PER_STEP = 8192;
 /** Checkpointed keys added to the hash table per step: about 0.5 ms. */
-const HASHED_SLOTS = 2048;
-const APPENDED_SLOTS: number = 8 * LEAF_SLOTS;
+const HASH_SLOTS_PER_STEP = 2048;
+const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
 
 export class KeyIndex {
   readonly history: KeyHistory = new KeyHistory();
@@ -205,11 +205,11 @@ export class KeyIndex {
   }
 
   /** Appends checkpointed keys, which must be sorted and greater than all existing keys. */
-  load(rows: Float64Array, texts: KeyArenaBlock): void {
+  load(rows: Float64Array, keyBlock: KeyArenaBlock): void {
     const first = this.#slotCount;
-    const count = texts.lengths.length;
+    const count = keyBlock.lengths.length;
     const areLive = this.history.loadRows(rows);
-    this.#arena.load(texts);
+    this.#arena.load(keyBlock);
     this.#slotCount += count;
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
@@ -229,7 +229,7 @@ export class KeyIndex {
    */
   hashMore(): boolean {
     const first = this.#hashedEnd;
-    const count = Math.min(HASHED_SLOTS, this.#loadedEnd - first);
+    const count = Math.min(HASH_SLOTS_PER_STEP, this.#loadedEnd - first);
     const hashes = new Int32Array(count);
     for (let i = 0; i < count; i++) hashes[i] = this.#arena.hashAt(first + i, this.#table);
     // A separate loop lets the CPU overlap the cache misses of several keys.
@@ -256,7 +256,7 @@ export class KeyIndex {
     let appended = 0;
     return Job.of([
       () => {
-        const end = Math.min(keys.length, collected + COLLECTED_SLOTS);
+        const end = Math.min(keys.length, collected + COLLECT_SLOTS_PER_STEP);
         for (; collected < end; collected++) keys[collected] = this.keyOf(collected);
         return end === keys.length;
       },
@@ -266,7 +266,7 @@ export class KeyIndex {
       },
       () => {
         const { order } = sort!;
-        const end = Math.min(order.length, appended + APPENDED_SLOTS);
+        const end = Math.min(order.length, appended + APPEND_SLOTS_PER_STEP);
         this.#order.append(order.slice(appended, end));
         appended = end;
         return end === order.length;
@@ -331,8 +331,8 @@ export class KeyTable {
   #scratch = new Uint8Array(256);
 
   /** `hashKey` must be secret, or clients could mount a hash-flooding attack. */
-  constructor(texts: Pick<KeyArena, "equals">, hashKey: HashKey) {
-    this.#arena = texts;
+  constructor(arena: Pick<KeyArena, "equals">, hashKey: HashKey) {
+    this.#arena = arena;
     this.#hashKey = hashKey;
     for (let i = 0; i < SHARDS; i++) this.#allocateShard(i, INITIAL_CELLS);
   }

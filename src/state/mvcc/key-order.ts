@@ -210,7 +210,7 @@ class Leaf extends AbbreviatedKeys {
 class Group extends AbbreviatedKeys {
   live = 0;
   readonly leaves: Leaf[] = [];
-  readonly #firsts: string[] = [];
+  readonly #firstKeys: string[] = [];
 
   constructor() {
     // Reserve one extra entry, because a full group is split only after the insertion.
@@ -218,30 +218,30 @@ class Group extends AbbreviatedKeys {
   }
 
   get first(): string {
-    return this.#firsts[0]!;
+    return this.#firstKeys[0]!;
   }
 
   keyAt(at: number): string {
-    return this.#firsts[at]!;
+    return this.#firstKeys[at]!;
   }
 
   insert(at: number, leaf: Leaf): void {
     const first = leaf.keyAt(0);
     this.leaves.splice(at, 0, leaf);
-    this.#firsts.splice(at, 0, first);
+    this.#firstKeys.splice(at, 0, first);
     this.insertHead(at, first);
   }
 
   remove(at: number): void {
     this.leaves.splice(at, 1);
-    this.#firsts.splice(at, 1);
+    this.#firstKeys.splice(at, 1);
     this.removeHead(at);
   }
 
   /** Updates the first key of the leaf at `at`. */
   firstChanged(at: number): void {
     const first = this.leaves[at]!.keyAt(0);
-    this.#firsts[at] = first;
+    this.#firstKeys[at] = first;
     this.replaceHead(at, first);
   }
 
@@ -249,7 +249,7 @@ class Group extends AbbreviatedKeys {
   splitOff(from: number): Group {
     const next = new Group();
     pushAll(next.leaves, this.leaves.splice(from));
-    pushAll(next.#firsts, this.#firsts.splice(from));
+    pushAll(next.#firstKeys, this.#firstKeys.splice(from));
     next.size = next.leaves.length;
     next.rebuild();
     for (const { live } of next.leaves) next.live += live;
@@ -406,17 +406,17 @@ export class KeyOrder {
       if (liveOnly && group.live === 0) leafAt = leaves.length;
       for (; leafAt < leaves.length; leafAt++) {
         const leaf = leaves[leafAt]!;
-        const all = to === undefined || this.#keyOf(leaf.slots[leaf.size - 1]!) < to;
+        const isLeafInRange = to === undefined || this.#keyOf(leaf.slots[leaf.size - 1]!) < to;
         const skipsDead = liveOnly && leaf.live < leaf.size;
         if (skipsDead && leaf.live === 0) position = leaf.size;
         for (; position < leaf.size; position++) {
           const slot = leaf.slots[position]!;
-          if (!all && this.#keyOf(slot) >= to) return count;
+          if (!isLeafInRange && this.#keyOf(slot) >= to) return count;
           if (skipsDead && !this.#history.isLive(slot)) continue;
           if (count === limit) return count;
           target[count++] = slot;
         }
-        if (!all) return count;
+        if (!isLeafInRange) return count;
         position = 0;
       }
       position = 0;

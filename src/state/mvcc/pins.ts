@@ -25,7 +25,7 @@ export class RevisionPins {
 
   /** Aborts the readers that a slow client could stall. All other readers finish on their own. */
   revoke(): void {
-    for (const end of [...this.revocable]) end();
+    for (const abort of [...this.revocable]) abort();
   }
 
   /** Reports whether a reader needs a revision below `revision`. */

@@ -22,7 +22,7 @@ import {
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
 import { recordCost } from "./record-store.ts";
 
-const ATTACHED_PER_STEP = 512;
+const ATTACHMENTS_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SAMPLES = 64;
 
@@ -111,18 +111,18 @@ export class Restore {
    * Writes a checkpoint of the progress so far to `write`, so that a member that is repeatedly
    * killed during startup still makes progress.
    */
-  *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
+  *writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
     const compaction = { counted: this.#compactionProgress, deletedTotal: 0 };
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
-      const saving = new IndexCheckpointWriter(mvcc, this.#leases, compaction, {
+      const writer = new IndexCheckpointWriter(mvcc, this.#leases, compaction, {
         isComplete: false,
       });
-      while (!saving.isDone) {
-        for (const section of saving.step()) write(section);
+      while (!writer.isDone) {
+        for (const section of writer.step()) write(section);
         yield;
       }
     } finally {
@@ -132,11 +132,11 @@ export class Restore {
 
   /** The compaction progress of the loaded keys. A checkpoint may be ahead of the database. */
   get #compactionProgress(): CompactionProgress {
-    return this.#loader?.counted ?? fullyScanned(this.#compactions[0]!);
+    return this.#loader?.counted ?? fullyScanned(this.#compactRevisions[0]!);
   }
 
   /** The database's finished and scheduled compact revisions, each -1 if absent. */
-  get #compactions(): number[] {
+  get #compactRevisions(): number[] {
     return [MetaKey.finishedCompactRev, MetaKey.scheduledCompactRev].map((key) => {
       const revision = this.#mvcc.records.get(Bucket.meta, key);
       return revision === undefined ? -1 : readRevision(revision).main;
@@ -157,7 +157,7 @@ export class Restore {
         return true;
       },
       () => {
-        for (let left = ATTACHED_PER_STEP; left > 0; left--) {
+        for (let left = ATTACHMENTS_PER_STEP; left > 0; left--) {
           const { value: slot, done } = slots.next();
           if (done === true) return true;
           const lease = this.#leases.leaseOf(slot)?.id;
@@ -176,7 +176,7 @@ export class Restore {
     if (loader === undefined) return;
     this.#fromMain = loader.revision + 1;
     const { index } = this.#mvcc;
-    const [finished, scheduled] = this.#compactions;
+    const [finished, scheduled] = this.#compactRevisions;
     if (loader.counted.revision < finished! || loader.counted.revision > scheduled!) {
       throw new IndexCheckpointError(
         "the checkpoint's compact revision does not match the database",
@@ -203,7 +203,7 @@ export class Restore {
 
   #setRevisions(): void {
     const mvcc = this.#mvcc;
-    const [finished, scheduled] = this.#compactions as [number, number];
+    const [finished, scheduled] = this.#compactRevisions as [number, number];
     mvcc.compactRevision = finished;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
     const progress = this.#compactionProgress;

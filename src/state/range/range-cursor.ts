@@ -74,7 +74,7 @@ export abstract class KeyScan {
   /** True when the total is known and the scan may stop early. */
   readonly #isTotalKnown: boolean;
   readonly #isKeyOrder: boolean;
-  #taken = 0;
+  #selectedCount = 0;
   #isPinned = false;
   /** The estimated cost of loading the keys selected in this step. `take` adds to it. */
   protected weight = 0;
@@ -112,7 +112,9 @@ export abstract class KeyScan {
     const { index } = this.mvcc;
     const { history } = index;
     const { view, result } = this;
-    const wanted = this.#isTotalKnown ? this.#scanLimit - this.#taken : Number.POSITIVE_INFINITY;
+    const wanted = this.#isTotalKnown
+      ? this.#scanLimit - this.#selectedCount
+      : Number.POSITIVE_INFINITY;
     const limit = Math.min(slotScratch.length, wanted, budget);
     const count = index.collect(this.from!, this.#to, slotScratch, limit);
     let walked = 0;
@@ -124,13 +126,14 @@ export abstract class KeyScan {
       walked += history.walked;
       if (!exists) continue;
       if (!this.#isTotalKnown) result.total++;
-      if (view.countOnly || this.#taken >= this.#scanLimit) continue;
+      if (view.countOnly || this.#selectedCount >= this.#scanLimit) continue;
       if (!passesFilters(view, history.foundMain, history.foundCreated)) continue;
-      this.#taken++;
-      if (this.#isKeyOrder && view.limit > 0 && this.#taken > view.limit) result.more = true;
+      this.#selectedCount++;
+      if (this.#isKeyOrder && view.limit > 0 && this.#selectedCount > view.limit)
+        result.more = true;
       else this.take(slot, history);
     }
-    const isEnough = this.#isTotalKnown && this.#taken >= this.#scanLimit;
+    const isEnough = this.#isTotalKnown && this.#selectedCount >= this.#scanLimit;
     if (isEnough || (at === count && count < limit)) this.from = undefined;
     else this.from = `${index.keyOf(slotScratch[at - 1]!)}\0`;
     return 1 + at + Math.floor(walked / NODES_PER_KEY_COST);
@@ -298,7 +301,7 @@ export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;
   readonly #keysOnlyEncoder: KeysOnlyEncoder | null;
   /** The first key whose record is being loaded. */
-  #loadedFrom = "";
+  #firstLoadingKey = "";
 
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
     super(mvcc, bytes, view, result, now);
@@ -313,7 +316,7 @@ export class RangeCursor extends KeyScan {
       if (!this.#loader.isEmpty) {
         left = this.#load(left);
       } else if (this.from !== undefined) {
-        this.#loadedFrom = this.from;
+        this.#firstLoadingKey = this.from;
         left -= this.scan(left);
       } else {
         this.close();
@@ -330,7 +333,7 @@ export class RangeCursor extends KeyScan {
 
   /** The first key that is not in the result yet. Valid after `step` has returned false. */
   get nextKey(): string {
-    return this.#loader.isEmpty ? this.from! : this.#loadedFrom;
+    return this.#loader.isEmpty ? this.from! : this.#firstLoadingKey;
   }
 
   protected override take(slot: number, history: KeyHistory): void {

@@ -90,7 +90,7 @@ export class SizedRange {
     const { index, records } = this.#mvcc;
     let left = budget;
     while (this.#from !== undefined && left > 0) {
-      const limit = Math.min(slots.length, left, this.#wanted());
+      const limit = Math.min(slots.length, left, this.#keysStillNeeded());
       const count = index.collect(this.#from, this.#to, slots, limit);
       let at = 0;
       records.attempt(() => {
@@ -101,7 +101,7 @@ export class SizedRange {
         return false;
       }
       left -= count;
-      const isEnd = count < limit || this.#wanted() === 0;
+      const isEnd = count < limit || this.#keysStillNeeded() === 0;
       this.#from = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
     }
     if (this.#from !== undefined) return false;
@@ -113,7 +113,7 @@ export class SizedRange {
   /**
    * Returns how many more keys `measure` needs, including one past the limit to determine `more`.
    */
-  #wanted(): number {
+  #keysStillNeeded(): number {
     if (!this.#isTotalKnown || this.#view.limit <= 0) return Number.POSITIVE_INFINITY;
     return this.more ? 0 : this.#view.limit + 1 - this.keyCount;
   }
@@ -257,8 +257,8 @@ export class SizedRange {
   }
 
   #keysFor(maxBytes: number): number {
-    const share = maxBytes / (this.sizeBytes / this.keyCount);
-    return Math.min(Math.ceil(share) + SPARE_KEYS, slots.length);
+    const expectedKeys = maxBytes / (this.sizeBytes / this.keyCount);
+    return Math.min(Math.ceil(expectedKeys) + SPARE_KEYS, slots.length);
   }
 }
 

@@ -184,11 +184,11 @@ export class SortedCursor extends KeyScan {
       this.#values!.copyTo(position, kvs);
       return 1;
     }
-    const one = this.#scratch;
-    one.clear();
-    this.#values!.copyTo(position, one);
-    const record = one.buffers[0]!;
-    viewKeyValue(record, one.starts[0]!, one.ends[0]!, recordView);
+    const scratch = this.#scratch;
+    scratch.clear();
+    this.#values!.copyTo(position, scratch);
+    const record = scratch.buffers[0]!;
+    viewKeyValue(record, scratch.starts[0]!, scratch.ends[0]!, recordView);
     this.#keysOnlyEncoder.pushWithoutValue(kvs, record, recordView);
     return 1;
   }
@@ -279,13 +279,13 @@ class TopKSelect implements Job {
       const worst = this.#best[this.#limit - 1];
       if (this.#isFull && this.#compare(worst!, this.#next) <= 0) continue;
       this.#best.push(this.#next);
-      if (this.#best.length === 2 * this.#limit) this.#cut();
+      if (this.#best.length === 2 * this.#limit) this.#keepBest();
     }
-    this.#cut();
+    this.#keepBest();
     return true;
   }
 
-  #cut(): void {
+  #keepBest(): void {
     this.#best.sort(this.#compare);
     this.#isFull = this.#best.length >= this.#limit;
     if (this.#isFull) this.#best.length = this.#limit;
@@ -389,10 +389,10 @@ class ValueColumn {
 
   /** Breaks a tie on the full suffix, because heads cannot distinguish padding from zero bytes. */
   #compareRest(a: number, b: number, effort: StepBudget): number {
-    const one = this.#restOf(a);
-    const other = this.#restOf(b);
-    effort.remaining -= Math.floor(Math.min(one.length, other.length) / COST_BYTES);
-    return Buffer.compare(one, other);
+    const restA = this.#restOf(a);
+    const restB = this.#restOf(b);
+    effort.remaining -= Math.floor(Math.min(restA.length, restB.length) / COST_BYTES);
+    return Buffer.compare(restA, restB);
   }
 
   #restOf(at: number): Uint8Array {

@@ -92,7 +92,7 @@ export class TxnPlan implements Job {
     if (frame.takenTag === 0 && tag === COMPARE_TAG) {
       const length = r.length();
       frame.at = r.at + length;
-      const result = holds(this.#mvcc, this.#bytes, r.at, frame.at, this.#revision);
+      const result = evaluateCompare(this.#mvcc, this.#bytes, r.at, frame.at, this.#revision);
       if (typeof result !== "boolean") this.#compare = result;
       else if (!result) frame.holds = false;
     } else if (tag === frame.takenTag) {
@@ -295,7 +295,7 @@ const keyValue = new KeyValueView();
  * Evaluates an encoded Compare at `revision`. If it covers a range or needs an uncached record,
  * returns a job that evaluates it incrementally.
  */
-function holds(
+function evaluateCompare(
   mvcc: Mvcc,
   bytes: Uint8Array,
   start: number,

@@ -247,19 +247,19 @@ export class TxnResponseEncoder implements Job {
   step(): boolean {
     const { ops, succeeded } = this.#txn;
     if (this.#op < 0) {
-      this.#begin();
+      this.#startChunk();
       this.#end = writeSucceeded(succeeded, this.#chunk, 0);
       this.#op = 0;
     }
     for (let left = STEP_ITEMS; left > 0; left--) {
       const op = ops[this.#op];
       if (op === undefined) {
-        this.#push();
+        this.#finishChunk();
         return true;
       }
       if (this.#end >= CHUNK_BYTES) {
-        this.#push();
-        this.#begin();
+        this.#finishChunk();
+        this.#startChunk();
         return false;
       }
       this.#writeItem(op);
@@ -273,9 +273,9 @@ export class TxnResponseEncoder implements Job {
       this.#keyValue = 0;
       const encoded = op.list?.chunks ?? null;
       if (encoded === null) return;
-      this.#push();
+      this.#finishChunk();
       for (const chunk of encoded.chunks) this.chunks.push(chunk);
-      this.#begin();
+      this.#startChunk();
     } else if (this.#keyValue < (op.list?.count ?? 0)) {
       this.#writeKeyValue(op, this.#keyValue++);
     } else {
@@ -295,17 +295,17 @@ export class TxnResponseEncoder implements Job {
       return;
     }
     // Records are immutable, so a large record can be referenced instead of copied.
-    this.#push();
+    this.#finishChunk();
     this.chunks.push(buffers[at]!.subarray(start, end));
-    this.#begin();
+    this.#startChunk();
   }
 
-  #begin(): void {
+  #startChunk(): void {
     this.#chunk = Buffer.allocUnsafeSlow(CHUNK_BYTES + SPARE_BYTES);
     this.#end = 0;
   }
 
-  #push(): void {
+  #finishChunk(): void {
     this.chunks.push(this.#chunk.subarray(0, this.#end));
   }
 }

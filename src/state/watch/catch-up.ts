@@ -32,7 +32,7 @@ import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
  * The number of watchers that are sent a large revision in one step. It is low because each
  * response may have thousands of chunks.
  */
-const LARGE_SENDS = 16;
+const LARGE_SENDS_PER_STEP = 16;
 
 /** The maximum number of watchers per round. Sorting them takes about 2 ms. */
 const ROUND_WATCHERS = 10_000;
@@ -67,7 +67,7 @@ export class CatchUp implements DeliveryGate {
   #at = 0;
   #slice: Slice | null = null;
   /** The unsynced watchers that did not fit in this round. They go first in the next round. */
-  #others: Iterator<Watcher> = this.#unsyncedWatchers();
+  #remainingWatchers: Iterator<Watcher> = this.#unsyncedWatchers();
   /** True if the last slice stopped because the next revision is large. */
   #isBeforeLarge = false;
   #large: LargeRevision[] = [];
@@ -98,7 +98,7 @@ export class CatchUp implements DeliveryGate {
   }
 
   #stepRound(): void {
-    const members = this.#slice?.members ?? this.#nextMembers();
+    const members = this.#slice?.members ?? this.#nextSliceWatchers();
     if (members.length === 0) return;
     let through: number;
     try {
@@ -121,9 +121,9 @@ export class CatchUp implements DeliveryGate {
   }
 
   /** Returns the watchers of the next slice, in a new index. */
-  #nextMembers(): readonly Watcher[] {
+  #nextSliceWatchers(): readonly Watcher[] {
     if (this.#at === this.#round.length) this.#beginRound();
-    const members = this.#takeMembers();
+    const members = this.#takeWatchers();
     const index = new WatcherIndex();
     for (const watcher of members) index.add(watcher, watcher.nextRevision);
     this.#fanOut.index = index;
@@ -159,13 +159,13 @@ export class CatchUp implements DeliveryGate {
         return;
       }
     } else {
-      const isSent = (watcher: Watcher): boolean => {
+      const trySend = (watcher: Watcher): boolean => {
         if (!this.#hooks.canSend(watcher)) return false;
         large.sendTo(watcher, this.#sender);
         return true;
       };
-      for (let left = LARGE_SENDS; left > 0; left--) {
-        const watcher = large.takeMember(isSent);
+      for (let left = LARGE_SENDS_PER_STEP; left > 0; left--) {
+        const watcher = large.takeWatcher(trySend);
         if (watcher === undefined) return;
         if (watcher !== null) this.#advance(watcher, large.revision);
       }
@@ -186,9 +186,9 @@ export class CatchUp implements DeliveryGate {
     this.#at = 0;
     this.#round = [];
     while (this.#round.length < ROUND_WATCHERS) {
-      const { done, value: watcher } = this.#others.next();
+      const { done, value: watcher } = this.#remainingWatchers.next();
       if (done === true) {
-        this.#others = this.#unsyncedWatchers();
+        this.#remainingWatchers = this.#unsyncedWatchers();
         break;
       }
       this.#round.push(watcher);
@@ -208,7 +208,7 @@ export class CatchUp implements DeliveryGate {
   /**
    * Takes the round's next watcher, and all watchers close enough in revision to share its slice.
    */
-  #takeMembers(): Watcher[] {
+  #takeWatchers(): Watcher[] {
     const { sliceRecords, stepCost } = this.#limits;
     const members: Watcher[] = [];
     let cost = 0;
@@ -234,10 +234,10 @@ export class CatchUp implements DeliveryGate {
     const fanOut = this.#fanOut;
     const { sliceBytes, revisionRecords } = this.#limits;
     const from = members[0]!.nextRevision;
-    const before = members.some((watcher) => watcher.wantsPrevious) ? this.#previous : null;
+    const previousCache = members.some((watcher) => watcher.wantsPrevious) ? this.#previous : null;
     // An event takes twice as long if it needs its previous value.
-    const sliceRecords = this.#limits.sliceRecords / (before === null ? 1 : 2);
-    before?.continueAt(from);
+    const sliceRecords = this.#limits.sliceRecords / (previousCache === null ? 1 : 2);
+    previousCache?.continueAt(from);
     let last = from - 1;
     let records = 0;
     let bytesRead = 0;
@@ -262,8 +262,9 @@ export class CatchUp implements DeliveryGate {
       }
       records += recordCost(end - start);
       const key = keyOfRecord(bytes, start, end);
-      if (fanOut.offer(main, key, tombstone, bytes, start, end, before)) bytesRead += end - start;
-      before?.add(key, main, tombstone ? null : { bytes, start, end });
+      if (fanOut.offer(main, key, tombstone, bytes, start, end, previousCache))
+        bytesRead += end - start;
+      previousCache?.add(key, main, tombstone ? null : { bytes, start, end });
       return true;
     };
     const store = this.#mvcc.records;
@@ -274,7 +275,7 @@ export class CatchUp implements DeliveryGate {
       if (last >= from) fanOut.discard(last--);
     }
     const through = isPartial ? last : currentRevision;
-    if (isPartial) before?.markScanned(through);
+    if (isPartial) previousCache?.markScanned(through);
     else this.#previous.clear();
     return through;
   }
@@ -374,7 +375,7 @@ class LargeRevision {
    * Calls `send` for the next watcher and removes that watcher from the index. Returns the watcher,
    * or null if `send` returned false, or undefined if no watcher is left.
    */
-  takeMember(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
+  takeWatcher(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
     const watcher = this.members[this.#next++];
     if (watcher === undefined) {
       this.close();

@@ -286,7 +286,7 @@ export class EventBatch {
     this.#mvcc = mvcc;
   }
 
-  /** Adds an event and returns its index. `before` is an optional cache of previous records. */
+  /** Adds an event and returns its index. `previousCache` speeds up prev_kv lookups. */
   add(
     revision: number,
     key: string,
@@ -294,7 +294,7 @@ export class EventBatch {
     bytes: Uint8Array,
     start: number,
     end: number,
-    before: PreviousRecordCache | null,
+    previousCache: PreviousRecordCache | null,
   ): number {
     const at = this.count++;
     this.sizeBytes += end - start;
@@ -304,7 +304,7 @@ export class EventBatch {
     this.#starts[at] = start;
     this.#ends[at] = end;
     this.#tombstones[at] = tombstone;
-    this.#previous[at] = before?.find(key, revision);
+    this.#previous[at] = previousCache?.find(key, revision);
     this.plain.starts[at] = -1;
     this.withPrevious.starts[at] = -1;
     return at;

@@ -64,7 +64,7 @@ export class FanOut {
   }
 
   /**
-   * Returns true if any watcher wants the event. `before` is an optional cache of previous records.
+   * Returns true if any watcher wants the event. `previousCache` speeds up prev_kv lookups.
    */
   offer(
     revision: number,
@@ -73,7 +73,7 @@ export class FanOut {
     bytes: Uint8Array,
     start: number,
     end: number,
-    before: PreviousRecordCache | null,
+    previousCache: PreviousRecordCache | null,
   ): boolean {
     const found = this.#found;
     found.length = 0;
@@ -83,7 +83,7 @@ export class FanOut {
       const group = found[i]!;
       if (!group.wants(revision, tombstone)) continue;
       if (eventIndex < 0)
-        eventIndex = this.#batch.add(revision, key, tombstone, bytes, start, end, before);
+        eventIndex = this.#batch.add(revision, key, tombstone, bytes, start, end, previousCache);
       if (group.pendingCount === 0) this.#dirty.push(group);
       group.addPending(eventIndex);
     }

@@ -55,10 +55,10 @@ export class KeyListeners {
       if (from === to) this.#exact.set(from, set);
       else this.#ranges.set(from, to, set);
     }
-    const own = set;
-    own.add(listener);
+    const listeners = set;
+    listeners.add(listener);
     return () => {
-      if (!own.delete(listener) || own.size > 0) return;
+      if (!listeners.delete(listener) || listeners.size > 0) return;
       if (from === to) this.#exact.delete(from);
       else this.#ranges.delete(from, to);
     };

@@ -46,9 +46,9 @@ export class SyncedWatchers implements DeliveryGate {
   #queueAt = 0;
   #queuedBytes = 0;
   /** The first revision whose events were dropped, or 0 if none were. */
-  #missingFrom = 0;
+  #firstDroppedRevision = 0;
   /** The watchers still to be marked unsynced after events were dropped. */
-  #unsyncing: Iterator<Watcher> | undefined;
+  #watchersToUnsync: Iterator<Watcher> | undefined;
 
   constructor(deps: {
     mvcc: Mvcc;
@@ -71,7 +71,7 @@ export class SyncedWatchers implements DeliveryGate {
   /** True when events are pending and more may be added before they must be delivered. */
   get canHold(): boolean {
     const { isEmpty, isFull } = this.#fanOut;
-    return !isEmpty && !isFull && this.#missingFrom === 0 && !this.isDelivering;
+    return !isEmpty && !isFull && this.#firstDroppedRevision === 0 && !this.isDelivering;
   }
 
   /**
@@ -109,11 +109,11 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** Receives the changes of a transaction, before its revision becomes current. */
   offer(changes: TxnChanges): void {
-    if (this.#missingFrom > 0) return;
+    if (this.#firstDroppedRevision > 0) return;
     if (this.#fanOut.index.count === 0 && !this.isDelivering) return;
     const { revision, count, slots, buffers, starts, ends, tombstones } = changes;
     if (changes.isTooLarge || this.#isQueueFull) {
-      this.#missingFrom = revision;
+      this.#firstDroppedRevision = revision;
       return;
     }
     const { index } = this.#mvcc;
@@ -136,7 +136,7 @@ export class SyncedWatchers implements DeliveryGate {
       this.isDelivering = true;
       this.#offeredRevision = before;
     }
-    if (this.#missingFrom === 0) this.#missingFrom = before + 1;
+    if (this.#firstDroppedRevision === 0) this.#firstDroppedRevision = before + 1;
     this.step();
   }
 
@@ -154,9 +154,9 @@ export class SyncedWatchers implements DeliveryGate {
     while (left > 0) {
       left = this.#fanOut.deliver(this.#sender, this, 0, left);
       if (!this.#fanOut.isEmpty) return;
-      if (this.#missingFrom === this.#offeredRevision + 1) {
+      if (this.#firstDroppedRevision === this.#offeredRevision + 1) {
         left = this.#unsyncAll(left);
-        if (this.#unsyncing !== undefined) return;
+        if (this.#watchersToUnsync !== undefined) return;
       }
       left = this.#admitFuture(left);
       if (this.#future.firstRevision <= this.#offeredRevision + 1) continue;
@@ -189,7 +189,9 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** The last revision whose events are in the fan-out or the queue. */
   get #lastRevision(): number {
-    return this.#missingFrom > 0 ? this.#missingFrom - 1 : this.#mvcc.currentRevision;
+    return this.#firstDroppedRevision > 0
+      ? this.#firstDroppedRevision - 1
+      : this.#mvcc.currentRevision;
   }
 
   /** Admits the future watchers whose start revision is next. Returns the remaining budget. */
@@ -208,19 +210,19 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** Marks all synced watchers unsynced after events were dropped. Returns the remaining budget. */
   #unsyncAll(budget: number): number {
-    this.#unsyncing ??= this.#hooks.all();
+    this.#watchersToUnsync ??= this.#hooks.all();
     for (let left = budget; left > 0; left--) {
-      const { done, value: watcher } = this.#unsyncing.next();
+      const { done, value: watcher } = this.#watchersToUnsync.next();
       if (done === true) {
         assert(this.#fanOut.index.count === 0, "watchers are still synced after dropped events");
-        this.#unsyncing = undefined;
-        this.#missingFrom = 0;
+        this.#watchersToUnsync = undefined;
+        this.#firstDroppedRevision = 0;
         this.#offeredRevision = this.#mvcc.currentRevision;
         return left;
       }
       if (watcher.state !== "synced") continue;
       this.#fanOut.index.remove(watcher);
-      this.#hooks.fellBehind(watcher, this.#missingFrom);
+      this.#hooks.fellBehind(watcher, this.#firstDroppedRevision);
     }
     return 0;
   }

@@ -159,7 +159,7 @@ export class JsonMessageReader implements JsonEvents {
     if (frame === undefined || field === undefined) this.#failToken(token, rawText(token));
     else if (frame.isInList) this.#onElement(token, field, text);
     else if (token.bytes[token.start] === NULL && !isString) return;
-    else if (this.#entersOneof(frame, field)) {
+    else if (this.#claimOneof(frame, field)) {
       if (field.repeated) this.#failToken(token, rawText(token));
       else this.#onElement(token, field, text);
     }
@@ -181,7 +181,7 @@ export class JsonMessageReader implements JsonEvents {
       return;
     }
     if (!frame.isInList) {
-      if (!this.#entersOneof(frame, field)) return;
+      if (!this.#claimOneof(frame, field)) return;
       if (field.repeated) {
         if (isObject) this.#failToken(at, bracket);
         else this.#openList(frame, field);
@@ -246,7 +246,7 @@ export class JsonMessageReader implements JsonEvents {
   }
 
   /** Marks the field's oneof as set. If it is already set, records an error and returns false. */
-  #entersOneof({ descriptor, oneofs }: Frame, { oneof }: FieldDescriptor): boolean {
+  #claimOneof({ descriptor, oneofs }: Frame, { oneof }: FieldDescriptor): boolean {
     if (oneof === undefined) return true;
     if (oneofs.has(oneof)) {
       const message = `error parsing ${this.#name}, oneof ${descriptor.name}.${oneof} is already set`;
@@ -481,13 +481,13 @@ class NestedOutput {
     return nesting;
   }
 
-  end({ prefixIndex: place, extraBytes }: Nesting): void {
-    const at = this.#prefixOffsets[place]!;
+  end({ prefixIndex, extraBytes }: Nesting): void {
+    const at = this.#prefixOffsets[prefixIndex]!;
     const heldBytes = this.length - at - RESERVED_PREFIX_BYTES;
     const length = heldBytes + this.#extraBytes - extraBytes;
     const moreBytes = sizeUint32(length) - RESERVED_PREFIX_BYTES;
     if (heldBytes > MAX_SHIFT_BYTES) {
-      this.#lengths[place] = length;
+      this.#lengths[prefixIndex] = length;
       this.#extraBytes += moreBytes;
       return;
     }
@@ -503,13 +503,13 @@ class NestedOutput {
   }
 
   /** Reports whether the message is still empty. */
-  isEmpty({ prefixIndex: place }: Nesting): boolean {
-    return this.length === this.#prefixOffsets[place]! + RESERVED_PREFIX_BYTES;
+  isEmpty({ prefixIndex }: Nesting): boolean {
+    return this.length === this.#prefixOffsets[prefixIndex]! + RESERVED_PREFIX_BYTES;
   }
 
   /** Discards an empty message and truncates the output to `length`. */
-  undo({ prefixIndex: place }: Nesting, length: number): void {
-    this.#prefixOffsets.length = place;
+  undo({ prefixIndex }: Nesting, length: number): void {
+    this.#prefixOffsets.length = prefixIndex;
     this.length = length;
   }
 
@@ -532,10 +532,10 @@ class NestedOutput {
     const whole = Buffer.allocUnsafeSlow(size);
     let from = 0;
     let at = 0;
-    this.#prefixOffsets.forEach((prefixIndex, index) => {
-      whole.set(this.bytes.subarray(from, prefixIndex), at);
-      at = writeUint32(whole, at + prefixIndex - from, this.#lengths[index]!);
-      from = prefixIndex + RESERVED_PREFIX_BYTES;
+    this.#prefixOffsets.forEach((prefixOffset, index) => {
+      whole.set(this.bytes.subarray(from, prefixOffset), at);
+      at = writeUint32(whole, at + prefixOffset - from, this.#lengths[index]!);
+      from = prefixOffset + RESERVED_PREFIX_BYTES;
     });
     whole.set(this.bytes.subarray(from, this.length), at);
     return whole;

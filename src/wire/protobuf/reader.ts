@@ -213,7 +213,7 @@ export class Reader {
   }
 
   enterDepth(): void {
-    if (++this.depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_TEXT);
+    if (++this.depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_MESSAGE);
   }
 
   leave(outer: number): void {
@@ -284,12 +284,12 @@ export function decodeUtf8(bytes: Uint8Array, start: number, end: number): strin
   try {
     return utf8.decode(end - start === bytes.length ? bytes : bytes.subarray(start, end));
   } catch {
-    throw new ProtoError(INVALID_UTF8_TEXT);
+    throw new ProtoError(INVALID_UTF8_MESSAGE);
   }
 }
 
 function malformed(): ProtoError {
-  return new ProtoError(MALFORMED_TEXT);
+  return new ProtoError(MALFORMED_MESSAGE);
 }
 
 // Errors for malformed protobuf. Clients see the messages in grpc-message, so they match Go's.
@@ -298,8 +298,8 @@ export class ProtoError extends Error {
   override readonly name: string = "ProtoError";
 }
 
-export const MALFORMED_TEXT = "proto: cannot parse invalid wire-format data";
-export const INVALID_UTF8_TEXT = "string field contains invalid UTF-8";
-const TOO_DEEP_TEXT = "proto: exceeded maximum recursion depth";
+export const MALFORMED_MESSAGE = "proto: cannot parse invalid wire-format data";
+export const INVALID_UTF8_MESSAGE = "string field contains invalid UTF-8";
+const TOO_DEEP_MESSAGE = "proto: exceeded maximum recursion depth";
 /** Stricter than Go, which would pick one of the requests. No member relies on that. */
-export const TWO_REQUESTS_TEXT = "an entry holds more than one request";
+export const TWO_REQUESTS_MESSAGE = "an entry holds more than one request";
