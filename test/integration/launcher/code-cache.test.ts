@@ -65,8 +65,8 @@ test("the second run of a command uses the code compiled by the first", (t) => {
   };
   const first = run("version");
   assert.equal(run("version"), first, "the cache was rejected and rewritten");
-  const second = run("the second command was not added to the cache", "bash");
-  assert.notEqual(second, first, "the code of another command was not added");
+  const second = run("completion", "bash");
+  assert.notEqual(second, first, "the second command was not added to the cache");
   assert.equal(run("version"), second, "the first command was dropped from the cache");
   const third = run("--help");
   assert.equal(run(), third, "the root help was not cached as a command");

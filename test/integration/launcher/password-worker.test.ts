@@ -12,7 +12,7 @@ test("the bundled worker starts and responds", () => {
   const program = `
     const worker = new (require("node:worker_threads").Worker)(process.argv[1]);
     worker.on("message", ({ reply }) => { console.log(reply); worker.terminate(); });
-    worker.postMessage({ id: 1, question: { password: "secret", hash: process.argv[2] } });`;
+    worker.postMessage({ id: 1, task: { password: "secret", hash: process.argv[2] } });`;
   const output = execFileSync(process.execPath, ["-e", program, path, GO_HASH], {
     encoding: "utf8",
   });

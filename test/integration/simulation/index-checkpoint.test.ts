@@ -128,7 +128,7 @@ function interrupted(atShutdown: boolean, n: number, how: "crash" | "kill") {
   return {
     calls,
     content: fixture.content(),
-    isUsed: fixture.started["with-saved-index"] === true,
+    isUsed: fixture.started["checkpoint"] === true,
   };
 }
 
@@ -180,7 +180,7 @@ test("a compaction that is interrupted at any disk call leaves a usable checkpoi
     }
     fixture.machine[n % 2 === 0 ? "crash" : "kill"]();
     fixture.start();
-    assert.equal(fixture.started["with-saved-index"], true, `interrupted at call ${n}`);
+    assert.equal(fixture.started["checkpoint"], true, `interrupted at call ${n}`);
     compact(fixture);
     assert.equal(fixture.content(), baseline.content(), `interrupted at call ${n}`);
   }
@@ -203,7 +203,7 @@ test("a bit flip anywhere in the checkpoint causes a full scan", () => {
     replaceFile(disk, path, corrupted);
     replaceFile(disk, DATABASE, database);
     fixture.start();
-    assert.equal(fixture.started["with-saved-index"], false, `byte ${at}`);
+    assert.equal(fixture.started["checkpoint"], false, `byte ${at}`);
     assert.equal(fixture.content(), content, `byte ${at}`);
   }
 });
@@ -217,21 +217,21 @@ test("an older copy of the database ignores a newer checkpoint, but uses its own
   const [olderIndex] = fixture.checkpointFiles();
   const olderSaved = contentOf(disk, `${FOLDER}/${olderIndex}`);
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
+  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
   fixture.write(50);
   const content = fixture.content();
   fixture.stop();
   replaceFile(disk, DATABASE, older);
   disk.remove(`${FOLDER}/${olderIndex}`);
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], false);
+  assert.equal(fixture.started["checkpoint"], false);
   assert.equal(fixture.content(), content, "the WAL did not supply the rest");
   // With its own checkpoint, the older database loads it and then replays the WAL.
   fixture.stop();
   replaceFile(disk, DATABASE, older);
   replaceFile(disk, `${FOLDER}/${olderIndex}`, olderSaved);
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], true);
+  assert.equal(fixture.started["checkpoint"], true);
   assert.equal(fixture.content(), content);
 });
 
@@ -281,13 +281,13 @@ test("a compaction waits until there is a checkpoint", () => {
   fixture.stop();
   for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], false);
+  assert.equal(fixture.started["checkpoint"], false);
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(200);
   fixture.machine.kill();
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], true);
+  assert.equal(fixture.started["checkpoint"], true);
   assert.equal(fixture.content(), content);
 });
 
@@ -314,7 +314,7 @@ test("a shutdown during a compaction's index pass writes a checkpoint", () => {
   fixture.stop();
   assert.ok(job.fromKey, "the index pass finished too early");
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
+  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
   assert.ok(fixture.world.runUntil(() => !fixture.member.state.compaction.current, TIMEOUT_MS));
   const content = fixture.content();
   fixture.stop();
@@ -335,7 +335,7 @@ test("a compaction on a full disk does not wait for a checkpoint", () => {
   fixture.world.runFor(1000);
   fixture.machine.kill();
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], false);
+  assert.equal(fixture.started["checkpoint"], false);
   assert.equal(fixture.content(), content);
 });
 
@@ -416,7 +416,7 @@ test("a startup that is killed repeatedly still makes progress", () => {
     fixture.machine.kill();
   }
   fixture.start();
-  assert.equal(fixture.started["with-saved-index"], true);
+  assert.equal(fixture.started["checkpoint"], true);
   const left = Number(fixture.started["records"]);
   assert.ok(left > 0 && left <= STEP_RECORDS + KEYS, `${left} records left after ${counts.join()}`);
   assert.equal(fixture.content(), content);
@@ -470,5 +470,5 @@ test("a shutdown during a periodic checkpoint writes another one", () => {
   assert.ok(fixture.stop());
   assert.equal(fixture.checkpointFiles().length, 1);
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, "with-saved-index": true });
+  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
 });
