@@ -5,7 +5,7 @@ import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { latin1 } from "../base/latin1.ts";
 import { silentLogger } from "../base/log.ts";
-import { DIAGNOSTICS_PATH } from "../server/usage/diagnostics.ts";
+import { DIAGNOSTICS_PATH } from "../server/health/diagnostics.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeActivityResponse,

@@ -1,7 +1,7 @@
 // The methods of quoratepb.Admin that can report on any member: TimeSeries, Events and Activity.
-// See server/usage/diagnostics.ts.
+// See server/health/diagnostics.ts.
 
-import type { DiagnosticReport, Diagnostics } from "../server/usage/diagnostics.ts";
+import type { DiagnosticReport, Diagnostics } from "../server/health/diagnostics.ts";
 import {
   decodeActivityRequest,
   decodeEventsRequest,

@@ -35,11 +35,11 @@ import { ClientServer, type ClientServerOptions } from "../net/server/server.ts"
 import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { notJoined } from "../server/admission/admission.ts";
-import { NO_REQUESTS } from "../server/health/request-window.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
+import { NO_REQUESTS } from "../server/usage/request-window.ts";
 import {
   type HttpHandler,
   type HttpResponse,

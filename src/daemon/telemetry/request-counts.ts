@@ -4,7 +4,7 @@
 // selectors against this file.
 
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
-import type { RequestTotals } from "../../server/health/request-window.ts";
+import type { RequestTotals } from "../../server/usage/request-window.ts";
 import { Code } from "../../wire/status.ts";
 
 export const READ_METHODS: readonly string[] = ["Range", "RangeStream"];

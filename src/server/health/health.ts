@@ -40,13 +40,13 @@ import type { Throttles } from "../admission/throttles.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
+import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import { type ChecksumSample, compareChecksums } from "./checksum-history.ts";
 import type { ConsistencyCheck, PeerChecksumReport } from "./consistency-check.ts";
 import { evaluateCluster } from "./problems.ts";
 import type { Quarantine } from "./quarantine.ts";
 import type { Repair } from "./repair.ts";
-import { NO_REQUESTS, type RequestTotals, RequestWindow } from "./request-window.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
 /** A healthy member responds within milliseconds. */

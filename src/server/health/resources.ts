@@ -5,8 +5,8 @@ import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
 import type { MemoryStats } from "../admission/memory-admission.ts";
+import type { RequestTotals } from "../usage/request-window.ts";
 import { timeToLimitMs } from "../usage/usage.ts";
-import type { RequestTotals } from "./request-window.ts";
 
 /** Measurements of the process and its host. Absent in the simulator unless a test injects them. */
 export interface ProcessStats {

@@ -7,7 +7,7 @@
 // Quorate adds these paths under /quorate/:
 //
 //   checksums     health/consistency-check.ts        leases        leases/renewal-batch.ts
-//   repair        health/repair.ts                   diagnostics   usage/diagnostics.ts
+//   repair        health/repair.ts                   diagnostics   health/diagnostics.ts
 //   retention     maintenance/auto-maintenance.ts
 //
 // Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
@@ -23,6 +23,7 @@ import type { Authentication } from "../auth/authentication.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
 import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
 import { hashKv } from "../health/corruption-check.ts";
+import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../health/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
@@ -34,7 +35,6 @@ import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
-import { DIAGNOSTICS_PATH, type Diagnostics } from "../usage/diagnostics.ts";
 
 interface PeerRequestsDeps {
   readonly clock: Clock;

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import type { Audience } from "../../../src/server/health/health.ts";
-import { NO_REQUESTS } from "../../../src/server/health/request-window.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
+import { NO_REQUESTS } from "../../../src/server/usage/request-window.ts";
 import {
   encodeHealthReport,
   type HealthReport,

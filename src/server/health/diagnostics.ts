@@ -27,9 +27,9 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 import { plainText, requestPeer } from "../peer-http.ts";
-import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "./client-activity.ts";
-import { type EventLog, MAX_EVENTS_PER_KIND } from "./event-log.ts";
-import type { UsageMonitor } from "./usage-monitor.ts";
+import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "../usage/client-activity.ts";
+import { type EventLog, MAX_EVENTS_PER_KIND } from "../usage/event-log.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
 export const DIAGNOSTICS_PATH = "/quorate/diagnostics/";
 const PEER_TIMEOUT_MS = 2000;
