@@ -238,8 +238,8 @@ class PingAcks implements HeldAcks {
   }
 
   /**
-   * `sentCount` is the number of HEADERS and DATA frames sent so far. `isHeldBack` is true if data
-   * is blocked by flow control.
+   * `sentCount` is the number of HEADERS and DATA frames sent so far. `hasBlockedData` is true if
+   * data is blocked by flow control.
    */
   onPing(payload: Uint8Array, sentCount: number, hasBlockedData: boolean, nowMs: number): void {
     const sentBytes = this.#output.writtenBytes + this.#output.length;

@@ -384,8 +384,8 @@ const METHODS: ReadonlySet<string> = new Set([
 const MAX_METHOD_CHARS = 7;
 
 /**
- * Calls `found` once with the bytes read so far, excluding an HTTP/2 preface. The socket is left
- * flowing, so `found` must attach a listener or pause it.
+ * Calls `onProtocol` once with the bytes read so far, excluding an HTTP/2 preface. The socket is
+ * left flowing, so `onProtocol` must attach a listener or pause it.
  */
 function sniffProtocol(
   socket: Socket,
