@@ -272,7 +272,8 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   cluster.putMany(cluster.leader!, 600);
   assert.ok(cluster.awaitResponses());
   const { faults } = cluster.world.network;
-  Object.assign(faults, { snapshotCutOneIn: 1, snapshotPieceBytes: 1000 });
+  faults.snapshotCutOneIn = 1;
+  faults.snapshotChunkBytes = 1000;
   let sentCount = 0;
   const handlers = cluster.world.network.port(machine)!.handlers!;
   const receive = handlers.snapshot.bind(handlers);
