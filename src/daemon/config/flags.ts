@@ -823,8 +823,9 @@ const SECURITY_FLAGS = {
     "console",
     choice("off", "read", "write"),
     "read",
-    "Web console at /console. Authenticated users can always make changes. Without " +
-      "authentication, 'write' allows changes from localhost.",
+    "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, users have " +
+      "their usual permissions in both 'read' and 'write'. Without it, 'read' is read-only and " +
+      "'write' allows changes from localhost.",
   ),
 };
 

@@ -248,7 +248,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Earliest expiry among the certificates in use from a file. 0 if it contains none.",
+        "Unix time at which the first in-use certificate in each file expires; 0 if the file has no certificate.",
         () => expiry.files().map(sampleOf),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [

@@ -158,7 +158,7 @@ function quorumProblems(cluster: Cluster): Problem[] {
         summary: `${reporter} has no leader`,
         details: [
           observed,
-          "An election normally takes a few seconds. If this persists, the cause is not known.",
+          "An election normally takes a few seconds. If this persists, check the members' logs, because this report does not show the cause.",
         ],
         checks,
         runbook: "no-leader",
@@ -254,7 +254,7 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
     ),
   ];
   if (member.raftConnected) {
-    details.push("Its established Raft connection still works, but cannot be reopened.");
+    details.push("Its existing Raft connection still works, but a new one would fail.");
   }
   return newProblem("peer-tls", {
     severity: "WARNING",
@@ -418,7 +418,8 @@ export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
     runbook: "memory",
   },
   connections: {
-    impact: "At the limit, connections from the address that has the most are closed.",
+    impact:
+      "At the limit, the member closes connections from the client address with the most open connections.",
     checks: ["etcdctl writers"],
     runbook: "runaway-client",
   },
@@ -512,7 +513,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
         kind === "client"
           ? `The client is connected to ${listOf(places)}.`
           : `It is in ${listOf(places)}. Replaced files are reloaded without a restart.`,
-        "New connections that depend on it fail once it has expired.",
+        "Once the certificate has expired, new connections that depend on it fail.",
       ],
     });
   });
@@ -530,7 +531,7 @@ function backupProblems(cluster: Cluster): Problem[] {
       summary: lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`,
       details: [
         ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
-        ageMs < 0 ? "It has no good backup." : `Last good backup: ${backupText(backup)}.`,
+        ageMs < 0 ? `${name} has no verified backup.` : `Last good backup: ${backupText(backup)}.`,
       ],
       checks: serviceCommand(cluster, member, "logs"),
       runbook: "backup-failed",
@@ -597,7 +598,9 @@ function latencyProblems(cluster: Cluster): Problem[] {
         newProblem("slow-disk", {
           ...common,
           summary: `${name}'s disk is slow`,
-          details: [`Its p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for minutes.`],
+          details: [
+            `Its p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for several minutes.`,
+          ],
           checks: [onHost("iostat -x 1 5", member)],
           runbook: "slow-disk",
         }),
@@ -608,7 +611,9 @@ function latencyProblems(cluster: Cluster): Problem[] {
         newProblem("event-loop-stalls", {
           ...common,
           summary: `${name}'s event loop is stalling for ${longestStallMs} ms`,
-          details: ['All requests wait during a stall. The log names the cause as a "long step".'],
+          details: [
+            'All requests wait during a stall. Search the log for "long step" to find the cause.',
+          ],
           checks: [...serviceCommand(cluster, member, "logs"), "etcdctl writers"],
           runbook: "runaway-client",
         }),

@@ -119,7 +119,11 @@ is included in backups and mirrors like any other key.`,
   example: `  etcdctl quota set /events/ 200M:50000
   etcdctl quota set /jobs/ :1000`,
   prepare(flags) {
-    const yes = flags.boolean("yes", false, "do not ask if the prefix already exceeds the quota");
+    const yes = flags.boolean(
+      "yes",
+      false,
+      "skip the confirmation prompt that appears when the prefix already exceeds the quota",
+    );
     return async (session, args) => {
       const [prefix, limits] = args;
       if (prefix === undefined || limits === undefined || args.length > 2) {

@@ -293,10 +293,10 @@ export const reclaimCommand: CommandBody<CtlSession> = {
 compacts the history, defragments one member at a time, and disarms the alarm.
 
 Compaction permanently discards deleted keys and old values, so do not run this command after an
-accidental delete. It does nothing without a NOSPACE alarm unless --force is given, shows its plan
-and asks for confirmation first, and never overwrites a file.
+accidental delete.
 
-It also works with etcd members.`,
+The command runs only if a NOSPACE alarm is active or --force is given. It shows its plan and asks
+for confirmation before it starts, and never overwrites a file. It also works with etcd members.`,
   example: `  # show the plan
   etcdctl reclaim --dry-run
 

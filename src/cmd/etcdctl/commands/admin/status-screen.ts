@@ -108,11 +108,11 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
 
 function summaryLines(report: HealthReport): string {
   const responded = report.endpoints.filter(({ error }) => error === "").length;
-  const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} reported`;
+  const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} sent a report`;
   const lines = [
     ["Requests:", requestsText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
-    ["Seen from:", `${nameIn(report, report.reporterId)} (${endpoints})`],
+    ["Source:", `${nameIn(report, report.reporterId)}'s view of the cluster (${endpoints})`],
   ] as const;
   return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
 }

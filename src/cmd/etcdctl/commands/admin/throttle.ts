@@ -59,8 +59,8 @@ function throttlesView(response: ThrottleResponse): View {
 
 export const throttleAdd: CommandBody<CtlSession> = {
   long: `Limits the write rate of a client on all members. Writes above the rate fail with "etcdserver: too
-many requests". Each member admits the rate separately. Adding the same selector again replaces the
-throttle. Prints the active throttles.
+many requests". The rate applies to each member separately. Adding the same selector again replaces
+the throttle. Prints the active throttles.
 
 ${SELECTOR_HELP}
 

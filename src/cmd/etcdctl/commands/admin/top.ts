@@ -186,7 +186,7 @@ the output is not a terminal, it prints once. With -w json, each refresh is one 
     const count = flags.unsigned(
       "count",
       0n,
-      "number of refreshes; 0 means unlimited on a terminal, otherwise 1",
+      "number of refreshes; 0 refreshes indefinitely on a terminal and prints once otherwise",
     );
     return async (session, args) => {
       if (args.length > 1) throw badArguments("top command accepts at most one argument, a prefix");

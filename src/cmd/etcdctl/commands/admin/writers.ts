@@ -121,7 +121,7 @@ export const writersCommand: CommandBody<CtlSession> = {
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
 LEASES counts lease grants. REJECTED counts writes that a quota, a limit or a throttle rejected. Each
-member counts the requests that it receives, so all endpoints are queried and added up.
+member counts the requests that it receives, so the command adds up the counts of all endpoints.
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
