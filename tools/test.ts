@@ -14,6 +14,7 @@ import { join, relative, resolve } from "node:path";
 import { run } from "node:test";
 import { spec } from "node:test/reporters";
 import { parseArgs } from "node:util";
+import { IS_FULL } from "../test/support/scale.ts";
 import { SEED } from "../test/support/seed.ts";
 import { build } from "./build.ts";
 import { ROOT } from "./paths.ts";
@@ -32,9 +33,11 @@ const SOURCE_FOLDERS = ["src", "test", "tools", "bench"];
 const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
 /** The slowest files and batches start first, so that none of them runs alone at the end. */
 const SLOW_FILES =
-  /(\b(golden|changes|mixed-cluster|bad-starts|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts|(test-simulation|src-storage|src-net)\.mjs)$/;
+  /(\b(golden|membership|mixed-cluster|startup-failures|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts|(test-simulation|src-storage|src-net)\.mjs)$/;
 /** A unit test file with this comment runs in its own process instead of a batch. */
 const ISOLATE = /^\/\/ @isolate\b/m;
+/** A test file with this comment runs only with QUORATE_TEST_FULL=1, or if a path selects it. */
+const NIGHTLY = /^\/\/ @nightly\b/m;
 /** Editors and formatters write several times per save. */
 const WATCH_DEBOUNCE_MS = 100;
 
@@ -55,10 +58,17 @@ function tierOf(file: string): Tier {
   return file.startsWith("test/compat/") ? "compat" : "unit";
 }
 
+function hasComment(file: string, comment: RegExp): boolean {
+  return comment.test(readFileSync(join(ROOT, file), "utf8"));
+}
+
 /** Returns the test files to run, relative to the repository root. */
 function selectFiles(): string[] {
   const all = SOURCE_FOLDERS.flatMap(listEntries).filter((path) => path.endsWith(".test.ts"));
-  if (paths.length === 0) return all.filter((file) => tierOf(file) === options.tier);
+  if (paths.length === 0) {
+    const tier = all.filter((file) => tierOf(file) === options.tier);
+    return IS_FULL ? tier : tier.filter((file) => !hasComment(file, NIGHTLY));
+  }
   const selected = paths.flatMap((path) => {
     // "src/a/b.ts" also selects "src/a/b.test.ts".
     const prefix = relative(ROOT, resolve(path)).replace(/\.ts$/, "");
@@ -124,9 +134,7 @@ async function runTests(files: string[]): Promise<void> {
 function toEntryPoints(files: readonly string[]): string[] {
   const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
   process.once("exit", () => rmSync(directory, { recursive: true }));
-  const unitFiles = files.filter(
-    (file) => tierOf(file) === "unit" && !ISOLATE.test(readFileSync(join(ROOT, file), "utf8")),
-  );
+  const unitFiles = files.filter((file) => tierOf(file) === "unit" && !hasComment(file, ISOLATE));
   const batchOf = (file: string): string => file.split("/", 2).join("-");
   const runner = JSON.stringify(new URL("test-batch.ts", import.meta.url));
   const batches = [...new Set(unitFiles.map(batchOf))].map((batch) => {

@@ -1,7 +1,7 @@
 // Test sizes. Per-commit runs have a time budget, so they use fewer rounds and only the most
 // dissimilar entries of each matrix. The nightly run sets QUORATE_TEST_FULL=1 for the full sizes.
 
-const IS_FULL = process.env["QUORATE_TEST_FULL"] === "1";
+export const IS_FULL: boolean = process.env["QUORATE_TEST_FULL"] === "1";
 
 /** Returns the first `quickCount` entries of a test matrix, or all of them in a full run. */
 export function variants<T>(matrix: readonly T[], quickCount: number): readonly T[] {
