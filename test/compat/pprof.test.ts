@@ -41,7 +41,7 @@ test("go tool pprof -top shows where time and memory are used", async () => {
   const working = work();
   try {
     assert.match(await top(`${pages}/profile?seconds=2`), /Type: cpu[\s\S]*\brenderMetric/);
-    assert.match(await top(`${pages}/heap`), /Type: inuse_space[\s\S]*\(buffers outside/);
+    assert.match(await top(`${pages}/heap`), /Type: inuse_space[\s\S]*\(off-heap buffers/);
   } finally {
     isDone = true;
     await working;
