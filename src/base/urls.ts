@@ -91,7 +91,7 @@ function checkHost(host: string, scheme: string): void {
   const end = host.lastIndexOf("]");
   if (end < 0) throw new UrlError("missing ']' in host");
   checkPort(host.slice(end + 1));
-  // %25 begins the zone of a link-local address. Bytes may be escaped there.
+  // %25 begins the zone of a link-local address. The zone may contain percent escapes.
   const [, name = "", zone = ""] = /^(.*?)((?:%25.*)?)$/s.exec(host.slice(1, end))!;
   checkName(name);
   checkName(zone.replace(/%(?:20|2[1246-9A-E]|3[0-9A-E]|[46][1-9A-F]|[57][0-9A]|5[BDF]|7E)/gi, ""));

@@ -1,6 +1,6 @@
 // Queues data that is blocked by flow control or by the socket. A connection's streams are served
 // round-robin, one frame at a time. A stream whose own window is exhausted waits in a separate
-// queue. If sending exceeds a time slice, it continues in the clients' job queue.
+// queue. If sending exceeds a time slice, it yields and resumes from the job queue for client work.
 
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_LIMIT, QUEUED_OVERHEAD_BYTES } from "../limits.ts";

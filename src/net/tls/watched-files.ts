@@ -90,8 +90,8 @@ export class WatchedContext {
   constructor(tls: TlsOptions, verifies: boolean, clock: Clock, log: Logger) {
     const { certFile, keyFile, trustedCaFile = "", crlFile = "" } = tls;
     this.#clock = clock;
-    // A new revocation list creates a new context too, so that no session outlives a change of
-    // trust.
+    // A new revocation list creates a new context too, so that a revoked certificate cannot resume
+    // an earlier TLS session.
     this.#files = new WatchedFiles(
       [certFile, keyFile, trustedCaFile, crlFile],
       () => createPartialContext(tls, verifies),

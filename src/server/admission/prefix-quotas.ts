@@ -80,8 +80,8 @@ export class PrefixQuotas {
   }
 
   /**
-   * Reserves quota for an authorized request. Unless the result has a `rejection`, the caller must
-   * propose the request with the result as its waiter, which wraps `waiter`.
+   * Reserves quota for an authorized request. The returned reservation wraps `waiter`. Unless it
+   * has a `rejection`, the caller must propose the request and pass the reservation as the waiter.
    */
   reserveFor(
     field: number,
@@ -216,7 +216,8 @@ export class QuotaReservation implements Waiter {
  */
 const SIZE_CACHE_MS = 100;
 /**
- * Extra cache time per key for a prefix that the accounting does not track, which requires a scan.
+ * Extra cache time per key for a prefix that must be scanned because the space accounting does not
+ * track it.
  */
 const SIZE_CACHE_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
@@ -341,7 +342,7 @@ export class PrefixUsageTracker {
     return isExceeded();
   }
 
-  /** Returns undefined if the accounting has no node for the prefix. */
+  /** Returns undefined if the space accounting has no node for the prefix. */
   #exactBytes(): number | undefined {
     return this.#mvcc.space.tree.sumUnder(this.#prefix, [Column.LiveBytes]);
   }

@@ -12,7 +12,7 @@
 // History that --auto-compaction-retention covers cannot be compacted, so with that flag a write
 // may exceed the quota only while a compaction is running.
 //
-// Without auto-maintenance, the file size decides, as in etcd.
+// Without auto-maintenance, the quota is compared with the file size, as in etcd.
 
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -75,7 +75,7 @@ export class QuotaAdmission {
 
 /** Returns the size of the file's free pages and history, which auto-maintenance can reclaim. */
 export function reclaimableBytes(backend: Backend, mvcc: Mvcc): number {
-  // Use a lower bound for live data, so that no put is rejected that might fit.
+  // Use a lower bound for live data, so that a put that might fit is never rejected.
   const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
   const liveBytes = Math.min(usedBytes, mvcc.space.total(Column.LiveBytes));
   return Math.max(0, backend.sizeBytes - liveBytes);

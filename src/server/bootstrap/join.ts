@@ -58,8 +58,8 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   checkLearners(cluster.members, options.maxLearners);
   const local = cluster.members.find(({ id }) => id === memberId);
   if (local !== undefined && local.clientUrls.length > 0) {
-    // Only warn, because operators commonly wipe a corrupted data directory, which works in etcd if
-    // the leader has changed since.
+    // Only warn, because operators commonly wipe a corrupted data directory and rejoin. That works
+    // in etcd if the leader has changed in the meantime.
     log.warn("this member has run before and is rejoining without its data", {
       "local-member-id": idText(memberId),
       advice:
@@ -140,7 +140,7 @@ async function matchMembers(
   };
   if (existing.length !== members.length) fail("member count is unequal");
   const ids = new Map<string, bigint>();
-  // Pair identical URLs first, so that we never wait for a name that need not be resolved.
+  // Pair identical URLs first, to avoid waiting for unnecessary DNS lookups.
   const keyOf = (urls: readonly string[]): string => [...urls].sort().join();
   const existingKeys = new Set(existing.map(({ peerUrls }) => keyOf(peerUrls)));
   const unpaired = members.filter(({ peerUrls }) => !existingKeys.has(keyOf(peerUrls)));

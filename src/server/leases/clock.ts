@@ -43,7 +43,7 @@ import type { ReadWaiter } from "../replication/reads.ts";
 const REVOKES_PER_SECOND = 1000;
 /** Delay before retrying a renewal whose checkpoint reset could not be committed. */
 const RESET_RETRY_MS = 50;
-/** This many revokes may always be in flight, as in etcd. */
+/** The number of in-flight revokes allowed regardless of their key count, as in etcd. */
 const MIN_OUTSTANDING_REVOKES = 16;
 /**
  * A revoke takes two round trips, so reaching the full rate over a slow link needs more revokes in
@@ -88,9 +88,9 @@ export class LeaseClock implements LeaseListener {
   readonly #leases: Leases;
   readonly #timers = new LeaseTimers();
   readonly #checkpoints: LeaseCheckpoints;
-  /** Timers with renewals that arrived after the lease expired. */
+  /** The timers of expired leases for which late renewals are waiting. */
   readonly #expired = new Set<LeaseTimer>();
-  /** Defined after a promotion, until all timers have been started. */
+  /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
   #isPrimary = false;
   /** The revokes in flight, with the number of keys that each deletes, and the total. */
@@ -444,7 +444,8 @@ export class LeaseTimerStarter implements Job {
 //
 // In etcd, checkpoints require the LeaseCheckpoint feature gate. An etcd leader without it never
 // resets a checkpoint, so each renewal would grant only the remaining TTL. Without the gate we
-// therefore write private checkpoints, which etcd ignores (state/lease/leases.ts).
+// therefore write private checkpoints, which etcd ignores (state/lease/leases.ts). With the gate we
+// write shared checkpoints, which etcd members apply too.
 //
 // A private checkpoint travels in an extension field of a ClusterMemberAttrSet request that repeats
 // the leader's own attributes, which is a no-op for etcd. It is not a LeaseCheckpoint entry because
@@ -456,7 +457,7 @@ const SHARED_INTERVAL_MS = 300_000;
 /** Minimum interval between checkpoints. Leases with less time left are not checkpointed. */
 const MIN_CHECKPOINT_INTERVAL_MS = 2000;
 const MAX_CHECKPOINTS_PER_ENTRY = 1000;
-/** Minimum time between two batches, so that checkpoints share a log entry. */
+/** Minimum time between two batches, so that several checkpoints go into one log entry. */
 const CHECKPOINT_PACE_MS = 500;
 
 interface ScheduledCheckpoint {

@@ -1,9 +1,10 @@
 // Forwards lease requests over the peer port to the leader, because only it tracks lease expiry. If
 // the leader changes, the request is retried on the new one until it times out.
 //
-// The renewals of one event-loop iteration go to a Quorate leader in batches. An etcd leader needs
-// one request, and therefore one connection, per renewal in flight. Requests in flight are limited
-// and clients are served round-robin, so a client with thousands of renewals delays only itself.
+// With a Quorate leader, renewals that arrive in the same event-loop iteration are batched. An etcd
+// leader needs one request, and therefore one connection, per renewal in flight. Requests in flight
+// are limited and clients are served round-robin, so a client with thousands of renewals delays
+// only itself.
 //
 //   renew       POST <leader>/quorate/leases    see renewal-batch.ts
 //               POST <leader>/leases            a LeaseKeepAliveRequest

@@ -100,6 +100,6 @@ export interface Member {
   readonly consistency: ConsistencyCheck;
   readonly corruption: CorruptionCheck;
   readonly scrubber: Scrubber;
-  /** Defined while the member runs on a placeholder database. */
+  /** Set only while the member runs on a placeholder database. */
   readonly repair: Repair | undefined;
 }

@@ -1,4 +1,4 @@
-// Contains the damage from a bug that a single request triggers. The client gets an error, the
+// Limits the damage from a bug that a single request triggers. The client gets an error, the
 // stack trace is logged, and the member keeps serving other clients. This is safe because request
 // handlers only read the state and submit proposals, so they cannot leave it inconsistent. A broken
 // invariant still terminates the process.
@@ -14,7 +14,7 @@ const INTERNAL_ERROR: RpcError = new RpcError(
   "etcdserver: the request failed because of an internal error; see the member's log",
 );
 
-/** Clients retry reads that fail with this code on another member. */
+/** If a read fails with this code, clients retry it on another member. */
 export const quarantined: RpcError = new RpcError(
   Code.Unavailable,
   "etcdserver: member is quarantined because its database is corrupted",

@@ -12,7 +12,7 @@
 //   └──────┴─────────┴─────────┴─────┴──────┘      └──────┴─────┴──────┘   └──────┴─────┴──────┘
 //   version > 0: the key is live, and this is its KeyValue.version plus 1 (the offset is needed
 //                because `etcdutl` can write a record with version 0)
-//   version < 0: the key is deleted, `main` is its tombstone, and the magnitude is as above
+//   version < 0: the key is deleted, `main` is its tombstone, and -version has the same offset
 //   version = 0: the slot is unused
 //
 // In the list, each earlier generation starts with its tombstone, flagged with CLOSES in `sub`. The

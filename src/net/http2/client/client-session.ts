@@ -4,8 +4,9 @@
 //                            DATA     ─────────────────► onData, and WINDOW_UPDATE to the server
 //                            the rest ─► SETTINGS, PING, GOAWAY, WINDOW_UPDATE, RST_STREAM
 //
-// The connection's receive window is replenished on receipt, but a stream's only while its reader
-// keeps up. A slow reader therefore blocks no other stream and buffers at most one window.
+// The connection's receive window is replenished on receipt. A stream's window is replenished only
+// while its reader keeps up. A slow reader therefore blocks no other stream and buffers at most one
+// window.
 
 import type { Socket } from "node:net";
 import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
@@ -46,8 +47,9 @@ const MAX_CONTINUATION_FRAMES = 64;
  */
 const ADMISSION_TIMEOUT_MS = 500;
 /**
- * The connection is exhausted when this many streams are open or were canceled unanswered. Servers
- * close a connection that cancels too many (`MAX_RESET_BURST`), which would fail all other calls.
+ * Limit on open streams plus streams canceled before their response began. At the limit, the
+ * connection is exhausted. Servers close a connection that cancels too many (`MAX_RESET_BURST`),
+ * which would fail all other calls.
  */
 const MAX_CANCELABLE_STREAMS = 50_000;
 /**
