@@ -2,7 +2,8 @@
 // with no Go build cache. Everything else is in nightly.ts.
 //
 // Tests of real processes spend much of their time waiting, and they have timeouts. They therefore
-// run one job at a time at normal priority, while CPU-bound jobs use the idle time at low priority.
+// run at normal priority, mostly one at a time, while CPU-bound jobs use the idle time at low
+// priority.
 
 import { installPackages, type Job, JobRunner, WITH_NEWEST_NODE } from "./jobs.ts";
 
@@ -25,9 +26,7 @@ const stockBuilt = background("build-stock", "npm run stock -- --compat");
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
 
-async function runProcessTests(): Promise<void> {
-  await foreground("integration", "npm run test:integration");
-  await runner.run(CONSOLE);
+async function runOtherRuntimes(): Promise<void> {
   await foreground(
     "release-smoke",
     `npm run release -- --programs ${BINARIES} && export QUORATE_PROGRAMS=$PWD/${BINARIES} && ` +
@@ -35,6 +34,12 @@ async function runProcessTests(): Promise<void> {
       "npm test -- test/integration/operate/pages -t backups",
   );
   await foreground("newest-node", `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client`);
+}
+
+async function runProcessTests(): Promise<void> {
+  await foreground("integration", "npm run test:integration");
+  // Each of these uses less than one core.
+  await Promise.all([runner.run(CONSOLE), runOtherRuntimes()]);
   await stockBuilt;
   await foreground("compat", "npm run test:compat");
 }

@@ -93,8 +93,15 @@ function emitDescriptor({ name, fullName, syntax, fields }: MessageModel): strin
 }
 
 const TYPE_LETTERS: Readonly<Record<ScalarType | "enum" | "message", string>> = {
-  ...{ int64: "i", uint64: "u", int32: "n", uint32: "w", bool: "t" },
-  ...{ string: "s", bytes: "b", enum: "e", message: "m" },
+  int64: "i",
+  uint64: "u",
+  int32: "n",
+  uint32: "w",
+  bool: "t",
+  string: "s",
+  bytes: "b",
+  enum: "e",
+  message: "m",
 };
 
 function fieldText({ name, number, type, isBig, repeated, oneof }: FieldModel): string {

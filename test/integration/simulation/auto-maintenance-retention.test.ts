@@ -3,6 +3,8 @@
 // Compaction comes earlier only if writes are about to be rejected, or if five minutes of history
 // do not fit at the current write rate.
 
+// @nightly because it is too slow for the time budget of `.ci/run`.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
