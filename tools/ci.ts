@@ -26,6 +26,7 @@ const stockBuilt = background("build-stock", "npm run stock -- --compat");
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
 
+/** Tests the release binaries, which embed Bun, and then the newest supported Node.js. */
 async function runOtherRuntimes(): Promise<void> {
   await foreground(
     "release-smoke",

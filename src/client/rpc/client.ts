@@ -31,7 +31,7 @@ export class Client {
   readonly cluster: Cluster;
   readonly maintenance: Maintenance;
   readonly auth: Auth;
-  /** Executes all of this client's calls, including those of sessions and transactions. */
+  /** Executes all of this client's calls, including calls made by sessions and transactions. */
   readonly engine: CallEngine;
 
   /** @throws RpcError when there are no endpoints */

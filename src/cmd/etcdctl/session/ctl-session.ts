@@ -46,7 +46,7 @@ export interface CtlDeps {
 export class CtlSession {
   readonly deps: CtlDeps;
   readonly globals: CtlGlobals;
-  /** All flags of the command, including those of its group, such as `--cluster`. */
+  /** All flags of the command, including inherited flags such as `--cluster`. */
   readonly flags: FlagSet;
   /** Environment variables that have no flag but are used by the command. */
   readonly extraVariables: readonly string[];
