@@ -1,16 +1,24 @@
-// Runs a three-member etcd or Quorate cluster on this host.
+// Runs an etcd or Quorate cluster on this host, with three members by default.
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Binaries, cpuSeconds, isHealthy, type ServerKind } from "./servers.ts";
+import {
+  type Binaries,
+  type Certificate,
+  cpuSeconds,
+  isHealthy,
+  type ServerKind,
+  statusBytes,
+} from "./servers.ts";
 
-const MEMBERS = 3;
 /** With injected latency, a member's relay listens on its peer port plus this offset. */
 const RELAY_PORT_OFFSET = 10;
+/** With TLS, a member serves /health in plaintext on its client port plus this offset. */
+const HEALTH_PORT_OFFSET = 20;
 const START_TIMEOUT_MS = 120_000;
 /** A health check can block for a long time on a member that has no leader. */
 const HEALTH_TIMEOUT_MS = 2000;
@@ -23,6 +31,9 @@ interface Status {
 }
 
 interface ClusterOptions {
+  readonly members?: number;
+  /** Enables mutual TLS for clients and peers. The certificate is its own CA. */
+  readonly tls?: Certificate;
   readonly flags?: readonly string[];
   /** Added round-trip time between members. Client connections are not delayed. */
   readonly rttMs?: number;
@@ -50,19 +61,22 @@ export class BenchCluster {
   readonly #directory: string;
   readonly #children: (ChildProcess | undefined)[] = [];
   readonly #flags: readonly string[];
+  readonly #tls: Certificate | undefined;
+  readonly #indexes: readonly number[];
   readonly #relays: Server[] = [];
 
   static async start(
     kind: ServerKind,
     binaries: Binaries,
     firstPort: number,
-    { flags = [], rttMs = 0 }: ClusterOptions = {},
+    options: ClusterOptions = {},
   ): Promise<BenchCluster> {
-    const cluster = new BenchCluster(kind, binaries, firstPort, flags);
-    for (let index = 0; index < MEMBERS && rttMs > 0; index++) {
+    const cluster = new BenchCluster(kind, binaries, firstPort, options);
+    const { rttMs = 0 } = options;
+    for (const index of rttMs > 0 ? cluster.#indexes : []) {
       cluster.#relays.push(delayingRelay(cluster.#portOf(index) + 1, rttMs / 2));
     }
-    for (let index = 0; index < MEMBERS; index++) cluster.startMember(index);
+    for (const index of cluster.#indexes) cluster.startMember(index);
     await cluster.untilHealthy();
     return cluster;
   }
@@ -71,12 +85,14 @@ export class BenchCluster {
     kind: ServerKind,
     binaries: Binaries,
     firstPort: number,
-    flags: readonly string[],
+    { members = 3, tls, flags = [] }: ClusterOptions,
   ) {
     this.kind = kind;
     this.#binary = kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
     this.#firstPort = firstPort;
     this.#flags = flags;
+    this.#tls = tls;
+    this.#indexes = Array.from({ length: members }, (_, index) => index);
     this.#directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
   }
 
@@ -89,15 +105,17 @@ export class BenchCluster {
   }
 
   get endpoints(): string[] {
-    return [0, 1, 2].map((index) => this.endpointOf(index));
+    return this.#indexes.map((index) => this.endpointOf(index));
   }
 
   startMember(index: number): void {
     const offset = this.#relays.length > 0 ? RELAY_PORT_OFFSET : 0;
-    const peer = (other: number): string => `http://127.0.0.1:${this.#portOf(other) + 1 + offset}`;
-    const listen = `http://127.0.0.1:${this.#portOf(index) + 1}`;
-    const client = `http://${this.endpointOf(index)}`;
-    const initial = [0, 1, 2].map((other) => `m${other}=${peer(other)}`).join(",");
+    const scheme = this.#tls === undefined ? "http" : "https";
+    const peer = (other: number): string =>
+      `${scheme}://127.0.0.1:${this.#portOf(other) + 1 + offset}`;
+    const listen = `${scheme}://127.0.0.1:${this.#portOf(index) + 1}`;
+    const client = `${scheme}://${this.endpointOf(index)}`;
+    const initial = this.#indexes.map((other) => `m${other}=${peer(other)}`).join(",");
     const args = [
       "--name",
       `m${index}`,
@@ -115,16 +133,33 @@ export class BenchCluster {
       listen,
       "--initial-advertise-peer-urls",
       peer(index),
+      ...this.#tlsFlags(index),
       ...this.#flags,
     ];
     // Discard the logs: several benchmarks kill a member, and its peers then log errors.
     this.#children[index] = spawn(this.#binary, args, { stdio: "ignore" });
   }
 
+  #tlsFlags(index: number): string[] {
+    if (this.#tls === undefined) return [];
+    const { certFile, keyFile } = this.#tls;
+    const flags = ["--", "--peer-"].flatMap((prefix) => [
+      `${prefix}cert-file=${certFile}`,
+      `${prefix}key-file=${keyFile}`,
+      `${prefix}trusted-ca-file=${certFile}`,
+      `${prefix}client-cert-auth`,
+    ]);
+    return [...flags, `--listen-metrics-urls=http://127.0.0.1:${this.#healthPortOf(index)}`];
+  }
+
+  #healthPortOf(index: number): number {
+    return this.#portOf(index) + (this.#tls === undefined ? 0 : HEALTH_PORT_OFFSET);
+  }
+
   async untilHealthy(): Promise<void> {
     const deadline = performance.now() + START_TIMEOUT_MS;
-    for (let index = 0; index < MEMBERS; index++) {
-      while (!(await isHealthy(this.#portOf(index), HEALTH_TIMEOUT_MS))) {
+    for (const index of this.#indexes) {
+      while (!(await isHealthy(this.#healthPortOf(index), HEALTH_TIMEOUT_MS))) {
         if (performance.now() > deadline)
           throw new Error(`${this.endpointOf(index)} is not healthy`);
         await sleep(10);
@@ -132,14 +167,26 @@ export class BenchCluster {
     }
   }
 
+  /** The process IDs of the running members. */
+  get pids(): number[] {
+    return this.#children.flatMap((child) =>
+      child?.exitCode === null && child.signalCode === null ? [child.pid!] : [],
+    );
+  }
+
   /** Returns the cumulative user and system CPU time of all running members. */
   cpuSeconds(): number {
-    let seconds = 0;
-    for (const child of this.#children) {
-      if (child === undefined || child.exitCode !== null || child.signalCode !== null) continue;
-      seconds += cpuSeconds(child.pid!);
-    }
-    return seconds;
+    return this.pids.reduce((seconds, pid) => seconds + cpuSeconds(pid), 0);
+  }
+
+  /** Returns the largest resident set size of any member since the last `resetPeakBytes`. */
+  peakBytes(): number {
+    return Math.max(...this.pids.map((pid) => statusBytes(pid, "VmHWM")));
+  }
+
+  resetPeakBytes(): void {
+    // See proc_pid_clear_refs(5).
+    for (const pid of this.pids) writeFileSync(`/proc/${pid}/clear_refs`, "5");
   }
 
   async status(index: number): Promise<Status> {
@@ -159,7 +206,7 @@ export class BenchCluster {
   }
 
   async leaderIndex(): Promise<number> {
-    for (let index = 0; index < MEMBERS; index++) {
+    for (const index of this.#indexes) {
       const { leader, memberId } = await this.status(index);
       if (leader === memberId) return index;
     }

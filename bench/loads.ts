@@ -2,7 +2,8 @@
 // tool or, for workloads that it lacks, the Go program in bench/load.
 
 import { spawn } from "node:child_process";
-import type { Server } from "./servers.ts";
+import type { Bench } from "./rows.ts";
+import { KINDS, type Server, type ServerKind, untilIdle } from "./servers.ts";
 
 export interface Result {
   readonly requestsPerSecond: number;
@@ -30,6 +31,54 @@ export async function runLoad(server: Pick<Server, "cpuSeconds">, load: Load): P
     : parseBenchmark(output);
   const requests = parsed.requests ?? load.requests;
   return { ...parsed, cpuMicros: (cpuSeconds / requests) * 1e6 };
+}
+
+/** A server, and a load against it that can have any number of requests. */
+interface LoadTarget {
+  readonly server: Pick<Server, "cpuSeconds">;
+  readonly load: (requests: number) => Load;
+  /** The number of requests must be a multiple of this. Defaults to 1,000. */
+  readonly step?: number | undefined;
+}
+
+/** Repeats a load for at least `seconds`. Returns the last repetition's requests per second. */
+export async function warmUp(target: LoadTarget, seconds: number): Promise<number> {
+  const endMs = performance.now() + 1000 * seconds;
+  let rate = 0;
+  for (let startMs = performance.now(); startMs < endMs; startMs = performance.now()) {
+    const load = sizedLoad(target, rate * Math.min(1, seconds));
+    await runLoad(target.server, load);
+    rate = load.requests / ((performance.now() - startMs) / 1000);
+  }
+  return rate;
+}
+
+function sizedLoad({ load, step = 1000 }: LoadTarget, requests: number): Load {
+  return load(step * Math.max(1, Math.round(requests / step)));
+}
+
+/**
+ * Warms up both servers, and then runs the load for about `bench.seconds` per server and round. The
+ * rounds alternate between the servers, so that drift in host speed affects both. Returns a
+ * function that gives the medians of a field.
+ */
+export async function alternateLoads(
+  bench: Bench,
+  targetOf: (kind: ServerKind) => LoadTarget,
+  warmUpSeconds: number,
+): Promise<(field: keyof Result) => (kind: ServerKind) => number> {
+  const results: Record<ServerKind, Result[]> = { stock: [], quorate: [] };
+  const rates = { stock: 0, quorate: 0 };
+  for (const kind of KINDS) rates[kind] = await warmUp(targetOf(kind), warmUpSeconds);
+  for (let round = 0; round < bench.rounds; round++) {
+    for (const kind of KINDS) {
+      const target = targetOf(kind);
+      const load = sizedLoad(target, rates[kind] * bench.seconds);
+      results[kind].push(await runLoad(target.server, load));
+      await untilIdle(target.server);
+    }
+  }
+  return (field) => (kind) => median(results[kind].map((result) => result[field]));
 }
 
 type Parsed = Omit<Result, "cpuMicros"> & { readonly requests?: number };

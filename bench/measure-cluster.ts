@@ -3,11 +3,10 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { BenchCluster } from "./cluster-servers.ts";
-import { capture, type Load, median, type Result, runLoad } from "./loads.ts";
+import { alternateLoads, capture, type Load, median, runLoad, warmUp } from "./loads.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
-import type { ServerKind } from "./servers.ts";
+import { KINDS, type ServerKind, withBothServers } from "./servers.ts";
 
-const KINDS = ["stock", "quorate"] as const satisfies ServerKind[];
 const PORT: Record<ServerKind, number> = { stock: 26100, quorate: 26200 };
 const KEYS = 100_000;
 const KILLS = 15;
@@ -17,8 +16,9 @@ const KILLS = 15;
  * client's CPU time after 40,000 puts, 2.2 times after 120,000, and a steady 1.9 times after
  * 240,000.
  */
-const WARM_PUTS = 300_000;
-const WARM_RANGES = 120_000;
+const WARM_UP_SECONDS = 15;
+/** The additional warm-up before each load. */
+const LOAD_WARM_UP_SECONDS = 1.5;
 const GIGABYTE_KEYS = 1_000_000;
 const CATCH_UP_TIMEOUT_MS = 240_000;
 
@@ -27,7 +27,6 @@ interface ClusterLoad {
   readonly command: "put" | "range";
   readonly clients: number;
   readonly conns: number;
-  readonly requests: { readonly stock: number; readonly quorate: number };
   readonly rateAtLeast: number;
   readonly cpuAtMost: number | undefined;
 }
@@ -38,7 +37,6 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 100,
     conns: 10,
-    requests: { stock: 30_000, quorate: 90_000 },
     rateAtLeast: 3,
     cpuAtMost: 0.4,
   },
@@ -47,7 +45,6 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 1000,
     conns: 100,
-    requests: { stock: 30_000, quorate: 90_000 },
     rateAtLeast: 3,
     cpuAtMost: 0.4,
   },
@@ -56,7 +53,6 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 1,
     conns: 1,
-    requests: { stock: 3000, quorate: 5000 },
     rateAtLeast: 1.2,
     cpuAtMost: undefined,
   },
@@ -65,33 +61,44 @@ const LOADS: readonly ClusterLoad[] = [
     command: "range",
     clients: 100,
     conns: 10,
-    requests: { stock: 60_000, quorate: 150_000 },
     rateAtLeast: 2.5,
     cpuAtMost: undefined,
   },
 ];
 
-export async function measureCluster(bench: Bench): Promise<Row[]> {
-  const results = LOADS.map((): Record<ServerKind, Result[]> => ({ stock: [], quorate: [] }));
-  const failoverMs: Record<ServerKind, number[]> = { stock: [], quorate: [] };
-  for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of KINDS) {
-      process.stderr.write(`3 members, ${kind} …\n`);
-      const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
-      await runLoad(cluster, loadOf(bench, cluster, LOADS[0]!, WARM_PUTS));
-      await runLoad(cluster, loadOf(bench, cluster, LOADS[3]!, WARM_RANGES));
-      for (const [index, load] of LOADS.entries()) {
-        const sized = loadOf(bench, cluster, load, load.requests[kind]);
-        results[index]![kind].push(await runLoad(cluster, sized));
-      }
-      if (round === 0) failoverMs[kind] = await failoverTimes(cluster);
-      await cluster.stop();
+export function measureCluster(bench: Bench): Promise<Row[]> {
+  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries, PORT[kind]);
+  return withBothServers(start, async (clusters) => {
+    const targetOf = (load: ClusterLoad) => (kind: ServerKind) => ({
+      server: clusters[kind],
+      load: (total: number) => loadOf(bench, clusters[kind], load, total),
+      step: Math.min(1000, 100 * load.clients),
+    });
+    process.stderr.write("3 members, warm-up …\n");
+    for (const kind of KINDS) await warmUp(targetOf(LOADS[0]!)(kind), WARM_UP_SECONDS);
+    const rows: Row[] = [];
+    for (const load of LOADS) {
+      process.stderr.write(`${load.name} …\n`);
+      const medianOf = await alternateLoads(bench, targetOf(load), LOAD_WARM_UP_SECONDS);
+      const row = rowsFor(load.name);
+      rows.push(
+        row("throughput", "ops/s", medianOf("requestsPerSecond"), { atLeast: load.rateAtLeast }),
+        row("CPU per request", "µs", medianOf("cpuMicros"), { atMost: load.cpuAtMost }),
+        row("p99 latency", "ms", medianOf("p99Ms")),
+      );
     }
+    return rows;
+  });
+}
+
+export async function measureFailover(bench: Bench): Promise<Row[]> {
+  const gapMs = { stock: 0, quorate: 0 };
+  for (const kind of KINDS) {
+    process.stderr.write(`failover, ${kind} …\n`);
+    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
+    gapMs[kind] = median(await failoverTimes(cluster).finally(() => cluster.stop()));
   }
-  const rows = LOADS.flatMap((load, index) => rowsOf(load, results[index]!));
-  const gap = (kind: ServerKind): number => median(failoverMs[kind]);
-  rows.push(rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gap, { atMost: 1 }));
-  return rows;
+  return [rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gapMs, { atMost: 1 })];
 }
 
 const RTT_MS = 20;
@@ -143,19 +150,6 @@ function loadOf(bench: Bench, cluster: BenchCluster, load: ClusterLoad, total: n
       : ["range", "foo", "--consistency=l", ...loadFlags];
   const args = ["--precise", `--endpoints=${cluster.endpoints.join(",")}`, ...what];
   return { binary: bench.tools.benchmark, args, requests: total };
-}
-
-function rowsOf(load: ClusterLoad, results: Record<ServerKind, Result[]>): Row[] {
-  const medianOf = (kind: ServerKind, of: (result: Result) => number): number =>
-    median(results[kind].map(of));
-  const rate = (kind: ServerKind): number => medianOf(kind, (r) => r.requestsPerSecond);
-  const cpu = (kind: ServerKind): number => medianOf(kind, (r) => r.cpuMicros);
-  const row = rowsFor(load.name);
-  return [
-    row("throughput", "ops/s", rate, { atLeast: load.rateAtLeast }),
-    row("CPU per request", "µs", cpu, { atMost: load.cpuAtMost }),
-    row("p99 latency", "ms", (kind) => medianOf(kind, (r) => r.p99Ms)),
-  ];
 }
 
 /** Returns the times from killing the leader to the next acknowledged write, in milliseconds. */

@@ -1,22 +1,18 @@
 // Measures CPU time at low request rates, where there is no batching to amortize the cost of a put.
 // Most production clusters run in this range.
 
-import { fork } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
 import { connect } from "node:net";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { median, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { put as putLoad, WARM_UP_REQUESTS } from "./scenarios.ts";
-import { cpuSeconds, type ServerKind, startServer } from "./servers.ts";
+import { put as putLoad } from "./scenarios.ts";
+import { type ServerKind, startBareServer, startServer } from "./servers.ts";
 
 const PORT: Record<ServerKind, number> = { stock: 25190, quorate: 25290 };
 const BARE_PORT = 25195;
 const RATES = [20, 200, 1000];
+const WARM_UP_REQUESTS = 120_000;
 const SECONDS = 10;
 const VALUE_BYTES = 3000;
 /** Excludes the background work that follows startup and warm-up. */
@@ -34,7 +30,7 @@ export async function measureLowLoad(bench: Bench): Promise<Row[]> {
       results[kind].push(await measure(bench, kind));
     }
     process.stderr.write("low load, bare Node.js server …\n");
-    bare.push(await measureBare());
+    bare.push(await measureBare(bench));
   }
   return [0, ...RATES].flatMap((rate, index) => {
     const cpuMs = (runs: Measurements[]): number =>
@@ -64,19 +60,16 @@ async function measure(bench: Bench, kind: ServerKind): Promise<Measurements> {
   return measurements;
 }
 
-async function measureBare(): Promise<Measurements> {
-  const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
-  const binary = new URL("bare-server.ts", import.meta.url);
-  const server = fork(binary, [join(directory, "log"), `${BARE_PORT}`]);
-  await once(server, "message");
+async function measureBare({ binaries }: Bench): Promise<Measurements> {
+  const sizes = { requestBytes: VALUE_BYTES, responseBytes: 60 };
+  const server = await startBareServer(binaries, { port: BARE_PORT, isDurable: true, ...sizes });
   const socket = connect({ host: "127.0.0.1", port: BARE_PORT, noDelay: true }).resume();
   const value = new Uint8Array(VALUE_BYTES);
   const put = async (): Promise<void> => void socket.write(value);
   await putAt(RATES.at(-1)!, put);
-  const measurements = await measureCpu(() => cpuSeconds(server.pid!), put);
-  server.kill();
+  const measurements = await measureCpu(server.cpuSeconds, put);
   socket.destroy();
-  rmSync(directory, { recursive: true });
+  await server.stop();
   return measurements;
 }
 

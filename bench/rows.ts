@@ -20,6 +20,8 @@ export interface Bench {
   readonly binaries: Binaries;
   readonly tools: Tools;
   readonly rounds: number;
+  /** The duration of one throughput measurement. */
+  readonly seconds: number;
 }
 
 /** Set at most one field. */

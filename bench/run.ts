@@ -1,23 +1,30 @@
-// Entry point of `npm run bench [-- GROUP ...] [--rounds N]`. Builds etcd and the load generators,
-// runs the selected benchmarks against etcd and Quorate on this host, prints the results, and
-// updates results.tsv, RESULTS.md and the charts. RESULTS.md lists the groups and explains the
-// method.
+// Entry point of `npm run bench [-- GROUP ...] [--rounds N] [--seconds S] [--binaries DIRECTORY]`.
+// Builds etcd, the release binaries and the load generators, runs the selected benchmarks against
+// etcd and Quorate on this host, prints the results, and updates results.tsv, RESULTS.md and the
+// charts. RESULTS.md lists the groups and explains the method.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { cpus, tmpdir, totalmem } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { ETCD_VERSION } from "../src/base/etcd-version.ts";
+import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
-import { median, type Result, runLoad } from "./loads.ts";
+import { alternateLoads, warmUp } from "./loads.ts";
 import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
 import { measureCli } from "./measure-cli.ts";
 import { measureClient } from "./measure-client.ts";
-import { measureCatchUp, measureCluster, measureLatency } from "./measure-cluster.ts";
-import { measureCold } from "./measure-cold.ts";
+import {
+  measureCatchUp,
+  measureCluster,
+  measureFailover,
+  measureLatency,
+} from "./measure-cluster.ts";
+import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure-cold.ts";
 import { measureCompaction } from "./measure-compaction.ts";
 import { measureFreelist } from "./measure-freelist.ts";
 import { measureKubernetes } from "./measure-kubernetes.ts";
+import { measureKubernetesObjects, TOPOLOGIES } from "./measure-kubernetes-objects.ts";
 import { measureLeases } from "./measure-leases.ts";
 import { measureLowLoad } from "./measure-low-load.ts";
 import {
@@ -39,18 +46,26 @@ import { enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenar
 import {
   type Binaries,
   type Certificate,
+  KINDS,
   makeCertificate,
   type ServerKind,
   startServer,
+  withBothServers,
 } from "./servers.ts";
 
 const PORT: Record<ServerKind, number> = { stock: 24790, quorate: 24890 };
 const root = execFileSync("git", ["rev-parse", "--show-toplevel"]).toString().trim();
+const SOURCE_BINARIES = join(root, "bin");
+
+/** After 30,000 requests, Quorate still used 25% more CPU, because V8 was still optimizing. */
+const WARM_UP_SECONDS = 4;
 
 /** Arguments that select several groups. */
 const SUITES: Record<string, readonly string[]> = {
   headline: ["put", "txn", "range", "replication"],
-  cluster: ["replication", "catch-up", "latency"],
+  "kubernetes-objects": TOPOLOGIES.map(({ group }) => group),
+  cold: ["first-puts", "new-cluster", "index-rebuild"],
+  cluster: ["replication", "failover", "catch-up", "latency"],
   maintenance: [
     "reads",
     "parallel-reads",
@@ -65,6 +80,9 @@ const SUITES: Record<string, readonly string[]> = {
 /** Groups that run only when named, because they need extra tools, time or disk space. */
 const OPT_IN_GROUPS = ["kubernetes", "scale"];
 
+/** These groups use the source build, because they preload a module or compare with Node.js. */
+const SOURCE_GROUPS = ["cli", "client", "stalls"];
+
 type Benchmark = readonly [group: string, measure: (bench: Bench) => Promise<Row[]>];
 
 function benchmarks(args: readonly string[], certificate: Certificate): Benchmark[] {
@@ -73,10 +91,19 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
       (scenario): Benchmark => [scenario.group, (bench) => compare(bench, scenario, certificate)],
     ),
     ["replication", measureCluster],
+    ...TOPOLOGIES.map(
+      (topology): Benchmark => [
+        topology.group,
+        (bench) => measureKubernetesObjects(bench, topology, certificate),
+      ],
+    ),
+    ["failover", measureFailover],
     ["catch-up", measureCatchUp],
     ["latency", measureLatency],
     ["low-load", measureLowLoad],
-    ["cold", measureCold],
+    ["first-puts", measureFirstPuts],
+    ["new-cluster", measureNewCluster],
+    ["index-rebuild", measureIndexRebuild],
     ["cli", measureCli],
     ["client", measureClient],
     ["watch", measureWatch],
@@ -100,8 +127,11 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
 async function main(): Promise<void> {
   const args = process.argv.slice(2);
   if (args.includes("report")) return updateReport([]);
-  const roundsIndex = args.indexOf("--rounds");
-  const rounds = roundsIndex < 0 ? 3 : Number(args.splice(roundsIndex, 2)[1]);
+  const option = (name: string): string | undefined =>
+    args.includes(name) ? args.splice(args.indexOf(name), 2)[1] : undefined;
+  const rounds = Number(option("--rounds") ?? 5);
+  const seconds = Number(option("--seconds") ?? 1.2);
+  let binariesDir = option("--binaries");
   const groups = args.flatMap((arg) => SUITES[arg] ?? [arg]);
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-"));
   try {
@@ -109,47 +139,59 @@ async function main(): Promise<void> {
       groups.length === 0 ? !OPT_IN_GROUPS.includes(group) : groups.includes(group),
     );
     if (selected.length === 0) throw new Error(`unknown benchmark group: ${args.join(" ")}`);
-    const bench: Bench = { ...tools(directory), rounds };
-    const run = describeRun();
+    const tools = buildTools(directory);
     const results: StoredRow[] = [];
     for (const [group, measure] of selected) {
-      const rows = (await measure(bench)).map((row) => ({ ...row, ...run, group }));
+      const isSource = SOURCE_GROUPS.includes(group);
+      if (!isSource) binariesDir ??= buildRelease(join(directory, "release"));
+      const binaries = binariesIn(isSource ? SOURCE_BINARIES : resolve(binariesDir!));
+      const run = describeRun(binaries);
+      const measured = await measure({ binaries, tools, rounds, seconds });
+      const rows = measured.map((row) => ({ ...row, ...run, group }));
       // Save after each benchmark, so that an interrupted run keeps its results.
       updateReport(rows);
       results.push(...rows);
     }
-    process.stdout.write(`${run.environment}\n\n${renderTable(results)}`);
+    process.stdout.write(`${results[0]?.environment}\n\n${renderTable(results)}`);
   } finally {
     rmSync(directory, { recursive: true, force: true });
   }
 }
 
-function describeRun(): Pick<StoredRow, "date" | "commit" | "environment"> {
+function describeRun({ node }: Binaries): Pick<StoredRow, "date" | "commit" | "environment"> {
   const cpu = `${cpus().length} cores ${cpus()[0]!.model.trim()}`;
+  const version = execFileSync(node, ["--version"]).toString().trim();
   const memory = `${Math.round(totalmem() / 2 ** 30)} GiB`;
   return {
     date: new Date().toISOString().slice(0, 10),
     commit: execFileSync("git", ["rev-parse", "--short", "HEAD"]).toString().trim(),
-    environment: `etcd ${ETCD_VERSION}, Node.js ${process.version}, ${cpu}, ${memory}`,
+    environment: `etcd ${ETCD_VERSION}, Node.js ${version}, ${cpu}, ${memory}`,
   };
 }
 
-function tools(directory: string): { binaries: Binaries; tools: Tools } {
+function buildTools(directory: string): Tools {
   const load = join(directory, "load");
   execFileSync("go", ["build", "-o", load, "."], { cwd: join(root, "bench", "load") });
+  return { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] };
+}
+
+function buildRelease(outdir: string): string {
+  process.stderr.write("building the release binaries …\n");
+  execFileSync("npm", ["run", "-s", "release", "--", "--programs", outdir], { cwd: root });
+  return outdir;
+}
+
+function binariesIn(directory: string): Binaries {
   return {
-    binaries: {
-      stockEtcd: stockBinaries("3.7")["etcd"]!,
-      quorateEtcd: join(root, "bin", "etcd"),
-    },
-    tools: { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] },
+    stockEtcd: stockBinaries("3.7")["etcd"]!,
+    quorateEtcd: join(directory, "etcd"),
+    node:
+      directory === SOURCE_BINARIES ? process.execPath : runtimeFile(hostArchitecture(), "node"),
   };
 }
 
-/** Alternates between the servers in each round, so that drift in host speed affects both. */
 async function compare(bench: Bench, scenario: Scenario, certificate: Certificate): Promise<Row[]> {
   process.stderr.write(`${scenario.name} …\n`);
-  const results: Record<ServerKind, Result[]> = { stock: [], quorate: [] };
   const { certFile, keyFile } = certificate;
   const hasClientCert = scenario.hasClientCert === true;
   const withTls = scenario.isTls ? { tls: certificate } : {};
@@ -158,37 +200,30 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
   const flags = hasClientCert ? ["--client-cert-auth", "--trusted-ca-file", certFile] : [];
   const userFlags = scenario.hasUser === true ? [`--user=${USER}`] : [];
   const tools: Tools = { ...bench.tools, clientFlags: [...tlsFlags, ...userFlags] };
-  for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of ["stock", "quorate"] as const) {
-      const { binaries } = bench;
-      const server = await startServer({ kind, binaries, port: PORT[kind], flags, ...withTls });
+  const start = (kind: ServerKind) =>
+    startServer({ kind, binaries: bench.binaries, port: PORT[kind], flags, ...withTls });
+  const medianOf = await withBothServers(start, async (servers) => {
+    const targetOf = (kind: ServerKind, load = scenario.load) => {
+      const server = servers[kind];
       const endpoint = scenario.isTls ? `https://${server.endpoint}` : server.endpoint;
-      if (scenario.hasUser === true)
-        await enableAuth(bench.tools, server.endpoint, tools.clientFlags);
-      for (const load of scenario.warmUp(tools, endpoint)) await runLoad(server, load);
-      const load = scenario.load(tools, endpoint, scenario.requests[kind]);
-      results[kind].push(await runLoad(server, load));
-      await server.stop();
+      return { server, load: (total: number) => load(tools, endpoint, total), step: scenario.step };
+    };
+    for (const kind of KINDS) {
+      if (scenario.hasUser) await enableAuth(tools, servers[kind].endpoint, tools.clientFlags);
+      if (scenario.warmUp) await warmUp(targetOf(kind, scenario.warmUp), WARM_UP_SECONDS);
     }
-  }
-  return rowsOf(scenario, results);
-}
-
-function rowsOf(scenario: Scenario, results: Record<ServerKind, Result[]>): Row[] {
-  const medianOf = (kind: ServerKind, of: (result: Result) => number): number =>
-    median(results[kind].map(of));
+    return alternateLoads(bench, targetOf, scenario.warmUp ? 1 : WARM_UP_SECONDS);
+  });
+  const { rateAtLeast, cpuAtMost, p99AtMost } = scenario;
   const row = rowsFor(scenario.name);
   const rows: Row[] = [];
-  if (scenario.p99AtMost === undefined) {
-    const rate = (kind: ServerKind): number => medianOf(kind, (r) => r.requestsPerSecond);
-    rows.push(row("throughput", "ops/s", rate, { atLeast: scenario.rateAtLeast }));
+  if (p99AtMost === undefined) {
+    rows.push(row("throughput", "ops/s", medianOf("requestsPerSecond"), { atLeast: rateAtLeast }));
   }
-  if (scenario.cpuAtMost !== undefined) {
-    const cpu = (kind: ServerKind): number => medianOf(kind, (r) => r.cpuMicros);
-    rows.push(row("CPU per request", "µs", cpu, { atMost: scenario.cpuAtMost }));
+  if (cpuAtMost !== undefined) {
+    rows.push(row("CPU per request", "µs", medianOf("cpuMicros"), { atMost: cpuAtMost }));
   }
-  const p99 = (kind: ServerKind): number => medianOf(kind, (r) => r.p99Ms);
-  rows.push(row("p99 latency", "ms", p99, { atMost: scenario.p99AtMost }));
+  rows.push(row("p99 latency", "ms", medianOf("p99Ms"), { atMost: p99AtMost }));
   return rows;
 }
 

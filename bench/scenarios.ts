@@ -11,10 +11,11 @@ export interface Scenario {
   readonly hasClientCert?: boolean;
   /** True if authentication is enabled and clients send the token of a user. */
   readonly hasUser?: boolean;
-  /** Loads that run before the measurement, to warm up the JIT compiler and fill the store. */
-  readonly warmUp: (tools: Tools, endpoint: string) => Load[];
+  /** An additional warm-up, for a scenario whose own load is too slow to warm up the server. */
+  readonly warmUp?: Scenario["load"];
   readonly load: (tools: Tools, endpoint: string, requests: number) => Load;
-  readonly requests: { readonly stock: number; readonly quorate: number };
+  /** The number of requests is a multiple of this. Defaults to 1,000. */
+  readonly step?: number;
   /** Targets, as Quorate's result divided by etcd's: throughput, CPU per request, p99 latency. */
   readonly rateAtLeast: number | undefined;
   readonly cpuAtMost: number | undefined;
@@ -71,20 +72,6 @@ function txn(tools: Tools, endpoint: string, total: number): Load {
   };
 }
 
-/**
- * Enough requests for both servers to reach a steady state. etcd slows down as its store fills, and
- * after 30,000 requests Quorate still used 25% more CPU because V8 was still optimizing.
- */
-export const WARM_UP_REQUESTS = 120_000;
-
-const warmPut = (tools: Tools, endpoint: string): Load[] => [
-  put(tools, endpoint, 100, 10, WARM_UP_REQUESTS),
-];
-const warmRange = (tools: Tools, endpoint: string): Load[] => [
-  put(tools, endpoint, 10, 10, 2_000),
-  range(tools, endpoint, "l", 100, 10, 40_000),
-];
-
 function putScenario(
   name: string,
   clients: number,
@@ -95,9 +82,7 @@ function putScenario(
     group: "put",
     name,
     isTls: false,
-    warmUp: warmPut,
     load: (tools, endpoint, total) => put(tools, endpoint, clients, conns, total),
-    requests: { stock: 60_000, quorate: 150_000 },
     rateAtLeast: 2.5,
     cpuAtMost: 0.4,
     ...more,
@@ -109,9 +94,7 @@ function rangeScenario(name: string, consistency: "l" | "s", more: Partial<Scena
     group: "range",
     name,
     isTls: false,
-    warmUp: warmRange,
     load: (tools, endpoint, total) => range(tools, endpoint, consistency, 100, 10, total),
-    requests: { stock: 120_000, quorate: 300_000 },
     rateAtLeast: 2.3,
     cpuAtMost: 0.25,
     ...more,
@@ -155,9 +138,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     group: "watch",
     name: "Watch delivery, 100 watchers, 200 puts/s",
     isTls: false,
-    warmUp: (tools, endpoint) => [watchLatency(tools, endpoint, 1_000)],
     load: watchLatency,
-    requests: { stock: 2_000, quorate: 2_000 },
     rateAtLeast: undefined,
     cpuAtMost: undefined,
     p99AtMost: 1,
@@ -166,9 +147,8 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     group: "watch",
     name: "Watch events, 1,000 watchers of one key",
     isTls: false,
-    warmUp: (tools, endpoint) => [watch(tools, endpoint, 2_000_000)],
     load: watch,
-    requests: { stock: 2_000_000, quorate: 2_000_000 },
+    step: 100 * WATCHERS,
     rateAtLeast: 1.2,
     cpuAtMost: 0.4,
   },
@@ -176,9 +156,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     group: "lease",
     name: "Lease keep-alive, 100 clients",
     isTls: false,
-    warmUp: (tools, endpoint) => [keepAlive(tools, endpoint, WARM_UP_REQUESTS)],
     load: keepAlive,
-    requests: { stock: 100_000, quorate: 200_000 },
     rateAtLeast: 2.5,
     cpuAtMost: undefined,
   },
@@ -188,7 +166,7 @@ export const SCENARIOS: readonly Scenario[] = [
   putScenario("Put, 100 clients", 100, 10, {}),
   putScenario("Put, 1,000 clients", 1000, 100, {}),
   putScenario("Put, 1 client", 1, 1, {
-    requests: { stock: 6_000, quorate: 12_000 },
+    warmUp: (tools, endpoint, total) => put(tools, endpoint, 100, 10, total),
     rateAtLeast: 1,
     cpuAtMost: undefined,
   }),
@@ -196,9 +174,7 @@ export const SCENARIOS: readonly Scenario[] = [
     group: "txn",
     name: "Txn (compare and put), 100 clients",
     isTls: false,
-    warmUp: (tools, endpoint) => [txn(tools, endpoint, WARM_UP_REQUESTS)],
     load: txn,
-    requests: { stock: 60_000, quorate: 120_000 },
     rateAtLeast: 2.5,
     cpuAtMost: 0.4,
   },
@@ -208,13 +184,11 @@ export const SCENARIOS: readonly Scenario[] = [
     group: "tls",
     isTls: true,
     rateAtLeast: 4,
-    requests: { stock: 40_000, quorate: 150_000 },
   }),
   rangeScenario("Linearizable range over TLS, 100 clients", "l", {
     group: "tls",
     isTls: true,
     rateAtLeast: 5,
-    requests: { stock: 60_000, quorate: 300_000 },
   }),
   putScenario("Put over mutual TLS with auth, 100 clients", 100, 10, {
     group: "security",
@@ -222,16 +196,14 @@ export const SCENARIOS: readonly Scenario[] = [
     hasClientCert: true,
     hasUser: true,
     rateAtLeast: 3,
-    requests: { stock: 40_000, quorate: 150_000 },
   }),
   {
     group: "security",
     name: "Repeated logins as one user, 16 clients",
     isTls: false,
     hasUser: true,
-    warmUp: (tools, endpoint) => [login(tools, endpoint, 100)],
     load: login,
-    requests: { stock: 200, quorate: 30_000 },
+    step: 50,
     rateAtLeast: 10,
     cpuAtMost: undefined,
   },

@@ -1,18 +1,22 @@
 // Starts a single etcd or Quorate member for a benchmark, and reads its CPU time and memory usage
 // from /proc.
 
-import { type ChildProcess, execFileSync, spawn } from "node:child_process";
+import { type ChildProcess, execFileSync, fork, spawn } from "node:child_process";
+import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-export type ServerKind = "stock" | "quorate";
+export const KINDS = ["stock", "quorate"] as const;
+export type ServerKind = (typeof KINDS)[number];
 
 export interface Binaries {
   readonly stockEtcd: string;
   readonly quorateEtcd: string;
+  /** The Node.js binary whose version `quorateEtcd` uses. */
+  readonly node: string;
 }
 
 export interface Certificate {
@@ -47,7 +51,19 @@ export interface Server {
   stop(): Promise<void>;
 }
 
+export interface BareServerOptions {
+  readonly port: number;
+  readonly requestBytes: number;
+  readonly responseBytes: number;
+  /** True if the server syncs each request to disk before it responds. */
+  readonly isDurable: boolean;
+  readonly tls?: Certificate;
+}
+
 const CLOCK_TICKS_PER_SECOND = 100;
+/** A server is idle if it uses at most one clock tick of CPU time in this interval. */
+const IDLE_INTERVAL_MS = 100;
+const IDLE_TIMEOUT_MS = 5000;
 /** etcd reads its entire database at startup, which takes minutes for large stores. */
 const START_TIMEOUT_MS = 1800_000;
 
@@ -82,6 +98,47 @@ export async function startServer(options: ServerOptions): Promise<Server> {
       if (isTemporary) rmSync(dataDir, { recursive: true, force: true });
     },
   };
+}
+
+/** Starts bare-server.ts. */
+export async function startBareServer(
+  { node }: Binaries,
+  options: BareServerOptions,
+): Promise<Pick<Server, "cpuSeconds" | "stop">> {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
+  const json = JSON.stringify({ ...options, path: join(directory, "log") });
+  const child = fork(new URL("bare-server.ts", import.meta.url), [json], { execPath: node });
+  await once(child, "message");
+  return {
+    cpuSeconds: () => cpuSeconds(child.pid!),
+    stop: async () => {
+      await stopped(child);
+      rmSync(directory, { recursive: true });
+    },
+  };
+}
+
+/** Starts a server or cluster of each kind, calls `use`, and stops both even if `use` fails. */
+export async function withBothServers<Started extends Pick<Server, "stop">, Result>(
+  start: (kind: ServerKind) => Promise<Started>,
+  use: (servers: Record<ServerKind, Started>) => Promise<Result>,
+): Promise<Result> {
+  const servers = {} as Record<ServerKind, Started>;
+  try {
+    for (const kind of KINDS) servers[kind] = await start(kind);
+    return await use(servers);
+  } finally {
+    await Promise.all(Object.values(servers).map((server) => server.stop()));
+  }
+}
+
+/** Waits until the server has finished its background work, for at most five seconds. */
+export async function untilIdle(server: Pick<Server, "cpuSeconds">): Promise<void> {
+  for (let waitedMs = 0; waitedMs < IDLE_TIMEOUT_MS; waitedMs += IDLE_INTERVAL_MS) {
+    const before = server.cpuSeconds();
+    await sleep(IDLE_INTERVAL_MS);
+    if (Math.round((server.cpuSeconds() - before) * CLOCK_TICKS_PER_SECOND) <= 1) return;
+  }
 }
 
 /** Returns the command line of a single-member cluster. `options.flags` override the defaults. */
@@ -170,7 +227,7 @@ function memoryBytes(pid: number): { anonymous: number; resident: number } {
   return { anonymous: statusBytes(pid, "RssAnon"), resident: statusBytes(pid, "VmRSS") };
 }
 
-function statusBytes(pid: number, name: string): number {
+export function statusBytes(pid: number, name: string): number {
   const status = readFileSync(`/proc/${pid}/status`, "utf8");
   return Number(new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(status)?.[1] ?? 0) * 1024;
 }

@@ -13,6 +13,7 @@
 //	idle, behind, expire             watch and lease workloads (watch.go)
 //	enable-auth, login, login-flood  authentication workloads (login.go)
 //	objects, churn                   a Kubernetes-like data set (scale.go)
+//	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
 package main
 
 import (
@@ -36,19 +37,19 @@ import (
 )
 
 var (
-	endpoint = flag.String("endpoint", "127.0.0.1:2379", "")
+	endpoint = flag.String("endpoint", "127.0.0.1:2379", "comma-separated; each connection uses one endpoint")
 	clients  = flag.Int("clients", 100, "goroutines")
 	conns    = flag.Int("conns", 10, "connections")
 	total    = flag.Int("total", 10000, "requests")
 	keys     = flag.Int("keys", 1000, "size of the key space")
 	rounds   = flag.Int("rounds", 1, "fill: number of writes per key")
 	valSize  = flag.Int("val-size", 256, "value size in bytes")
-	prefix   = flag.String("prefix", "/registry/fill/", "range, drain, count: key prefix")
-	seconds  = flag.Float64("seconds", 5, "put, churn: duration in seconds")
+	prefix   = flag.String("prefix", "/registry/fill/", "range, drain, count, kube-*: key prefix")
+	seconds  = flag.Float64("seconds", 5, "put, churn, kube-*: duration in seconds")
 	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
 	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
-	rate     = flag.Int("rate", 1000, "connect, login-flood, churn: operations per second")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*: operations per second")
 	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
 	listing  = flag.Bool("lists", false, "churn: list all objects concurrently")
 	cacert   = flag.String("cacert", "", "CA certificate file; enables TLS")
@@ -56,6 +57,7 @@ var (
 	key      = flag.String("key", "", "client key file")
 	user     = flag.String("user", "", "name:password")
 	lease    = flag.Int64("lease", 0, "fill: ID of the lease to attach the keys to")
+	pids     = flag.String("pids", "", "kube-*: comma-separated server processes whose CPU time is reported")
 )
 
 func main() {
@@ -66,12 +68,14 @@ func main() {
 		connect()
 		return
 	}
-	config := clientv3.Config{Endpoints: []string{*endpoint}, DialTimeout: 5 * time.Second, TLS: tlsConfig(), Logger: zap.NewNop()}
+	config := clientv3.Config{DialTimeout: 5 * time.Second, TLS: tlsConfig(), Logger: zap.NewNop()}
 	if kind != "enable-auth" && kind != "login" && kind != "login-flood" {
 		config.Username, config.Password = credentials()
 	}
 	connections := make([]*clientv3.Client, *conns)
+	endpoints := strings.Split(*endpoint, ",")
 	for i := range connections {
+		config.Endpoints = []string{endpoints[i%len(endpoints)]}
 		c, err := clientv3.New(config)
 		fail(err)
 		connections[i] = c
@@ -89,6 +93,9 @@ func main() {
 		return
 	case "churn":
 		churn(connections)
+		return
+	case "kube-update", "kube-create", "kube-list":
+		kubernetes(kind, connections)
 		return
 	case "enable-auth":
 		enableAuth(connections[0])
@@ -173,12 +180,7 @@ type object struct {
 // every transaction succeeds on the first attempt.
 func readObjects(c *clientv3.Client) [][]object {
 	const prefix = "/registry/pods/"
-	r, err := c.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
-	fail(err)
-	revisions := map[string]int64{}
-	for _, kv := range r.Kvs {
-		revisions[string(kv.Key)] = kv.ModRevision
-	}
+	revisions := readRevisions(c, prefix)
 	objects := make([][]object, *clients)
 	for worker := range objects {
 		for i := 0; i <= *keys / *clients; i++ {
@@ -187,6 +189,17 @@ func readObjects(c *clientv3.Client) [][]object {
 		}
 	}
 	return objects
+}
+
+// readRevisions returns the mod_revision of each key under a prefix.
+func readRevisions(c *clientv3.Client, prefix string) map[string]int64 {
+	r, err := c.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	fail(err)
+	revisions := map[string]int64{}
+	for _, kv := range r.Kvs {
+		revisions[string(kv.Key)] = kv.ModRevision
+	}
+	return revisions
 }
 
 func (o *object) update(c *clientv3.Client, value string) error {
