@@ -201,7 +201,11 @@ function plotOptions(
         ...axis,
         size: 58,
         space: 30,
-        values: (_, ticks) => ticks.map((tick) => spec.format(tick)),
+        values: (plot, ticks) => {
+          // The range of a chart without data is arbitrary, so only its zero is labeled.
+          const isEmpty = plot.data.slice(1).every((line) => [...line].every((value) => !value));
+          return ticks.map((tick) => (isEmpty && tick > 0 ? null : spec.format(tick)));
+        },
       },
     ],
     series: [{}, ...lines],
