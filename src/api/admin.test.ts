@@ -8,9 +8,11 @@ import {
   decodeForecastResponse,
   decodeMaintenanceLogResponse,
   decodeQuotasResponse,
+  decodeRevisionAtResponse,
   decodeTimeSeriesResponse,
   decodeUsageResponse,
   decodeWritersResponse,
+  encodeRevisionAtRequest,
   encodeTimeSeriesRequest,
   encodeUsageRequest,
 } from "../wire/generated/messages/quorate.ts";
@@ -289,4 +291,28 @@ test("usage metrics have bounded cardinality and aggregate the remainder", () =>
   assert.equal(sum, 50);
   assert.ok(keys.includes('quorate_prefix_keys{prefix="(other)"} 30'));
   assert.ok(lines.some((line) => /^quorate_client_writes_total\{.*\} 50$/.test(line)));
+});
+
+test("the revision at a time comes from the last sample before it, or is reported as unknown", () => {
+  const harness = new Harness();
+  const path = "/quoratepb.Admin/RevisionAt";
+  const at = (request: { unixMs?: number; ageMs?: number }) =>
+    harness.served.invoke(path, encodeRevisionAtRequest(request), decodeRevisionAtResponse);
+  const errorAt = (ageMs: number) =>
+    harness.served.invokeForError(path, encodeRevisionAtRequest({ ageMs }));
+  harness.world.runFor(30_000);
+  harness.put("a", "1");
+  harness.world.runFor(60_000);
+  harness.put("a", "2");
+  harness.world.runFor(60_000);
+  const quiet = at({ ageMs: 90_000 });
+  assert.deepEqual([quiet.revision, quiet.nextRevision], [2, 2]);
+  const gapMs = quiet.unixMs - quiet.sampleUnixMs;
+  assert.ok(gapMs >= 0 && gapMs <= 10_100, `the sample is ${gapMs} ms old`);
+  assert.equal(at({ unixMs: quiet.unixMs }).revision, 2);
+  harness.put("a", "3");
+  const recent = at({ ageMs: 1 });
+  assert.deepEqual([recent.revision, recent.nextRevision], [3, 4]);
+  assert.match(errorAt(200_000), /^5 .*unknown: the member's oldest sample is 2m old/);
+  assert.match(errorAt(-1000), /^11 .*in the future/);
 });

@@ -4,6 +4,7 @@
 // call it. Each response describes the responding member, although statistics derived from
 // replicated data are the same on all members.
 
+import { spanText } from "../base/duration-text.ts";
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
@@ -25,18 +26,21 @@ import type { Lease } from "../state/lease/leases.ts";
 import type { State } from "../state/state.ts";
 import type { Backend } from "../storage/backend.ts";
 import {
+  decodeRevisionAtRequest,
   decodeUsageRequest,
   decodeWritersRequest,
   encodeForecastResponse,
   encodeHealthReport,
   encodeMaintenanceLogResponse,
   encodeQuotasResponse,
+  encodeRevisionAtResponse,
   encodeUsageResponse,
   encodeWritersResponse,
   type FindingInit,
   type KeyUsageInit,
   type PrefixUsageInit,
   type QuotaUsageInit,
+  type RevisionAtRequest,
   type WriterInit,
 } from "../wire/generated/messages/quorate.ts";
 import { Paths } from "../wire/generated/services.ts";
@@ -81,6 +85,12 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
         runForCall(member, call, Paths.Admin.Writers, busiest, () => {
           sendWriters(member, call, limit, busiest.leases);
         });
+      }),
+    ],
+    [
+      Paths.Admin.RevisionAt,
+      unary((call, bytes, start, end) => {
+        sendRevisionAt(member, call, decodeRevisionAtRequest(bytes, start, end));
       }),
     ],
     [Paths.Admin.Forecast, emptyRequestMethod((call) => sendForecast(member, call))],
@@ -243,6 +253,42 @@ function sendForecast(member: AdminBackend, call: UnaryCall): void {
       liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
       autoMaintenance: member.autoMaintenance.mode,
       nextAction: nextText,
+    }),
+  );
+}
+
+function sendRevisionAt(member: AdminBackend, call: UnaryCall, request: RevisionAtRequest): void {
+  const { clock, usage, mvcc } = member;
+  const nowUnixMs = Math.floor(clock.wallMs());
+  const unixMs = request.unixMs === 0 ? nowUnixMs - request.ageMs : request.unixMs;
+  if (unixMs > nowUnixMs) {
+    const message = `the time is ${spanText(unixMs - nowUnixMs)} in the future on the member's clock`;
+    call.fail(new RpcError(Code.OutOfRange, `etcdserver: ${message}`));
+    return;
+  }
+  // Samples carry monotonic times, so they stay valid when the wall clock is corrected.
+  const offsetMs = nowUnixMs - clock.monotonicMs();
+  const samples = usage.timeSeries.revisions();
+  const index = samples.findLastIndex(({ atMs }) => atMs + offsetMs <= unixMs);
+  const sample = samples[index];
+  if (sample === undefined) {
+    const first = samples[0];
+    const message =
+      "the revision at that time is unknown: " +
+      (first === undefined
+        ? "the member has taken no sample since it started"
+        : `the member's oldest sample is ${spanText(clock.monotonicMs() - first.atMs)} old`);
+    call.fail(new RpcError(Code.NotFound, `etcdserver: ${message}`));
+    return;
+  }
+  sendBytes(
+    call,
+    encodeRevisionAtResponse({
+      header: member.headers.at(),
+      unixMs,
+      revision: sample.revision,
+      sampleUnixMs: Math.round(sample.atMs + offsetMs),
+      nextRevision: samples[index + 1]?.revision ?? mvcc.currentRevision,
     }),
   );
 }

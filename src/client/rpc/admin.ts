@@ -2,18 +2,28 @@
 // etcd members respond with Unimplemented.
 
 import {
+  type ActivityRequestInit,
+  type ActivityResponse,
+  decodeActivityResponse,
+  decodeEventsResponse,
   decodeForecastResponse,
   decodeHealthReport,
   decodeMaintenanceLogResponse,
   decodeQuotasResponse,
+  decodeRevisionAtResponse,
   decodeThrottleResponse,
   decodeTimeSeriesResponse,
   decodeUsageResponse,
   decodeWritersResponse,
+  type EventsRequestInit,
+  type EventsResponse,
+  encodeActivityRequest,
+  encodeEventsRequest,
   encodeForecastRequest,
   encodeHealthReportRequest,
   encodeMaintenanceLogRequest,
   encodeQuotasRequest,
+  encodeRevisionAtRequest,
   encodeThrottleAddRequest,
   encodeThrottleListRequest,
   encodeThrottleRemoveRequest,
@@ -24,6 +34,8 @@ import {
   type HealthReport,
   type MaintenanceLogResponse,
   type QuotasResponse,
+  type RevisionAtRequestInit,
+  type RevisionAtResponse,
   type ThrottleAddRequestInit,
   type ThrottleRemoveRequestInit,
   type ThrottleResponse,
@@ -83,6 +95,27 @@ const timeSeries: UnaryMethod<TimeSeriesRequestInit, TimeSeriesResponse> = {
   decode: decodeTimeSeriesResponse,
 };
 
+const events: UnaryMethod<EventsRequestInit, EventsResponse> = {
+  path: AdminPaths.Events,
+  effect: "read",
+  encode: encodeEventsRequest,
+  decode: decodeEventsResponse,
+};
+
+const activity: UnaryMethod<ActivityRequestInit, ActivityResponse> = {
+  path: AdminPaths.Activity,
+  effect: "read",
+  encode: encodeActivityRequest,
+  decode: decodeActivityResponse,
+};
+
+const revisionAt: UnaryMethod<RevisionAtRequestInit, RevisionAtResponse> = {
+  path: AdminPaths.RevisionAt,
+  effect: "read",
+  encode: encodeRevisionAtRequest,
+  decode: decodeRevisionAtResponse,
+};
+
 const throttleAdd: UnaryMethod<ThrottleAddRequestInit, ThrottleResponse> = {
   path: AdminPaths.ThrottleAdd,
   effect: "write",
@@ -134,6 +167,21 @@ export class Admin {
   /** Returns this member's metrics for the last hour or day. */
   timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
     return this.#engine.unary(timeSeries, request, options);
+  }
+
+  /** Returns the elections, compactions and other events that a member has observed. */
+  events(request: EventsRequestInit, options?: CallOptions): Promise<EventsResponse> {
+    return this.#engine.unary(events, request, options);
+  }
+
+  /** Returns a member's readers, writers and watchers, and its slow and expensive requests. */
+  activity(request: ActivityRequestInit, options?: CallOptions): Promise<ActivityResponse> {
+    return this.#engine.unary(activity, request, options);
+  }
+
+  /** Returns the revision at a point in time. Fails with NotFound if the member does not know it. */
+  revisionAt(request: RevisionAtRequestInit, options?: CallOptions): Promise<RevisionAtResponse> {
+    return this.#engine.unary(revisionAt, request, options);
   }
 
   /** Limits the write rate of a client on all members. Returns the active throttles. */

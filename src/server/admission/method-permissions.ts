@@ -87,6 +87,7 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   // without one also responds to unauthenticated clients, but omits addresses.
   [Paths.Admin.Status, "user"],
   [Paths.Admin.TimeSeries, "user"],
+  [Paths.Admin.RevisionAt, "user"],
 
   [Paths.Health.Check, "anyone"],
   [Paths.Health.Watch, "anyone"],

@@ -87,6 +87,7 @@ const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Admin.Quotas,
   Paths.Admin.Status,
   Paths.Admin.TimeSeries,
+  Paths.Admin.RevisionAt,
   Paths.Admin.Events,
   Paths.Admin.Activity,
   Paths.Health.Check,

@@ -362,7 +362,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     onPeriodicCheck: () => {
       const stats = deps.processStats?.();
       if (stats !== undefined) health.sampleRequests(stats.requests);
-      usage.sample(stats);
+      usage.sample(stats, !status.hasActiveLeader || status.isJoining || status.isQuarantined);
       throttles.deleteExpired();
       prefixQuotas.sampleUsage();
     },

@@ -63,3 +63,16 @@ test("a gauge has a trend only after six hours of samples", () => {
   const perHour = history.trend("disk_used_bytes") * 3600_000;
   assert.ok(Math.abs(perHour - 1e6) < 5e4, `${perHour}`);
 });
+
+test("revisions keep their exact times, become sparse after an hour, and omit stale samples", () => {
+  const series = new TimeSeries();
+  const intervalMs = STEP_MS + 7;
+  for (let step = 0; step < 400; step++) {
+    series.record({ ...sample(step * intervalMs, step), isStale: step === 398 });
+  }
+  const samples = series.revisions();
+  assert.ok(samples.every(({ atMs, revision }) => atMs === revision * intervalMs));
+  const revisions = samples.map(({ revision }) => revision);
+  assert.deepEqual(revisions.slice(0, 4), [0, 30, 40, 41]);
+  assert.deepEqual(revisions.slice(-2), [397, 399]);
+});

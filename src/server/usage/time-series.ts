@@ -1,6 +1,6 @@
 // Time series of a member's metrics over the last hour and the last day, and the growth rates
 // derived from them. The samples come from existing counters and are stored in two fixed-size ring
-// buffers, 114 KB in total.
+// buffers, 119 KB in total.
 
 import type { Histogram } from "../../base/metrics.ts";
 
@@ -49,6 +49,8 @@ const SERIES: readonly (readonly [name: SeriesName, unit: string, kind: SeriesKi
  */
 export interface Sample extends Readonly<Record<Exclude<SeriesName, Percentile>, number>> {
   readonly atMs: number;
+  /** True if the member is out of contact with the cluster, so that its revision may be old. */
+  readonly isStale?: boolean;
   /** Cumulative latencies in seconds. All histograms of one series have the same bounds. */
   readonly latencies: Readonly<Record<Percentile, readonly Histogram[]>>;
 }
@@ -58,6 +60,11 @@ interface Series {
   readonly unit: string;
   /** Oldest first; -1 where unknown. */
   readonly values: readonly number[];
+}
+
+interface RevisionSample {
+  readonly atMs: number;
+  readonly revision: number;
 }
 
 const HOUR_MS = 3600_000;
@@ -73,6 +80,8 @@ export class SampleRing {
   readonly #length: number;
   /** Row-major: the values of one sample are adjacent. */
   readonly #values: Float64Array;
+  /** When each sample was read. NaN for a missed or stale sample. */
+  readonly #timesMs: Float64Array;
   readonly #before = new Float64Array(SERIES.length);
   readonly #countsBefore = new Map<Percentile, Float64Array>();
   #count = 0;
@@ -81,6 +90,7 @@ export class SampleRing {
     this.stepMs = stepMs;
     this.#length = windowMs / stepMs;
     this.#values = new Float64Array(this.#length * SERIES.length);
+    this.#timesMs = new Float64Array(this.#length);
   }
 
   /**
@@ -91,9 +101,9 @@ export class SampleRing {
     if (elapsedMs < this.stepMs - TIMER_SLACK_MS) return;
     const isFirst = Number.isNaN(elapsedMs);
     const missed = isFirst ? 0 : Math.min(this.#length, Math.round(elapsedMs / this.stepMs) - 1);
-    for (let i = 0; i < missed; i++) this.#next().fill(UNKNOWN);
+    for (let i = 0; i < missed; i++) this.#next(Number.NaN).fill(UNKNOWN);
     this.lastMs = sample.atMs;
-    const values = this.#next();
+    const values = this.#next(sample.isStale ? Number.NaN : sample.atMs);
     const percentiles = {
       put_p99_us: this.#percentile("put_p99_us", sample),
       wal_fsync_p99_us: this.#percentile("wal_fsync_p99_us", sample),
@@ -123,7 +133,17 @@ export class SampleRing {
     return SERIES.map(([name, unit], at) => ({ name, unit, values: this.#last(at) }));
   }
 
-  #next(): Float64Array {
+  /** Returns the sampled revisions that are neither missed nor stale, oldest first. */
+  revisions(): RevisionSample[] {
+    const values = this.values("revision");
+    const first = this.#count - values.length;
+    return values
+      .map((revision, i) => ({ revision, atMs: this.#timesMs[(first + i) % this.#length]! }))
+      .filter(({ atMs }) => !Number.isNaN(atMs));
+  }
+
+  #next(atMs: number): Float64Array {
+    this.#timesMs[this.#count % this.#length] = atMs;
     const start = (this.#count++ % this.#length) * SERIES.length;
     return this.#values.subarray(start, start + SERIES.length);
   }
@@ -213,6 +233,11 @@ export class TimeSeries {
     const values = this.day.values(name).filter((value) => value >= 0);
     const windowMs = (values.length - 1) * this.day.stepMs;
     return windowMs < MIN_TREND_MS ? 0 : Math.max(0, values.at(-1)! - values[0]!) / windowMs;
+  }
+
+  /** Returns the sampled revisions of the last day, oldest first. */
+  revisions(): RevisionSample[] {
+    return [...this.day.revisions(), ...this.hour.revisions()].sort((a, b) => a.atMs - b.atMs);
   }
 
   /** Returns the known values of the last `minutes` minutes, oldest first. */

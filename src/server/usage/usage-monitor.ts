@@ -129,8 +129,8 @@ export class UsageMonitor {
     });
   }
 
-  /** Appends a sample to the time series. Called about every 10 s. */
-  sample(stats: ProcessSample | undefined): void {
+  /** Appends a sample to the time series. Called about every 10 s. See `Sample` for `isStale`. */
+  sample(stats: ProcessSample | undefined, isStale: boolean): void {
     const { state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.now();
@@ -141,6 +141,7 @@ export class UsageMonitor {
     );
     this.timeSeries.record({
       atMs,
+      isStale,
       puts: puts.value,
       reads: ranges.value,
       watch_events: watch.eventsSent,

@@ -17,6 +17,8 @@ import {
   MaintenanceLogResponse_DESCRIPTOR,
   QuotasRequest_DESCRIPTOR,
   QuotasResponse_DESCRIPTOR,
+  RevisionAtRequest_DESCRIPTOR,
+  RevisionAtResponse_DESCRIPTOR,
   ThrottleAddRequest_DESCRIPTOR,
   ThrottleListRequest_DESCRIPTOR,
   ThrottleRemoveRequest_DESCRIPTOR,
@@ -274,6 +276,14 @@ const ALL: readonly ServiceMethod[] = [
     kind: "unary",
     request: ActivityRequest_DESCRIPTOR,
     response: ActivityResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/RevisionAt",
+    service: "quoratepb.Admin",
+    name: "RevisionAt",
+    kind: "unary",
+    request: RevisionAtRequest_DESCRIPTOR,
+    response: RevisionAtResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/ThrottleAdd",

@@ -37,6 +37,8 @@ export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @_
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
+export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i age_ms:2i");
+export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i", () => [ResponseHeader_DESCRIPTOR]);
 export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
 export const ClusterEvent_DESCRIPTOR: MessageDescriptor<ClusterEvent, ClusterEventInit> = /* @__PURE__ */ describeMessage("quoratepb.ClusterEvent", "proto3", "unix_ms:1i kind:2s text:3s sequence:4i failed:5t");
 export const EventsResponse_DESCRIPTOR: MessageDescriptor<EventsResponse, EventsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsResponse", "proto3", "header:1m events:2m*", () => [ResponseHeader_DESCRIPTOR, ClusterEvent_DESCRIPTOR]);
@@ -1318,6 +1320,80 @@ export function writeSeries(m: SeriesInit, target: Uint8Array, at: number): numb
 
 export function encodeSeries(m: SeriesInit): Uint8Array {
   return encodeMessage(Series_DESCRIPTOR, m);
+}
+
+export interface RevisionAtRequest {
+  unixMs: number;
+  ageMs: number;
+}
+
+export interface RevisionAtRequestInit {
+  readonly unixMs?: number | undefined;
+  readonly ageMs?: number | undefined;
+}
+
+export function newRevisionAtRequest(): RevisionAtRequest {
+  return newMessage(RevisionAtRequest_DESCRIPTOR);
+}
+
+export function decodeRevisionAtRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): RevisionAtRequest {
+  return readRevisionAtRequest(new Reader(bytes, start, end), newRevisionAtRequest());
+}
+
+export function readRevisionAtRequest(r: Reader, m: RevisionAtRequest): RevisionAtRequest {
+  return readMessage(r, RevisionAtRequest_DESCRIPTOR, m);
+}
+
+export function sizeRevisionAtRequest(m: RevisionAtRequestInit): number {
+  return sizeMessage(RevisionAtRequest_DESCRIPTOR, m);
+}
+
+export function writeRevisionAtRequest(m: RevisionAtRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(RevisionAtRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRevisionAtRequest(m: RevisionAtRequestInit): Uint8Array {
+  return encodeMessage(RevisionAtRequest_DESCRIPTOR, m);
+}
+
+export interface RevisionAtResponse {
+  header: ResponseHeader | undefined;
+  unixMs: number;
+  revision: number;
+  sampleUnixMs: number;
+  nextRevision: number;
+}
+
+export interface RevisionAtResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly unixMs?: number | undefined;
+  readonly revision?: number | undefined;
+  readonly sampleUnixMs?: number | undefined;
+  readonly nextRevision?: number | undefined;
+}
+
+export function newRevisionAtResponse(): RevisionAtResponse {
+  return newMessage(RevisionAtResponse_DESCRIPTOR);
+}
+
+export function decodeRevisionAtResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): RevisionAtResponse {
+  return readRevisionAtResponse(new Reader(bytes, start, end), newRevisionAtResponse());
+}
+
+export function readRevisionAtResponse(r: Reader, m: RevisionAtResponse): RevisionAtResponse {
+  return readMessage(r, RevisionAtResponse_DESCRIPTOR, m);
+}
+
+export function sizeRevisionAtResponse(m: RevisionAtResponseInit): number {
+  return sizeMessage(RevisionAtResponse_DESCRIPTOR, m);
+}
+
+export function writeRevisionAtResponse(m: RevisionAtResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(RevisionAtResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRevisionAtResponse(m: RevisionAtResponseInit): Uint8Array {
+  return encodeMessage(RevisionAtResponse_DESCRIPTOR, m);
 }
 
 export interface EventsRequest {

@@ -34,6 +34,8 @@ export {
   QuotasResponse_DESCRIPTOR,
   RequestCounts_DESCRIPTOR,
   Resource_DESCRIPTOR,
+  RevisionAtRequest_DESCRIPTOR,
+  RevisionAtResponse_DESCRIPTOR,
   Series_DESCRIPTOR,
   ThrottleAddRequest_DESCRIPTOR,
   ThrottleListRequest_DESCRIPTOR,

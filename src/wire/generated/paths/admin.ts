@@ -10,6 +10,7 @@ export const AdminPaths = {
   TimeSeries: "/quoratepb.Admin/TimeSeries",
   Events: "/quoratepb.Admin/Events",
   Activity: "/quoratepb.Admin/Activity",
+  RevisionAt: "/quoratepb.Admin/RevisionAt",
   ThrottleAdd: "/quoratepb.Admin/ThrottleAdd",
   ThrottleRemove: "/quoratepb.Admin/ThrottleRemove",
   ThrottleList: "/quoratepb.Admin/ThrottleList",
