@@ -332,6 +332,44 @@ async function restoreVersions(page: Page, client: Client): Promise<void> {
   await page.getByRole("button", { name: "Live" }).click();
 }
 
+async function revertPrefix(page: Page, client: Client): Promise<void> {
+  const put = (name: string, text: string, lease = 0n) =>
+    client.kv.put({ key: Buffer.from(`/shop/${name}`), value: Buffer.from(text), lease });
+  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
+  const { id } = await client.lease.leaseGrant({ ttl: 600 });
+  await put("lock", "held", id);
+  // More keys than one page of a read holds.
+  await Promise.all(Array.from({ length: 250 }, (_, i) => put(`stock/${i}`, "same")));
+  for (const name of ["cart", "price", "contended"]) await put(name, "old");
+  const { header } = await put("stock/last", "old");
+  await client.lease.leaseRevoke({ id });
+  await client.kv.deleteRange({ key: Buffer.from("/shop/cart") });
+  for (const name of ["price", "contended", "stock/last", "<b>new</b>"]) await put(name, "new");
+  await show(page, `keys/${encodeURIComponent("/shop/")}`);
+  await page.getByRole("link", { name: "price" }).waitFor();
+  await click("Revert prefix");
+  await page.getByLabel("Revert to local time").fill("2020-01-01T00:00");
+  await click("Show plan");
+  await page.getByText("The revision at that time is unknown").waitFor();
+  // The browser logs every rejected request.
+  assert.ok(browserErrors.splice(0).every((text) => text.includes("status of 404")));
+  await click("Revision");
+  await page.getByLabel("Revert to revision").fill(String(header!.revision));
+  await click("Show plan");
+  await page.getByText("DELETE 1 key created since then").waitFor();
+  await page.getByText("Skip 1 key whose lease has expired").waitFor();
+  await screenshot(page, "revert");
+  await checkAccessibility(page);
+  await put("contended", "newest");
+  await confirm(page, "Revert");
+  await page.getByText("Reverted 4 keys: 1 restored, 2 overwritten, 1 deleted.").waitFor();
+  await page.getByText("Skipped 1 key that another client changed").waitFor();
+  const names = ["cart", "price", "stock/last", "contended", "<b>new</b>", "lock"];
+  const values = await Promise.all(names.map((name) => readValue(client, `/shop/${name}`)));
+  assert.deepEqual(values, ["old", "old", "old", "newest", undefined, undefined]);
+  await click("Close");
+}
+
 async function editKey(page: Page, client: Client): Promise<void> {
   const key = "/config/greeting";
   const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
@@ -714,6 +752,7 @@ async function runScenarios(browser: Browser): Promise<void> {
     await step("keys and values of every kind are shown as text", () => readKeys(page));
     await step("old and deleted versions are restored", () => restoreVersions(page, m1.client));
     await step("create, edit and delete are guarded by revision", () => editKey(page, m1.client));
+    await step("a prefix is reverted", () => revertPrefix(page, m1.client));
     await step("another member's data is shown", () => inspectOtherMember(page, m2.client));
     await step("axe-core finds no violations on any page", () => checkAllPages(page));
     await step("an expired session can be renewed", () => renewSession(browser));

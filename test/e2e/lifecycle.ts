@@ -124,8 +124,7 @@ const STEPS: Readonly<Record<string, Step>> = {
   async "accidental-delete: from the history"({ hosts }, [n1]) {
     await hosts.run(n1, "etcdctl del --prefix /shop/");
     await hosts.diagnose("accidental-delete");
-    await hosts.runRunbook("accidental-delete", "Export the keys from the history");
-    await hosts.runRunbook("accidental-delete", "Write the keys back");
+    await hosts.runRunbook("accidental-delete", "Revert the prefix");
   },
 
   async "accidental-delete: from a backup"(cluster, [n1]) {

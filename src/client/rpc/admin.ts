@@ -179,7 +179,7 @@ export class Admin {
     return this.#engine.unary(activity, request, options);
   }
 
-  /** Returns the revision at a point in time. Fails with NotFound if the member does not know it. */
+  /** Returns the revision at a point in time. Fails with NotFound if it is unknown. */
   revisionAt(request: RevisionAtRequestInit, options?: CallOptions): Promise<RevisionAtResponse> {
     return this.#engine.unary(revisionAt, request, options);
   }

@@ -571,4 +571,11 @@ export const quorateCommands: readonly Command<CtlSession>[] = [
     ...quorateCommand,
     load: async () => (await import("./commands/admin/reclaim.ts")).reclaimCommand,
   },
+  {
+    name: "revert",
+    arguments: "<prefix> (--to-time <time> | --to-revision <revision>)",
+    short: "Reverts the keys under a prefix to an earlier time or revision",
+    ...quorateCommand,
+    load: async () => (await import("./commands/admin/revert.ts")).revertCommand,
+  },
 ];

@@ -23,6 +23,7 @@ import { KeyEditor } from "./key-editor.tsx";
 import { KeyView } from "./key-view.tsx";
 import { readKeys } from "./kv.ts";
 import { LockQueue } from "./lock-queue.tsx";
+import { RevertForm } from "./revert-form.tsx";
 import type { UsageResponse } from "./storage.tsx";
 
 const SEARCH_DEBOUNCE_MS = 250;
@@ -39,12 +40,12 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
   const prefix = isKey ? (parentPrefixes(name).at(-1) ?? "") : name;
   const selected = isKey ? name : undefined;
   const [mode, setMode] = useState<"live" | "deleted">("live");
-  const [isCreating, setCreating] = useState(false);
+  const [form, setForm] = useState<"create" | "revert">();
   const [writeCount, setWriteCount] = useState(0);
-  useEffect(() => setCreating(false), [subpath]);
+  useEffect(() => setForm(undefined), [subpath]);
   const onWrite = (): void => setWriteCount((count) => count + 1);
   const onCreated = (key: string): void => {
-    setCreating(false);
+    setForm(undefined);
     onWrite();
     location.hash = pageUrl("keys/at", key);
   };
@@ -53,13 +54,18 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
       <PageHeader title="Keys">
         <SearchBox name={name} />
         {canWrite.value && (
-          <button type="button" class="primary" onClick={() => setCreating(true)}>
-            New key
-          </button>
+          <div class="actions">
+            <button type="button" onClick={() => setForm("revert")}>
+              Revert prefix
+            </button>
+            <button type="button" class="primary" onClick={() => setForm("create")}>
+              New key
+            </button>
+          </div>
         )}
       </PageHeader>
       <Breadcrumbs name={name} page="keys" />
-      <div class={`split ${isKey || isCreating ? "has-detail" : ""}`}>
+      <div class={`split ${isKey || form !== undefined ? "has-detail" : ""}`}>
         <div class="card key-list">
           <Choice label="Keys to list" options={LIST_MODES} value={mode} onChange={setMode} />
           {mode === "live" ? (
@@ -69,14 +75,21 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
           )}
         </div>
         <div class="card key-detail">
-          {isCreating ? (
+          {form === "revert" ? (
+            <RevertForm
+              key={prefix}
+              prefix={prefix}
+              onWrite={onWrite}
+              onClose={() => setForm(undefined)}
+            />
+          ) : form === "create" ? (
             <>
               <h2>New key</h2>
               <KeyEditor
                 name={prefix}
                 base={undefined}
                 onSaved={onCreated}
-                onCancel={() => setCreating(false)}
+                onCancel={() => setForm(undefined)}
               />
             </>
           ) : isKey ? (

@@ -1,8 +1,9 @@
 // The KV and Watch requests of the key browser. Keys are strings with one character per byte.
 //
-// Reads are serializable so that they work without a quorum. Writes are guarded by a mod revision,
-// so the console never overwrites a change that the operator has not seen.
+// Browsing uses serializable reads so that it works without a quorum. Writes are guarded by a mod
+// revision, so the console never overwrites a change that the operator has not seen.
 
+import type { GuardedWrite, KeyVersion, RevertStore } from "../../client/revert.ts";
 import { prefixEnd } from "../key-tree.ts";
 import { decodeKey, type Int64, int, type KeyValue, type RangeResponse } from "../messages.ts";
 import { call, stream } from "./api.ts";
@@ -55,6 +56,63 @@ export function putKey(key: string, value: string, expected: KeyValue | undefine
 /** @throws Error unless the key is still at `expected` */
 export function deleteKey(key: string, expected: KeyValue): Promise<void> {
   return guardedWrite(key, expected, { request_delete_range: { key: btoa(key) } });
+}
+
+/** Keys per read of a revert. The page is small because each value can be 1.5 MiB. */
+const REVERT_PAGE_KEYS = 200;
+
+/** Yields the keys under a prefix at a revision, with their values in base64. */
+async function* readPrefix(
+  prefix: string,
+  revision: number,
+  abort: AbortSignal,
+): AsyncGenerator<KeyVersion> {
+  const request = { range_end: btoa(prefixEnd(prefix)), revision, limit: REVERT_PAGE_KEYS };
+  for (let from = prefix || "\0"; ; ) {
+    const { kvs = [] } = await call<RangeResponse>(
+      "kv/range",
+      { ...request, key: btoa(from) },
+      abort,
+    );
+    for (const { key, value = "", lease = "0", mod_revision } of kvs) {
+      yield { key: decodeKey(key), value, lease: BigInt(lease), modRevision: int(mod_revision) };
+    }
+    if (kvs.length < REVERT_PAGE_KEYS) return;
+    from = `${decodeKey(kvs.at(-1)!.key)}\0`;
+  }
+}
+
+function guardedTxn({ key: name, modRevision, put }: GuardedWrite): object {
+  const key = btoa(name);
+  const op =
+    put === undefined
+      ? { request_delete_range: { key } }
+      : { request_put: { key, value: put.value, lease: String(put.lease) } };
+  return { compare: [{ key, target: "MOD", mod_revision: modRevision }], success: [op] };
+}
+
+interface NestedTxnResponse {
+  readonly responses: readonly { readonly response_txn: { readonly succeeded?: boolean } }[];
+}
+
+/** Returns the store for reverting a prefix from the current revision to `targetRevision`. */
+export async function openRevertStore(
+  prefix: string,
+  targetRevision: number,
+  abort: AbortSignal,
+): Promise<RevertStore> {
+  const { header } = await call<RangeResponse>("kv/range", { key: btoa(prefix || "\0") }, abort);
+  return {
+    readTarget: () => readPrefix(prefix, targetRevision, abort),
+    readBase: () => readPrefix(prefix, int(header.revision), abort),
+    leaseExists: async (id) =>
+      (await call<{ TTL?: Int64 }>("lease/timetolive", { ID: String(id) }, abort)).TTL !== "-1",
+    write: async (writes) => {
+      const success = writes.map((write) => ({ request_txn: guardedTxn(write) }));
+      const { responses } = await call<NestedTxnResponse>("kv/txn", { success }, abort);
+      return responses.map(({ response_txn }) => response_txn.succeeded === true);
+    },
+  };
 }
 
 export interface Deletion {

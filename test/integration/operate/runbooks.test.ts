@@ -66,11 +66,7 @@ test("accidental-delete recovers keys from the history and from a backup", async
 
   await hosts.run("n1", "etcdctl del --prefix /shop/");
   assert.match(await hosts.diagnose("accidental-delete"), /^ +3 \d+$/m);
-  await hosts.runRunbook(
-    "accidental-delete",
-    "Export the keys from the history",
-    "Write the keys back",
-  );
+  await hosts.runRunbook("accidental-delete", "Revert the prefix");
   assert.equal(await hosts.run("n1", list), expected);
 
   // The backup has an older value of one key, and a key with a lease.

@@ -1,0 +1,294 @@
+// Reverts keys to an earlier revision by writing their old values as new revisions. etcdctl and
+// the console share this module, so it uses neither Node.js nor the DOM.
+//
+// A revert is a merge join of two sorted key streams: the keys at the target revision, and the keys
+// at the base revision, which was current when the revert began. The join runs twice, first for the
+// plan and then for the writes, so memory use does not depend on the number of keys. Both runs read
+// the same two revisions, so no key is written that the plan did not count.
+//
+// Invariants:
+// - Each write is guarded by the key's mod revision at the base revision. A key that a client has
+//   changed since then is reported as a conflict and keeps the client's value.
+// - A key that already has its old value is not written, so a revert that failed halfway can be
+//   repeated with the same target revision.
+//
+// A revert is not atomic, because a transaction holds only about a hundred keys.
+
+import { durationText } from "../base/duration-text.ts";
+import { countOf, numberText } from "../base/english.ts";
+
+/** A key at one revision. */
+export interface KeyVersion {
+  /** One character per byte, so that keys compare in the store's order. */
+  readonly key: string;
+  /** In any lossless encoding. Values are only compared and passed on to `RevertStore.write`. */
+  readonly value: string;
+  /** 0 for no lease. */
+  readonly lease: bigint;
+  readonly modRevision: number;
+}
+
+export interface GuardedWrite {
+  readonly key: string;
+  /** The mod revision that the key must still have. 0 requires that the key does not exist. */
+  readonly modRevision: number;
+  /** Undefined deletes the key. */
+  readonly put: Pick<KeyVersion, "value" | "lease"> | undefined;
+}
+
+/** Access to the keys that are being reverted. Errors must carry the server's message. */
+export interface RevertStore {
+  /** Yields the keys at the target revision, in ascending order. */
+  readTarget(): AsyncIterable<KeyVersion>;
+  /** Yields the keys at the base revision, in ascending order. */
+  readBase(): AsyncIterable<KeyVersion>;
+  leaseExists(id: bigint): Promise<boolean>;
+  /** Sends one transaction with a nested transaction per write. Returns which guards held. */
+  write(writes: readonly GuardedWrite[]): Promise<boolean[]>;
+}
+
+export const REVERT_ACTIONS = ["restore", "overwrite", "delete"] as const;
+export type RevertAction = (typeof REVERT_ACTIONS)[number];
+
+export interface RevertOptions {
+  /** Keys that would need any other action are left alone. */
+  readonly actions: readonly RevertAction[];
+  /** Restores a deleted key whose lease has expired as a permanent key, instead of skipping it. */
+  readonly detachExpiredLeases: boolean;
+  /** How many key names a report holds per outcome. */
+  readonly maxListedKeys: number;
+}
+
+export type RevertOutcome = RevertAction | "excluded" | "leaseExpired" | "conflict" | "tooLarge";
+
+/** For each outcome, the number of keys and the names of the first keys. */
+export type RevertReport = Record<RevertOutcome, { count: number; readonly keys: string[] }>;
+
+/** The verb and the reason with which each outcome is displayed, in display order. */
+const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reason: string]>> = {
+  restore: ["Restore", "deleted since then"],
+  overwrite: ["Overwrite", "changed since then"],
+  delete: ["DELETE", "created since then"],
+  excluded: ["Keep", "whose action is not selected"],
+  leaseExpired: ["Skip", "whose lease has expired or was revoked"],
+  conflict: ["Skipped", "that another client changed after the plan was made"],
+  tooLarge: ["Skipped", "too large for a transaction"],
+};
+
+/** The default --max-txn-ops is 128, and each level of nesting counts against it. */
+const MAX_BATCH_KEYS = 127;
+/** Stays below the default --max-request-bytes of 1.5 MiB. */
+const MAX_BATCH_BYTES = 1 << 20;
+/** Bounds the memory of the lease cache to a few megabytes. */
+const MAX_CACHED_LEASES = 100_000;
+
+const TOO_LARGE = /request is too large|larger than max/i;
+const TOO_MANY_OPERATIONS = /too many operations/i;
+const LEASE_NOT_FOUND = /requested lease not found/i;
+
+interface Change extends GuardedWrite {
+  readonly outcome: RevertOutcome;
+}
+
+export class Revert {
+  /** What `apply` has done so far. Writes whose response was lost are not included. */
+  readonly result: RevertReport = emptyReport();
+  readonly #store: RevertStore;
+  readonly #options: RevertOptions;
+  readonly #leaseExists = new Map<bigint, boolean>();
+
+  constructor(store: RevertStore, options: RevertOptions) {
+    this.#store = store;
+    this.#options = options;
+  }
+
+  /** Returns what `apply` would do. Rejects with the store's errors. */
+  async plan(): Promise<RevertReport> {
+    const report = emptyReport();
+    for await (const { key, outcome } of this.#changes()) this.#record(report, outcome, key);
+    return report;
+  }
+
+  /**
+   * Writes the changes and records them in `result`. Calls `onProgress` with the number of keys
+   * that it has attempted. Rejects with the store's errors.
+   */
+  async apply(onProgress: (keyCount: number) => void): Promise<void> {
+    let batch: Change[] = [];
+    let batchBytes = 0;
+    let keyCount = 0;
+    const flush = async (): Promise<void> => {
+      if (batch.length === 0) return;
+      await this.#write(batch);
+      keyCount += batch.length;
+      onProgress(keyCount);
+      batch = [];
+      batchBytes = 0;
+    };
+    for await (const change of this.#changes()) {
+      if (!isAction(change.outcome)) {
+        this.#record(this.result, change.outcome, change.key);
+        continue;
+      }
+      // The key is sent twice, in the guard and in the operation.
+      const sizeBytes = 2 * change.key.length + (change.put?.value.length ?? 0);
+      if (batch.length === MAX_BATCH_KEYS || batchBytes + sizeBytes > MAX_BATCH_BYTES)
+        await flush();
+      batch.push(change);
+      batchBytes += sizeBytes;
+    }
+    await flush();
+  }
+
+  /**
+   * Bisects a batch that the member rejects. This adapts to lower limits, which members do not
+   * report, and isolates a key whose lease expired after it was checked.
+   */
+  async #write(batch: readonly Change[]): Promise<void> {
+    try {
+      const succeeded = await this.#store.write(batch);
+      for (const [i, { key, outcome }] of batch.entries()) {
+        this.#record(this.result, succeeded[i] ? outcome : "conflict", key);
+      }
+    } catch (error) {
+      const { message } = error as Error;
+      const isLeaseGone = LEASE_NOT_FOUND.test(message);
+      const isCausedByKey = isLeaseGone || TOO_LARGE.test(message);
+      if (batch.length > 1 && (isCausedByKey || TOO_MANY_OPERATIONS.test(message))) {
+        await this.#write(batch.slice(0, batch.length >> 1));
+        await this.#write(batch.slice(batch.length >> 1));
+      } else if (isCausedByKey) {
+        this.#record(this.result, isLeaseGone ? "leaseExpired" : "tooLarge", batch[0]!.key);
+      } else throw error;
+    }
+  }
+
+  async *#changes(): AsyncGenerator<Change> {
+    for await (const [old, current] of join(this.#store.readTarget(), this.#store.readBase())) {
+      const change = await this.#changeOf(old, current);
+      if (change !== undefined) yield change;
+    }
+  }
+
+  async #changeOf(
+    old: KeyVersion | undefined,
+    current: KeyVersion | undefined,
+  ): Promise<Change | undefined> {
+    const isSameValue = old?.value === current?.value;
+    if (isSameValue && old?.lease === current?.lease) return undefined;
+    const isLeaseGone = old !== undefined && !(await this.#isLeaseUsable(old.lease));
+    // The key's owner, or an earlier revert, has recreated the key without its old lease.
+    if (isSameValue && isLeaseGone) return undefined;
+    const write = { key: (old ?? current)!.key, modRevision: current?.modRevision ?? 0, put: old };
+    const action = old === undefined ? "delete" : current === undefined ? "restore" : "overwrite";
+    if (!this.#options.actions.includes(action)) return { ...write, outcome: "excluded" };
+    if (!isLeaseGone) return { ...write, outcome: action };
+    // Never detach a key that exists, because it may be a lock that now has another owner.
+    return action === "restore" && this.#options.detachExpiredLeases
+      ? { ...write, put: { value: old.value, lease: 0n }, outcome: action }
+      : { ...write, outcome: "leaseExpired" };
+  }
+
+  async #isLeaseUsable(id: bigint): Promise<boolean> {
+    if (id === 0n) return true;
+    if (this.#leaseExists.size > MAX_CACHED_LEASES) this.#leaseExists.clear();
+    const exists = this.#leaseExists.get(id) ?? (await this.#store.leaseExists(id));
+    this.#leaseExists.set(id, exists);
+    return exists;
+  }
+
+  #record(report: RevertReport, outcome: RevertOutcome, key: string): void {
+    const group = report[outcome];
+    if (group.count++ < this.#options.maxListedKeys) group.keys.push(key);
+  }
+}
+
+/** Pairs the versions of each key in two sorted streams. At least one of a pair is defined. */
+async function* join(
+  left: AsyncIterable<KeyVersion>,
+  right: AsyncIterable<KeyVersion>,
+): AsyncGenerator<[KeyVersion | undefined, KeyVersion | undefined]> {
+  const lefts = left[Symbol.asyncIterator]();
+  const rights = right[Symbol.asyncIterator]();
+  try {
+    let a: KeyVersion | undefined = (await lefts.next()).value;
+    let b: KeyVersion | undefined = (await rights.next()).value;
+    while (a !== undefined || b !== undefined) {
+      const takesLeft = a !== undefined && (b === undefined || a.key <= b.key);
+      const takesRight = b !== undefined && (a === undefined || b.key <= a.key);
+      yield [takesLeft ? a : undefined, takesRight ? b : undefined];
+      if (takesLeft) a = (await lefts.next()).value;
+      if (takesRight) b = (await rights.next()).value;
+    }
+  } finally {
+    await lefts.return?.();
+    await rights.return?.();
+  }
+}
+
+function emptyReport(): RevertReport {
+  const groups = Object.keys(OUTCOME_TEXTS).map((outcome) => [outcome, { count: 0, keys: [] }]);
+  return Object.fromEntries(groups);
+}
+
+export function isAction(name: string): name is RevertAction {
+  return REVERT_ACTIONS.some((action) => action === name);
+}
+
+/** Returns the number of keys that a plan would write, or that a revert has written. */
+export function writeCount(report: RevertReport): number {
+  return REVERT_ACTIONS.reduce((sum, action) => sum + report[action].count, 0);
+}
+
+export interface ReportSection {
+  readonly outcome: RevertOutcome;
+  /** For example "Restore 3 keys deleted since then". */
+  readonly heading: string;
+  readonly keys: readonly string[];
+  readonly unlistedCount: number;
+}
+
+/** Returns a section for each outcome that has keys. */
+export function planSections(plan: RevertReport): ReportSection[] {
+  return (Object.keys(OUTCOME_TEXTS) as RevertOutcome[]).flatMap((outcome) => {
+    const { count, keys } = plan[outcome];
+    const [verb, reason] = OUTCOME_TEXTS[outcome];
+    const heading = `${verb} ${countOf(count, "key")} ${reason}`;
+    return count === 0 ? [] : [{ outcome, heading, keys, unlistedCount: count - keys.length }];
+  });
+}
+
+/** Returns the sections for skipped keys that the plan did not predict. */
+export function unplannedSections(plan: RevertReport, result: RevertReport): ReportSection[] {
+  return planSections(result).filter(
+    ({ outcome }) => !isAction(outcome) && result[outcome].count > plan[outcome].count,
+  );
+}
+
+/** Returns a sentence such as "Reverted 6 keys: 3 restored, 2 overwritten, 1 deleted." */
+export function resultText(result: RevertReport): string {
+  const { restore, overwrite, delete: deleted } = result;
+  return (
+    `Reverted ${countOf(writeCount(result), "key")}: ${numberText(restore.count)} restored, ` +
+    `${numberText(overwrite.count)} overwritten, ${numberText(deleted.count)} deleted.`
+  );
+}
+
+/** A member's samples of its revision around a point in time. See `Admin.RevisionAt`. */
+interface RevisionSamples {
+  readonly revision: number;
+  readonly sampleUnixMs: number;
+  readonly nextRevision: number;
+  readonly unixMs: number;
+}
+
+/** Explains how precisely `samples.revision` matches the requested time. */
+export function precisionText(samples: RevisionSamples): string {
+  const { revision, sampleUnixMs, nextRevision, unixMs } = samples;
+  if (nextRevision === revision) return "No write was made close to that time.";
+  const gap = durationText(Math.ceil((unixMs - sampleUnixMs) / 1000) * 1000);
+  return (
+    `The revision was sampled ${gap} before that time, so writes in that interval ` +
+    `(at most ${countOf(nextRevision - revision, "revision")}) are also reverted.`
+  );
+}

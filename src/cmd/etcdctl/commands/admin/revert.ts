@@ -1,0 +1,267 @@
+// `etcdctl revert`: flags, plan output and confirmation. client/revert.ts has the algorithm, and
+// revert-target.ts finds the old keys.
+
+import { countOf, numberText } from "../../../../base/english.ts";
+import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
+import { bytesOf } from "../../../../cli/byte-text.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
+import { quote } from "../../../../cli/go-text.ts";
+import {
+  type GuardedWrite,
+  isAction,
+  type KeyVersion,
+  planSections,
+  REVERT_ACTIONS,
+  type ReportSection,
+  Revert,
+  type RevertOptions,
+  type RevertReport,
+  resultText,
+  unplannedSections,
+  writeCount,
+} from "../../../../client/revert.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
+import { EVERYTHING_AFTER, prefixEnd } from "../../../../client/rpc/key-range.ts";
+import { Kv } from "../../../../client/rpc/kv.ts";
+import { Lease } from "../../../../client/rpc/lease.ts";
+import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
+import { CompareTarget, type RequestOpInit } from "../../../../wire/generated/messages/rpc-txn.ts";
+import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import { base64, render } from "../../../common/printers.ts";
+import { ProgressLine } from "../../../common/progress-line.ts";
+import { confirm } from "../../session/confirm.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
+import { findTarget, type Keyspace, parseTime, type RequestedPoint } from "./revert-target.ts";
+
+interface RevertRequest extends RevertOptions {
+  readonly prefix: Uint8Array;
+  /** Empty to select all keys under the prefix. */
+  readonly namespace: string;
+  readonly point: RequestedPoint;
+  readonly dryRun: boolean;
+  readonly yes: boolean;
+}
+
+async function runRevert(session: CtlSession, request: RevertRequest): Promise<void> {
+  const { prefix, namespace } = request;
+  const { callOptions } = session;
+  const isJson = session.style().format === "json";
+  // With `-w json`, text goes to standard error, which keeps standard output parseable.
+  const print = (text: string): void =>
+    isJson ? session.console.err(`${text}\n`) : session.print(`${text}\n`);
+
+  // Rejected batches are expected and are split, so the client's failure log would only be noise.
+  const client = await session.openClient({ ...(await session.config()), onFailure() {} }, "");
+  const kv = new Kv(client);
+  const leases = new Lease(client);
+  const keyspace = await openKeyspace(session, kv, prefix);
+  const target = await findTarget(session, keyspace, request.point);
+  const isSelected = namespace === "" ? () => true : namespaceFilter(latin1(prefix), namespace);
+  const revert = new Revert(
+    {
+      readTarget: () => selectKeys(target.read(), isSelected),
+      readBase: () => selectKeys(keyspace.read(keyspace.baseRevision), isSelected),
+      leaseExists: async (id) => (await leases.leaseTimeToLive({ id }, callOptions)).ttl !== -1,
+      write: async (writes) => {
+        const { responses } = await kv.txn({ success: writes.map(guardedTxn) }, callOptions);
+        return responses.map(({ responseTxn }) => responseTxn!.succeeded);
+      },
+    },
+    request,
+  );
+
+  const scope = namespace === "" ? "the keys" : `the Kubernetes namespace ${namespace}`;
+  print(
+    `Reverting ${scope} under ${quote(prefix)} from revision ${keyspace.baseRevision} to ` +
+      `revision ${target.revision}, read from ${target.source}.`,
+  );
+  if (target.precision !== undefined) print(target.precision);
+  const plan = await revert.plan().catch((error: unknown) => {
+    throw new Exit(ExitCode.Error, `cannot plan the revert: ${errorText(error)}`);
+  });
+  print(sectionsText(planSections(plan)));
+  if (plan.leaseExpired.count > 0 && !request.detachExpiredLeases) {
+    print("To restore deleted keys without their expired leases, pass --detach-expired-leases.");
+  }
+  if (plan.delete.count > 0) print("To keep the new keys, pass --only=restore,overwrite.");
+  const printJson = (result: string): void => {
+    if (!isJson) return;
+    const revisions = { baseRevision: keyspace.baseRevision, targetRevision: target.revision };
+    const reports = { plan: reportJson(plan), applied: reportJson(revert.result) };
+    session.print(`${JSON.stringify({ result, ...revisions, ...reports })}\n`);
+  };
+
+  const total = writeCount(plan);
+  if (total === 0 || request.dryRun) {
+    print(total === 0 ? "There is nothing to revert." : "Dry run: nothing was changed.");
+    printJson(total === 0 ? "no-changes" : "dry-run");
+    return;
+  }
+  if (!request.yes) await confirm(session.console);
+  const progress = new ProgressLine(session.console, session.deps.nowMs);
+  const failure = await revert
+    .apply((done) => progress.update(done, total, `${numberText(done)} keys`))
+    .then(() => undefined, errorText);
+  progress.end();
+  const { result } = revert;
+  const skipped = unplannedSections(plan, result);
+  if (skipped.length > 0) print(sectionsText(skipped));
+  print(resultText(result));
+  const missedCount = result.conflict.count + result.tooLarge.count;
+  printJson(failure === undefined && missedCount === 0 ? "reverted" : "incomplete");
+  // A relative --to-time would select a later revision the next time.
+  const again = `run the command again with --to-revision=${target.revision}`;
+  if (failure !== undefined) {
+    throw new Exit(ExitCode.Error, `the revert is incomplete: ${failure}. It is safe to ${again}.`);
+  }
+  if (missedCount > 0) {
+    const problem = `${countOf(missedCount, "key")} could not be reverted`;
+    throw new Exit(ExitCode.Error, `${problem}. To see a new plan, ${again}.`);
+  }
+}
+
+/** Fixes the base revision. Reads are streamed, which bounds the memory of client and member. */
+async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
+  const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
+  const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
+  return {
+    baseRevision: (await probe(0)).header!.revision,
+    probe,
+    async *read(revision) {
+      const chunks = kv.rangeStream({ ...range, revision }, session.longRunningOptions);
+      for await (const { kvs } of chunks) yield* kvs;
+    },
+  };
+}
+
+async function* selectKeys(
+  kvs: AsyncIterable<KeyValue>,
+  isSelected: (key: string) => boolean,
+): AsyncGenerator<KeyVersion> {
+  for await (const { key: keyBytes, value, lease, modRevision } of kvs) {
+    const key = latin1(keyBytes);
+    if (isSelected(key)) yield { key, value: latin1(value), lease, modRevision };
+  }
+}
+
+/**
+ * Returns a test for the keys of a Kubernetes namespace under the API server's --etcd-prefix:
+ *
+ *   namespaces/NAMESPACE
+ *   RESOURCE/NAMESPACE/NAME          built-in resources
+ *   GROUP/RESOURCE/NAMESPACE/NAME    custom resources, and services/specs and services/endpoints
+ *
+ * A cluster-scoped GROUP/RESOURCE/NAME also has three segments, but a group always contains a dot.
+ */
+function namespaceFilter(prefix: string, namespace: string): (key: string) => boolean {
+  const pattern = new RegExp(
+    `^/?(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`,
+  );
+  return (key) => pattern.test(key.slice(prefix.length));
+}
+
+function guardedTxn({ key: keyText, modRevision, put }: GuardedWrite): RequestOpInit {
+  const key = latin1Bytes(keyText);
+  const operation =
+    put === undefined
+      ? { requestDeleteRange: { key } }
+      : { requestPut: { key, value: latin1Bytes(put.value), lease: put.lease } };
+  const compare = [{ key, target: CompareTarget.MOD, modRevision }];
+  return { requestTxn: { compare, success: [operation] } };
+}
+
+/** Quotes the keys, because a key with a line break could otherwise forge lines of the plan. */
+function sectionsText(sections: readonly ReportSection[]): string {
+  const lines = sections.flatMap(({ heading, keys, unlistedCount }) => [
+    "",
+    `${heading}:`,
+    ...keys.map((key) => `  ${quote(latin1Bytes(key))}`),
+    ...(unlistedCount > 0 ? [`  and ${numberText(unlistedCount)} more (see --limit)`] : []),
+  ]);
+  return lines.map((line) => `${line}\n`).join("");
+}
+
+/** Encodes keys in base64, like all of etcdctl's JSON output. */
+function reportJson(report: RevertReport): object {
+  const groups = Object.entries(report).map(([outcome, { count, keys }]) => [
+    outcome,
+    { count, keys: keys.map((key) => base64(latin1Bytes(key))) },
+  ]);
+  return Object.fromEntries(groups);
+}
+
+export const revertCommand: CommandBody<CtlSession> = {
+  long: `Reverts the keys under a prefix to an earlier time or revision, without downtime. It shows its plan,
+asks for confirmation, and writes the old values back as new revisions. There are three actions:
+
+  restore     recreates a key that has been deleted since then
+  overwrite   puts back the old value of a key that has changed since then
+  delete      deletes a key that has been created since then
+
+A key that another client changes after the plan was made keeps that client's value. The command
+lists such keys and exits with status 1. A key is attached to its old lease if the lease still
+exists, and is skipped otherwise.
+
+The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
+It requires permission to read and write the prefix.`,
+  example: `  # show what has changed in the last 10 minutes
+  etcdctl revert /shop/ --to-time 10m --dry-run
+
+  # bring back deleted keys, and keep all other writes
+  etcdctl revert /shop/ --to-revision 4711 --only restore
+
+  # undo "kubectl delete namespace shop"
+  etcdctl revert /registry/ --kubernetes-namespace shop --to-time 2026-01-31T13:05:00Z`,
+  prepare(flags) {
+    const toTime = flags.string(
+      "to-time",
+      "",
+      "time to revert to: a duration such as 10m, or an RFC 3339 timestamp",
+    );
+    const toRevision = flags.unsigned("to-revision", 0n, "revision to revert to");
+    const only = flags.strings("only", REVERT_ACTIONS, "actions to perform");
+    const namespace = flags.string(
+      "kubernetes-namespace",
+      "",
+      "revert only this namespace and its objects; the prefix must be the API server's --etcd-prefix",
+    );
+    const detach = flags.boolean(
+      "detach-expired-leases",
+      false,
+      "restore deleted keys whose lease has expired as keys that never expire",
+    );
+    const limit = flags.unsigned("limit", 20n, "number of keys to list per action; 0 lists all");
+    const dryRun = flags.boolean("dry-run", false, "show the plan and exit");
+    const yes = flags.boolean("yes", false, "do not ask for confirmation");
+    return async (session, args) => {
+      if (args.length !== 1) throw badArguments("revert command needs one argument as the prefix");
+      if (toTime.changed === toRevision.changed) {
+        throw badArguments("give either --to-time or --to-revision");
+      }
+      if (toRevision.changed && toRevision.value === 0n) {
+        throw badArguments("--to-revision must be positive");
+      }
+      const actions = only.value.filter(isAction);
+      if (actions.length === 0 || actions.length < only.value.length) {
+        throw badArguments(`--only must list some of ${REVERT_ACTIONS.join(", ")}`);
+      }
+      // An empty name, as from an unset shell variable, must not select the whole cluster.
+      if (namespace.changed && !/^[a-z0-9-]+$/.test(namespace.value)) {
+        throw badArguments(`${quote(namespace.value)} is not a valid namespace name`);
+      }
+      const silent = (): string[] => [];
+      // Reject an unsupported --write-out before anything is changed.
+      render({ simple: silent, json: silent }, session.style());
+      await runRevert(session, {
+        prefix: bytesOf(args[0]!),
+        namespace: namespace.value,
+        point: toTime.changed ? parseTime(toTime.value) : { revision: Number(toRevision.value) },
+        actions,
+        detachExpiredLeases: detach.value,
+        maxListedKeys: Number(limit.value) || Number.POSITIVE_INFINITY,
+        dryRun: dryRun.value,
+        yes: yes.value,
+      });
+    };
+  },
+};

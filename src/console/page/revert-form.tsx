@@ -1,0 +1,241 @@
+// Reverts the keys under a prefix to an earlier time or revision that is still in the live history.
+// The algorithm is the one that `etcdctl revert` uses (client/revert.ts).
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import { countOf } from "../../base/english.ts";
+import {
+  planSections,
+  precisionText,
+  REVERT_ACTIONS,
+  type ReportSection,
+  Revert,
+  type RevertAction,
+  type RevertReport,
+  resultText,
+  unplannedSections,
+  writeCount,
+} from "../../client/revert.ts";
+import { formatCount } from "../format.ts";
+import { type Int64, int } from "../messages.ts";
+import { formatKey } from "../value-text.ts";
+import { call } from "./api.ts";
+import { Choice, ConfirmButton, ErrorMessage } from "./components.tsx";
+import { openRevertStore } from "./kv.ts";
+
+const MAX_LISTED_KEYS = 100;
+const DEFAULT_AGE_MS = 10 * 60_000;
+
+const TARGET_KINDS = [
+  ["time", "Time"],
+  ["revision", "Revision"],
+] as const;
+
+const ACTION_LABELS: Readonly<Record<RevertAction, string>> = {
+  restore: "Restore deleted keys",
+  overwrite: "Overwrite changed keys",
+  delete: "Delete keys created since then",
+};
+
+interface Settings {
+  readonly kind: "time" | "revision";
+  /** The values of the two input fields. */
+  readonly time: string;
+  readonly revision: string;
+  readonly actions: readonly RevertAction[];
+}
+
+interface Preview {
+  readonly revert: Revert;
+  readonly plan: RevertReport;
+  readonly revision: number;
+  readonly precision: string;
+}
+
+type RevisionAtResponse = Record<
+  "unix_ms" | "revision" | "sample_unix_ms" | "next_revision",
+  Int64
+>;
+
+async function findRevision(settings: Settings): Promise<Pick<Preview, "revision" | "precision">> {
+  if (settings.kind === "revision") return { revision: Number(settings.revision), precision: "" };
+  const request = { unix_ms: new Date(settings.time).getTime() };
+  const response = await call<RevisionAtResponse>("admin/revision-at", request);
+  const revision = int(response.revision);
+  const precision = precisionText({
+    revision,
+    unixMs: int(response.unix_ms),
+    sampleUnixMs: int(response.sample_unix_ms),
+    nextRevision: int(response.next_revision),
+  });
+  return { revision, precision };
+}
+
+async function loadPreview(
+  prefix: string,
+  settings: Settings,
+  abort: AbortSignal,
+): Promise<Preview> {
+  const target = await findRevision(settings);
+  const revert = new Revert(await openRevertStore(prefix, target.revision, abort), {
+    actions: settings.actions,
+    detachExpiredLeases: false,
+    maxListedKeys: MAX_LISTED_KEYS,
+  });
+  return { ...target, revert, plan: await revert.plan() };
+}
+
+/** Formats a time as the value of a datetime-local input. */
+function localTimeValue(unixMs: number): string {
+  const offsetMs = new Date(unixMs).getTimezoneOffset() * 60_000;
+  return new Date(unixMs - offsetMs).toISOString().slice(0, 19);
+}
+
+export function RevertForm(props: {
+  readonly prefix: string;
+  readonly onWrite: () => void;
+  readonly onClose: () => void;
+}) {
+  const { prefix } = props;
+  const [settings, setSettings] = useState<Settings>({
+    kind: "time",
+    time: localTimeValue(Date.now() - DEFAULT_AGE_MS),
+    revision: "",
+    actions: REVERT_ACTIONS,
+  });
+  const [preview, setPreview] = useState<Preview>();
+  const [isApplied, setApplied] = useState(false);
+  const [activity, setActivity] = useState<string>();
+  const [error, setError] = useState<string>();
+  const controller = useRef(new AbortController());
+  useEffect(() => () => controller.current.abort(), []);
+  const reset = (): void => {
+    setPreview(undefined);
+    setApplied(false);
+    setError(undefined);
+  };
+  // A plan is valid only for the settings from which it was made.
+  const update = (changes: Partial<Settings>): void => {
+    setSettings({ ...settings, ...changes });
+    reset();
+  };
+  const toggle = (toggled: RevertAction): void => {
+    const isOn = (action: RevertAction) =>
+      settings.actions.includes(action) !== (action === toggled);
+    update({ actions: REVERT_ACTIONS.filter(isOn) });
+  };
+  const showPlan = async (event: SubmitEvent): Promise<void> => {
+    event.preventDefault();
+    reset();
+    setActivity("Comparing the keys…");
+    await loadPreview(prefix, settings, controller.current.signal).then(
+      setPreview,
+      ({ message }: Error) => setError(message),
+    );
+    setActivity(undefined);
+  };
+  const apply = async ({ revert, plan, revision }: Preview): Promise<void> => {
+    const showProgress = (done: number): void =>
+      setActivity(`Wrote ${formatCount(done)} of ${countOf(writeCount(plan), "key")}…`);
+    showProgress(0);
+    await revert.apply(showProgress).catch(({ message }: Error) => {
+      setError(
+        `${message} The revert is incomplete. It is safe to repeat for revision ${revision}.`,
+      );
+    });
+    setApplied(true);
+    setActivity(undefined);
+    props.onWrite();
+  };
+  return (
+    <div class="revert">
+      <h2>Revert {prefix === "" ? "all keys" : <span class="code">{formatKey(prefix)}*</span>}</h2>
+      <form onSubmit={showPlan}>
+        <fieldset disabled={activity !== undefined} aria-label="Revert settings">
+          <Choice
+            label="Kind of target"
+            options={TARGET_KINDS}
+            value={settings.kind}
+            onChange={(kind) => update({ kind })}
+          />
+          <label>
+            {settings.kind === "time" ? "Revert to local time" : "Revert to revision"}
+            <input
+              key={settings.kind}
+              {...(settings.kind === "time"
+                ? { type: "datetime-local" }
+                : { type: "number", min: 1 })}
+              step={1}
+              required
+              value={settings[settings.kind]}
+              onInput={(event) => update({ [settings.kind]: event.currentTarget.value })}
+            />
+          </label>
+          {REVERT_ACTIONS.map((action) => (
+            <label key={action} class="checkbox">
+              <input
+                type="checkbox"
+                checked={settings.actions.includes(action)}
+                onChange={() => toggle(action)}
+              />
+              {ACTION_LABELS[action]}
+            </label>
+          ))}
+          <div class="actions">
+            <button type="submit" class="primary">
+              Show plan
+            </button>
+            <button type="button" onClick={props.onClose}>
+              Close
+            </button>
+          </div>
+        </fieldset>
+      </form>
+      <p role="status">{activity ?? (preview && statusText(preview, isApplied))}</p>
+      <ErrorMessage message={error} />
+      {preview !== undefined && activity === undefined && (
+        <>
+          <Sections
+            sections={
+              isApplied
+                ? unplannedSections(preview.plan, preview.revert.result)
+                : planSections(preview.plan)
+            }
+          />
+          {!isApplied && writeCount(preview.plan) > 0 && (
+            <ConfirmButton
+              label="Revert"
+              question={`Revert ${countOf(writeCount(preview.plan), "key")}?`}
+              onConfirm={() => apply(preview)}
+            />
+          )}
+        </>
+      )}
+    </div>
+  );
+}
+
+function statusText({ revert, plan, revision, precision }: Preview, isApplied: boolean): string {
+  if (isApplied) return resultText(revert.result);
+  const count = countOf(writeCount(plan), "key");
+  return `Reverting to revision ${revision} would write ${count}. ${precision}`;
+}
+
+function Sections({ sections }: { readonly sections: readonly ReportSection[] }) {
+  return (
+    <>
+      {sections.map(({ outcome, heading, keys, unlistedCount }) => (
+        <section key={outcome}>
+          <h3 class={outcome === "delete" ? "error" : undefined}>{heading}</h3>
+          <ul>
+            {keys.map((key) => (
+              <li key={key} class="code">
+                {formatKey(key)}
+              </li>
+            ))}
+            {unlistedCount > 0 && <li class="note">and {formatCount(unlistedCount)} more</li>}
+          </ul>
+        </section>
+      ))}
+    </>
+  );
+}

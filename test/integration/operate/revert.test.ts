@@ -1,0 +1,249 @@
+// Runs `etcdctl revert` in-process against an embedded member with low request limits.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { dial } from "../../../src/client/rpc/dial.ts";
+import { prefixEnd } from "../../../src/client/rpc/key-range.ts";
+import { rootCommand } from "../../../src/cmd/etcdctl/root.ts";
+import { runEtcdctl } from "../../../src/cmd/etcdctl/run.ts";
+import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
+import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
+import { PermissionType } from "../../../src/wire/generated/enums/auth.ts";
+import { MemoryConsole } from "../../support/fake-etcdctl.ts";
+
+const MAX_REQUEST_BYTES = 20_000;
+let cluster: EmbeddedCluster;
+let client: Client;
+
+before(async () => {
+  const flags = ["--max-txn-ops=16", `--max-request-bytes=${MAX_REQUEST_BYTES}`, "--bcrypt-cost=4"];
+  cluster = await startEtcd({ memory: true, flags });
+  client = new Client({ endpoints: cluster.endpoints });
+});
+
+after(async () => {
+  client.close();
+  await cluster.stop();
+});
+
+const bytes = (text: string): Buffer => Buffer.from(text, "latin1");
+const rangeOf = (prefix: string) => ({ key: bytes(prefix), rangeEnd: prefixEnd(bytes(prefix)) });
+
+/** Returns the new revision. */
+async function put(key: string, value: string, lease = 0n): Promise<number> {
+  return (await client.kv.put({ key: bytes(key), value: bytes(value), lease })).header!.revision;
+}
+
+const remove = (prefix: string) => client.kv.deleteRange(rangeOf(prefix));
+const grant = async () => (await client.lease.leaseGrant({ ttl: 600 })).id;
+
+/** Returns "name=value" for each key, followed by "@lease" if the key has one. */
+async function list(prefix: string): Promise<string[]> {
+  const text = (data: Uint8Array): string => Buffer.from(data).toString("latin1");
+  return (await client.kv.range(rangeOf(prefix))).kvs.map(
+    ({ key, value, lease }) =>
+      `${text(key).slice(prefix.length)}=${text(value)}${lease === 0n ? "" : `@${lease}`}`,
+  );
+}
+
+/** `atPrompt` runs while the command waits for confirmation. The test then answers yes. */
+async function revert(args: string, atPrompt?: () => Promise<unknown>) {
+  const console = new MemoryConsole();
+  console.isInputTerminal = atPrompt !== undefined;
+  console.readLine = () => atPrompt!().then(() => "y\n");
+  const words = ["revert", `--endpoints=${cluster.endpoints}`, ...args.split(" ")];
+  const clients: { close(): void }[] = [];
+  const code = await runEtcdctl(rootCommand(), words, {
+    console,
+    environment: {},
+    open: async (options) => {
+      const engine = dial(options);
+      clients.push(engine);
+      return engine;
+    },
+    sleep: async () => {},
+    interrupted: () => new Promise(() => {}),
+    onStarted() {},
+    nowMs: () => 0,
+  });
+  for (const opened of clients) opened.close();
+  return { code, out: console.output.toString(), err: console.errors };
+}
+
+test("revert shows its plan, needs confirmation, and is idempotent", async () => {
+  await put("/a/\xff\n\x1b[2J", "\x00\xfe");
+  await put("/a/changed", "old");
+  await put("/a/empty", "");
+  const revision = await put("/a/same", "1");
+  const expected = await list("/a/");
+  await remove("/a/\xff");
+  await remove("/a/empty");
+  await put("/a/changed", "new");
+  await put("/a/same", "1");
+  await put("/a/created", "1");
+  const base = await put("/a0", "outside");
+  const changed = await list("/a/");
+  const args = `/a/ --to-revision=${revision}`;
+  assert.equal(
+    (await revert(`${args} --dry-run --yes`)).out,
+    String.raw`Reverting the keys under "/a/" from revision ${base} to revision ${revision}, read from the live history.
+
+Restore 2 keys deleted since then:
+  "/a/empty"
+  "/a/\xff\n\x1b[2J"
+
+Overwrite 1 key changed since then:
+  "/a/changed"
+
+DELETE 1 key created since then:
+  "/a/created"
+
+To keep the new keys, pass --only=restore,overwrite.
+Dry run: nothing was changed.
+`,
+  );
+  assert.match((await revert(args)).err, /confirmation required/);
+  assert.deepEqual(await list("/a/"), changed);
+
+  const { result, plan, applied } = JSON.parse(
+    (await revert(`${args} --yes --only=restore --limit=1 -w json`)).out,
+  );
+  assert.equal(result, "reverted");
+  assert.deepEqual(applied.restore, { count: 2, keys: [btoa("/a/empty")] });
+  assert.deepEqual([plan.excluded.count, applied.delete.count], [2, 0]);
+  assert.match((await revert(`${args} --yes`)).out, /0 restored, 1 overwritten, 1 deleted/);
+  assert.deepEqual(await list("/a/"), expected);
+  assert.deepEqual(await list("/a0"), ["=outside"]);
+  assert.match((await revert(args)).out, /There is nothing to revert\.\n$/);
+});
+
+test("keys that change after the plan was made keep their new state", async () => {
+  for (const name of ["changed", "deleted", "quiet", "unplanned"]) await put(`/b/${name}`, "old");
+  const revision = await put("/b/vanishes", "old");
+  await remove("/b/deleted");
+  for (const name of ["changed", "created", "quiet"]) await put(`/b/${name}`, "new");
+  const { code, out, err } = await revert(`/b/ --to-revision=${revision}`, async () => {
+    for (const name of ["changed", "created", "deleted", "unplanned"]) await put(`/b/${name}`, "!");
+    await remove("/b/vanishes");
+  });
+  assert.equal(code, 1);
+  assert.match(out, /Skipped 3 keys that .*\n {2}"\/b\/changed"\n.*created"\n.*deleted"\n/);
+  assert.match(err, /3 keys could not be reverted/);
+  const expected = ["changed=!", "created=!", "deleted=!", "quiet=old", "unplanned=!"];
+  assert.deepEqual(await list("/b/"), expected);
+});
+
+test("a key gets its lease back, and is skipped or detached if the lease is gone", async () => {
+  const [live, gone, late] = [await grant(), await grant(), await grant()];
+  await put("/c/live", "old", live);
+  await put("/c/gone", "old", gone);
+  await put("/c/lock", "old", gone);
+  const args = `/c/ --to-revision=${await put("/c/late", "old", late)}`;
+  await remove("/c/");
+  await client.lease.leaseRevoke({ id: gone });
+  await put("/c/lock", "new", live);
+  const { code, out } = await revert(args, () => client.lease.leaseRevoke({ id: late }));
+  assert.equal(code, 0);
+  assert.match(out, /Skip 2 keys whose lease .*Skip 3 keys whose lease /s);
+  const attached = [`live=old@${live}`, `lock=new@${live}`];
+  assert.deepEqual(await list("/c/"), attached);
+  await revert(`${args} --yes --detach-expired-leases`);
+  assert.deepEqual(await list("/c/"), ["gone=old", "late=old", ...attached]);
+});
+
+test("batches adapt to the member's limits, and a key that cannot fit is reported", async () => {
+  const keys = Array.from({ length: 300 }, (_, i) => `/d/${i}`);
+  await Promise.all(keys.map((key, i) => put(key, key.padEnd(i % 10 === 0 ? 9000 : 0))));
+  const expected = await list("/d/");
+  const revision = await put("/d/5-large", "x".repeat(MAX_REQUEST_BYTES - 45));
+  await remove("/d/");
+  const { code, out } = await revert(`/d/ --to-revision=${revision} --yes`);
+  assert.equal(code, 1);
+  assert.match(out, /Skipped 1 key too large for a transaction:\n {2}"\/d\/5-large"/);
+  assert.deepEqual(await list("/d/"), expected);
+});
+
+test("a revert that fails halfway can be repeated", async () => {
+  await Promise.all(Array.from({ length: 40 }, (_, i) => put(`/e/${i}`, "old")));
+  const args = `/e/ --to-revision=${await put("/e/last", "old")} --yes`;
+  const expected = await list("/e/");
+  await remove("/e/");
+  await put(`${QUOTA_KEY_PREFIX}/e/`, ":20");
+  const { code, err } = await revert(args);
+  assert.equal(code, 1);
+  assert.match(
+    err,
+    /incomplete: .*quota.* It is safe to run the command again with --to-revision=/,
+  );
+  const { length } = await list("/e/");
+  assert.ok(length > 0 && length < expected.length, `${length} keys were restored`);
+  await remove(QUOTA_KEY_PREFIX);
+  assert.match((await revert(args)).out, new RegExp(`Reverted ${expected.length - length} keys`));
+  assert.deepEqual(await list("/e/"), expected);
+});
+
+test("--kubernetes-namespace selects a namespace's keys under every resource", async () => {
+  const selected = [
+    "example.com/widgets/shop/a",
+    "namespaces/shop",
+    "pods/shop/a",
+    "services/specs/shop/a",
+  ];
+  const others = ["example.com/shop/a", "namespaces/shop2", "pods/other/shop", "shop/a"];
+  let revision = 0;
+  for (const key of [...selected, ...others]) revision = await put(`/registry/${key}`, "");
+  for (const prefix of ["/registry", "/registry/"]) {
+    await remove("/registry/");
+    await revert(`${prefix} --kubernetes-namespace=shop --to-revision=${revision} --yes`);
+    assert.deepEqual(
+      await list("/registry/"),
+      selected.map((key) => `${key}=`),
+    );
+  }
+});
+
+test("revert rejects a target that is invalid, unknown or no longer available", async () => {
+  const revision = await put("/f/a", "1");
+  await client.kv.compact({ revision });
+  for (const [args, error] of [
+    ["", /give either --to-time or --to-revision/],
+    [" --to-revision=0", /must be positive/],
+    [" --to-revision=2 --only=deleted", /--only must list/],
+    [" --to-revision=2 --kubernetes-namespace=", /not a valid namespace name/],
+    [" --to-time=2026-01-31T13:05:00", /invalid --to-time/],
+    [" --to-time=-5m", /invalid --to-time/],
+    [" --to-time=1h", /the revision at that time is unknown/],
+    [" --to-time=2999-01-01T00:00:00Z", /in the future/],
+    [` --to-revision=${revision + 1}`, /future revision/],
+    [` --to-revision=${revision - 1}`, /has been compacted/],
+  ] as const) {
+    const { code, err } = await revert(`/f/ --yes${args}`);
+    assert.notEqual(code, 0, args);
+    assert.match(err, error);
+  }
+});
+
+// Runs last, because it enables authentication.
+test("revert needs permission to read and write the prefix, and no more", async () => {
+  const { auth } = client;
+  const revision = await put("/g/a", "old", await grant());
+  await remove("/g/");
+  for (const name of ["root", "reader", "writer"]) {
+    await auth.userAdd({ name, password: "secret" });
+    await auth.roleAdd({ name });
+    await auth.userGrantRole({ user: name, role: name });
+  }
+  for (const [name, permType] of [
+    ["reader", PermissionType.READ],
+    ["writer", PermissionType.READWRITE],
+  ] as const) {
+    await auth.roleGrantPermission({ name, perm: { ...rangeOf("/g/"), permType } });
+  }
+  await auth.authEnable();
+  const args = `--to-revision=${revision} --yes --password=secret`;
+  assert.match((await revert(`/ ${args} --user=writer`)).err, /permission denied/);
+  assert.match((await revert(`/g/ ${args} --user=reader`)).err, /permission denied/);
+  assert.match((await revert(`/g/ ${args} --user=writer`)).out, /Reverted 1 key/);
+});
