@@ -221,6 +221,13 @@ export const member: Command<CtlSession> = {
       load: async () => (await import("./commands/member.ts")).memberRemove,
     },
     {
+      name: "replace",
+      arguments: "<memberName | memberID> [options]",
+      short: "Replaces a member that has lost its data",
+      needsFullName: true,
+      load: async () => (await import("./commands/member-replace.ts")).memberReplace,
+    },
+    {
       name: "update",
       arguments: "<memberID> [options]",
       short: "Updates a member's peer URLs",

@@ -3,6 +3,9 @@
 import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
 import { Cluster } from "../../../client/rpc/cluster.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import { Errors } from "../../../wire/errors.ts";
+import { Code, RpcError } from "../../../wire/status.ts";
 import {
   encodeMemberAddResponse,
   encodeMemberListResponse,
@@ -61,7 +64,7 @@ function urlProblem(text: string): string | undefined {
 }
 
 /** Parses a comma-separated list of peer URLs. @throws Exit if any is invalid */
-function peerUrls(list: string): string[] {
+export function peerUrls(list: string): string[] {
   const urls = list.split(",");
   for (const url of urls) {
     const problem = urlProblem(url.trim());
@@ -105,10 +108,60 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
 `;
 }
 
+export function addedView(response: MemberAddResponse, name: string): View {
+  const text = addedText(response, name);
+  return membersView(response, MemberAddResponse_DESCRIPTOR, encodeMemberAddResponse, text);
+}
+
+const PROMOTE_RETRY_MS = 1000;
+/** Rejections that end when the learner catches up, or when another endpoint gets the request. */
+const TEMPORARY_REJECTIONS = [
+  Errors.LearnerNotReady,
+  Errors.MemberNotEnoughStarted,
+  Errors.NotLeader,
+  Errors.NotSupportedForLearner,
+].map(({ message }) => message);
+
+/** Retries the promotion of a learner until it has started and caught up. @throws Exit */
+export async function promoteWhenReady(session: CtlSession, id: bigint): Promise<void> {
+  const { console } = session;
+  const hexId = id.toString(16);
+  const manually = `etcdctl member promote ${hexId}`;
+  console.err(`Start the member now. If you interrupt this command, run "${manually}" later.\n`);
+  // Most attempts are expected to fail, so print each reason once instead of logging every attempt.
+  const config = { ...(await session.config()), onFailure: () => {} };
+  const cluster = new Cluster(await session.openClient(config, "auto-promote"));
+  const reasons = new Set<string>();
+  for (;;) {
+    try {
+      await cluster.memberPromote({ id }, session.callOptions);
+      break;
+    } catch (error) {
+      if (!(error instanceof RpcError)) throw error;
+      const { code, message } = error;
+      // An attempt that timed out may have succeeded.
+      if (message === Errors.MemberNotLearner.message) break;
+      const isUnavailable = code === Code.Unavailable || code === Code.DeadlineExceeded;
+      if (!isUnavailable && !TEMPORARY_REJECTIONS.includes(message)) {
+        throw new Exit(ExitCode.Error, `failed to promote member ${hexId}: ${errorText(error)}`);
+      }
+      if (!reasons.has(message)) console.err(`Waiting to promote member ${hexId}: ${message}\n`);
+      reasons.add(message);
+    }
+    await session.deps.sleep(PROMOTE_RETRY_MS);
+  }
+  console.err(`Member ${hexId} has caught up and is now a voting member.\n`);
+}
+
 export const memberAdd: CommandBody<CtlSession> = {
   prepare(flags) {
     const urls = flags.string("peer-urls", "", "comma-separated peer URLs of the new member");
     const learner = flags.boolean("learner", false, "add the member as a non-voting learner");
+    const autoPromote = flags.boolean(
+      "auto-promote",
+      false,
+      "with --learner, wait until the member has caught up, and then promote it",
+    );
     return async (session, args) => {
       const [name, extra] = args;
       if (name === undefined) throw badArguments("member name not provided");
@@ -119,13 +172,12 @@ export const memberAdd: CommandBody<CtlSession> = {
         );
       }
       if (urls.value === "") throw badArguments("member peer urls not provided");
+      if (autoPromote.value && !learner.value) throw badArguments("--auto-promote requires --learner");
       const request = { peerURLs: peerUrls(urls.value), isLearner: learner.value };
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberAdd(request, session.callOptions);
-      const text = addedText(response, name);
-      session.show(
-        membersView(response, MemberAddResponse_DESCRIPTOR, encodeMemberAddResponse, text),
-      );
+      session.show(addedView(response, name));
+      if (autoPromote.value) await promoteWhenReady(session, response.member!.id);
     };
   },
 };

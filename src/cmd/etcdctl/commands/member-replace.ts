@@ -1,0 +1,93 @@
+// `etcdctl member replace`: gives a member that has lost its data a new ID, using only etcd's API.
+//
+//   remove the old ID ─► add a learner ─► (the operator starts it) ─► promote
+//
+// The removal comes first, because two members cannot share a peer URL, and because removing a
+// failed voter can only make a quorum easier to reach.
+
+import type { CommandBody } from "../../../cli/command.ts";
+import { Cluster } from "../../../client/rpc/cluster.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import type { Member, MemberListResponse } from "../../../wire/generated/messages/rpc-cluster.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { confirm } from "../session/confirm.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
+import { addedView, peerUrls, promoteWhenReady } from "./member.ts";
+
+export const memberReplace: CommandBody<CtlSession> = {
+  long: `Removes a member, adds it again as a learner with a new ID, and promotes it when it has caught up.
+
+The command prints its plan and asks first. It then prints the settings with which you must start
+the member on an empty data directory. Members that run with --auto-join do not need this command.`,
+  prepare(flags) {
+    const urls = flags.string("peer-urls", "", "comma-separated peer URLs, if they have changed");
+    const autoPromote = flags.boolean("auto-promote", true, "wait for the learner and promote it");
+    const yes = flags.boolean("yes", false, "do not ask for confirmation");
+    return async (session, args) => {
+      if (args.length !== 1) throw badArguments("expected one member name or ID");
+      const newUrls = urls.value === "" ? undefined : peerUrls(urls.value);
+      const { cluster, members, target } = await findMember(session, args[0]!);
+      const peerURLs = newUrls ?? target.peerURLs;
+      const voters = members.filter((member) => !member.isLearner && member !== target).length;
+      // An unstarted member has no name yet.
+      const name = target.name || "NAME";
+      session.console.err(
+        `Plan:\n  1. Remove member ${target.id.toString(16)} (${name}) permanently. ` +
+          `Voting members left: ${voters}.\n  2. Add a learner with the peer URLs ${peerURLs}.\n` +
+          (autoPromote.value ? "  3. Promote the learner when it has caught up.\n" : ""),
+      );
+      if (!yes.value) await confirm(session.console);
+      await cluster.memberRemove({ id: target.id }, session.callOptions);
+      const added = await cluster
+        .memberAdd({ peerURLs, isLearner: true }, session.callOptions)
+        .catch((error: unknown) => {
+          throw new Exit(
+            ExitCode.Error,
+            `removed the member, but failed to add its replacement: ${errorText(error)}; continue ` +
+              `with "etcdctl member add ${name} --peer-urls=${peerURLs} --learner --auto-promote"`,
+          );
+        });
+      session.show(addedView(added, name));
+      session.console.err("The member needs these settings and an empty data directory.\n");
+      if (autoPromote.value) await promoteWhenReady(session, added.member!.id);
+    };
+  },
+};
+
+/**
+ * Returns the member with this name or hexadecimal ID, and a client for another member, which keeps
+ * running after the removal.
+ *
+ * @throws Exit
+ */
+async function findMember(
+  session: CtlSession,
+  nameOrId: string,
+): Promise<{ cluster: Cluster; members: readonly Member[]; target: Member }> {
+  const failures: string[] = [];
+  for (const endpoint of (await session.config()).endpoints) {
+    let cluster: Cluster;
+    let list: MemberListResponse;
+    try {
+      cluster = new Cluster(await session.clientFor(endpoint));
+      list = await cluster.memberList({ linearizable: true }, session.callOptions);
+    } catch (error) {
+      failures.push(`${endpoint}: ${errorText(error)}`);
+      continue;
+    }
+    const { members, header } = list;
+    const [target, ...others] = members.filter(
+      ({ id, name }) => id.toString(16) === nameOrId || (name !== "" && name === nameOrId),
+    );
+    if (target === undefined || others.length > 0) {
+      const problem = target === undefined ? "no member has" : "several members have";
+      throw new Exit(ExitCode.Error, `${problem} the name or ID ${nameOrId}; see "etcdctl member list"`);
+    }
+    if (header?.memberId !== target.id) return { cluster, members, target };
+    failures.push(`${endpoint}: this is the member to replace`);
+  }
+  throw new Exit(
+    ExitCode.Error,
+    `--endpoints must include another member that has a quorum (${failures.join("; ")})`,
+  );
+}
