@@ -116,6 +116,8 @@ export class ClientPorts {
   readonly #audit: Audit | undefined;
   /** The memory budget for client buffers, shared by all ports. */
   readonly bufferBudget: SharedBudget;
+  /** Why the member cannot load its data yet, as reported to readiness probes. */
+  startupDelay: string | undefined;
   readonly #disks: DiskMonitor;
   #metricsPortHandler: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
@@ -131,7 +133,7 @@ export class ClientPorts {
     const { dataDir, walDir, backup } = deps.loaded.config;
     this.#disks = new DiskMonitor([dataDir, walDir, backup?.directory ?? ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
-    this.#metricsPortHandler = startingHttpHandler(clock, this.#metrics);
+    this.#metricsPortHandler = startingHttpHandler(clock, this.#metrics, () => this.startupDelay);
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(

@@ -19,7 +19,7 @@ import { NodeDisk } from "../io/node-disk.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { isJwtMethod, JwtTokens } from "../server/auth/jwt.ts";
-import type { AuthOptions, JwtOptions, MemberOptions } from "../server/options.ts";
+import type { AuthOptions, AutoJoinOptions, JwtOptions, MemberOptions } from "../server/options.ts";
 import { autoCompaction, retentionNumber } from "./config/auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
 import { applyConfigFile, FileUrlError } from "./config/config-file.ts";
@@ -55,6 +55,8 @@ export interface LoadedConfig {
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
+  /** Undefined without --auto-join. */
+  readonly autoJoin?: AutoJoinOptions | undefined;
   /** True if this member already has a WAL, in which case the initial cluster is ignored. */
   readonly memberInitialized: boolean;
   /** The members of a new cluster. Empty if this member is initialized. */
@@ -125,12 +127,12 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   if (problem !== undefined || config === undefined) return abortStartup(problem ?? "", log);
   config = withDefaultNames(config, log);
   const memberInitialized = isMemberInitialized(config, deps.disk);
-  const tokens = checkValues(config, log);
+  const { tokens, autoJoin } = checkValues(config, log);
   identifyDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
-  return { config, log, tokens, memberInitialized, initialCluster };
+  return { config, log, tokens, autoJoin, memberInitialized, initialCluster };
 }
 
 /** Parses the flags. Returns the first positional argument, if any. */
@@ -294,16 +296,35 @@ function portToAdvertise(
 
 /**
  * Validates the options that etcd checks later, during startup, where an error is logged as fatal.
- * Returns the parsed `--auth-token`.
+ * Returns the options that are read from files.
  */
-function checkValues(config: EtcdConfig, log: ProcessLogger): AuthOptions["tokens"] {
+function checkValues(
+  config: EtcdConfig,
+  log: ProcessLogger,
+): Pick<LoadedConfig, "tokens" | "autoJoin"> {
   try {
     checkListeners(config, log);
     retentionNumber(config.autoCompactionMode, config.autoCompactionRetention);
-    return parseAuthToken(config.authToken, log);
+    return { tokens: parseAuthToken(config.authToken, log), autoJoin: readAutoJoin(config) };
   } catch (error) {
     if (!(error instanceof ParseError)) throw error;
     return log.fatal("discovery failed", { error: error.message });
+  }
+}
+
+/** A shorter secret could be guessed from a signed request. */
+const MIN_SECRET_LENGTH = 16;
+
+/** @throws ParseError */
+function readAutoJoin({ autoJoin, autoJoinSecretFile }: EtcdConfig): AutoJoinOptions | undefined {
+  if (!autoJoin) return undefined;
+  if (autoJoinSecretFile === "") return { secret: undefined };
+  try {
+    const secret = Buffer.from(readKeyFile(autoJoinSecretFile)!).toString("latin1").trim();
+    if (secret.length >= MIN_SECRET_LENGTH) return { secret };
+    throw new Error(`the secret must have at least ${MIN_SECRET_LENGTH} bytes`);
+  } catch (error) {
+    throw new ParseError(`--auto-join-secret-file: ${(error as Error).message}`);
   }
 }
 
@@ -330,8 +351,10 @@ async function prepareCluster(
     const reason = `error setting up initial cluster: ${(error as Error).message}`;
     return log.fatal("discovery failed", { error: reason });
   }
+  // With --auto-join, a member that is not listed joins the cluster that the others have formed.
+  if (config.autoJoin && !cluster.has(config.name)) return cluster;
   const problem =
-    config.initialClusterState === "existing"
+    config.initialClusterState === "existing" && !config.autoJoin
       ? checkExistingCluster(config, cluster)
       : await checkNewCluster(config, cluster, withRetries(resolve, log, new SystemClock()));
   if (problem !== undefined) {
@@ -538,7 +561,7 @@ function bcryptCostOf(cost: number, log: Logger): number {
 }
 
 export function memberOptions(
-  { config, tokens, log }: LoadedConfig,
+  { config, tokens, autoJoin, log }: LoadedConfig,
   { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },
 ): MemberOptions {
   return {
@@ -549,6 +572,7 @@ export function memberOptions(
       [...initialCluster].map(([name, urls]) => [name, urls.map((url) => url.text)]),
     ),
     joined,
+    autoJoin,
     autoCompaction: autoCompaction(config.autoCompactionMode, config.autoCompactionRetention),
     auth: {
       tokens,

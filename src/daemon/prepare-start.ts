@@ -1,6 +1,7 @@
 // Gathers the information needed to create a member, querying its peers if necessary:
 //
 //   has data           nothing to query. --force-new-cluster rewrites the WAL first.
+//   --auto-join        nothing yet. start.ts runs the `Joiner` once it can serve health probes.
 //   state "existing"   fetch the cluster ID and this member's ID from the current members
 //   state "new"        check that this member is not already bootstrapped, then run discovery
 
@@ -49,6 +50,13 @@ export async function prepareStart(
   if (memberInitialized) {
     if (config.forceNewCluster) await forceNewCluster({ ...deps, log, options: config });
     return { initialCluster: await clusterForRetry(config), joined: undefined };
+  }
+  if (config.autoJoin) {
+    // If this member joined now, its next restart would split it off into a cluster of its own.
+    if (config.forceNewCluster) {
+      throw new Error("this member has no data; remove --force-new-cluster to let it join");
+    }
+    return { initialCluster: loaded.initialCluster, joined: undefined };
   }
   const configuredMembers = membersOf(config, loaded.initialCluster);
   const query = { network: deps.network, log, name: config.name, members: configuredMembers };

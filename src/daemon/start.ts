@@ -13,9 +13,11 @@ import { stallMeter } from "../io/stall-meter.ts";
 import { PeerTransport } from "../net/peer/transport.ts";
 import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
+import { Joiner } from "../server/auto-join/joiner.ts";
 import { type Booted, boot } from "../server/bootstrap/boot.ts";
 import { createMember, type MemberDeps } from "../server/bootstrap/create-member.ts";
 import type { Member } from "../server/member/member.ts";
+import type { JoinedCluster } from "../server/options.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
@@ -76,6 +78,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const tls = await portTls(loaded.config, "client", security);
   const resources = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
   const running = new RunningMember(loaded, ports, resources);
+  if (loaded.autoJoin && !loaded.memberInitialized) await running.autoJoin(network);
   await running.open();
   host.waiting(() => running.stop());
   try {
@@ -104,7 +107,7 @@ export class RunningMember {
   readonly #ports: Ports;
   readonly #clock: Clock;
   readonly #clients: ClientPorts;
-  readonly #deps: MemberDeps;
+  #deps: MemberDeps;
   readonly #host: Host;
   #member: Member | undefined;
   #profiles: HttpHandler | undefined;
@@ -163,6 +166,28 @@ export class RunningMember {
   /** True as soon as the member begins to stop. */
   get isStopped(): boolean {
     return this.#stopped !== undefined;
+  }
+
+  /** Waits until this empty member may bootstrap or join a cluster, which can take indefinitely. */
+  async autoJoin(network: PeerTransport): Promise<void> {
+    const { config, log } = this.#loaded;
+    const { world, options } = this.#deps;
+    const joined = await new Promise<JoinedCluster | undefined>((onDecided) => {
+      const joiner = new Joiner({
+        world: { ...world, network },
+        log,
+        options,
+        peerUrls: urlTexts(config.advertisePeerUrls),
+        mayBootstrap: config.initialClusterState === "new",
+        onWaiting: (reason) => {
+          this.#clients.startupDelay = `waiting to join a cluster: ${reason}`;
+        },
+        onDecided,
+      });
+      joiner.start();
+    });
+    this.#clients.startupDelay = undefined;
+    this.#deps = { ...this.#deps, options: { ...options, joined } };
   }
 
   /** Loads the data directory in time slices, so that signals are still handled. */

@@ -139,7 +139,7 @@ export interface File {
 //        ─ anything else ──────► request ~~~~~~~~~~~► PeerHandlers.request   (GET /members, …)
 
 export interface Network {
-  /** Sets the handlers. Must be called exactly once, before any other method. */
+  /** Sets the handlers. Must be called exactly once, before any method other than `request`. */
   listen(handlers: PeerHandlers): void;
   /**
    * Adds another member of the cluster. The transport keeps connections to it until it is removed.
@@ -161,6 +161,12 @@ export interface Network {
   activeSinceMs(id: bigint): number | undefined;
   /** Closes all connections. No more messages are received. */
   close(): void;
+}
+
+/** The transport as used by a member that has no ID yet. */
+export interface RequestNetwork extends Pick<Network, "request"> {
+  /** Passes requests to `handle` and rejects raft traffic, until `Network.listen` is called. */
+  serveRequests(handle: PeerHandlers["request"]): void;
 }
 
 /**
@@ -276,11 +282,15 @@ export function writeSmall(disk: Disk, path: string, text: string): void {
   }
 }
 
-/** Returns up to the first 4 KiB of a file as text. */
-export function readSmall(disk: Disk, path: string): string {
+/** Returns up to the first `maxBytes` of a file as text. Default: 4 KiB. */
+export function readSmall(
+  disk: Disk,
+  path: string,
+  maxBytes: number = MAX_SMALL_FILE_BYTES,
+): string {
   const file = disk.open(path, { mode: "read" });
   try {
-    const bytes = new Uint8Array(Math.min(MAX_SMALL_FILE_BYTES, file.sizeBytes()));
+    const bytes = new Uint8Array(Math.min(maxBytes, file.sizeBytes()));
     file.read(bytes, 0);
     return Buffer.from(bytes).toString();
   } finally {

@@ -61,6 +61,11 @@ export interface JoinedCluster {
   readonly members: readonly MemberRecord[];
 }
 
+export interface AutoJoinOptions {
+  /** Authenticates join requests. Undefined if peer TLS alone authenticates them. */
+  readonly secret: string | undefined;
+}
+
 /** Reading this much of the database at startup takes less than a second. */
 export const READ_AT_START_BYTES: number = 64 << 20;
 
@@ -89,6 +94,8 @@ export interface MemberOptions extends TestOptions {
   readonly initialClusterToken: string;
   /** Set on the first start of a member that was added to an existing cluster. */
   readonly joined?: JoinedCluster | undefined;
+  /** Default: off. If set, an empty member must run a `Joiner` before it is created. */
+  readonly autoJoin?: AutoJoinOptions | undefined;
 
   readonly tickMs: number;
   readonly electionMs: number;

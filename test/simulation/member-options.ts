@@ -17,6 +17,7 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
     maxSnapshots: 2,
     maxWals: 2,
     backendSmallBatchIntervalMs: undefined,
+    autoJoin: undefined,
     autoMaintenance: "off",
     warningApplyMs: 1e9,
     warningUnaryRequestMs: 1e9,

@@ -13,6 +13,7 @@ import type {
   PeerHandlers,
   PeerRequest,
   PeerResponse,
+  RequestNetwork,
   SnapshotSource,
 } from "../../src/io/io.ts";
 import { peerAddress } from "../../src/net/peer/dial.ts";
@@ -178,7 +179,7 @@ export class SimNetworkFabric {
 }
 
 /** One process's interface to the network. */
-export class SimNetwork implements Network {
+export class SimNetwork implements Network, RequestNetwork {
   readonly fabric: SimNetworkFabric;
   readonly machine: bigint;
   readonly clock: SimClock;
@@ -186,6 +187,8 @@ export class SimNetwork implements Network {
   readonly #links = new Map<bigint, SimLink>();
   readonly #transfers = new Set<SnapshotTransfer>();
   handlers: PeerHandlers | undefined;
+  /** Handles requests, from `serveRequests` or `listen` until the port closes. */
+  #handleRequest: PeerHandlers["request"] | undefined;
 
   constructor(fabric: SimNetworkFabric, machine: bigint, clock: SimClock) {
     this.fabric = fabric;
@@ -195,7 +198,12 @@ export class SimNetwork implements Network {
 
   listen(handlers: PeerHandlers): void {
     this.handlers = handlers;
+    this.serveRequests((request, respond) => handlers.request(request, respond));
     this.fabric.listening();
+  }
+
+  serveRequests(handle: PeerHandlers["request"]): void {
+    this.#handleRequest = handle;
   }
 
   addPeer(id: bigint, urls: readonly string[]): void {
@@ -268,8 +276,9 @@ export class SimNetwork implements Network {
         fabric.schedule.after(fabric.delayMs(target, machine), () => {
           if (fabric.passes(target, machine)) this.clock.whenAwake(() => back(given));
         });
-      if (port?.handlers === undefined) respond(new Error("connect: connection refused"));
-      else port.clock.whenAwake(() => port.handlers?.request(request, respond));
+      if (port === undefined || port.#handleRequest === undefined)
+        respond(new Error("connect: connection refused"));
+      else port.clock.whenAwake(() => port.#handleRequest?.(request, respond));
     });
   }
 
@@ -279,6 +288,7 @@ export class SimNetwork implements Network {
 
   close(): void {
     this.handlers = undefined;
+    this.#handleRequest = undefined;
     this.#links.clear();
     for (const transfer of [...this.#transfers]) transfer.abort("the sender has closed");
     this.fabric.listening();
@@ -291,6 +301,7 @@ export class SimNetwork implements Network {
    */
   die(): void {
     this.handlers = undefined;
+    this.#handleRequest = undefined;
     for (const transfer of [...this.#transfers]) transfer.senderDied();
   }
 

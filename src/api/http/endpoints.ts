@@ -112,13 +112,17 @@ export function metricsHttpHandler(
 
 /**
  * Serves health and metrics while the member loads its data. It reports the member as not ready but
- * live, because a restart would only start the load over.
+ * live, because a restart would only start the load over. `currentReason` can name another delay.
  */
-export function startingHttpHandler(clock: Clock, metrics: readonly Metric[]): HttpHandler {
-  const reason = "the member is still loading its data";
+export function startingHttpHandler(
+  clock: Clock,
+  metrics: readonly Metric[],
+  currentReason?: () => string | undefined,
+): HttpHandler {
   const page = new MetricsPage(clock, metrics, () => false);
   return (request) => {
     const { path } = request;
+    const reason = currentReason?.() ?? "the member is still loading its data";
     if (path === "/metrics") return page.request();
     if (path === "/health") {
       return plainText(503, `${JSON.stringify({ health: "false", reason })}\n`);

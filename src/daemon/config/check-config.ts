@@ -30,10 +30,27 @@ export function checkConfig(
   return (
     checkAddresses(config, log) ??
     checkBootstrap(config, values) ??
+    checkAutoJoin(config, values) ??
     checkTimeouts(config) ??
     checkBackup(config) ??
     checkModes(config, log) ??
     checkTls(config.tls)
+  );
+}
+
+function checkAutoJoin(config: EtcdConfig, values: FlagValues): string | undefined {
+  const { autoJoin, autoJoinSecretFile, peerTls, listenPeerUrls } = config;
+  if (!autoJoin) return undefined;
+  // The default lists only this member, so every member would bootstrap a cluster of its own.
+  if (!values.isSet("initial-cluster") || config.initialCluster === "") {
+    return "--auto-join requires --initial-cluster, with the same value on every member";
+  }
+  const verifiesPeers =
+    listenPeerUrls.every(isSecure) && peerTls.certFile !== "" && peerTls.trustedCaFile !== "";
+  if (verifiesPeers || autoJoinSecretFile !== "") return undefined;
+  return (
+    "--auto-join requires authenticated peers; set --auto-join-secret-file, or use https for all " +
+    "--listen-peer-urls with --peer-cert-file and --peer-trusted-ca-file"
   );
 }
 

@@ -42,7 +42,7 @@ import { parseUniqueUrls } from "./urls.ts";
 
 /** Member options that do not map to a single flag. `memberOptions` derives them. */
 type DerivedOption =
-  | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
+  | ("auth" | "autoCompaction" | "autoJoin" | "clientUrls" | "initialCluster" | "joined")
   | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
 
 export interface EtcdConfig extends Required<Omit<MemberOptions, DerivedOption>> {
@@ -58,6 +58,9 @@ export interface EtcdConfig extends Required<Omit<MemberOptions, DerivedOption>>
 
   readonly initialCluster: string;
   readonly initialClusterState: string;
+  readonly autoJoin: boolean;
+  /** "" means that only peer TLS authenticates join requests. */
+  readonly autoJoinSecretFile: string;
   /** DNS domain whose SRV records list the members. "" disables DNS discovery. */
   readonly discoverySrv: string;
   readonly discoverySrvName: string;
@@ -467,6 +470,18 @@ const CLUSTER_FLAGS = {
     text,
     "etcd-cluster",
     "Token that gives a new cluster a unique ID, even if it reuses another cluster's URLs.",
+  ),
+  autoJoin: flag(
+    "auto-join",
+    bool,
+    false,
+    "Without data, bootstrap or join the cluster automatically, replacing this member's old ID.",
+  ),
+  autoJoinSecretFile: flag(
+    "auto-join-secret-file",
+    text,
+    "",
+    "File with a secret that all members share. --auto-join requires it or peer certificates.",
   ),
   advertiseClientUrls: flag(
     "advertise-client-urls",

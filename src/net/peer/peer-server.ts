@@ -10,6 +10,7 @@
 // An accepted stream is written to its socket directly.
 
 import type { Socket } from "node:net";
+import type { Clock, PeerHandlers } from "../../io/io.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import { decodeMessage } from "../../wire/generated/messages/raft.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
@@ -49,22 +50,35 @@ const IDLE_TIMEOUT_MS = 15_000;
 const STREAM_PREFIX = "/raft/stream/";
 
 export class PeerServer {
-  readonly #context: PeerContext;
+  /** Set by `serveMember`. Raft traffic is rejected until then. */
+  #context!: PeerContext;
+  #handleRequest: PeerHandlers["request"] | undefined;
   readonly #directory: PeerDirectory;
   readonly #bodies: RequestBodies;
   readonly #server: Http1Server;
-  readonly #clusterId: string;
+  /** "" until `serveMember`. */
+  #clusterId = "";
 
-  constructor(context: PeerContext, directory: PeerDirectory) {
-    this.#context = context;
+  constructor(clock: Clock, directory: PeerDirectory) {
     this.#directory = directory;
-    const budget = new SharedBudget(context.clock, MAX_HELD_BYTES);
-    this.#bodies = new RequestBodies(context.clock, budget);
-    this.#clusterId = hexId(context.self.clusterId);
+    const budget = new SharedBudget(clock, MAX_HELD_BYTES);
+    this.#bodies = new RequestBodies(clock, budget);
     const serve = (exchange: Http1Exchange): void => this.#onRequest(exchange);
     // A snapshot has timeouts of its own.
     const timeouts = { idleMs: IDLE_TIMEOUT_MS, stallMs: Number.POSITIVE_INFINITY };
-    this.#server = new Http1Server(context.clock, budget, serve, timeouts);
+    this.#server = new Http1Server(clock, budget, serve, timeouts);
+  }
+
+  /** Serves only the requests other than raft traffic. */
+  serveRequests(handle: PeerHandlers["request"]): void {
+    this.#handleRequest = handle;
+  }
+
+  /** Serves all traffic, including on the connections that are already open. */
+  serveMember(context: PeerContext): void {
+    this.#context = context;
+    this.#clusterId = hexId(context.self.clusterId);
+    this.serveRequests((request, respond) => context.self.request(request, respond));
   }
 
   accept(socket: Socket): void {
@@ -88,6 +102,8 @@ export class PeerServer {
     // Only browsers send Origin. Without this check, a web page could promote a learner (CSRF).
     if (exchange.headers["origin"] !== undefined) {
       sendPlainError(exchange, 403, "browser requests are not allowed on the peer port");
+    } else if (this.#clusterId === "" && path.startsWith("/raft")) {
+      sendPlainError(exchange, 503, "the member has not joined a cluster yet");
     } else if (path === "/raft") this.#onMessage(exchange);
     else if (path.startsWith(STREAM_PREFIX)) this.#onStream(exchange, path);
     else if (path === "/raft/snapshot") this.#onSnapshot(exchange);
@@ -233,7 +249,7 @@ export class PeerServer {
       }
       const headers: Record<string, string> = {};
       for (const [name, value] of Object.entries(exchange.headers)) headers[name] = String(value);
-      this.#context.self.request({ method, path, headers, body }, (response) =>
+      this.#handleRequest!({ method, path, headers, body }, (response) =>
         sendResponse(exchange, response),
       );
     });

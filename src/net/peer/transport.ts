@@ -16,6 +16,7 @@ import type {
   PeerHandlers,
   PeerRequest,
   PeerResponse,
+  RequestNetwork,
   SnapshotSource,
   Timer,
 } from "../../io/io.ts";
@@ -63,7 +64,7 @@ export interface PeerTransportOptions {
   readonly localAddress?: string | undefined;
 }
 
-export class PeerTransport implements Network, PeerDirectory {
+export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   readonly metrics: PeerMetrics = new PeerMetrics();
   readonly #options: PeerTransportOptions;
   readonly #timeouts: PeerTimeouts;
@@ -92,7 +93,7 @@ export class PeerTransport implements Network, PeerDirectory {
 
   listen(handlers: PeerHandlers): void {
     assert(this.#context === null, "transport listens twice");
-    const { clock, log, listeners } = this.#options;
+    const { clock, log } = this.#options;
     const localId = hexId(handlers.memberId);
     const context: PeerContext = {
       clock,
@@ -109,7 +110,18 @@ export class PeerTransport implements Network, PeerDirectory {
     this.#context = context;
     // etcd counts every member as known to itself.
     this.metrics.knownPeers.with(context.localId, context.localId).set(1);
-    const server = new PeerServer(context, this);
+    this.#openServer().serveMember(context);
+  }
+
+  serveRequests(handle: PeerHandlers["request"]): void {
+    this.#openServer().serveRequests(handle);
+  }
+
+  /** Returns the server, and starts accepting connections on the first call. */
+  #openServer(): PeerServer {
+    if (this.#server !== null) return this.#server;
+    const { clock, log, listeners } = this.#options;
+    const server = new PeerServer(clock, this);
     this.#server = server;
     this.#tls?.serve((socket) => server.accept(socket));
     for (const listener of listeners) {
@@ -120,6 +132,7 @@ export class PeerTransport implements Network, PeerDirectory {
       });
     }
     this.#tick();
+    return server;
   }
 
   addPeer(id: bigint, urls: readonly string[]): void {

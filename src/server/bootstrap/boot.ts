@@ -1,6 +1,7 @@
 // Opens a data directory and builds the member's WAL, backend, state machine and Raft node.
 //
 //   no WAL, new cluster   derive the IDs from the configuration, create the WAL, raft.bootstrap
+//                         (with --auto-join, the founders have agreed on random IDs instead)
 //   no WAL, joining       take the IDs from the cluster (join.ts), and start with an empty log
 //   existing WAL          read the entries after the newest valid snapshot record, and resume from
 //                         the backend's applied index
@@ -55,6 +56,7 @@ import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memo
 import { reclaimableBytes } from "../admission/quota-admission.ts";
 import { QUOTA_KEY_PREFIX } from "../admission/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
+import { IdentityFile } from "../auto-join/identity-file.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { CHECKSUM_FORMAT, type ChecksumSample } from "../health/checksum-history.ts";
 import { quarantineDataDir } from "../health/quarantine.ts";
@@ -135,6 +137,8 @@ export interface Booted {
   readonly restored: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
+  /** True if this member chose its own ID with --auto-join. */
+  readonly isAutoJoined: boolean;
 }
 
 /** The options that decide how a data directory is opened. */
@@ -146,6 +150,7 @@ export type BootOptions = Pick<
   | "initialCluster"
   | "initialClusterToken"
   | "joined"
+  | "autoJoin"
   | "tickMs"
   | "electionMs"
   | "preVote"
@@ -245,17 +250,23 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const isRepairing = loaded === undefined;
   loaded ??= yield* loadPlaceholder(deps, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
   const { backend, state } = loaded;
+  const identityFile = options.autoJoin && new IdentityFile(world.disk, options);
+  const identity = identityFile?.read();
+  const founders = identity?.founders ?? initialMembers(options);
+  const founderId = founders.find(({ name }) => name === options.name)?.id;
   const isRestart =
     isRepairing ||
-    (hasWal && !(yield* canBootstrapAgain(walOptions, backend, options, snapshotRecords)));
+    (hasWal && !(yield* canBootstrapAgain(walOptions, backend, founderId, snapshotRecords)));
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
-    : bootstrap(deps, walOptions, { backend, dataDir });
+    : bootstrap(deps, walOptions, { backend, dataDir, founders });
+  identityFile?.markUsed();
   return {
     ...booted,
     ...loaded,
     dataDir,
     isRepairing,
+    isAutoJoined: identity?.id === booted.memberId,
     corruption: () => hooks.corruption,
     connect({ authListener, ...listeners }) {
       Object.assign(hooks, listeners);
@@ -462,7 +473,7 @@ type BootedRaft = Pick<
 function* canBootstrapAgain(
   { disk, directory }: WalOptions,
   backend: Backend,
-  options: BootOptions,
+  founderId: bigint | undefined,
   snapshotRecords: readonly WalSnapshot[],
 ): Generator<undefined, boolean> {
   if (backend.appliedIndex > 0) return false;
@@ -471,14 +482,13 @@ function* canBootstrapAgain(
   const { contents } = yield* readLogSteps(disk, directory, NO_SNAPSHOT);
   const { metadata, hardState, snapshots } = contents;
   if ((hardState !== undefined && hardState.term > 0) || snapshots.length > 1) return false;
-  const local = initialMembers(options).find((member) => member.name === options.name);
-  return local?.id === decodeMetadata(metadata).nodeID;
+  return founderId === decodeMetadata(metadata).nodeID;
 }
 
 function bootstrap(
   deps: BootDeps,
   walOptions: WalOptions,
-  { backend, dataDir }: Pick<Booted, "backend" | "dataDir">,
+  { backend, dataDir, founders: members }: Pick<Booted, "backend" | "dataDir" | "founders">,
 ): BootedRaft {
   const { options, log } = deps;
   checkIsNew(backend.appliedIndex, dataDir);
@@ -486,7 +496,6 @@ function bootstrap(
   // Create the buckets now, because etcd's tools cannot read a database without them.
   backend.commit();
   const { joined } = options;
-  const members = initialMembers(options);
   const clusterId = joined?.clusterId ?? clusterIdOf(members.map((member) => member.id));
   const memberId = joined?.memberId ?? members.find(({ name }) => name === options.name)!.id;
   const wal = Wal.create(walOptions, encodeMetadata({ nodeID: memberId, clusterID: clusterId }));

@@ -19,6 +19,7 @@ import { Throttles } from "../admission/throttles.ts";
 import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
 import { Reauthorizer } from "../auth/reauthorizer.ts";
+import { JoinService } from "../auto-join/join-service.ts";
 import { BackupSource } from "../backup/backup-source.ts";
 import {
   Backups,
@@ -337,6 +338,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     applied,
     check,
   });
+  const { isAutoJoined } = booted;
+  const joinService =
+    options.autoJoin &&
+    new JoinService({ ...env, network, raft, members, membership, confirmRead, isAutoJoined });
 
   // --- Maintenance, backups and health
 
@@ -456,6 +461,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     maintenance,
     sender,
     diagnostics,
+    joinService,
   });
   const peers = new Peers({
     ...env,
@@ -575,6 +581,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     consistency,
     usage,
     maintenance,
+    ...(joinService === undefined ? [] : [joinService]),
     ...(backups === undefined ? [] : [backups]),
   ];
   const lifecycle: Lifecycle = new Lifecycle({

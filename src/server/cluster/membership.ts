@@ -87,17 +87,19 @@ export class Membership {
     isLearner: boolean,
     done: (result: readonly MemberRecord[] | RpcError, added: MemberRecord) => void,
   ): void {
-    const { clock, check } = this.#deps;
+    const { clock } = this.#deps;
     const sorted = [...peerUrls].sort();
     const id = memberIdOf(sorted, String(Math.floor(clock.wallMs() / 1000)));
     const added: MemberRecord = { id, peerUrls: sorted, isLearner, name: "", clientUrls: [] };
-    const rejection = check?.checkAddition(added) ?? null;
-    if (rejection !== null) {
-      done(rejection, added);
-      return;
-    }
-    const type = isLearner ? "ConfChangeAddLearnerNode" : "ConfChangeAddNode";
-    this.#propose(type, id, encodeMember(added), (result) => done(result, added));
+    this.addMember(added, (result) => done(result, added));
+  }
+
+  /** Adds a member whose ID the caller has chosen. */
+  addMember(added: MemberRecord, done: MembersDone): void {
+    const rejection = this.#deps.check?.checkAddition(added) ?? null;
+    const type = added.isLearner ? "ConfChangeAddLearnerNode" : "ConfChangeAddNode";
+    if (rejection !== null) done(rejection);
+    else this.#propose(type, added.id, encodeMember(added), done);
   }
 
   remove(id: bigint, done: MembersDone): void {

@@ -8,7 +8,7 @@
 //
 //   checksums     health/consistency-check.ts        leases        leases/renewal-batch.ts
 //   repair        health/repair.ts                   diagnostics   health/diagnostics.ts
-//   retention     maintenance/auto-maintenance.ts
+//   retention     maintenance/auto-maintenance.ts    join/         auto-join/protocol.ts
 //
 // Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
 
@@ -20,6 +20,8 @@ import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
+import type { JoinService } from "../auto-join/join-service.ts";
+import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
 import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
 import { hashKv } from "../health/corruption-check.ts";
@@ -53,6 +55,8 @@ interface PeerRequestsDeps {
   readonly maintenance: Pick<MaintenanceScheduler, "handleRetentionRequest">;
   readonly sender: SnapshotSender;
   readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
+  /** Undefined without --auto-join. */
+  readonly joinService?: Pick<JoinService, "handleRequest"> | undefined;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
 }
 
@@ -89,6 +93,10 @@ export class PeerRequests {
       this.#requireMethod("GET", request, respond, () =>
         diagnostics.handlePeerRequest(request, respond),
       );
+      return;
+    }
+    if (path.startsWith(JOIN_PREFIX) && this.#deps.joinService !== undefined) {
+      this.#deps.joinService.handleRequest(request, respond);
       return;
     }
     switch (path) {

@@ -2,7 +2,10 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, copyFileSync, openSync, readFileSync } from "node:fs";
+import type { IncomingMessage } from "node:http";
+import { get } from "node:https";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
 import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
@@ -147,9 +150,9 @@ export class SecureCluster {
     install(ca.issue("client", { hosts: [], usages: ["clientAuth"] }), this.certFiles);
   }
 
-  restart(member: SecureMember): void {
+  restart(member: SecureMember, extraFlags: readonly string[] = []): void {
     const initial = this.members.map(({ name, peerUrl }) => `${name}=${peerUrl}`).join(",");
-    member.start(initial, this.#flags);
+    member.start(initial, [...this.#flags, ...extraFlags]);
   }
 
   /** Returns a client that uses the current certificate files. */
@@ -160,6 +163,19 @@ export class SecureCluster {
       key: () => readFileSync(this.certFiles.keyFile),
     };
     return new Client({ endpoints: [member.endpoint], tls });
+  }
+
+  /** Sends a GET request to the member's metrics port. */
+  async probe(member: SecureMember, path: string): Promise<{ status: number; body: string }> {
+    const tls = {
+      ca: readFileSync(this.trustedFile),
+      cert: readFileSync(member.certFiles.certFile),
+      key: readFileSync(member.certFiles.keyFile),
+    };
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
+      get(`https://127.0.0.1:${member.ports.metrics}${path}`, tls, resolve).on("error", reject);
+    });
+    return { status: response.statusCode!, body: await text(response) };
   }
 
   /** Resolves when the member serves a linearizable read. */

@@ -81,7 +81,10 @@ async function findMember(
     );
     if (target === undefined || others.length > 0) {
       const problem = target === undefined ? "no member has" : "several members have";
-      throw new Exit(ExitCode.Error, `${problem} the name or ID ${nameOrId}; see "etcdctl member list"`);
+      throw new Exit(
+        ExitCode.Error,
+        `${problem} the name or ID ${nameOrId}; see "etcdctl member list"`,
+      );
     }
     if (header?.memberId !== target.id) return { cluster, members, target };
     failures.push(`${endpoint}: this is the member to replace`);

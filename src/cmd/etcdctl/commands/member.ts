@@ -5,7 +5,6 @@ import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
 import { Cluster } from "../../../client/rpc/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Errors } from "../../../wire/errors.ts";
-import { Code, RpcError } from "../../../wire/status.ts";
 import {
   encodeMemberAddResponse,
   encodeMemberListResponse,
@@ -22,6 +21,7 @@ import {
   MemberUpdateResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-cluster.ts";
 import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
+import { Code, RpcError } from "../../../wire/status.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   drawTable,
@@ -172,7 +172,8 @@ export const memberAdd: CommandBody<CtlSession> = {
         );
       }
       if (urls.value === "") throw badArguments("member peer urls not provided");
-      if (autoPromote.value && !learner.value) throw badArguments("--auto-promote requires --learner");
+      if (autoPromote.value && !learner.value)
+        throw badArguments("--auto-promote requires --learner");
       const request = { peerURLs: peerUrls(urls.value), isLearner: learner.value };
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberAdd(request, session.callOptions);

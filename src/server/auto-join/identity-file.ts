@@ -1,0 +1,79 @@
+// The random member ID that ties an auto-joining member to its disk.
+//
+//   member/quorate-join     the member is empty, and may use the ID for its first WAL
+//   member/quorate-joined   the same file after that WAL was created
+//
+// An empty member never reads the second file, so an ID that may have voted is never used with
+// another log, even if only the WAL directory was lost.
+
+import { type Disk, type Random, readSmall, writeSmall } from "../../io/io.ts";
+import type { MemberRecord } from "../../state/members.ts";
+import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
+import { decodePeerMembers, encodePeerMembers } from "../peer-http.ts";
+import { MAX_MEMBERS_BYTES } from "./protocol.ts";
+
+export interface JoinIdentity {
+  readonly id: bigint;
+  /** The founders of the cluster that this member has prepared to bootstrap; empty if none. */
+  readonly founders: readonly MemberRecord[];
+}
+
+export class IdentityFile {
+  readonly #disk: Disk;
+  readonly #directory: string;
+  readonly #unusedPath: string;
+  readonly #usedPath: string;
+
+  constructor(disk: Disk, options: DataDirOptions) {
+    this.#disk = disk;
+    this.#directory = memberPaths(options).member;
+    this.#unusedPath = `${this.#directory}/quorate-join`;
+    this.#usedPath = `${this.#directory}/quorate-joined`;
+  }
+
+  /** Returns the identity that no WAL has used yet, if there is one. */
+  readUnused(): JoinIdentity | undefined {
+    return this.#read(this.#unusedPath);
+  }
+
+  /** Returns the identity, used or not. Only a member that has a WAL may rely on a used one. */
+  read(): JoinIdentity | undefined {
+    return this.readUnused() ?? this.#read(this.#usedPath);
+  }
+
+  /** Saves and returns an identity with a new ID. */
+  create(random: Random): JoinIdentity {
+    return this.save({ id: Buffer.from(random.bytes(8)).readBigUInt64BE() || 1n, founders: [] });
+  }
+
+  /** Replaces the unused identity atomically and durably, and returns `identity`. */
+  save(identity: JoinIdentity): JoinIdentity {
+    const disk = this.#disk;
+    const temporary = `${this.#unusedPath}.tmp`;
+    makeDirectoryDurably(disk, this.#directory);
+    disk.remove(temporary);
+    const founders = Buffer.from(encodePeerMembers(identity.founders));
+    writeSmall(disk, temporary, `${identity.id}\n${founders}`);
+    disk.rename(temporary, this.#unusedPath);
+    disk.syncDirectory(this.#directory);
+    return identity;
+  }
+
+  /** Must be called after the WAL was created and before the member sends a Raft message. */
+  markUsed(): void {
+    if (this.#disk.exists(this.#unusedPath)) this.#disk.rename(this.#unusedPath, this.#usedPath);
+    // Sync even without a rename, in case the previous process was killed before its sync.
+    this.#disk.syncDirectory(this.#directory);
+  }
+
+  /** Treats a corrupted file as missing, which at worst makes an empty member draw a new ID. */
+  #read(path: string): JoinIdentity | undefined {
+    if (!this.#disk.exists(path)) return undefined;
+    const [id = "", founders = ""] = readSmall(this.#disk, path, 2 * MAX_MEMBERS_BYTES).split("\n");
+    try {
+      return { id: BigInt(id), founders: decodePeerMembers(Buffer.from(founders)) };
+    } catch {
+      return undefined;
+    }
+  }
+}

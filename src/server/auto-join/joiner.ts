@@ -1,0 +1,285 @@
+// Decides how an empty member with --auto-join starts. It probes its peers in rounds:
+//
+//   a peer runs the cluster that this member has prepared   bootstrap
+//   a peer runs another cluster                             ask that peer to admit this member
+//   all peers are empty, and this is the coordinator        prepare all founders, then bootstrap
+//   anything else                                           wait, and log why
+//
+// Invariants, on which the argument in docs/internals/auto-join.md relies:
+//
+// - The identity is durable before a peer learns of it.
+// - A member that has decided never again reports that it is empty.
+// - A member does not prepare while it is asking for admission.
+
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import type { Logger } from "../../base/log.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
+import type { RequestNetwork, World } from "../../io/io.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import { checkWritable, memberPaths } from "../../storage/data-dir.ts";
+import { clusterIdOf } from "../cluster/identity.ts";
+import { type JoinedCluster, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { plainText, requestAll } from "../peer-http.ts";
+import { IdentityFile, type JoinIdentity } from "./identity-file.ts";
+import {
+  haveSameUrls,
+  JOIN_PREFIX,
+  JoinChannel,
+  JoinRejection,
+  type JoinRequest,
+  type JoinResult,
+  type PeerState,
+  PROBE_TIMEOUT_MS,
+  STATUS_REMOVED,
+} from "./protocol.ts";
+
+/** The pause between two rounds. */
+const RETRY_MS = 500;
+/** How long the coordinator listens for announcements, which running members send every second. */
+const BOOTSTRAP_DELAY_MS = 5000;
+const LOG_INTERVAL_MS = 10_000;
+/** Limits the peers that announcements can add. Clusters rarely have more than seven members. */
+const MAX_PEERS = 32;
+
+interface JoinerDeps {
+  readonly world: Pick<World, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
+  readonly log: Logger;
+  readonly options: Pick<
+    MemberOptions,
+    "name" | "dataDir" | "walDir" | "initialCluster" | "electionMs" | "autoJoin"
+  >;
+  /** This member's peer URLs. If it is a founder, `initialCluster` takes precedence. */
+  readonly peerUrls: readonly string[];
+  /** False if this member may only join an existing cluster. */
+  readonly mayBootstrap: boolean;
+  /** Called after each round that ends without a decision. */
+  readonly onWaiting: (reason: string) => void;
+  /**
+   * Called once, when the member can be created with this value of `MemberOptions.joined`. If it
+   * is undefined, the member bootstraps the cluster that is in its identity file.
+   */
+  readonly onDecided: (joined: JoinedCluster | undefined) => void;
+}
+
+interface ProbedPeer {
+  readonly peer: MemberRecord;
+  readonly state: PeerState;
+}
+
+export class Joiner {
+  readonly #deps: JoinerDeps;
+  readonly #channel: JoinChannel;
+  readonly #file: IdentityFile;
+  /** The founders as configured, without IDs. The first is the coordinator. */
+  readonly #founders: readonly MemberRecord[];
+  /** The other founders, and the members that have announced themselves. */
+  readonly #peers: MemberRecord[];
+  readonly #startedMs: number;
+  #identity: JoinIdentity;
+  /** True if the latest round found that all peers are empty. */
+  #areAllEmpty = false;
+  #isDecided = false;
+  #admissionAttempts = 0;
+  #nextLogMs = 0;
+
+  /** @throws Error if the data directory is not writable, or has a database without a WAL */
+  constructor(deps: JoinerDeps) {
+    const { world, options } = deps;
+    this.#deps = deps;
+    this.#channel = new JoinChannel(world.network, options.autoJoin?.secret);
+    this.#file = new IdentityFile(world.disk, options);
+    this.#founders = [...options.initialCluster.keys()]
+      .sort()
+      .map((name) => newMember(name, options.initialCluster.get(name)!));
+    this.#peers = this.#founders.filter(({ name }) => name !== options.name);
+    this.#startedMs = world.clock.monotonicMs();
+    checkWritable(world.disk, options);
+    const unused = this.#file.readUnused();
+    const { database, wal } = memberPaths(options);
+    // The database may be the last copy of the data, so this member must not count as empty.
+    if (unused === undefined && world.disk.exists(database)) {
+      throw new UnusableDataError(
+        `there is a database at ${database}, but no write-ahead log in ${wal}`,
+        `restore the missing WAL directory, or remove ${options.dataDir} to rejoin the cluster`,
+      );
+    }
+    // Save the identity again, because the previous process may have been killed before its sync.
+    this.#identity = unused ? this.#file.save(unused) : this.#file.create(world.random);
+  }
+
+  start(): void {
+    this.#deps.world.network.serveRequests((request, respond) => {
+      if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX)) {
+        respond(plainText(503, "the member is starting"));
+      } else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
+    });
+    this.#probe();
+  }
+
+  get #self(): MemberRecord {
+    const { options, peerUrls } = this.#deps;
+    const urls = options.initialCluster.get(options.name) ?? peerUrls;
+    return { ...newMember(options.name, urls), id: this.#identity.id };
+  }
+
+  /** The ID of the cluster that this member has prepared, or 0. */
+  get #preparedId(): bigint {
+    const { founders } = this.#identity;
+    return founders.length === 0 ? 0n : clusterIdOf(founders.map(({ id }) => id));
+  }
+
+  // --- Rounds
+
+  #probe(): void {
+    const peers = [...this.#peers];
+    requestAll<MemberRecord, JoinResult>(
+      peers,
+      ({ peerUrls }, done) => this.#channel.send(peerUrls, { action: "probe" }, done),
+      (results) => {
+        const probed: ProbedPeer[] = [];
+        const failures: string[] = [];
+        results.forEach((state, at) => {
+          const peer = peers[at]!;
+          if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
+          else if (state.isEmpty && state.members[0]!.name !== peer.name) {
+            failures.push(`${peer.name}: its URL leads to ${state.members[0]!.name}`);
+          } else probed.push({ peer, state });
+        });
+        this.#evaluate(probed, failures);
+      },
+    );
+  }
+
+  #evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): void {
+    const running = probed.filter(({ state }) => !state.isEmpty);
+    const clusterIds = new Set(running.map(({ state }) => state.clusterId));
+    this.#areAllEmpty = running.length === 0 && failures.length === 0;
+    if (clusterIds.size > 1) {
+      const list = running.map(({ peer, state }) => `${peer.name}: ${idText(state.clusterId)}`);
+      this.#wait(`the peers belong to different clusters (${list.join("; ")})`);
+    } else if (clusterIds.has(this.#preparedId)) this.#decide(undefined);
+    else if (running.length > 0) {
+      // Ask the members in rotation, because one of them may be cut off from the quorum.
+      this.#requestAdmission(running[this.#admissionAttempts++ % running.length]!.peer);
+    } else if (failures.length > 0) {
+      this.#wait(`cannot tell whether a cluster exists (${failures.join("; ")})`);
+    } else this.#bootstrapIfCoordinator(probed);
+  }
+
+  #requestAdmission({ name, peerUrls }: MemberRecord): void {
+    const request = {
+      action: "admit",
+      members: [this.#self],
+      query: { version: ETCD_VERSION },
+      // Outlast the peer's own timeout, in order to learn its reason.
+      timeoutMs: requestTimeoutMs(this.#deps.options) + PROBE_TIMEOUT_MS,
+    } as const;
+    this.#channel.send(peerUrls, request, (result) => {
+      if (result instanceof Error) {
+        if (result instanceof JoinRejection && result.status === STATUS_REMOVED) {
+          this.#identity = this.#file.create(this.#deps.world.random);
+        }
+        this.#wait(`${name} has not admitted this member: ${result.message}`);
+        return;
+      }
+      const { id } = this.#identity;
+      this.#identity = this.#file.save({ id, founders: [] });
+      this.#decide({ memberId: id, clusterId: result.clusterId, members: result.members });
+    });
+  }
+
+  #bootstrapIfCoordinator(probed: readonly ProbedPeer[]): void {
+    const { world, options, mayBootstrap } = this.#deps;
+    const coordinator = this.#founders[0]!.name;
+    if (!mayBootstrap) {
+      this.#wait("all peers are empty, and --initial-cluster-state=existing forbids a bootstrap");
+    } else if (coordinator !== options.name) {
+      this.#wait(`all peers are empty; ${coordinator} is expected to bootstrap the cluster`);
+    } else if (world.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
+      this.#wait("listening for members of an existing cluster before bootstrapping a new one");
+    } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
+  }
+
+  /** Bootstraps the cluster if all `others`, the other founders, prepare it. */
+  #prepare(others: readonly ProbedPeer[]): void {
+    const founders = [this.#self, ...others.map(({ state }) => state.members[0]!)];
+    this.#identity = this.#file.save({ id: this.#identity.id, founders });
+    requestAll<ProbedPeer, string | undefined>(
+      others,
+      ({ peer, state }, done) => {
+        const query = { to: peer.name, replaces: idText(state.clusterId) };
+        this.#channel.send(
+          peer.peerUrls,
+          { action: "prepare", members: founders, query },
+          (result) => done(result instanceof Error ? `${peer.name}: ${result.message}` : undefined),
+        );
+      },
+      (results) => {
+        const failures = results.filter((failure) => failure !== undefined);
+        if (failures.length === 0) this.#decide(undefined);
+        else this.#wait(`not all founders are ready to bootstrap (${failures.join("; ")})`);
+      },
+    );
+  }
+
+  #wait(reason: string): void {
+    const { world, log, onWaiting } = this.#deps;
+    const nowMs = world.clock.monotonicMs();
+    if (nowMs >= this.#nextLogMs) {
+      this.#nextLogMs = nowMs + LOG_INTERVAL_MS;
+      log.warn("waiting to join a cluster", { reason });
+    }
+    onWaiting(reason);
+    world.clock.after(RETRY_MS, () => this.#probe());
+  }
+
+  #decide(joined: JoinedCluster | undefined): void {
+    const { log, onDecided } = this.#deps;
+    this.#isDecided = true;
+    log.info(joined ? "admitted to an existing cluster" : "all founders agreed to bootstrap", {
+      "local-member-id": idText(this.#identity.id),
+      "cluster-id": idText(joined?.clusterId ?? this.#preparedId),
+    });
+    onDecided(joined);
+  }
+
+  // --- Requests from peers
+
+  #handle({ action, members, query }: Required<JoinRequest>): JoinResult {
+    if (action === "admit") return new Error("it is empty");
+    if (action === "announce") this.#addPeer(members[0]!);
+    if (action === "prepare") {
+      const obstacle = this.#checkPrepare(members, query);
+      if (obstacle !== undefined) return new Error(obstacle);
+      this.#identity = this.#file.save({ id: this.#identity.id, founders: members });
+    }
+    return { isEmpty: true, clusterId: this.#preparedId, members: [this.#self] };
+  }
+
+  #addPeer(announced: MemberRecord): void {
+    const isKnown = this.#peers.some((peer) => haveSameUrls(peer, announced));
+    if (!isKnown && this.#peers.length < MAX_PEERS) this.#peers.push(announced);
+  }
+
+  /** Returns why this member does not prepare the cluster of `founders`, or undefined. */
+  #checkPrepare(
+    founders: readonly MemberRecord[],
+    { to, replaces }: Readonly<Record<string, string>>,
+  ): string | undefined {
+    const { id, name } = this.#self;
+    const describe = (list: readonly MemberRecord[]): string =>
+      list.map((founder) => `${founder.name}=${founder.peerUrls}`).join();
+    if (describe(founders) !== describe(this.#founders)) return "its --initial-cluster differs";
+    if (!this.#deps.mayBootstrap) return "it has --initial-cluster-state=existing";
+    if (!this.#areAllEmpty) return "it has not found all of its peers empty";
+    const isCurrent =
+      to === name &&
+      replaces === idText(this.#preparedId) &&
+      founders.some((founder) => founder.id === id);
+    return isCurrent ? undefined : "its state has changed since the probe";
+  }
+}
+
+function newMember(name: string, peerUrls: readonly string[]): MemberRecord {
+  return { id: 0n, name, peerUrls: peerUrls.toSorted(), isLearner: false, clientUrls: [] };
+}

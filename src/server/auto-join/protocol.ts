@@ -1,0 +1,170 @@
+// The peer requests of --auto-join. docs/internals/auto-join.md explains the protocol.
+//
+//   POST /quorate/join/…   body           from → to
+//   probe                  nothing        any member → any member
+//   announce               the sender     running member → empty member
+//   prepare?replaces=ID    the founders   coordinator → empty founder
+//   admit?version=X.Y.Z    the sender     empty member → running member
+//
+// Bodies are lists of members, encoded as for GET /members. A successful response reports the
+// recipient's state. With a shared secret, every request carries an HMAC of its path and body.
+
+import { createHmac, timingSafeEqual } from "node:crypto";
+import { parseEtcdUrl } from "../../base/urls.ts";
+import type { Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import {
+  decodePeerMembers,
+  encodePeerMembers,
+  methodNotAllowed,
+  plainText,
+  requestPeer,
+} from "../peer-http.ts";
+
+export const JOIN_PREFIX = "/quorate/join/";
+/** Allows for a DNS lookup and a TLS handshake between regions. */
+export const PROBE_TIMEOUT_MS = 2000;
+/** Limits an encoded list of members. A member needs a few hundred bytes. */
+export const MAX_MEMBERS_BYTES: number = 16 * 1024;
+/** The status of the response to `admit` if the sender's ID has been removed from the cluster. */
+export const STATUS_REMOVED = 410;
+
+const SIGNATURE_HEADER = "quorate-join-signature";
+const STATE_HEADER = "quorate-join-state";
+const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
+
+export interface JoinRequest {
+  readonly action: "probe" | "announce" | "prepare" | "admit";
+  readonly members?: readonly MemberRecord[];
+  readonly query?: Readonly<Record<string, string>>;
+}
+
+/** A member's state, as reported in its responses. */
+export interface PeerState {
+  readonly isEmpty: boolean;
+  /** For an empty member, the ID of the cluster that it has prepared, or 0. */
+  readonly clusterId: bigint;
+  /** The membership of the cluster. An empty member lists only itself. */
+  readonly members: readonly MemberRecord[];
+}
+
+/** A response with a status other than 200. */
+export class JoinRejection extends Error {
+  readonly status: number;
+
+  constructor(status: number, message: string) {
+    super(message);
+    this.status = status;
+  }
+}
+
+export type JoinResult = PeerState | Error;
+
+/** Sends and receives join requests. */
+export class JoinChannel {
+  readonly #network: Pick<Network, "request">;
+  readonly #secret: string | undefined;
+
+  /** Without `secret`, the transport must authenticate peers. */
+  constructor(network: Pick<Network, "request">, secret: string | undefined) {
+    this.#network = network;
+    this.#secret = secret;
+  }
+
+  /** Sends a request to the first of `urls` that accepts it. */
+  send(
+    urls: readonly string[],
+    { action, members = [], query, timeoutMs }: JoinRequest & { readonly timeoutMs?: number },
+    done: (result: JoinResult) => void,
+  ): void {
+    const path = `${JOIN_PREFIX}${action}?${new URLSearchParams(query)}`;
+    const body = encodePeerMembers(members);
+    const headers = { [SIGNATURE_HEADER]: this.#sign(path, body) };
+    const request = {
+      method: "POST",
+      path,
+      headers,
+      body,
+      timeoutMs: timeoutMs ?? PROBE_TIMEOUT_MS,
+    };
+    requestPeer({ network: this.#network, urls, request, read: decodeState }, done);
+  }
+
+  /** Authenticates and decodes a request, passes it to `handle`, and encodes the result. */
+  receive(
+    { method, path, headers = {}, body = new Uint8Array(0) }: PeerRequest,
+    respond: (response: PeerResponse) => void,
+    handle: (request: Required<JoinRequest>, done: (result: JoinResult) => void) => void,
+  ): void {
+    if (method !== "POST") respond(methodNotAllowed("POST"));
+    else if (body.length > MAX_MEMBERS_BYTES) respond(plainText(413, "the request is too large"));
+    else if (!this.#isAuthentic(path, body, headers[SIGNATURE_HEADER] ?? "")) {
+      respond(plainText(403, "the members have different --auto-join-secret-file contents"));
+    } else {
+      const request = decodeRequest(path, body);
+      if (request === undefined) respond(plainText(400, "malformed join request"));
+      else handle(request, (result) => respond(encodeResult(result)));
+    }
+  }
+
+  #sign(path: string, body: Uint8Array): string {
+    if (this.#secret === undefined) return "none";
+    return createHmac("sha256", this.#secret).update(`${path}\n`).update(body).digest("hex");
+  }
+
+  #isAuthentic(path: string, body: Uint8Array, signature: string): boolean {
+    const actual = Buffer.from(signature);
+    const expected = Buffer.from(this.#sign(path, body));
+    return actual.length === expected.length && timingSafeEqual(actual, expected);
+  }
+}
+
+/** Reports whether two members have the same peer URLs, in any order. */
+export function haveSameUrls(a: MemberRecord, b: MemberRecord): boolean {
+  return a.peerUrls.toSorted().join() === b.peerUrls.toSorted().join();
+}
+
+function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | undefined {
+  const [action, search] = path.slice(JOIN_PREFIX.length).split("?", 2);
+  try {
+    const members = decodePeerMembers(body);
+    const isValid =
+      action === "probe" ||
+      (action === "prepare" && members.length > 0) ||
+      ((action === "announce" || action === "admit") && members.length === 1);
+    if (!isValid || !members.every(isWellFormed)) return undefined;
+    return { action, members, query: Object.fromEntries(new URLSearchParams(search)) };
+  } catch {
+    return undefined;
+  }
+}
+
+/** etcd members exit if the membership contains a malformed URL. @throws UrlError */
+function isWellFormed({ id, peerUrls }: MemberRecord): boolean {
+  const isValidId = id !== 0n && id === BigInt.asUintN(64, id);
+  return (
+    isValidId && peerUrls.length > 0 && peerUrls.every((url) => parseEtcdUrl(url).text === url)
+  );
+}
+
+function encodeResult(result: JoinResult): PeerResponse {
+  if (result instanceof Error) {
+    return plainText(result instanceof JoinRejection ? result.status : 503, result.message);
+  }
+  const headers = {
+    "content-type": "application/json",
+    [STATE_HEADER]: result.isEmpty ? "empty" : "member",
+    [CLUSTER_ID_HEADER]: idText(result.clusterId),
+  };
+  return { status: 200, headers, body: encodePeerMembers(result.members) };
+}
+
+/** @throws JoinRejection, or another Error if the response is malformed */
+function decodeState({ status, headers, body }: PeerResponse): PeerState {
+  if (status === 404) throw new JoinRejection(status, "it is running without --auto-join");
+  if (status !== 200) throw new JoinRejection(status, Buffer.from(body).toString().trim());
+  const isEmpty = headers[STATE_HEADER] === "empty";
+  const members = decodePeerMembers(body);
+  if (isEmpty && members.length !== 1) throw new Error("malformed join response");
+  return { isEmpty, clusterId: BigInt(`0x${headers[CLUSTER_ID_HEADER]}`), members };
+}

@@ -1,0 +1,141 @@
+// Three members with --auto-join, peer TLS and auth lose their disks one after another under a
+// write load. The cluster must heal without a command, keep every acknowledged write, and end with
+// equal HashKVs. Then two disks are lost together, and the members must wait for an operator.
+//
+//   npm run test:e2e -- auto-join
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import { SecureCluster, type SecureMember } from "../integration/cluster/secure-cluster.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
+import { Authority } from "../support/net/authority.ts";
+import { until } from "../support/until.ts";
+
+const CALL = { timeoutMs: 5000 };
+const POLL = { next: () => sleep(200) };
+
+const directory = mkdtempSync(join(tmpdir(), "quorate-auto-join-"));
+console.log(`logs are in ${directory}`);
+const cluster = await SecureCluster.start(
+  directory,
+  [OUR_ETCD, OUR_ETCD, OUR_ETCD],
+  new Authority(directory),
+  // With a short log, the replacements catch up from a snapshot.
+  ["--auto-join", "--snapshot-count=200", "--snapshot-catchup-entries=50"],
+);
+const clients = cluster.members.map((member) => cluster.connect(member));
+const acknowledged: string[] = [];
+let failedCount = 0;
+let isLoadStopped = false;
+
+/** Makes the common name of the client certificate an administrator, and enables auth. */
+async function enableAuth(): Promise<void> {
+  const { auth } = clients[0]!;
+  for (const name of ["root", "client"]) {
+    await auth.userAdd({ name, options: { noPassword: true } });
+    await auth.userGrantRole({ user: name, role: "root" });
+  }
+  await auth.authEnable({});
+}
+
+async function writeThrough(at: number): Promise<void> {
+  for (let count = 0; !isLoadStopped; count++) {
+    const key = `load/${at}/${count}`;
+    await clients[at]!.kv.put({ key: bytes(key), value: Buffer.alloc(500, key) }, CALL).then(
+      () => acknowledged.push(key),
+      () => failedCount++,
+    );
+    await sleep(20);
+  }
+}
+
+async function wipe(member: SecureMember): Promise<void> {
+  await member.stop("SIGKILL");
+  rmSync(join(directory, member.name), { recursive: true });
+  cluster.restart(member);
+}
+
+/** Waits until every member lists three started voters, and returns their IDs by name. */
+async function untilHealed(): Promise<Map<string, bigint>> {
+  let ids = new Map<string, bigint>();
+  for (const client of clients) {
+    await until(async () => {
+      const list = await client.cluster.memberList({ linearizable: true }, CALL).catch(() => {});
+      const voters = list?.members.filter(({ name, isLearner }) => name !== "" && !isLearner) ?? [];
+      ids = new Map(voters.map(({ name, id }) => [name, id]));
+      return voters.length === 3 && list?.members.length === 3;
+    }, POLL);
+  }
+  return ids;
+}
+
+async function checkData(): Promise<void> {
+  const { header } = await clients[0]!.kv.put({ key: bytes("barrier") });
+  const hashes = new Set<number>();
+  for (const { kv, maintenance } of clients) {
+    const { kvs } = await kv.range({
+      key: bytes("load/"),
+      rangeEnd: bytes("load0"),
+      keysOnly: true,
+    });
+    const keys = new Set(kvs.map(({ key }) => Buffer.from(key).toString()));
+    assert.deepEqual(
+      acknowledged.filter((key) => !keys.has(key)),
+      [],
+    );
+    hashes.add((await maintenance.hashKV({ revision: header!.revision })).hash);
+  }
+  assert.equal(hashes.size, 1);
+  console.log(`all members have the ${acknowledged.length} acknowledged writes and equal HashKVs`);
+}
+
+async function wipeEachInTurn(): Promise<void> {
+  const load = Promise.all(clients.map((_, at) => writeThrough(at)));
+  for (const member of cluster.members) {
+    const writeCount = acknowledged.length;
+    await until(() => acknowledged.length > writeCount + 500, POLL);
+    const oldId = (await untilHealed()).get(member.name);
+    const startMs = performance.now();
+    await wipe(member);
+    assert.notEqual((await untilHealed()).get(member.name), oldId);
+    console.log(`${member.name} was replaced in ${Math.round(performance.now() - startMs)} ms`);
+  }
+  isLoadStopped = true;
+  await load;
+  console.log(`${failedCount} writes failed, including those sent to a wiped member`);
+}
+
+async function wipeMajority(): Promise<void> {
+  const [first, second, survivor] = cluster.members as [SecureMember, SecureMember, SecureMember];
+  await Promise.all([first.stop("SIGKILL"), second.stop("SIGKILL")]);
+  for (const member of [first, second]) {
+    const logStart = member.log.length;
+    await wipe(member);
+    await until(() => member.log.includes("the cluster has no quorum", logStart), POLL);
+  }
+  assert.equal((await cluster.probe(first, "/livez")).status, 200);
+  const readiness = await cluster.probe(first, "/readyz");
+  assert.equal(readiness.status, 503);
+  assert.match(readiness.body, /waiting to join a cluster: m3 has not admitted this member/);
+  await survivor.stop();
+  cluster.restart(survivor, ["--force-new-cluster"]);
+  await untilHealed();
+  console.log("two empty members waited, and joined after --force-new-cluster on the third");
+}
+
+try {
+  await enableAuth();
+  await wipeEachInTurn();
+  await checkData();
+  await wipeMajority();
+  await checkData();
+} finally {
+  isLoadStopped = true;
+  for (const client of clients) client.close();
+  await cluster.close();
+}
+rmSync(directory, { recursive: true });

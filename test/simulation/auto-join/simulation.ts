@@ -1,0 +1,174 @@
+// One random run: hosts with --auto-join start in any order under a write load, while disks are
+// wiped, processes crash or pause, and the network is partitioned or delayed.
+//
+// In most runs a majority always keeps its data, and the cluster must heal and have every
+// acknowledged write. The other runs wipe any number of disks. Their cluster may stay unavailable,
+// or be bootstrapped again after a total loss, but all other invariants must still hold.
+
+import { memberPaths } from "../../../src/storage/data-dir.ts";
+import { SimRandom } from "../sim-random.ts";
+import { type Host, JoinCluster, Rule } from "./join-cluster.ts";
+
+/** The number of founders, and of hosts that are not listed in --initial-cluster. */
+const SHAPES = [
+  [1, 2],
+  [2, 0],
+  [2, 1],
+  [3, 0],
+  [3, 0],
+  [3, 0],
+  [3, 0],
+  [3, 2],
+  [5, 0],
+] as const;
+const FAULT_PHASE_MS = 70_000;
+/** The longest pause between two faults, chosen per run. */
+const FAULT_GAPS_MS = [1500, 4000, 8000];
+const WRITE_INTERVAL_MS = 400;
+/** Joining and opening an empty data directory takes fewer disk operations than this. */
+const STARTUP_DISK_OPERATIONS = 90;
+
+export class JoinSimulation {
+  readonly cluster: JoinCluster;
+  /** The number of wiped hosts that have become voters again. */
+  replacementCount = 0;
+  readonly #random: SimRandom;
+  readonly #founders: readonly Host[];
+  readonly #keepsMajority: boolean;
+  /** Hosts that the others know as voters. Initially these are the founders. */
+  readonly #intact: Set<Host>;
+  /** Hosts that were wiped and whose old ID may still count toward the quorum. */
+  readonly #wiped = new Set<Host>();
+
+  constructor(seed: number) {
+    this.#random = new SimRandom(`auto-join ${seed}`);
+    const [founders, others] = this.#pick(SHAPES);
+    // With a short log, learners catch up from a snapshot.
+    const options = this.#random.oneIn(2) ? { snapshotCount: 20, snapshotCatchupEntries: 5 } : {};
+    const maxLearners = this.#pick([1, 1, 2]);
+    this.cluster = new JoinCluster(seed, founders, others, { ...options, maxLearners });
+    this.cluster.world.network.faults.delayMs = [0.1, this.#pick([0.3, 20, 100])];
+    this.#founders = this.cluster.hosts.slice(0, founders);
+    this.#intact = new Set(this.#founders);
+    this.#keepsMajority = !this.#random.oneIn(4);
+  }
+
+  /** Returns the violations by rule. */
+  run(): ReadonlyMap<string, string> {
+    const { cluster } = this;
+    const { world, hosts, violations } = cluster;
+    const maxGapMs = this.#pick(FAULT_GAPS_MS);
+    for (const host of hosts) this.#startLater(host);
+    for (let faultAtMs = 0; world.nowMs < FAULT_PHASE_MS; ) {
+      this.#runFor(this.#random.between(0, WRITE_INTERVAL_MS));
+      this.#recordReplacements();
+      const { member } = this.#pick(hosts);
+      if (member !== undefined) this.#survivePowerLoss(() => cluster.write(member));
+      if (world.nowMs < faultAtMs) continue;
+      this.#injectFault();
+      faultAtMs = world.nowMs + this.#random.between(0, maxGapMs);
+    }
+    world.network.heal();
+    for (const { machine } of hosts) machine.disk.clearFaults();
+    cluster.startAll();
+    if (this.#keepsMajority) {
+      const isHealed = cluster.awaitHealed();
+      this.#recordReplacements();
+      // Delayed messages can still cause an election, which would drop the final writes.
+      const isWritable = [1, 2, 3].some(() => cluster.checkWrites() === hosts.length);
+      if (!isHealed || !isWritable) {
+        violations.set(Rule.Heals, hosts.map(({ waitReason }) => waitReason).join(" | "));
+      }
+    } else {
+      world.runFor(20_000);
+      cluster.checkWrites((member, clusterId) => member.clusterId === clusterId);
+    }
+    return violations;
+  }
+
+  #injectFault(): void {
+    const { world, hosts } = this.cluster;
+    const { network } = world;
+    const random = this.#random;
+    const host = this.#pick(hosts);
+    const { id } = host.machine;
+    const otherId = this.#pick(hosts).machine.id;
+    const restart = (stop: () => void) => () => {
+      stop();
+      this.#startLater(host);
+    };
+    const wipe = restart(() => this.#wipeIfAllowed(host));
+    const heal = (): void => network.heal();
+    this.#pick([
+      ...[wipe, wipe, wipe, wipe, heal, heal, heal],
+      restart(() => host.crash()),
+      restart(() => host.kill()),
+      () => host.machine.pause(random.between(0, 5000)),
+      () => network.isolate(id),
+      () => network.cut(id, otherId),
+      () => network.clog(id, otherId, this.#pick([500, 1500, 15_000]), random.between(0, 5000)),
+    ])();
+  }
+
+  #wipeIfAllowed(host: Host): void {
+    const intactCount = this.#intact.size - Number(this.#intact.has(host));
+    const wipedCount = this.#wiped.size + Number(!this.#wiped.has(host));
+    if (this.#keepsMajority && wipedCount >= intactCount) return;
+    // A documented limit: empty founders form a second cluster if no other member can reach them.
+    const isLastFounder = this.#founders.every((other) => (other === host) === !!other.clusterId);
+    if (isLastFounder && this.cluster.hosts.length > this.#founders.length) return;
+    const { snap, wal } = memberPaths(host.options);
+    // Sometimes leave the identity file behind.
+    host.wipe(this.#random.oneIn(3) ? [snap, wal] : undefined);
+    this.#intact.delete(host);
+    this.#wiped.add(host);
+  }
+
+  #recordReplacements(): void {
+    for (const host of this.cluster.hosts) {
+      if (![host, ...this.#intact].every((other) => other.seesAsVoter(host))) continue;
+      this.#intact.add(host);
+      if (this.#wiped.delete(host)) this.replacementCount++;
+    }
+  }
+
+  #startLater(host: Host): void {
+    const { world } = this.cluster;
+    world.schedule.after(this.#random.between(0, this.#pick([100, 3000, 8000])), () => {
+      if (host.isUp) return;
+      // Cut the power between two disk operations of the join or of the first startup.
+      if (world.nowMs < FAULT_PHASE_MS && this.#random.oneIn(3)) {
+        host.machine.disk.dieAt(1 + this.#random.below(STARTUP_DISK_OPERATIONS));
+      }
+      this.cluster.start(host);
+    });
+  }
+
+  #runFor(durationMs: number): void {
+    const { world, hosts } = this.cluster;
+    const hasLostPower = (): boolean => hosts.some(({ machine }) => machine.disk.dead);
+    let isDone = false;
+    world.schedule.after(durationMs, () => {
+      isDone = true;
+    });
+    while (!isDone) this.#survivePowerLoss(() => world.runUntil(() => isDone || hasLostPower()));
+  }
+
+  /** Runs `task`, and restarts the hosts that lose power in it. */
+  #survivePowerLoss(task: () => void): void {
+    const deadHosts = (): Host[] => this.cluster.hosts.filter(({ machine }) => machine.disk.dead);
+    try {
+      task();
+    } catch (error) {
+      if (deadHosts().length === 0) throw error;
+    }
+    for (const host of deadHosts()) {
+      host.crash();
+      this.#startLater(host);
+    }
+  }
+
+  #pick<Item>(items: readonly Item[]): Item {
+    return items[this.#random.below(items.length)]!;
+  }
+}
