@@ -52,16 +52,14 @@ class Writer {
       const known = this.expected.get(key) ?? { revision: 0, value: "", unknown: [] };
       this.expected.set(key, known);
       known.unknown.push(value);
-      try {
-        const { header } = await client.kv.put({ key: bytes(key), value: bytes(value) });
-        assert.ok(header!.revision > known.revision, "the revision did not increase");
-        known.revision = header!.revision;
-        known.value = value;
-        known.unknown = [];
-        this.acknowledged++;
-      } catch {
-        return;
-      }
+      const response = await client.kv.put({ key: bytes(key), value: bytes(value) }).catch(() => {});
+      if (response === undefined) return;
+      const { revision } = response.header!;
+      assert.ok(revision > known.revision, "the revision did not increase");
+      known.revision = revision;
+      known.value = value;
+      known.unknown = [];
+      this.acknowledged++;
     }
   }
 

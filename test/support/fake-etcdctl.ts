@@ -6,7 +6,7 @@ import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/co
 import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
 import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
-import { NodeRandom } from "../../src/io/node-random.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
 import {
   type FakeCall,
   FakeConnection,
@@ -61,7 +61,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     environment: setup.environment ?? {},
     open: async (given) => {
       options.push(given);
-      return dial({ ...given, clock, random: new NodeRandom(), connect });
+      return dial({ ...given, clock, random: new SimRandom(1), connect });
     },
     sleep: async (ms) => {
       sleptMs += ms;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertUntilCovered } from "../../../test/support/property.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { DeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -164,6 +165,8 @@ test("random transactions get the same result as the reference implementation", 
       assert.equal(new TxnCheck(request, max).error, expected);
     },
   );
-  fc.assert(property, { numRuns: 1500 });
-  assert.ok(seen.size === 5 && Math.min(...seen.values()) > 20, JSON.stringify([...seen.values()]));
+  assertUntilCovered(property, {
+    numRuns: 1500,
+    isCovered: () => seen.size === 5 && Math.min(...seen.values()) > 20,
+  });
 });

@@ -7,7 +7,7 @@ import {
   SkippingClock,
 } from "../../../test/integration/client/fake-cluster.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
-import { NodeRandom } from "../../io/node-random.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import {
   CLIENT_IS_CLOSING,
   CONTEXT_DEADLINE_EXCEEDED,
@@ -55,7 +55,7 @@ function connect(connections: FakeConnection[], options: Partial<ClientOptions> 
   const engine = dial({
     endpoints: connections.map((_, i) => `127.0.0.1:${i + 1}`),
     clock,
-    random: new NodeRandom(),
+    random: new SimRandom(1),
     connect: () => connections[next++]!,
     ...options,
   });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
-import { NodeRandom } from "../../io/node-random.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   CompareTarget,
@@ -23,7 +23,7 @@ function commit(...responses: (Uint8Array | Promise<Uint8Array>)[]): Promise<Txn
   const engine = dial({
     endpoints: ["a:1"],
     clock,
-    random: new NodeRandom(),
+    random: new SimRandom(1),
     connect: () => connection,
   });
   const compare = [{ key, target: CompareTarget.MOD, modRevision: 1 }];

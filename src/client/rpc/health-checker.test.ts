@@ -5,7 +5,7 @@ import {
   type Responder,
   SkippingClock,
 } from "../../../test/integration/client/fake-cluster.ts";
-import { NodeRandom } from "../../io/node-random.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePutResponse, encodeRangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { HealthPaths } from "../../wire/generated/paths/health.ts";
@@ -41,7 +41,7 @@ function connectAt(clock: SkippingClock, ...connections: FakeConnection[]): Kv {
   const engine = dial({
     endpoints: connections.map((_, index) => `127.0.0.1:${index + 1}`),
     clock,
-    random: new NodeRandom(),
+    random: new SimRandom(1),
     healthChecks: true,
     connect: () => connections[next++]!,
   });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
-import { NodeRandom } from "../../io/node-random.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeAuthenticateResponse } from "../../wire/generated/messages/rpc-auth.ts";
@@ -51,7 +51,7 @@ function serve(
   const engine = dial({
     endpoints: ["a:1"],
     clock: new SkippingClock(),
-    random: new NodeRandom(),
+    random: new SimRandom(1),
     connect: () => connection,
     ...overrides,
   });

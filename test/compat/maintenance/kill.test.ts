@@ -33,12 +33,14 @@ const FLAGS = [
   "--compaction-sleep-interval",
   "5ms",
 ];
+const DEFRAGMENTING = /"defragmenting"/;
 const FINISHED = /finished scheduled compaction/;
 const RESUMED = /resume scheduled compaction/;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
 const full = join(root, "full");
 const compacted = join(root, "compacted");
+const killed = join(root, "killed");
 const random = new Lcg(SEED);
 let ports: Ports;
 let expectedHash = 0;
@@ -70,8 +72,8 @@ async function hashOf({ client }: MemberProcess): Promise<number> {
 }
 
 /**
- * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
- * the duration was measured.
+ * A kill after a random delay can miss the work. If all kills did, we add rounds that wait for the
+ * work to begin instead.
  */
 const needsAnotherRound = (kill: number, interrupted: number): boolean =>
   kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
@@ -121,25 +123,24 @@ async function killAndCheck(
   from: string,
   begin: (member: MemberProcess) => Promise<unknown>,
   delay: (member: MemberProcess) => Promise<unknown>,
-  finish: (member: MemberProcess, dataDir: string) => Promise<boolean>,
+  finish: (member: MemberProcess) => Promise<boolean>,
 ): Promise<boolean> {
-  const dataDir = join(root, "killed");
-  cpSync(from, dataDir, { recursive: true });
-  let member = await start(dataDir);
+  cpSync(from, killed, { recursive: true });
+  let member = await start(killed);
   const begun = begin(member).catch(() => {});
   await delay(member);
   await member.kill();
   await begun;
-  const log = logOf(dataDir);
-  const isHalfway = /"defragmenting"/.test(log) && !/"finished defragmenting directory"/.test(log);
-  rmSync(`${dataDir}.log`);
-  member = await start(dataDir);
-  const wasInterrupted = (await finish(member, dataDir)) || isHalfway;
+  const log = logOf(killed);
+  const isHalfway = DEFRAGMENTING.test(log) && !/"finished defragmenting directory"/.test(log);
+  rmSync(`${killed}.log`);
+  member = await start(killed);
+  const wasInterrupted = (await finish(member)) || isHalfway;
   assert.equal(await hashOf(member), expectedHash);
   await member.stop();
-  checkFile(dataDir);
-  rmSync(dataDir, { recursive: true });
-  rmSync(`${dataDir}.log`);
+  checkFile(killed);
+  rmSync(killed, { recursive: true });
+  rmSync(`${killed}.log`);
   return wasInterrupted;
 }
 
@@ -152,6 +153,10 @@ async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
   await until(async () => (await inUseBytes()) < fullBytes - FIRST_DELETED_BYTES);
 }
 
+function untilDefragmenting(): Promise<void> {
+  return until(() => DEFRAGMENTING.test(logOf(killed)));
+}
+
 test(`a compaction completes after each of ${KILLS} kills`, {
   timeout: TIMEOUT_MS,
 }, async () => {
@@ -159,13 +164,13 @@ test(`a compaction completes after each of ${KILLS} kills`, {
   for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const delayMs = random.spread(kill, KILLS, compactionMs);
     const delay = kill < KILLS ? () => pause(delayMs) : untilFirstDeletions;
-    const wasInterrupted = await killAndCheck(full, compact, delay, async (member, dataDir) => {
+    const wasInterrupted = await killAndCheck(full, compact, delay, async (member) => {
       // The kill may have come before the compaction was in the log.
       await compact(member).catch((error: Error) => {
         assert.equal(error.message, "etcdserver: mvcc: required revision has been compacted");
       });
-      const wasResumed = RESUMED.test(logOf(dataDir));
-      while (wasResumed && !FINISHED.test(logOf(dataDir))) await pause(5);
+      const wasResumed = RESUMED.test(logOf(killed));
+      while (wasResumed && !FINISHED.test(logOf(killed))) await pause(5);
       return wasResumed;
     });
     if (wasInterrupted) interrupted++;
@@ -179,15 +184,8 @@ test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_
   for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const delayMs = random.spread(kill, KILLS, defragmentationMs);
     const begin = ({ client }: MemberProcess): Promise<unknown> => client.maintenance.defragment();
-    if (
-      await killAndCheck(
-        compacted,
-        begin,
-        () => pause(delayMs),
-        async () => false,
-      )
-    )
-      interrupted++;
+    const delay = kill < KILLS ? () => pause(delayMs) : untilDefragmenting;
+    if (await killAndCheck(compacted, begin, delay, async () => false)) interrupted++;
   }
   console.log(`# ${KILLS} kills, ${interrupted} defragmentations were interrupted`);
   assert.ok(interrupted > 0, "no kill interrupted a defragmentation");

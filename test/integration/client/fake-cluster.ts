@@ -9,7 +9,7 @@ import { Scope } from "../../../src/client/store/scope.ts";
 import { Store } from "../../../src/client/store/store.ts";
 import type { Clock, Timer } from "../../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
-import { NodeRandom } from "../../../src/io/node-random.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
 import type { ChannelState, Connection, Peer } from "../../../src/net/grpc/client.ts";
 import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
 import {
@@ -80,6 +80,7 @@ export class FakeCluster {
   /** If it returns a promise, the stream's responses wait for it. */
   onStream: () => Promise<void> | undefined = () => undefined;
   readonly #history: Change[] = [];
+  readonly #random = new SimRandom(1);
   #faults: InjectedFault[] = [];
   #listeners: (() => void)[] = [];
   #nextLease = 0x10n;
@@ -96,7 +97,7 @@ export class FakeCluster {
       ...options,
       endpoints: ["a:1"],
       clock: this.clock,
-      random: new NodeRandom(),
+      random: this.#random,
       connect: () => this.connection,
     });
   }

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { assertUntilCovered } from "../../support/property.ts";
 import type { Action, Operation, Value } from "./history.ts";
 import { findViolation } from "./linearizable.ts";
 import { findRevisionViolation } from "./revisions.ts";
@@ -169,7 +170,7 @@ test("histories of a correct store are linearizable", () => {
 test("the search agrees with brute-force enumeration of all orders", () => {
   const short = fc.tuple(historyOf, fc.nat(), fc.integer({ min: 0, max: 4 }));
   let wrong = 0;
-  fc.assert(
+  assertUntilCovered(
     fc.property(short, ([whole, position, other]) => {
       const history = whole.slice(0, 6).filter(({ returnedAt }) => returnedAt !== Infinity);
       const corrupted = history.map((operation, index) =>
@@ -181,9 +182,8 @@ test("the search agrees with brute-force enumeration of all orders", () => {
       if (!expected) wrong++;
       return (findViolation(corrupted) === undefined) === expected;
     }),
-    { numRuns: 1000 },
+    { numRuns: 1000, isCovered: () => wrong > 50 },
   );
-  assert.ok(wrong > 50, `only ${wrong} histories were not linearizable`);
 });
 
 function bruteForceCheck(rest: readonly Operation[], value: Value = null): boolean {

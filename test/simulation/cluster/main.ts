@@ -17,8 +17,6 @@ import { type Run, type RunOptions, simulate } from "./simulation.ts";
 import type { PlanOverrides } from "./swarm.ts";
 
 const DEFAULT_SEEDS = 20;
-/** Limits random seeds to numbers that are easy to type. */
-const SEED_BOUND = 1_000_000_000;
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
 
@@ -116,6 +114,6 @@ function runMutants(from: number, seeds: number): void {
 if (values.mutants === true) runMutants(Number(values.from ?? 1), Number(values.seeds ?? 1000));
 else if (positionals.length > 0) for (const seed of positionals) runSeed(Number(seed));
 else {
-  const from = Number(values.from ?? Math.floor(Math.random() * SEED_BOUND));
+  const from = Number(values.from ?? (await import("../../support/seed.ts")).SEED);
   runSeeds(from, Number(values.seeds ?? DEFAULT_SEEDS));
 }
