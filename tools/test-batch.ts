@@ -1,9 +1,9 @@
-// Runs several unit test files in one process.
+// Runs several test files in one process.
 //
 // Starting Node.js, loading the server's modules and warming up the JIT compiler take longer than
-// most unit test files do. The runner therefore starts one process per source folder (src/net,
-// test/simulation, ...) instead of one per file. Each file is a suite, so its hooks and mocks stay
-// scoped to it, but a test must restore any global state that it changes.
+// most test files do. The runner therefore starts one process per batch of folders instead of one
+// per file. Each file is a suite, so its hooks and mocks stay scoped to it, but a test must restore
+// any global state that it changes.
 
 import { join } from "node:path";
 import { describe } from "node:test";

@@ -31,10 +31,19 @@ interface TestResult {
 const SOURCE_FOLDERS = ["src", "test", "tools", "bench"];
 /** A test file that runs longer fails, and the remaining files continue. */
 const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
-/** The slowest files and batches start first, so that none of them runs alone at the end. */
+/** The slowest files start early, so that none of them runs alone at the end. */
 const SLOW_FILES =
-  /(\b(golden|membership|mixed-cluster|startup-failures|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts|(test-simulation|src-storage|src-net)\.mjs)$/;
-/** A unit test file with this comment runs in its own process instead of a batch. */
+  /\b(golden|membership|mixed-cluster|startup-failures|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts$/;
+/**
+ * A file belongs to the first batch that matches it; see test-batch.ts. The batches take about the
+ * same time, and the files of each batch load mostly the same modules.
+ */
+const BATCHES = [
+  /^(test\/simulation|src\/api)\//,
+  /^src\/(net|io|client|proxy|daemon|cmd|cli|console)\//,
+  /^(?!test\/(integration|compat)\/)/,
+];
+/** A test file with this comment runs in its own process instead of a batch. */
 const ISOLATE = /^\/\/ @isolate\b/m;
 /** A test file with this comment runs only with QUORATE_TEST_FULL=1, or if a path selects it. */
 const NIGHTLY = /^\/\/ @nightly\b/m;
@@ -95,17 +104,14 @@ function listEntries(folder: string): string[] {
 
 async function runTests(files: string[]): Promise<void> {
   // Only the integration and compatibility tiers start the binaries.
-  const startsBinaries = files.some((file) => tierOf(file) !== "unit");
-  if (startsBinaries) await build();
-  const entryPoints = toEntryPoints(files.sort());
-  entryPoints.sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
+  if (files.some((file) => tierOf(file) !== "unit")) await build();
   const pattern = options["test-name-pattern"];
   // The test processes inherit this process's `--import` flag.
   const events = run({
-    files: entryPoints,
+    files: toEntryPoints(files.sort()),
     timeout: FILE_TIMEOUT_MINUTES * 60_000,
-    // Tests that start servers spend much of their time waiting, so one more of them fits.
-    concurrency: availableParallelism() + (startsBinaries ? 1 : 0),
+    // Tests that use sockets or start servers spend time waiting, so one more process fits.
+    concurrency: availableParallelism() + 1,
     ...(pattern === undefined ? {} : { testNamePatterns: [pattern] }),
   });
   const secondsByFile = new Map<string, number>();
@@ -129,21 +135,24 @@ async function runTests(files: string[]): Promise<void> {
 
 /**
  * Returns the absolute paths of the scripts to run, each in its own process: a generated script per
- * batch of unit tests (see test-batch.ts), and every other test file by itself.
+ * batch, followed by every other test file by itself.
  */
 function toEntryPoints(files: readonly string[]): string[] {
   const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
   process.once("exit", () => rmSync(directory, { recursive: true }));
-  const unitFiles = files.filter((file) => tierOf(file) === "unit" && !hasComment(file, ISOLATE));
-  const batchOf = (file: string): string => file.split("/", 2).join("-");
+  const batchOf = (file: string): number =>
+    hasComment(file, ISOLATE) ? -1 : BATCHES.findIndex((pattern) => pattern.test(file));
+  const batchByFile = new Map(files.map((file) => [file, batchOf(file)]));
+  const filesOf = (batch: number) => files.filter((file) => batchByFile.get(file) === batch);
   const runner = JSON.stringify(new URL("test-batch.ts", import.meta.url));
-  const batches = [...new Set(unitFiles.map(batchOf))].map((batch) => {
-    const path = join(directory, `${batch}.mjs`);
-    const list = JSON.stringify(unitFiles.filter((file) => batchOf(file) === batch));
+  const batches = BATCHES.flatMap((_, batch) => {
+    if (filesOf(batch).length === 0) return [];
+    const path = join(directory, `batch-${batch}.mjs`);
+    const list = JSON.stringify(filesOf(batch));
     writeFileSync(path, `import { runBatch } from ${runner};\nawait runBatch(${list});\n`);
     return path;
   });
-  const others = files.filter((file) => !unitFiles.includes(file));
+  const others = filesOf(-1).sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
   return [...batches, ...others.map((file) => join(ROOT, file))];
 }
 

@@ -42,7 +42,7 @@ test("records are found by revision and return the bytes that were written", () 
         const start = batch.startAt(i);
         assert.equal(batch.endAt(i) - start, keySize + record.size);
         const value = batch.bytesAt(i).subarray(start + keySize, batch.endAt(i));
-        assert.ok(value.every((byte) => byte === (record.main & 255)));
+        assert.ok(Buffer.alloc(record.size, record.main & 255).equals(value));
       }
       assert.equal(batch.find(9, 0), -1);
       assert.equal(batch.find(main + 1, 0), -1);

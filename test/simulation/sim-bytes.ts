@@ -88,7 +88,9 @@ export class SimBytes {
   }
 }
 
+const ZERO_PAGE = Buffer.alloc(PAGE_BYTES);
+
+/** The range must not be longer than a page. */
 function isZero(bytes: Uint8Array, from: number, to: number): boolean {
-  for (let at = from; at < to; at++) if (bytes[at] !== 0) return false;
-  return true;
+  return ZERO_PAGE.compare(bytes, from, to, 0, to - from) === 0;
 }

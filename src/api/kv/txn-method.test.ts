@@ -87,10 +87,9 @@ test("oversized transactions are rejected without affecting concurrent ones", ()
   const group = (from: number): RequestOpInit => ({
     requestTxn: { success: Array.from({ length: 120 }, (_, at) => put(from + at)) },
   });
-  const request = { success: Array.from({ length: 100 }, (_, at) => group(120 * at)) };
-  const tooMany = Array.from({ length: 100 }, () =>
-    member.call(Paths.KV.Txn, encodeTxnRequest(request)),
-  );
+  const success = Array.from({ length: 100 }, (_, at) => group(120 * at));
+  const request = encodeTxnRequest({ success });
+  const tooMany = Array.from({ length: 100 }, () => member.call(Paths.KV.Txn, request));
   const good = member.call(Paths.KV.Txn, encodeTxnRequest(large()));
   assert.ok(tooMany.every(({ error }) => error === Errors.TooManyOps));
   member.world.runUntil(() => good.isDone, 60_000);

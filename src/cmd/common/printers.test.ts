@@ -108,8 +108,12 @@ test("json: empty messages are shown, strings are quoted, ids can be hexadecimal
 
 test("json: strings escape the same characters as Go", () => {
   assert.equal(goJson('<&>\u2028"'), '"\\u003c\\u0026\\u003e\\u2028\\""');
+  // fast-check's own "binary" unit takes more than a second to build its table of code points.
+  const unit = fc
+    .oneof(fc.nat(0x7f), fc.nat(0xd7ff), fc.integer({ min: 0xe000, max: 0x10ffff }))
+    .map((codePoint) => String.fromCodePoint(codePoint));
   fc.assert(
-    fc.property(fc.string({ unit: "binary" }), (value) => {
+    fc.property(fc.string({ unit }), (value) => {
       assert.equal(JSON.parse(goJson(value)), value);
     }),
   );

@@ -12,10 +12,18 @@ import {
 } from "../limits.ts";
 import { ErrorCode, FrameType, Setting } from "./frames.ts";
 
+const PERIOD = 251;
+const TWO_PERIODS = Uint8Array.from({ length: 2 * PERIOD }, (_, at) => at % PERIOD);
+
+/** Returns one period of the byte pattern, beginning at the position `at`. */
+function countingFrom(at: number): Uint8Array {
+  return TWO_PERIODS.subarray(at % PERIOD, (at % PERIOD) + PERIOD);
+}
+
 /** Produces bytes that encode their position, in odd-sized chunks like KeyValues. */
 class Counting implements ResponseSource {
   static open = 0;
-  readonly #scratch = Buffer.alloc(1 << 20);
+  #scratch = Buffer.alloc(0);
   #at = 0;
   readonly #sizeBytes: number;
   readonly #pieceBytes: number;
@@ -29,7 +37,8 @@ class Counting implements ResponseSource {
   next(maxBytes: number): Uint8Array {
     const whole = Math.max(1, Math.floor(maxBytes / this.#pieceBytes)) * this.#pieceBytes;
     const length = Math.min(whole, this.#sizeBytes - this.#at);
-    for (let i = 0; i < length; i++) this.#scratch[i] = (this.#at + i) % 251;
+    if (this.#scratch.length < length) this.#scratch = Buffer.alloc(length);
+    this.#scratch.fill(countingFrom(this.#at), 0, length);
     this.#at += length;
     return this.#scratch.subarray(0, length);
   }
@@ -40,7 +49,7 @@ class Counting implements ResponseSource {
 }
 
 function isCounting(body: Uint8Array): boolean {
-  return body.every((byte, at) => byte === at % 251);
+  return Buffer.alloc(body.length, countingFrom(0)).equals(body);
 }
 
 /** The request holds the response size in KiB and the chunk size in units of 100 bytes. */
