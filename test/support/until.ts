@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 /** Long enough for a heavily loaded host, but shorter than the runner's timeout per file. */
-const WAIT_MS = 180_000;
+export const WAIT_MS = 180_000;
 
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 

@@ -3,11 +3,14 @@
 
 import assert from "node:assert/strict";
 import type { Store } from "../../../src/client/index.ts";
+import { WAIT_MS } from "../../support/until.ts";
 
 /** The maximum number of keys that docs/client.md promises. */
 const KEYS = 4096;
 
-export async function checkLargeTransactions(app: Store): Promise<void> {
+export async function checkLargeTransactions(store: Store): Promise<void> {
+  // The default timeout covers all attempts of a transaction, which a busy host can exceed.
+  const app = store.with({ timeoutMs: WAIT_MS });
   const keys = Array.from({ length: KEYS }, (_, n) => `k${10_000 + n}`);
   await app.putAll(keys.slice(1).map((key) => [key, "1"] as const));
   // Every attempt but the last hits a different kind of conflict, at a different position.
@@ -39,8 +42,8 @@ export async function checkLargeTransactions(app: Store): Promise<void> {
   const rest = keys.slice(200, 500);
   const lost = { code: "LockLost" };
   await assert.rejects(lock.store.writeIf({}, { delete: rest }), lost);
-  const rewrite = (store: Store, some: readonly string[]): Promise<void> =>
-    store.transaction(async (tx) => {
+  const rewrite = (target: Store, some: readonly string[]): Promise<void> =>
+    target.transaction(async (tx) => {
       await tx.getMany(some);
       tx.delete(rest[0]!);
     });

@@ -26,7 +26,7 @@ import { FakeStream } from "../../simulation/watch/fake-call.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
-import { atIntervals, until } from "../../support/until.ts";
+import { atIntervals, until, WAIT_MS } from "../../support/until.ts";
 import { LinkProxy } from "../cluster/link-proxy.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-proxy-"));
@@ -460,7 +460,7 @@ test("after authentication is enabled, a leasing proxy serves nothing to unauthe
 
 test("a canceled watcher does not block progress notifications", async () => {
   const [client] = await proxyWith({});
-  const stream = await client.watch.watch({ timeoutMs: 30_000 });
+  const stream = await client.watch.watch({ timeoutMs: WAIT_MS });
   stream.send({ createRequest: { key: bytes("stays") } });
   stream.send({ createRequest: { key: bytes("goes") } });
   stream.send({ progressRequest: {} });
@@ -471,7 +471,7 @@ test("a canceled watcher does not block progress notifications", async () => {
 
 test("keepalives are not queued without bound while no member responds", async () => {
   const [client] = await proxyWith({ endpoints: [`127.0.0.1:${await freePort()}`] });
-  const stream = await client.lease.leaseKeepAlive({ timeoutMs: 30_000 });
+  const stream = await client.lease.leaseKeepAlive({ timeoutMs: WAIT_MS });
   for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });
   await assert.rejects(stream.next(), { message: /too many requests/ });
 });

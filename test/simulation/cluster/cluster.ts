@@ -136,6 +136,15 @@ export class SimCluster implements NodeObserver {
     this.runUntil(() => false, durationMs);
   }
 
+  /**
+   * Whether a majority remains intact if `node` is lost or corrupted too. A corrupted node counts
+   * as failed, because it cannot lead while quarantined, even if only it has the newest entries.
+   */
+  toleratesFailureOf(node: SimNode): boolean {
+    const failed = this.nodes.filter((other) => other.isLost || other === this.corrupted);
+    return 2 * new Set([...failed, node]).size < this.nodes.length;
+  }
+
   // --- NodeObserver
 
   applying(node: SimNode, entry: Entry): void {

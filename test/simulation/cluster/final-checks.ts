@@ -108,12 +108,9 @@ function restartAll(cluster: SimCluster): void {
 /** In about a third of the runs, permanently fails a minority of the members. */
 function failMinority(cluster: SimCluster): void {
   const random = cluster.world.random.fork("recovery");
-  const lost = cluster.nodes.filter((node) => node.isLost).length;
-  let spare = Math.ceil(cluster.nodes.length / 2) - 1 - lost;
   if (!random.oneIn(3)) return;
   for (const node of cluster.nodes) {
-    if (spare <= 0 || node.isLost || !random.oneIn(2)) continue;
-    spare--;
+    if (node.isLost || !cluster.toleratesFailureOf(node) || !random.oneIn(2)) continue;
     if (node.isUp) node.crash();
     node.isLost = true;
   }

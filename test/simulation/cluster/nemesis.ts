@@ -202,10 +202,10 @@ export class Nemesis {
     this.#later(200, poll);
   }
 
-  /** Runs at most once, and only with three or more members, because the member may not recover. */
+  /** Runs at most once, and only if a majority remains, because the member may not recover. */
   #injectBitRot(node: SimNode): void {
     const cluster = this.#cluster;
-    if (this.#hasRotted || cluster.nodes.length < 3) return;
+    if (this.#hasRotted || !cluster.toleratesFailureOf(node)) return;
     this.#hasRotted = true;
     node.crash();
     const canRestart = flipSomeBit(node, this.#random, cluster);
@@ -218,6 +218,8 @@ export class Nemesis {
     const cluster = this.#cluster;
     const { member } = node;
     if (cluster.plan.memberCount < 3 || !node.isReady || member!.status.isQuarantined) return;
+    // With membership changes there is no bit rot, and the lost nodes are not running members.
+    if (!cluster.plan.operations.includes("members") && !cluster.toleratesFailureOf(node)) return;
     cluster.corrupted = node;
     const isLive = this.#random.oneIn(2);
     if (!isLive) {
