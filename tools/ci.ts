@@ -2,8 +2,8 @@
 // with no Go build cache. Everything else is in nightly.ts.
 //
 // Tests of real processes spend much of their time waiting, and they have timeouts. They therefore
-// run at normal priority, mostly one at a time, while CPU-bound jobs use the idle time at low
-// priority.
+// run at normal priority, at most two jobs at a time, while CPU-bound jobs use the idle time at
+// low priority.
 
 import { installPackages, type Job, JobRunner, WITH_NEWEST_NODE } from "./jobs.ts";
 
@@ -38,18 +38,18 @@ async function runOtherRuntimes(): Promise<void> {
 }
 
 async function runProcessTests(): Promise<void> {
-  await foreground("integration", "npm run test:integration");
-  // Each of these uses less than one core.
-  await Promise.all([runner.run(CONSOLE), runOtherRuntimes()]);
+  // The smaller jobs use less than one core each, so they run alongside the integration tests.
+  const smallerJobs = runner.run(CONSOLE).then(runOtherRuntimes);
+  await Promise.all([foreground("integration", "npm run test:integration"), smallerJobs]);
   await stockBuilt;
+  // No other tests run meanwhile, because the golden transcripts have deadlines of one second.
   await foreground("compat", "npm run test:compat");
 }
 
 async function runCpuBoundJobs(): Promise<void> {
   // The Go build goes first, because the compatibility tests wait for it.
   await stockBuilt;
-  await background("lint", "npm run lint");
-  await background("simulator", "npm run sim");
+  await Promise.all([background("lint", "npm run lint"), background("simulator", "npm run sim")]);
 }
 
 await Promise.all([runProcessTests(), runCpuBoundJobs()]);

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { connect, type Etcd, EtcdError } from "../../../src/client/index.ts";
 import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
-import { until } from "../../support/until.ts";
+import { atIntervals, until } from "../../support/until.ts";
 
 let cluster: EmbeddedCluster;
 let observer: Etcd;
@@ -136,7 +136,7 @@ test("a lock's signal aborts as soon as the client is closed", async () => {
   const etcd = await connect(cluster.endpoints);
   const { signal } = await etcd.lock("closed", { ttlSeconds: 3600 });
   etcd.close();
-  await until(() => signal.aborted);
+  await until(() => signal.aborted, atIntervals);
   assert.equal(signal.reason.code, "LockLost");
 });
 
@@ -149,7 +149,7 @@ test("a registration stops re-registering after the client's signal aborts", asy
   await etcd.register("aborted", "1", { ttlSeconds: 2 });
   controller.abort();
   await revokeLeaseOf("aborted");
-  await until(() => lost > 0);
+  await until(() => lost > 0, atIntervals);
   // A retry loop would spin during this round trip.
   assert.equal(await observer.get("aborted"), undefined);
   assert.equal(lost, 1);

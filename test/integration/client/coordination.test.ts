@@ -12,7 +12,7 @@ import {
   type WatchOptions,
 } from "../../../src/client/index.ts";
 import { Kv } from "../../../src/client/rpc/kv.ts";
-import { until } from "../../support/until.ts";
+import { atIntervals, until } from "../../support/until.ts";
 import { useMember } from "./member-fixture.ts";
 
 /**
@@ -51,7 +51,7 @@ test("the holder of a lost lock is notified, and its writes are rejected", async
   await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
   await assert.rejects(lock.store.put("report", "2"), { code: "LockLost" });
   await assert.rejects(lock.store.delete("report"), { code: "LockLost" });
-  await until(() => lock.signal.aborted);
+  await until(() => lock.signal.aborted, atIntervals);
   assert.ok(isEtcdError(lock.signal.reason, "LockLost"));
   assert.throws(() => lock.throwIfLost(), { code: "LockLost" });
   assert.equal(await app.get("report"), "1");
@@ -161,7 +161,7 @@ test("a registration is recreated after its lease is lost", async () => {
   assert.equal((await app.entry("web/a"))!.lease, first);
   await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${first}`) });
   assert.equal(await app.get("web/a"), undefined);
-  await until(() => registration.lease !== first);
+  await until(() => registration.lease !== first, atIntervals);
   assert.equal(await app.get("web/a"), "10.0.0.1");
   assert.deepEqual(lost, [first]);
   await registration.update("10.0.0.2");
@@ -344,7 +344,7 @@ test("waiting for a lock or leadership can time out", async () => {
       timedOut,
     ),
   );
-  await until(async () => (await app.count()) === 0);
+  await until(async () => (await app.count()) === 0, atIntervals);
 });
 
 test("a lock's methods can be destructured", async () => {
