@@ -152,7 +152,9 @@ function toEntryPoints(files: readonly string[]): string[] {
     writeFileSync(path, `import { runBatch } from ${runner};\nawait runBatch(${list});\n`);
     return path;
   });
-  const others = filesOf(-1).sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
+  const others = filesOf(-1).sort(
+    (a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)),
+  );
   return [...batches, ...others.map((file) => join(ROOT, file))];
 }
 

@@ -171,3 +171,12 @@ test("a snapshot's second meta page has valid checksums if and only if the first
   database.writeAsEtcd();
   assert.deepEqual([ours, hasChecksums(fallbackOfSnapshot())], [true, false]);
 });
+
+test("without checksums, a value that cannot be decoded is detected", () => {
+  const database = new Database();
+  database.write(1);
+  database.writeAsEtcd();
+  database.backend.put(Bucket.members, latin1Bytes("1"), latin1Bytes("{"));
+  database.write(1);
+  assert.match(`${database.verify()}`, /malformed value in bucket members/);
+});

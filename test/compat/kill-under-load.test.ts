@@ -52,7 +52,9 @@ class Writer {
       const known = this.expected.get(key) ?? { revision: 0, value: "", unknown: [] };
       this.expected.set(key, known);
       known.unknown.push(value);
-      const response = await client.kv.put({ key: bytes(key), value: bytes(value) }).catch(() => {});
+      const response = await client.kv
+        .put({ key: bytes(key), value: bytes(value) })
+        .catch(() => {});
       if (response === undefined) return;
       const { revision } = response.header!;
       assert.ok(revision > known.revision, "the revision did not increase");

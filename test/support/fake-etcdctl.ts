@@ -6,7 +6,6 @@ import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/co
 import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
 import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
-import { SimRandom } from "../simulation/sim-random.ts";
 import {
   type FakeCall,
   FakeConnection,
@@ -14,6 +13,7 @@ import {
   SkippingClock,
   type StreamResponse,
 } from "../integration/client/fake-cluster.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
 
 export interface FakeSetup {
   readonly answer?: Responder;

@@ -6,8 +6,8 @@ import {
   type Responder,
   SkippingClock,
 } from "../../../test/integration/client/fake-cluster.ts";
-import { type Logger, silentLogger } from "../../base/log.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { type Logger, silentLogger } from "../../base/log.ts";
 import {
   CLIENT_IS_CLOSING,
   CONTEXT_DEADLINE_EXCEEDED,

@@ -14,7 +14,8 @@ const CHUNK = new Uint8Array(4 << 20);
 /** Begins a transfer whose syncs end only when the test calls an element of `syncs`. */
 function transfer() {
   const world = new SimWorld(1);
-  const { clock, disk, network } = world.machine(1n).start();
+  const machine = world.machine(1n);
+  const { clock, disk, network } = machine.start();
   const log = silentLogger;
   const dataDir = DataDir.open(disk, log, { dataDir: "/data", walDir: undefined });
   const syncs: Done[] = [];
@@ -42,7 +43,7 @@ function transfer() {
     world.runFor(1000);
   };
   const files = (): string[] => disk.list(dataDir.snapDirectory);
-  return { receiver, sink, syncs, results, done, write, files };
+  return { disk: machine.disk, receiver, message, sink, syncs, results, done, write, files };
 }
 
 test("receiving continues during a sync, but pauses when the next sync is due", () => {
@@ -74,4 +75,27 @@ test("the file of a broken transfer is removed when its sync has ended", () => {
   assert.equal(files().length, 1);
   syncs[0]!(null);
   assert.deepEqual(files(), []);
+});
+
+test("a transfer is rejected and its file removed before it fills the disk", () => {
+  const { disk, sink, results, done, write, files } = transfer();
+  disk.availableBytes = CHUNK.length;
+  write();
+  assert.match(`${results.pop()}`, /not enough disk space for the next chunk/);
+  assert.deepEqual(files(), []);
+  write();
+  sink.end(done);
+  assert.deepEqual(results.map(String), Array(2).fill("Error: the transfer has ended"));
+});
+
+test("a transfer is rejected if its file cannot be created", () => {
+  const { disk, receiver, message, results, done } = transfer();
+  disk.failAt("open", 1, "EIO");
+  const sink = receiver.receive(message, []);
+  sink.write(CHUNK, done);
+  sink.end(done);
+  assert.deepEqual(
+    results.map((error) => (error as NodeJS.ErrnoException).code),
+    ["EIO", "EIO"],
+  );
 });

@@ -48,3 +48,25 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
   }
   assert.equal(cases.takeDigest(), 3544526752);
 });
+
+test("an input that defeats quicksort is still sorted in O(n log n) comparisons", () => {
+  // McIlroy, "A Killer Adversary for Quicksort": assign the keys lazily, so that each pivot is bad.
+  const size = 2000;
+  const keys = new Array<number>(size).fill(size);
+  const items = keys.map((_, id) => id);
+  // An early inversion keeps the sort from treating the input as already sorted.
+  keys[1] = -1;
+  let [assigned, candidate, comparisons] = [0, 0, 0];
+  goSort(items, (a, b) => {
+    comparisons++;
+    if (keys[a] === size && keys[b] === size) keys[a === candidate ? a : b] = assigned++;
+    if (keys[a] === size) candidate = a;
+    else if (keys[b] === size) candidate = b;
+    return keys[a]! < keys[b]!;
+  });
+  assert.deepEqual(
+    items.map((id) => keys[id]),
+    keys.toSorted((a, b) => a - b),
+  );
+  assert.ok(comparisons < 5 * size * Math.log2(size), `${comparisons} comparisons`);
+});

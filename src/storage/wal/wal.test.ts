@@ -598,6 +598,20 @@ describe("Wal when the disk fails", () => {
     assert.ok(failures >= 4, `${failures}`);
   });
 
+  it("rejects snapshots after a failed write, even if the disk has recovered", () => {
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.disk.failAt("write", 1, "EIO");
+    assert.throws(() => fixture.append(wal, [entry(1)]), { code: "EIO" });
+    const codes: unknown[] = [];
+    const done = (error: NodeJS.ErrnoException | null): number => codes.push(error?.code);
+    const snapshot = { index: 1, term: 1, confState };
+    wal.saveSnapshot(snapshot, done);
+    wal.resetToSnapshot(snapshot, state(1, 1), done);
+    fixture.rest();
+    assert.deepEqual(codes, ["EIO", "EIO"]);
+  });
+
   it("retries if preallocating the next segment failed", () => {
     const fixture = new Fixture(2_000_000);
     const wal = fixture.create();

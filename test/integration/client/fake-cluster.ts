@@ -9,7 +9,6 @@ import { Scope } from "../../../src/client/store/scope.ts";
 import { Store } from "../../../src/client/store/store.ts";
 import type { Clock, Timer } from "../../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
-import { SimRandom } from "../../simulation/sim-random.ts";
 import type { ChannelState, Connection, Peer } from "../../../src/net/grpc/client.ts";
 import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
 import {
@@ -51,6 +50,7 @@ import {
   encodeWatchResponse,
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { WatchPaths } from "../../../src/wire/generated/paths/watch.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
 import { until } from "../../support/until.ts";
 
 interface Change {
