@@ -6,7 +6,7 @@ import { closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { dial } from "../src/client/rpc/dial.ts";
-import { Maintenance } from "../src/client/rpc/maintenance.ts";
+import { Maintenance } from "../src/client/rpc/generated/maintenance.ts";
 import { build } from "./build.ts";
 import { ROOT } from "./paths.ts";
 

@@ -25,7 +25,7 @@ const DEFAULT_TESTS = [
   "test/integration/security/",
   "test/integration/simulation/",
 ];
-const EXCLUDED = ["**/*.test.ts", "**/*.d.ts", "src/wire/generated/**", "src/console/page/**"];
+const EXCLUDED = ["**/*.test.ts", "**/*.d.ts", "src/**/generated/**", "src/console/page/**"];
 const METRICS = ["lines", "branches", "functions"] as const;
 
 /** One file in Istanbul's `json-summary` format. */

@@ -1,5 +1,6 @@
-// Generates the codecs and the service table in src/wire/generated/ from proto/*.proto. The output
-// is committed, and a test checks that it is up to date. Run `npm run gen` to update it.
+// Generates the codecs and the service table in src/wire/generated/, and the clients in
+// src/client/rpc/generated/, from proto/*.proto. The output is committed, and a test checks that it
+// is up to date. Run `npm run gen` to update it.
 //
 // Each message M produces:
 //
@@ -19,12 +20,14 @@
 
 import { join } from "node:path";
 import { emitApiMessages } from "./gen/emit-api-messages.ts";
+import { emitClients } from "./gen/emit-clients.ts";
 import { emitDescriptorFile, emitDescriptorNames, emitEnumFile } from "./gen/emit-descriptors.ts";
 import { emitCodecFile, emitMessageFile, HOT_FILES } from "./gen/emit-messages.ts";
 import { emitPaths, emitServices } from "./gen/emit-services.ts";
 import { loadModel } from "./gen/model.ts";
 
 export const GENERATED = "src/wire/generated";
+export const GENERATED_CLIENTS = "src/client/rpc/generated";
 
 /** Returns the text of every generated file, keyed by its path relative to `root`. */
 export function generate(root: string): Map<string, string> {
@@ -43,5 +46,6 @@ export function generate(root: string): Map<string, string> {
   result.set(`${GENERATED}/services.ts`, emitServices(model));
   for (const [file, text] of emitPaths(model)) result.set(`${GENERATED}/paths/${file}`, text);
   result.set(`${GENERATED}/api-messages.ts`, emitApiMessages(model));
+  for (const [file, text] of emitClients(model)) result.set(`${GENERATED_CLIENTS}/${file}`, text);
   return result;
 }

@@ -1,13 +1,13 @@
-// `npm run gen`: regenerates src/wire/generated/ from proto/*.proto.
+// `npm run gen`: regenerates the `generated` folders in src/ from proto/*.proto.
 
 import { mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { GENERATED, generate } from "./gen-messages.ts";
+import { GENERATED, GENERATED_CLIENTS, generate } from "./gen-messages.ts";
 import { ROOT } from "./paths.ts";
 
 const files = generate(ROOT);
-for (const name of ["codecs", "descriptors", "enums", "messages", "paths"]) {
-  const folder = `${GENERATED}/${name}`;
+const wireFolders = ["codecs", "descriptors", "enums", "messages", "paths"];
+for (const folder of [...wireFolders.map((name) => `${GENERATED}/${name}`), GENERATED_CLIENTS]) {
   mkdirSync(join(ROOT, folder), { recursive: true });
   for (const file of readdirSync(join(ROOT, folder))) {
     if (!files.has(`${folder}/${file}`)) rmSync(join(ROOT, folder, file));

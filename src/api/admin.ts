@@ -25,30 +25,24 @@ import { Column } from "../state/accounting/prefix-tree.ts";
 import type { Lease } from "../state/lease/leases.ts";
 import type { State } from "../state/state.ts";
 import type { Backend } from "../storage/backend.ts";
-import {
-  decodeRevisionAtRequest,
-  decodeUsageRequest,
-  decodeWritersRequest,
-  encodeForecastResponse,
-  encodeHealthReport,
-  encodeMaintenanceLogResponse,
-  encodeQuotasResponse,
-  encodeRevisionAtResponse,
-  encodeUsageResponse,
-  encodeWritersResponse,
-  type FindingInit,
-  type KeyUsageInit,
-  type PrefixUsageInit,
-  type QuotaUsageInit,
-  type RevisionAtRequest,
-  type WriterInit,
+import type {
+  FindingInit,
+  ForecastResponseInit,
+  KeyUsageInit,
+  PrefixUsageInit,
+  QuotaUsageInit,
+  RevisionAtRequest,
+  RevisionAtResponseInit,
+  UsageResponseInit,
+  WriterInit,
+  WritersResponseInit,
 } from "../wire/generated/messages/quorate.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
+import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { runForCall } from "./common/run-for-call.ts";
-import { emptyRequestMethod, sendBytes } from "./common/send.ts";
+import { unaryRpc } from "./common/send.ts";
 
 /** What the Admin service needs from the member. See throttles.ts for its throttle methods. */
 interface AdminBackend extends ServiceContext {
@@ -69,44 +63,47 @@ const HOUR_MS = 3600_000;
 
 export function adminMethods(member: AdminBackend): [string, Method][] {
   return [
-    [
-      Paths.Admin.Usage,
-      unary((call, bytes, start, end) => {
-        const { prefix, depth } = decodeUsageRequest(bytes, start, end);
-        const prefixText = latin1(prefix);
-        member.usage.survey((survey) => sendUsage(member, call, prefixText, depth, survey));
-      }),
-    ],
-    [
-      Paths.Admin.Writers,
-      unary((call, bytes, start, end) => {
-        const { limit } = decodeWritersRequest(bytes, start, end);
-        const busiest = new BusiestLeases(member.state.leases.all(), MAX_LEASES);
-        runForCall(member, call, Paths.Admin.Writers, busiest, () => {
-          sendWriters(member, call, limit, busiest.leases);
-        });
-      }),
-    ],
-    [
-      Paths.Admin.RevisionAt,
-      unary((call, bytes, start, end) => {
-        sendRevisionAt(member, call, decodeRevisionAtRequest(bytes, start, end));
-      }),
-    ],
-    [Paths.Admin.Forecast, emptyRequestMethod((call) => sendForecast(member, call))],
-    [Paths.Admin.MaintenanceLog, emptyRequestMethod((call) => sendMaintenanceLog(member, call))],
-    [Paths.Admin.Quotas, emptyRequestMethod((call) => sendQuotas(member, call))],
-    [Paths.Admin.Status, emptyRequestMethod((call) => sendStatus(member, call))],
+    unaryRpc(Paths.Admin.Usage, (call, { prefix, depth }, respond) => {
+      member.usage.survey((survey) => {
+        const response = usageResponse(member, latin1(prefix), depth, survey);
+        if (response instanceof RpcError) call.fail(response);
+        else respond(response);
+      });
+    }),
+    unaryRpc(Paths.Admin.Writers, (call, { limit }, respond) => {
+      const busiest = new BusiestLeases(member.state.leases.all(), MAX_LEASES);
+      runForCall(member, call, Paths.Admin.Writers, busiest, () => {
+        respond(writersResponse(member, limit, busiest.leases));
+      });
+    }),
+    unaryRpc(Paths.Admin.RevisionAt, (call, request, respond) => {
+      const response = revisionAt(member, request);
+      if (response instanceof RpcError) call.fail(response);
+      else respond(response);
+    }),
+    unaryRpc(Paths.Admin.Forecast, (_call, _request, respond) => respond(forecast(member))),
+    unaryRpc(Paths.Admin.MaintenanceLog, (_call, _request, respond) => {
+      const { mode, events } = member.autoMaintenance;
+      const actions = events.map((event) => ({ ...event, durationMs: Math.round(event.tookMs) }));
+      respond({ header: member.headers.at(), autoMaintenance: mode, actions });
+    }),
+    unaryRpc(Paths.Admin.Quotas, (_call, _request, respond) => {
+      respond({ header: member.headers.at(), quotas: quotaUsage(member) });
+    }),
+    unaryRpc(Paths.Admin.Status, (call, _request, respond) => {
+      member.health.report(audienceOf(member, call), (report) => {
+        respond({ ...report, header: member.headers.at() });
+      });
+    }),
   ];
 }
 
-function sendUsage(
+function usageResponse(
   member: AdminBackend,
-  call: UnaryCall,
   prefix: string,
   depth: number,
   survey: KeySurvey,
-): void {
+): UsageResponseInit | RpcError {
   const { mvcc, backend, usage } = member;
   const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
   const rows = prefixRows(mvcc.space, prefix, maxDepth, survey);
@@ -115,25 +112,21 @@ function sendUsage(
     const message =
       `usage of ${JSON.stringify(prefix)} is not tracked separately; ` +
       `it is included in ${JSON.stringify(trackedPrefix)}`;
-    call.fail(new RpcError(Code.NotFound, `etcdserver: ${message}`));
-    return;
+    return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
   const mostWritten = survey.mostWritten();
-  sendBytes(
-    call,
-    encodeUsageResponse({
-      header: member.headers.at(),
-      uptimeMs: Math.round(usage.uptimeMs),
-      prefixes: rows.map(prefixUsage),
-      largest: survey.largest().map(keyUsage),
-      mostWritten: mostWritten.map(keyUsage),
-      findings: findings(member, mostWritten),
-      dbSize: backend.sizeBytes,
-      dbSizeInUse: backend.sizeInUseBytes,
-      dbSizeQuota: member.state.quota.reportedBytes,
-      compactRevision: Math.max(0, mvcc.compactRevision),
-    }),
-  );
+  return {
+    header: member.headers.at(),
+    uptimeMs: Math.round(usage.uptimeMs),
+    prefixes: rows.map(prefixUsage),
+    largest: survey.largest().map(keyUsage),
+    mostWritten: mostWritten.map(keyUsage),
+    findings: findings(member, mostWritten),
+    dbSize: backend.sizeBytes,
+    dbSizeInUse: backend.sizeInUseBytes,
+    dbSizeQuota: member.state.quota.reportedBytes,
+    compactRevision: Math.max(0, mvcc.compactRevision),
+  };
 }
 
 function prefixUsage(row: PrefixRow): PrefixUsageInit {
@@ -173,98 +166,43 @@ function findings(member: AdminBackend, mostWritten: readonly SurveyedKey[]): Fi
   }).map((finding) => ({ ...finding, subject: latin1Bytes(finding.subject) }));
 }
 
-function sendWriters(
+function writersResponse(
   member: AdminBackend,
-  call: UnaryCall,
   limit: number,
   leases: readonly Lease[],
-): void {
+): WritersResponseInit {
   const { usage, state } = member;
   const nowMs = member.clock.monotonicMs();
   const rows = usage.writers.top(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
-  sendBytes(
-    call,
-    encodeWritersResponse({
-      header: member.headers.at(),
-      uptimeMs: Math.round(usage.uptimeMs),
-      writers: rows.map((row): WriterInit => {
-        const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
-        const { user, certificateName, address, agent, bytes, rejected, maxUncountedWrites } = row;
-        const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
-        return {
-          user,
-          certificateName,
-          address,
-          agent,
-          puts,
-          txns,
-          deletes,
-          leases: leaseCount,
-          bytes,
-          rejected,
-          maxUncountedWrites,
-          idleMs,
-        };
-      }),
-      writes: usage.writers.writes,
-      bytes: usage.writers.bytes,
-      leases: leases.map(({ id, ttl, slots, writes, writtenBytes }) => ({
-        lease: id,
-        ttl,
-        keys: slots.size,
-        writes,
-        bytes: writtenBytes,
-      })),
-      leaseCount: state.leases.count,
-      emptyLeaseCount: state.leases.emptyCount,
+  return {
+    header: member.headers.at(),
+    uptimeMs: Math.round(usage.uptimeMs),
+    writers: rows.map((row): WriterInit => {
+      const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
+      const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
+      return { ...row, puts, txns, deletes, leases: leaseCount, idleMs };
     }),
-  );
+    writes: usage.writers.writes,
+    bytes: usage.writers.bytes,
+    leases: leases.map(({ id, ttl, slots, writes, writtenBytes }) => ({
+      lease: id,
+      ttl,
+      keys: slots.size,
+      writes,
+      bytes: writtenBytes,
+    })),
+    leaseCount: state.leases.count,
+    emptyLeaseCount: state.leases.emptyCount,
+  };
 }
 
-function sendForecast(member: AdminBackend, call: UnaryCall): void {
-  const { usage, state } = member;
-  const now = usage.now();
-  const rates = usage.timeSeries.rates(now);
-  const { quotaBytes } = state.quota;
-  const inputs = member.autoMaintenance.inputs();
-  const liveFileBytes = estimateDefragmentedBytes({
-    ...inputs,
-    historyBytes: 0,
-    recordCount: state.mvcc.index.liveCount,
-  });
-  const next = member.autoMaintenance.next();
-  const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
-  const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
-  sendBytes(
-    call,
-    encodeForecastResponse({
-      header: member.headers.at(),
-      windowMs: Math.round(rates.windowMs),
-      dbSize: now.fileBytes,
-      dbSizeInUse: now.inUseBytes,
-      dbSizeQuota: member.state.quota.reportedBytes,
-      liveBytes: now.liveBytes,
-      historyBytes: now.historyBytes,
-      inUseBytesPerHour: perHour(rates.inUseBytesPerMs),
-      liveBytesPerHour: perHour(rates.liveBytesPerMs),
-      historyBytesPerHour: perHour(rates.historyBytesPerMs),
-      revisionsPerHour: perHour(rates.revisionsPerMs),
-      exhaustedInMs: timeToLimitMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
-      liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
-      autoMaintenance: member.autoMaintenance.mode,
-      nextAction: nextText,
-    }),
-  );
-}
-
-function sendRevisionAt(member: AdminBackend, call: UnaryCall, request: RevisionAtRequest): void {
+function revisionAt(member: AdminBackend, request: RevisionAtRequest): RevisionAtResponseInit | RpcError {
   const { clock, usage, mvcc } = member;
   const nowUnixMs = Math.floor(clock.wallMs());
   const unixMs = request.unixMs === 0 ? nowUnixMs - request.ageMs : request.unixMs;
   if (unixMs > nowUnixMs) {
     const message = `the time is ${spanText(unixMs - nowUnixMs)} in the future on the member's clock`;
-    call.fail(new RpcError(Code.OutOfRange, `etcdserver: ${message}`));
-    return;
+    return new RpcError(Code.OutOfRange, `etcdserver: ${message}`);
   }
   // Samples carry monotonic times, so they stay valid when the wall clock is corrected.
   const offsetMs = nowUnixMs - clock.monotonicMs();
@@ -278,67 +216,63 @@ function sendRevisionAt(member: AdminBackend, call: UnaryCall, request: Revision
       (first === undefined
         ? "the member has taken no sample since it started"
         : `the member's oldest sample is ${spanText(clock.monotonicMs() - first.atMs)} old`);
-    call.fail(new RpcError(Code.NotFound, `etcdserver: ${message}`));
-    return;
+    return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
-  sendBytes(
-    call,
-    encodeRevisionAtResponse({
+  return {
       header: member.headers.at(),
       unixMs,
       revision: sample.revision,
       sampleUnixMs: Math.round(sample.atMs + offsetMs),
       nextRevision: samples[index + 1]?.revision ?? mvcc.currentRevision,
-    }),
-  );
+    };
 }
 
-function sendMaintenanceLog(member: AdminBackend, call: UnaryCall): void {
-  const { autoMaintenance } = member;
-  sendBytes(
-    call,
-    encodeMaintenanceLogResponse({
-      header: member.headers.at(),
-      autoMaintenance: autoMaintenance.mode,
-      actions: autoMaintenance.events.map((event) => ({
-        ...event,
-        durationMs: Math.round(event.tookMs),
-      })),
-    }),
-  );
+function forecast(member: AdminBackend): ForecastResponseInit {
+  const { usage, state } = member;
+  const now = usage.now();
+  const rates = usage.timeSeries.rates(now);
+  const { quotaBytes } = state.quota;
+  const inputs = member.autoMaintenance.inputs();
+  const liveFileBytes = estimateDefragmentedBytes({
+    ...inputs,
+    historyBytes: 0,
+    recordCount: state.mvcc.index.liveCount,
+  });
+  const next = member.autoMaintenance.next();
+  const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
+  const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
+  return {
+    header: member.headers.at(),
+    windowMs: Math.round(rates.windowMs),
+    dbSize: now.fileBytes,
+    dbSizeInUse: now.inUseBytes,
+    dbSizeQuota: member.state.quota.reportedBytes,
+    liveBytes: now.liveBytes,
+    historyBytes: now.historyBytes,
+    inUseBytesPerHour: perHour(rates.inUseBytesPerMs),
+    liveBytesPerHour: perHour(rates.liveBytesPerMs),
+    historyBytesPerHour: perHour(rates.historyBytesPerMs),
+    revisionsPerHour: perHour(rates.revisionsPerMs),
+    exhaustedInMs: timeToLimitMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
+    liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
+    autoMaintenance: member.autoMaintenance.mode,
+    nextAction: nextText,
+  };
 }
 
-function sendQuotas(member: AdminBackend, call: UnaryCall): void {
+function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
   const limit = (value: number): number => (Number.isFinite(value) ? value : -1);
-  sendBytes(
-    call,
-    encodeQuotasResponse({
-      header: member.headers.at(),
-      quotas: member.prefixQuotas.states.map(({ prefix, quota, tracker }): QuotaUsageInit => {
-        const used = {
-          prefix: latin1Bytes(prefix),
-          bytes: tracker.bytes(),
-          keys: tracker.keys(),
-        };
-        if (typeof quota === "string") return { ...used, problem: quota };
-        return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
-      }),
-    }),
-  );
+  return prefixQuotas.states.map(({ prefix, quota, tracker }) => {
+    const used = { prefix: latin1Bytes(prefix), bytes: tracker.bytes(), keys: tracker.keys() };
+    if (typeof quota === "string") return { ...used, problem: quota };
+    return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
+  });
 }
 
-function audienceOf({ auth }: AdminBackend, call: UnaryCall): Audience {
+function audienceOf({ auth, canAuthenticate }: AdminBackend, call: UnaryCall): Audience {
+  if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";
   return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";
-}
-
-function sendStatus(member: AdminBackend, call: UnaryCall): void {
-  member.health.report(
-    member.canAuthenticate() ? audienceOf(member, call) : "unauthenticated",
-    (report) => {
-      sendBytes(call, encodeHealthReport({ ...report, header: member.headers.at() }));
-    },
-  );
 }
 
 const LEASES_PER_STEP = 4000;

@@ -7,25 +7,13 @@ import type { Membership } from "../server/cluster/membership.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { MemberRecord, Members } from "../state/members.ts";
 import { Errors } from "../wire/errors.ts";
-import {
-  decodeMemberAddRequest,
-  decodeMemberListRequest,
-  decodeMemberPromoteRequest,
-  decodeMemberRemoveRequest,
-  decodeMemberUpdateRequest,
-  encodeMemberAddResponse,
-  encodeMemberListResponse,
-  encodeMemberPromoteResponse,
-  encodeMemberRemoveResponse,
-  encodeMemberUpdateResponse,
-  type MemberInit,
-  type MemberListResponseInit,
-} from "../wire/generated/messages/rpc-cluster.ts";
+import type { MemberInit } from "../wire/generated/messages/rpc-cluster.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
+import { type Method, type UnaryCall, type UnaryHandler, unary } from "../wire/rpc.ts";
 import { RpcError } from "../wire/status.ts";
 import type { ResponseHeaders } from "./common/context.ts";
-import { sendBytes } from "./common/send.ts";
+import { afterReadBarrier, type Respond, unaryRpc } from "./common/send.ts";
+import { type MemberListResponseInit } from "../wire/generated/messages/rpc-cluster.ts";
 
 /** What the Cluster service needs from the member. */
 interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
@@ -37,98 +25,55 @@ interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
   promotionNeedsToken(): boolean;
 }
 
-type Handle = (
-  member: ClusterAdmin,
-  call: UnaryCall,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-) => void;
-
-const HANDLERS: Readonly<Record<string, Handle>> = {
-  [Paths.Cluster.MemberAdd]: add,
-  [Paths.Cluster.MemberRemove](member, call, bytes, start, end) {
-    const { id } = decodeMemberRemoveRequest(bytes, start, end);
-    member.remove(id, memberListResponder(member, call, encodeMemberRemoveResponse));
-  },
-  [Paths.Cluster.MemberUpdate](member, call, bytes, start, end) {
-    const { id, peerURLs } = decodeMemberUpdateRequest(bytes, start, end);
-    const urls = validatePeerUrls(peerURLs);
-    const done = memberListResponder(member, call, encodeMemberUpdateResponse);
-    if (urls !== undefined) member.update(id, urls, done);
-    else if (member.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
-    else call.fail(Errors.MemberBadURLs);
-  },
-  [Paths.Cluster.MemberPromote](member, call, bytes, start, end) {
-    const { id } = decodeMemberPromoteRequest(bytes, start, end);
-    const token = call.metadata("token") ?? call.metadata("authorization");
-    // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
-    if (token === undefined && member.promotionNeedsToken()) {
-      call.fail(Errors.NotLeader);
-      return;
-    }
-    const done = memberListResponder(member, call, encodeMemberPromoteResponse);
-    member.promote(id, done, token);
-  },
-  [Paths.Cluster.MemberList](member, call, bytes, start, end) {
-    const { linearizable } = decodeMemberListRequest(bytes, start, end);
-    const done = memberListResponder(member, call, encodeMemberListResponse);
-    const ready = (): void => done(member.members.all());
-    if (!linearizable || member.reads.confirm({ ready, fail: done })) ready();
-  },
-};
-
 export function clusterMethods(member: ClusterAdmin): [string, Method][] {
-  return Object.entries(HANDLERS).map(([path, handle]) => [
-    path,
-    unary((call, bytes, start, end) => {
-      // Check the size first, because decoding a million empty URLs would stall the event loop.
-      if (end - start > MAX_REQUEST_BYTES) call.fail(Errors.MemberBadURLs);
-      else handle(member, call, bytes, start, end);
+  /** Returns a callback that sends `header` and `members`, which every response here has. */
+  const sendMembers =
+    (call: UnaryCall, respond: (response: MemberListResponseInit) => void) =>
+    (result: readonly MemberRecord[] | RpcError): void => {
+      if (result instanceof RpcError) call.fail(result);
+      // Responses of this service carry no revision.
+      else respond({ header: member.headers.at(0), members: result.map(toMessage) });
+    };
+  return [
+    unaryRpc(Paths.Cluster.MemberAdd, (call, { peerURLs, isLearner }, respond) => {
+      const urls = validatePeerUrls(peerURLs);
+      if (urls === undefined) {
+        call.fail(Errors.MemberBadURLs);
+        return;
+      }
+      member.add(urls, isLearner, (result, added) => {
+        sendMembers(call, (list) => respond({ ...list, member: toMessage(added) }))(result);
+      });
     }),
-  ]);
+    unaryRpc(Paths.Cluster.MemberRemove, (call, { id }, respond) => {
+      member.remove(id, sendMembers(call, respond));
+    }),
+    unaryRpc(Paths.Cluster.MemberUpdate, (call, { id, peerURLs }, respond) => {
+      const urls = validatePeerUrls(peerURLs);
+      if (urls !== undefined) member.update(id, urls, sendMembers(call, respond));
+      else if (member.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
+      else call.fail(Errors.MemberBadURLs);
+    }),
+    unaryRpc(Paths.Cluster.MemberPromote, (call, { id }, respond) => {
+      const token = call.metadata("token") ?? call.metadata("authorization");
+      // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
+      if (token === undefined && member.promotionNeedsToken()) call.fail(Errors.NotLeader);
+      else member.promote(id, sendMembers(call, respond), token);
+    }),
+    unaryRpc(Paths.Cluster.MemberList, (call, { linearizable }, respond) => {
+      const ready = (): void => sendMembers(call, respond)(member.members.all());
+      if (linearizable) afterReadBarrier(member, call, ready);
+      else ready();
+    }),
+  ].map(([path, { handle }]) => [path, withSizeLimit(handle)]);
 }
 
-function add(
-  member: ClusterAdmin,
-  call: UnaryCall,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-): void {
-  const { peerURLs, isLearner } = decodeMemberAddRequest(bytes, start, end);
-  const urls = validatePeerUrls(peerURLs);
-  if (urls === undefined) {
-    call.fail(Errors.MemberBadURLs);
-    return;
-  }
-  member.add(urls, isLearner, (result, added) => {
-    if (result instanceof RpcError) call.fail(result);
-    else {
-      const header = member.headers.at(0);
-      sendBytes(
-        call,
-        encodeMemberAddResponse({
-          header,
-          member: toMessage(added),
-          members: result.map(toMessage),
-        }),
-      );
-    }
+/** Checks the size before decoding, because a million empty URLs would stall the event loop. */
+function withSizeLimit(handle: UnaryHandler): Method {
+  return unary((call, bytes, start, end) => {
+    if (end - start > MAX_REQUEST_BYTES) call.fail(Errors.MemberBadURLs);
+    else handle(call, bytes, start, end);
   });
-}
-
-/** Returns a callback that sends `header` and `members`, which every Cluster response has. */
-function memberListResponder(
-  member: ClusterAdmin,
-  call: UnaryCall,
-  encode: (message: MemberListResponseInit) => Uint8Array,
-): (result: readonly MemberRecord[] | RpcError) => void {
-  return (result) => {
-    if (result instanceof RpcError) call.fail(result);
-    // Responses of this service carry no revision.
-    else sendBytes(call, encode({ header: member.headers.at(0), members: result.map(toMessage) }));
-  };
 }
 
 function toMessage({ id, name, peerUrls, clientUrls, isLearner }: MemberRecord): MemberInit {

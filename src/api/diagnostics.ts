@@ -2,17 +2,12 @@
 // See server/health/diagnostics.ts.
 
 import type { DiagnosticReport, Diagnostics } from "../server/health/diagnostics.ts";
-import {
-  decodeActivityRequest,
-  decodeEventsRequest,
-  decodeTimeSeriesRequest,
-  encodeEventsResponse,
-} from "../wire/generated/messages/quorate.ts";
+import { encodeEventsResponse } from "../wire/generated/messages/quorate.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
+import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { sendBytes } from "./common/send.ts";
+import { sendBytes, unaryRpc } from "./common/send.ts";
 
 export function diagnosticsMethods(
   { headers }: Pick<ServiceContext, "headers">,
@@ -30,29 +25,15 @@ export function diagnosticsMethods(
     });
   };
   return [
-    [
-      Paths.Admin.TimeSeries,
-      unary((call, bytes, start, end) => {
-        const { window, memberId } = decodeTimeSeriesRequest(bytes, start, end);
-        if (window === "" || window === "hour" || window === "day") {
-          respond(call, window || "hour", memberId);
-          return;
-        }
-        const message = `etcdserver: invalid window ${JSON.stringify(window)}: must be "hour" or "day"`;
-        call.fail(new RpcError(Code.InvalidArgument, message));
-      }),
-    ],
-    [
-      Paths.Admin.Events,
-      unary((call, bytes, start, end) => {
-        respond(call, "events", decodeEventsRequest(bytes, start, end).memberId);
-      }),
-    ],
-    [
-      Paths.Admin.Activity,
-      unary((call, bytes, start, end) => {
-        respond(call, "activity", decodeActivityRequest(bytes, start, end).memberId);
-      }),
-    ],
+    unaryRpc(Paths.Admin.TimeSeries, (call, { window, memberId }) => {
+      if (window === "" || window === "hour" || window === "day") {
+        respond(call, window || "hour", memberId);
+        return;
+      }
+      const message = `etcdserver: invalid window ${JSON.stringify(window)}: must be "hour" or "day"`;
+      call.fail(new RpcError(Code.InvalidArgument, message));
+    }),
+    unaryRpc(Paths.Admin.Events, (call, { memberId }) => respond(call, "events", memberId)),
+    unaryRpc(Paths.Admin.Activity, (call, { memberId }) => respond(call, "activity", memberId)),
   ];
 }

@@ -12,28 +12,15 @@ import {
   writeHealthCheckResponse,
 } from "../wire/generated/messages/health.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { type Method, unary } from "../wire/rpc.ts";
+import type { Method } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { type Encoder, send, sendStreamMessage } from "./common/send.ts";
+import { type Encoder, sendStreamMessage, unaryRpc } from "./common/send.ts";
 
 const encoder: Encoder<HealthCheckResponseInit> = {
   size: sizeHealthCheckResponse,
   write: writeHealthCheckResponse,
 };
 const unknownService = new RpcError(Code.NotFound, "unknown service");
-
-/**
- * Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
- * requires a leader, the check therefore also requires recent contact with the leader.
- */
-const check = (member: Pick<MemberStatus, "hasActiveLeader">): Method =>
-  unary((call, bytes, start, end) => {
-    const { service } = decodeHealthCheckRequest(bytes, start, end);
-    const needsLeader = call.metadata("hasleader") === "true";
-    if (service !== "") call.fail(unknownService);
-    else if (needsLeader && !member.hasActiveLeader) call.fail(Errors.NoLeader);
-    else send(call, encoder, { status: ServingStatus.SERVING });
-  });
 
 /** Sends the status once. The stream then stays open until the client cancels it. */
 const watch: Method = {
@@ -50,7 +37,14 @@ export function healthMethods(
   member: Pick<MemberStatus, "hasActiveLeader">,
 ): readonly [string, Method][] {
   return [
-    [Paths.Health.Check, check(member)],
+    // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
+    // requires a leader, the check therefore also requires recent contact with the leader.
+    unaryRpc(Paths.Health.Check, (call, { service }, respond) => {
+      const needsLeader = call.metadata("hasleader") === "true";
+      if (service !== "") call.fail(unknownService);
+      else if (needsLeader && !member.hasActiveLeader) call.fail(Errors.NoLeader);
+      else respond({ status: ServingStatus.SERVING });
+    }),
     [Paths.Health.Watch, watch],
   ];
 }

@@ -21,17 +21,10 @@ import {
   AlarmAction,
   DowngradeAction,
   decodeAlarmRequest,
-  decodeDowngradeRequest,
-  decodeHashKVRequest,
-  decodeMoveLeaderRequest,
   encodeAlarmResponse,
-  encodeDefragmentResponse,
   encodeDowngradeResponse,
-  encodeHashKVResponse,
-  encodeHashResponse,
-  encodeMoveLeaderResponse,
-  encodeStatusResponse,
   type SnapshotResponseInit,
+  type StatusResponseInit,
   sizeSnapshotResponse,
   writeSnapshotResponse,
 } from "../wire/generated/messages/rpc-maintenance.ts";
@@ -43,11 +36,12 @@ import { alarmName } from "./common/alarm-name.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { runForCall } from "./common/run-for-call.ts";
 import {
+  afterReadBarrier,
   type Encoder,
-  emptyRequestMethod,
   ProposalWaiter,
   sendBytes,
   sendStreamMessage,
+  unaryRpc,
 } from "./common/send.ts";
 
 /** What the Maintenance service needs from the member. */
@@ -74,23 +68,40 @@ const MAX_ALARMS = 1000;
 
 export function maintenanceMethods(member: MaintenanceBackend): [string, Method][] {
   return [
-    [Paths.Maintenance.Status, emptyRequestMethod((call) => sendStatus(member, call))],
-    [Paths.Maintenance.Hash, emptyRequestMethod((call) => sendHash(member, call))],
-    [
-      Paths.Maintenance.HashKV,
-      unary((call, bytes, start, end) =>
-        sendHashKv(member, call, decodeHashKVRequest(bytes, start, end).revision),
-      ),
-    ],
-    [Paths.Maintenance.Defragment, emptyRequestMethod((call) => runDefragment(member, call))],
+    unaryRpc(Paths.Maintenance.Status, (_call, _request, respond) => respond(status(member))),
+    unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
+      member.backend.hashJob((job) => {
+        runForCall(member, call, Paths.Maintenance.Hash, job, () => {
+          respond({ header: member.headers.at(), hash: job.value });
+        });
+      });
+    }),
+    unaryRpc(Paths.Maintenance.HashKV, (call, { revision }, respond) => {
+      const done = (result: KeyValueHash | RpcError): void => {
+        if (result instanceof RpcError) call.fail(result);
+        else respond({ ...result, header: member.headers.at(), hashRevision: result.revision });
+      };
+      member.hashKv(revision, done, () => call.isCanceled);
+    }),
+    unaryRpc(Paths.Maintenance.Defragment, (call, _request, respond) => {
+      member.log.info("starting defragment");
+      member.backend.defragment((error) => {
+        member.log.info("finished defragment");
+        // etcd sends no header here.
+        if (error === null) respond({});
+        else call.fail(new RpcError(Code.Unknown, error.message));
+      });
+    }),
     [Paths.Maintenance.Snapshot, snapshotMethod(member)],
-    [Paths.Maintenance.Downgrade, downgradeMethod(member)],
-    [
-      Paths.Maintenance.MoveLeader,
-      unary((call, bytes, start, end) =>
-        moveLeader(member, call, decodeMoveLeaderRequest(bytes, start, end).targetID),
-      ),
-    ],
+    unaryRpc(Paths.Maintenance.Downgrade, (call, { action, version }) => {
+      afterReadBarrier(member, call, () => runDowngrade(member, call, action, version));
+    }),
+    unaryRpc(Paths.Maintenance.MoveLeader, (call, { targetID }, respond) => {
+      if (!member.isLeader()) call.fail(Errors.NotLeader);
+      // etcd sends no header here.
+      else
+        member.moveLeader(targetID, (error) => (error === null ? respond({}) : call.fail(error)));
+    }),
     [
       Paths.Maintenance.Alarm,
       unary((call, bytes, start, end) => {
@@ -112,26 +123,23 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
   ];
 }
 
-function sendStatus(member: MaintenanceBackend, call: UnaryCall): void {
+function status(member: MaintenanceBackend): StatusResponseInit {
   const raft = member.status.raftStatus();
-  sendBytes(
-    call,
-    encodeStatusResponse({
-      header: member.headers.at(),
-      version: ETCD_VERSION,
-      dbSize: member.backend.sizeBytes,
-      leader: raft.lead,
-      raftIndex: raft.commit,
-      raftTerm: raft.term,
-      raftAppliedIndex: member.status.appliedIndex,
-      errors: statusErrors(member, raft.lead),
-      dbSizeInUse: member.backend.sizeInUseBytes,
-      isLearner: member.status.isLearner,
-      storageVersion: member.state.storageVersion ?? "",
-      dbSizeQuota: member.state.quota.reportedBytes,
-      downgradeInfo: member.state.members.downgrade,
-    }),
-  );
+  return {
+    header: member.headers.at(),
+    version: ETCD_VERSION,
+    dbSize: member.backend.sizeBytes,
+    leader: raft.lead,
+    raftIndex: raft.commit,
+    raftTerm: raft.term,
+    raftAppliedIndex: member.status.appliedIndex,
+    errors: statusErrors(member, raft.lead),
+    dbSizeInUse: member.backend.sizeInUseBytes,
+    isLearner: member.status.isLearner,
+    storageVersion: member.state.storageVersion ?? "",
+    dbSizeQuota: member.state.quota.reportedBytes,
+    downgradeInfo: member.state.members.downgrade,
+  };
 }
 
 /** Returns the errors that `etcdctl endpoint status` shows in its ERRORS column. */
@@ -141,55 +149,6 @@ function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
     errors.push(`memberID:${memberID}  alarm:${alarmName(type)}`);
   }
   return errors;
-}
-
-function sendHash(member: MaintenanceBackend, call: UnaryCall): void {
-  member.backend.hashJob((job) => {
-    runForCall(member, call, Paths.Maintenance.Hash, job, () => {
-      sendBytes(call, encodeHashResponse({ header: member.headers.at(), hash: job.value }));
-    });
-  });
-}
-
-function sendHashKv(member: MaintenanceBackend, call: UnaryCall, revision: number): void {
-  const respond = (result: KeyValueHash | RpcError): void => {
-    if (result instanceof RpcError) call.fail(result);
-    else {
-      sendBytes(
-        call,
-        encodeHashKVResponse({
-          header: member.headers.at(),
-          hash: result.hash,
-          compactRevision: result.compactRevision,
-          hashRevision: result.revision,
-        }),
-      );
-    }
-  };
-  member.hashKv(revision, respond, () => call.isCanceled);
-}
-
-function moveLeader(member: MaintenanceBackend, call: UnaryCall, to: bigint): void {
-  if (!member.isLeader()) {
-    call.fail(Errors.NotLeader);
-    return;
-  }
-  member.moveLeader(to, (error) => {
-    // etcd sends no header here.
-    if (error === null) sendBytes(call, encodeMoveLeaderResponse({}));
-    else call.fail(error);
-  });
-}
-
-function runDefragment(member: MaintenanceBackend, call: UnaryCall): void {
-  const { backend, log } = member;
-  log.info("starting defragment");
-  backend.defragment((error) => {
-    log.info("finished defragment");
-    // etcd sends no header here.
-    if (error === null) sendBytes(call, encodeDefragmentResponse({}));
-    else call.fail(new RpcError(Code.Unknown, error.message));
-  });
 }
 
 function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
@@ -328,15 +287,6 @@ class SnapshotStream {
 // its data (etcd.io/docs/v3.6/downgrades).
 
 const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
-
-function downgradeMethod(member: MaintenanceBackend): Method {
-  return unary((call, bytes, start, end) => {
-    const { action, version } = decodeDowngradeRequest(bytes, start, end);
-    const ready = (): void => runDowngrade(member, call, action, version);
-    const fail = (error: RpcError): void => call.fail(error);
-    if (member.reads.confirm({ ready, fail })) ready();
-  });
-}
 
 function runDowngrade(
   member: MaintenanceBackend,

@@ -16,8 +16,6 @@ import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { Alarms } from "../state/alarms.ts";
 import {
   type ClientSelector,
-  decodeThrottleAddRequest,
-  decodeThrottleRemoveRequest,
   encodeThrottleResponse,
   type ThrottleAddRequest,
 } from "../wire/generated/messages/quorate.ts";
@@ -25,10 +23,10 @@ import { encodeDeleteRangeRequest, encodePutRequest } from "../wire/generated/me
 import { AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
-import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
+import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { emptyRequestMethod, sendBytes } from "./common/send.ts";
+import { afterReadBarrier, ProposalWaiter, sendBytes, unaryRpc } from "./common/send.ts";
 
 /** What the throttle RPCs need from the member. */
 interface ThrottleAdmin extends ServiceContext, Proposer {
@@ -45,32 +43,16 @@ const MAX_NUMBER = 1e14;
 
 export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
   return [
-    [
-      Paths.Admin.ThrottleAdd,
-      unary((call, bytes, start, end) => {
-        add(member, call, decodeThrottleAddRequest(bytes, start, end));
-      }),
-    ],
-    [
-      Paths.Admin.ThrottleRemove,
-      unary((call, bytes, start, end) => {
-        const selector = normalize(decodeThrottleRemoveRequest(bytes, start, end).selector);
-        if (selector instanceof RpcError) call.fail(selector);
-        else afterReadBarrier(member, call, () => remove(member, call, selector));
-      }),
-    ],
-    [
-      Paths.Admin.ThrottleList,
-      emptyRequestMethod((call) =>
-        afterReadBarrier(member, call, () => sendThrottles(member, call)),
-      ),
-    ],
+    unaryRpc(Paths.Admin.ThrottleAdd, (call, request) => add(member, call, request)),
+    unaryRpc(Paths.Admin.ThrottleRemove, (call, request) => {
+      const selector = normalize(request.selector);
+      if (selector instanceof RpcError) call.fail(selector);
+      else afterReadBarrier(member, call, () => remove(member, call, selector));
+    }),
+    unaryRpc(Paths.Admin.ThrottleList, (call) => {
+      afterReadBarrier(member, call, () => sendThrottles(member, call));
+    }),
   ];
-}
-
-/** Runs `ready` after a read barrier, so that all previously added throttles are visible. */
-function afterReadBarrier(member: ThrottleAdmin, call: UnaryCall, ready: () => void): void {
-  if (member.reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
 }
 
 function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest): void {
@@ -114,13 +96,8 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
 
 /** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */
 function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
-  const authInfo = member.auth.authInfoOf(call);
-  const fail = (error: RpcError): void => call.fail(error);
-  const settle = ({ error }: { error: RpcError | null }): void => {
-    if (error === null) sendThrottles(member, call);
-    else fail(error);
-  };
-  member.propose(field, body, 0, body.length, { settle, fail }, authInfo);
+  const waiter = new ProposalWaiter(call, () => sendThrottles(member, call));
+  member.propose(field, body, 0, body.length, waiter, member.auth.authInfoOf(call));
 }
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {

@@ -5,12 +5,12 @@ export type { Fields, Logger } from "../base/log.ts";
 export type { ClientTls, Pem, PemText } from "../net/grpc/client-tls.ts";
 /** The protobuf messages and enums that `etcd.raw` uses. */
 export * as messages from "../wire/generated/api-messages.ts";
-export type { Auth } from "./rpc/auth.ts";
 export type { CallOptions, MessageStream } from "./rpc/call-engine.ts";
-export type { Cluster } from "./rpc/cluster.ts";
+export type { Auth } from "./rpc/generated/auth.ts";
+export type { Cluster } from "./rpc/generated/cluster.ts";
+export type { Maintenance } from "./rpc/generated/maintenance.ts";
 export type { Kv } from "./rpc/kv.ts";
 export type { Lease } from "./rpc/lease.ts";
-export type { Maintenance } from "./rpc/maintenance.ts";
 export type { Isolation } from "./rpc/stm.ts";
 export type { Watch, WatchCreate } from "./rpc/watch.ts";
 export type { Watcher } from "./rpc/watcher.ts";

@@ -17,9 +17,9 @@ import { Gauge } from "../base/metrics.ts";
 import { fetchText } from "../cli/fetch-text.ts";
 import { withTimeout } from "../client/rpc/balancer.ts";
 import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
-import { Cluster } from "../client/rpc/cluster.ts";
 import { dial, usesTls } from "../client/rpc/dial.ts";
 import { failureLogger } from "../client/rpc/failure-logger.ts";
+import { Cluster } from "../client/rpc/generated/cluster.ts";
 import { grpcServerMetrics } from "../daemon/telemetry/metrics.ts";
 import { processMetrics } from "../daemon/telemetry/process-info.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -86,22 +86,6 @@ export interface GrpcProxyOptions {
   readonly limits: Partial<Limits>;
 }
 
-/** Read-only methods, which are safe to retry. */
-const READS: ReadonlySet<string> = new Set([
-  Paths.KV.Range,
-  Paths.Lease.LeaseTimeToLive,
-  Paths.Lease.LeaseLeases,
-  Paths.Cluster.MemberList,
-  Paths.Election.Leader,
-  Paths.Auth.AuthStatus,
-  Paths.Auth.UserGet,
-  Paths.Auth.UserList,
-  Paths.Auth.RoleGet,
-  Paths.Auth.RoleList,
-  Paths.Maintenance.Status,
-  Paths.Maintenance.Hash,
-  Paths.Maintenance.HashKV,
-]);
 const CACHE_TTL_MS = 1000;
 const MAX_CACHE_ENTRIES = 2048;
 /** Larger responses are not cached, which bounds the cache's memory use. */
@@ -267,7 +251,7 @@ export class GrpcProxy {
       this.#cacheHits.add(1);
       return cached.response;
     }
-    const effect = READS.has(path) ? "read" : "write";
+    const { effect } = METHODS.get(path)!;
     if (effect === "write") this.#cache.clear();
     const options = { ...optionsOf(call), signal };
     const method = { path, effect, encode: identity, decode: copy } as const;

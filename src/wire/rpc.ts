@@ -145,8 +145,13 @@ export interface StreamHandler {
 /** Handles a call whose request is `bytes[start … end)`. */
 export type UnaryHandler = (call: UnaryCall, bytes: Uint8Array, start: number, end: number) => void;
 
+export interface UnaryMethod {
+  readonly kind: "unary";
+  readonly handle: UnaryHandler;
+}
+
 export type Method =
-  | { readonly kind: "unary"; readonly handle: UnaryHandler }
+  | UnaryMethod
   | {
       readonly kind: "server-stream";
       /**
@@ -157,7 +162,7 @@ export type Method =
     }
   | { readonly kind: "bidi-stream"; open(call: StreamCall): StreamHandler };
 
-export function unary(handle: UnaryHandler): Method {
+export function unary(handle: UnaryHandler): UnaryMethod {
   return { kind: "unary", handle };
 }
 

@@ -14,6 +14,8 @@ const TYPES = `export interface ServiceMethod {
   readonly service: string;
   readonly name: string;
   readonly kind: "unary" | "server-stream" | "client-stream" | "bidi-stream";
+  /** "read" if the method has no side effects, which makes it safe to retry. */
+  readonly effect: "read" | "write";
   readonly request: MessageDescriptor;
   readonly response: MessageDescriptor;
 }
@@ -52,6 +54,7 @@ export function emitServices(model: Model): string {
   let pathTypes = "";
   let pathImports = "";
   let rows = "";
+  let messageTypes = "";
   for (const service of model.services) {
     const full = service.fullName;
     paths += `  ${service.name}: ${constantOf(service)},\n`;
@@ -61,9 +64,10 @@ export function emitServices(model: Model): string {
       const path = `/${full}/${method.name}`;
       const request = use(method.request);
       const response = use(method.response);
+      messageTypes += `  "${path}": { request: typeof ${request}; response: typeof ${response} };\n`;
       rows +=
         `  {\n    path: "${path}",\n    service: "${full}",\n    name: "${method.name}",\n` +
-        `    kind: "${method.kind}",\n    request: ${request},\n    response: ${response},\n  },\n`;
+        `    kind: "${method.kind}",\n    effect: "${method.effect}",\n    request: ${request},\n    response: ${response},\n  },\n`;
     }
   }
   const imports = [...used]
@@ -74,6 +78,7 @@ export function emitServices(model: Model): string {
   return (
     `${HEAD}${imports}${pathImports}${typeImport}${TYPES}` +
     `/** Paths by service and method, for tables. */\nexport const Paths: {\n${pathTypes}} = {\n${paths}};\n\n` +
+    `/** The descriptor types of each method, by path. */\nexport interface MethodTypes {\n${messageTypes}}\n\n` +
     `const ALL: readonly ServiceMethod[] = [\n${rows}];\n\n` +
     "/** Every method of every service, by path. */\n" +
     "export const METHODS: ReadonlyMap<string, ServiceMethod> = new Map(\n" +

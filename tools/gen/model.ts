@@ -16,7 +16,7 @@ import {
   fromBinary,
   ScalarType as ProtoScalar,
 } from "@bufbuild/protobuf";
-import { FileDescriptorSetSchema } from "@bufbuild/protobuf/wkt";
+import { FileDescriptorSetSchema, MethodOptions_IdempotencyLevel } from "@bufbuild/protobuf/wkt";
 import { propertyName, type ScalarType } from "../../src/wire/protobuf/descriptor.ts";
 
 export interface EnumModel {
@@ -52,8 +52,12 @@ export interface MessageModel {
   readonly file: string;
 }
 
-interface MethodModel {
+export interface MethodModel {
   readonly name: string;
+  /** The lines of the comment above the declaration. */
+  readonly comment: readonly string[];
+  /** "read" if the method is declared with NO_SIDE_EFFECTS, which makes it safe to retry. */
+  readonly effect: "read" | "write";
   readonly kind: (typeof METHOD_KINDS)[DescMethod["methodKind"]];
   readonly request: MessageModel;
   readonly response: MessageModel;
@@ -62,6 +66,7 @@ interface MethodModel {
 export interface ServiceModel {
   readonly name: string;
   readonly fullName: string;
+  readonly comment: readonly string[];
   readonly methods: readonly MethodModel[];
 }
 
@@ -139,19 +144,35 @@ export function loadModel(directory: string): Model {
   for (const [{ fields }, message] of messages) {
     for (const field of fields) message.fields.push(buildField(message, field, typeOf(field)));
   }
-  const services = files
-    .flatMap((file) => file.services)
-    .map(({ name, typeName, methods }) => ({
-      name,
-      fullName: typeName,
-      methods: methods.map((method) => ({
-        name: method.name,
-        kind: METHOD_KINDS[method.methodKind],
-        request: messages.get(method.input)!,
-        response: messages.get(method.output)!,
-      })),
-    }));
+  const services = files.flatMap((file) => buildServices(file, messages));
   return { messages: [...messages.values()], enums: [...enums.values()], services, sources };
+}
+
+function buildServices(
+  file: DescFile,
+  messages: ReadonlyMap<DescMessage, MessageModel>,
+): ServiceModel[] {
+  // Services are field 6 of FileDescriptorProto, and methods are field 2 of a service.
+  const commentAt = (...wanted: number[]): string[] => {
+    const location = file.proto.sourceCodeInfo!.location.find(
+      ({ path }) => `${path}` === `${wanted}`,
+    );
+    return location!.leadingComments.split("\n").slice(0, -1);
+  };
+  return file.services.map(({ name, typeName, methods }, serviceIndex) => ({
+    name,
+    fullName: typeName,
+    comment: commentAt(6, serviceIndex),
+    methods: methods.map((method, methodIndex) => ({
+      name: method.name,
+      comment: commentAt(6, serviceIndex, 2, methodIndex),
+      effect:
+        method.idempotency === MethodOptions_IdempotencyLevel.NO_SIDE_EFFECTS ? "read" : "write",
+      kind: METHOD_KINDS[method.methodKind],
+      request: messages.get(method.input)!,
+      response: messages.get(method.output)!,
+    })),
+  }));
 }
 
 /** Returns the files' descriptors, sorted by name. */

@@ -10,35 +10,30 @@ import { type AuthStore, checkName, ROOT } from "../../state/auth/auth-store.ts"
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
-  decodeAuthDisableRequest,
-  decodeAuthEnableRequest,
-  decodeAuthenticateRequest,
-  decodeAuthRoleAddRequest,
-  decodeAuthRoleDeleteRequest,
-  decodeAuthRoleGetRequest,
-  decodeAuthRoleGrantPermissionRequest,
-  decodeAuthRoleRevokePermissionRequest,
-  decodeAuthUserAddRequest,
-  decodeAuthUserChangePasswordRequest,
-  decodeAuthUserDeleteRequest,
-  decodeAuthUserGetRequest,
-  decodeAuthUserGrantRoleRequest,
-  decodeAuthUserRevokeRoleRequest,
+  type AuthRoleAddRequest,
+  type AuthUserAddRequest,
+  type AuthUserChangePasswordRequest,
   encodeAuthEnableResponse,
-  encodeAuthenticateResponse,
   encodeAuthRoleGetResponse,
   encodeAuthRoleListResponse,
-  encodeAuthStatusResponse,
   encodeAuthUserAddRequest,
   encodeAuthUserChangePasswordRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
-import { Paths } from "../../wire/generated/services.ts";
+import { METHODS, type MethodTypes, Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import { decodeMessage } from "../../wire/protobuf/message-codec.ts";
 import type { Method, UnaryCall } from "../../wire/rpc.ts";
+import { unary } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import { emptyRequestMethod, ProposalWaiter, sendBytes, sendChunks } from "../common/send.ts";
+import {
+  afterReadBarrier,
+  ProposalWaiter,
+  sendBytes,
+  sendChunks,
+  unaryRpc,
+} from "../common/send.ts";
 
 /** What the Auth service needs from the member. */
 interface AuthBackend extends ServiceContext, Proposer {
@@ -55,111 +50,101 @@ const ROOT_PERMISSION = encodePermission({
   rangeEnd: new Uint8Array(1),
 });
 
-type Handle = Extract<Method, { kind: "unary" }>["handle"];
+/** The methods whose requests are proposed unmodified, with their field in the log entry. */
+const PASSTHROUGH_METHODS: ReadonlyMap<string, number> = new Map([
+  [Paths.Auth.AuthEnable, RequestField.AuthEnable],
+  [Paths.Auth.AuthDisable, RequestField.AuthDisable],
+  [Paths.Auth.UserDelete, RequestField.AuthUserDelete],
+  [Paths.Auth.UserGrantRole, RequestField.AuthUserGrantRole],
+  [Paths.Auth.UserRevokeRole, RequestField.AuthUserRevokeRole],
+  [Paths.Auth.RoleAdd, RequestField.AuthRoleAdd],
+  [Paths.Auth.RoleDelete, RequestField.AuthRoleDelete],
+  [Paths.Auth.RoleGrantPermission, RequestField.AuthRoleGrantPermission],
+  [Paths.Auth.RoleRevokePermission, RequestField.AuthRoleRevokePermission],
+]);
 
 export function authMethods(member: AuthBackend): [string, Method][] {
-  const unary = (handle: Handle): Method => ({ kind: "unary", handle });
   const { authStore } = member;
   return [
-    ...passthroughMethods(member),
-    [Paths.Auth.UserAdd, unary((call, ...request) => addUser(member, call, ...request))],
-    [
-      Paths.Auth.UserChangePassword,
-      unary((call, ...request) => changePassword(member, call, ...request)),
-    ],
-    [Paths.Auth.Authenticate, unary((call, ...request) => authenticate(member, call, ...request))],
-    [
-      Paths.Auth.AuthStatus,
-      emptyRequestMethod((call) =>
-        afterReadBarrier(member, call, () => {
-          const { isEnabled: enabled, revision: authRevision } = authStore;
-          sendBytes(
-            call,
-            encodeAuthStatusResponse({ header: member.headers.at(), enabled, authRevision }),
-          );
-        }),
-      ),
-    ],
+    ...Array.from(PASSTHROUGH_METHODS, ([path, field]) => passthroughMethod(member, path, field)),
+    unaryRpc(Paths.Auth.UserAdd, (call, request) => addUser(member, call, request)),
+    unaryRpc(Paths.Auth.UserChangePassword, (call, request) =>
+      changePassword(member, call, request),
+    ),
+    unaryRpc(Paths.Auth.Authenticate, (call, { name, password }, respond) => {
+      afterReadBarrier(member, call, () => {
+        member.auth.logIn(call, name, password, (result) => {
+          if (result instanceof RpcError) call.fail(result);
+          else respond({ header: member.headers.at(result.revision), token: result.token });
+        });
+      });
+    }),
+    unaryRpc(Paths.Auth.AuthStatus, (call, _request, respond) => {
+      afterReadBarrier(member, call, () => {
+        const { isEnabled: enabled, revision: authRevision } = authStore;
+        respond({ header: member.headers.at(), enabled, authRevision });
+      });
+    }),
     listMethod(member, Paths.Auth.UserList, () => authStore.userNames),
     listMethod(member, Paths.Auth.RoleList, () => authStore.roleNames),
-    [
-      Paths.Auth.UserGet,
-      unary((call, bytes, start, end) => {
-        const { name } = decodeAuthUserGetRequest(bytes, start, end);
-        afterReadBarrier(member, call, () => {
-          const error = checkAdminOrSelf(member, call, (username) => username === name);
-          const user = authStore.user(name);
-          if (error !== null) call.fail(error);
-          else if (user === undefined) call.fail(Errors.UserNotFound);
-          else sendNames({ member, call, method: Paths.Auth.UserGet }, user.roles);
-        });
-      }),
-    ],
-    [
-      Paths.Auth.RoleGet,
-      unary((call, bytes, start, end) => {
-        const { role } = decodeAuthRoleGetRequest(bytes, start, end);
-        afterReadBarrier(member, call, () => sendRole(member, call, role));
-      }),
-    ],
+    unaryRpc(Paths.Auth.UserGet, (call, { name }) => {
+      afterReadBarrier(member, call, () => {
+        const error = checkAdminOrSelf(member, call, (username) => username === name);
+        const user = authStore.user(name);
+        if (error !== null) call.fail(error);
+        else if (user === undefined) call.fail(Errors.UserNotFound);
+        else sendNames({ member, call, method: Paths.Auth.UserGet }, user.roles);
+      });
+    }),
+    unaryRpc(Paths.Auth.RoleGet, (call, { role }) => {
+      afterReadBarrier(member, call, () => sendRole(member, call, role));
+    }),
   ];
 }
 
 /** Returns a method that lists all names in database (UTF-8 byte) order. */
-function listMethod(member: AuthBackend, method: string, names: () => string[]): [string, Method] {
-  const handle = (call: UnaryCall): void =>
+function listMethod(
+  member: AuthBackend,
+  method: keyof MethodTypes,
+  names: () => string[],
+): [string, Method] {
+  return unaryRpc(method, (call) => {
     afterReadBarrier(member, call, () => sendSorted({ member, call, method }, names()));
-  return [method, emptyRequestMethod(handle)];
-}
-
-/** Returns the methods whose requests are proposed unmodified. */
-function passthroughMethods(member: AuthBackend): [string, Method][] {
-  return PASSTHROUGH_REQUESTS.map(({ path, field, check }) => {
-    const handle: Handle = (call, bytes, start, end) => {
-      // Validate first, because every member must be able to decode the log entry.
-      check(bytes, start, end);
-      propose(member, call, field, bytes, start, end);
-    };
-    return [path, { kind: "unary", handle }];
   });
 }
 
-function propose(
-  member: AuthBackend,
-  call: UnaryCall,
-  field: number,
-  bytes: Uint8Array,
-  start = 0,
-  end: number = bytes.length,
-): void {
+function passthroughMethod(member: AuthBackend, path: string, field: number): [string, Method] {
+  const method = unary((call, bytes, start, end) => {
+    // Decode first, because every member must be able to decode the log entry.
+    const request = decodeMessage(METHODS.get(path)!.request, bytes, start, end);
+    const isRoleAdd = path === Paths.Auth.RoleAdd;
+    const error = isRoleAdd ? checkName((request as AuthRoleAddRequest).name) : null;
+    if (error !== null) call.fail(error);
+    else propose(member, call, field, bytes.subarray(start, end));
+  });
+  return [path, method];
+}
+
+function propose(member: AuthBackend, call: UnaryCall, field: number, request: Uint8Array): void {
   const response = new ProposalWaiter(call, ({ revision }) => {
     sendBytes(call, encodeAuthEnableResponse({ header: member.headers.at(revision) }));
   });
-  member.propose(field, bytes, start, end, response, member.auth.authInfoOf(call));
+  member.propose(field, request, 0, request.length, response, member.auth.authInfoOf(call));
 }
 
 /** Hashes the password before proposing the user, so that plaintext never enters the Raft log. */
-function addUser(
-  member: AuthBackend,
-  call: UnaryCall,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-): void {
-  const { name, password, options } = decodeAuthUserAddRequest(bytes, start, end);
-  const error = checkName(name);
-  if (error !== null) {
-    call.fail(error);
-    return;
-  }
+function addUser(member: AuthBackend, call: UnaryCall, request: AuthUserAddRequest): void {
+  const { name, password, options } = request;
   const add = (hashedPassword: string | RpcError): void => {
     if (hashedPassword instanceof RpcError) call.fail(hashedPassword);
     else {
-      const request = encodeAuthUserAddRequest({ name, options, hashedPassword });
-      propose(member, call, RequestField.AuthUserAdd, request);
+      const body = encodeAuthUserAddRequest({ name, options, hashedPassword });
+      propose(member, call, RequestField.AuthUserAdd, body);
     }
   };
-  if (options?.noPassword === true) add("");
+  const error = checkName(name);
+  if (error !== null) call.fail(error);
+  else if (options?.noPassword === true) add("");
   else member.auth.hashPassword(call, password, add);
 }
 
@@ -167,11 +152,8 @@ function addUser(
 function changePassword(
   member: AuthBackend,
   call: UnaryCall,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
+  request: AuthUserChangePasswordRequest,
 ): void {
-  const request = decodeAuthUserChangePasswordRequest(bytes, start, end);
   const { name, password } = request;
   const change = (hashedPassword: string | RpcError): void => {
     if (hashedPassword instanceof RpcError) call.fail(hashedPassword);
@@ -182,25 +164,6 @@ function changePassword(
   };
   if (password === "") change(request.hashedPassword);
   else member.auth.hashPassword(call, password, change);
-}
-
-function authenticate(
-  member: AuthBackend,
-  call: UnaryCall,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-): void {
-  const { name, password } = decodeAuthenticateRequest(bytes, start, end);
-  afterReadBarrier(member, call, () => {
-    member.auth.logIn(call, name, password, (result) => {
-      if (result instanceof RpcError) call.fail(result);
-      else {
-        const header = member.headers.at(result.revision);
-        sendBytes(call, encodeAuthenticateResponse({ header, token: result.token }));
-      }
-    });
-  });
 }
 
 function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
@@ -226,62 +189,6 @@ function checkAdminOrSelf(
 ): RpcError | null {
   const error = auth.checkAdminCall(call);
   return error === null || isSubject(auth.authInfoOf(call).username) ? null : error;
-}
-
-/** Runs `respond` once this member has applied everything committed before the call. */
-function afterReadBarrier(member: AuthBackend, call: UnaryCall, respond: () => void): void {
-  if (member.reads.confirm({ ready: respond, fail: (error) => call.fail(error) })) respond();
-}
-
-/** An auth request that is proposed unmodified. */
-interface PassthroughRequest {
-  readonly path: string;
-  readonly field: number;
-  /** @throws ProtoError, RpcError for a request that must not enter the log */
-  readonly check: (bytes: Uint8Array, start: number, end: number) => void;
-}
-
-const { Auth } = Paths;
-
-const PASSTHROUGH_REQUESTS: readonly PassthroughRequest[] = [
-  { path: Auth.AuthEnable, field: RequestField.AuthEnable, check: decodeAuthEnableRequest },
-  { path: Auth.AuthDisable, field: RequestField.AuthDisable, check: decodeAuthDisableRequest },
-  {
-    path: Auth.UserDelete,
-    field: RequestField.AuthUserDelete,
-    check: decodeAuthUserDeleteRequest,
-  },
-  {
-    path: Auth.UserGrantRole,
-    field: RequestField.AuthUserGrantRole,
-    check: decodeAuthUserGrantRoleRequest,
-  },
-  {
-    path: Auth.UserRevokeRole,
-    field: RequestField.AuthUserRevokeRole,
-    check: decodeAuthUserRevokeRoleRequest,
-  },
-  { path: Auth.RoleAdd, field: RequestField.AuthRoleAdd, check: checkRoleAdd },
-  {
-    path: Auth.RoleDelete,
-    field: RequestField.AuthRoleDelete,
-    check: decodeAuthRoleDeleteRequest,
-  },
-  {
-    path: Auth.RoleGrantPermission,
-    field: RequestField.AuthRoleGrantPermission,
-    check: decodeAuthRoleGrantPermissionRequest,
-  },
-  {
-    path: Auth.RoleRevokePermission,
-    field: RequestField.AuthRoleRevokePermission,
-    check: decodeAuthRoleRevokePermissionRequest,
-  },
-];
-
-function checkRoleAdd(bytes: Uint8Array, start: number, end: number): void {
-  const error = checkName(decodeAuthRoleAddRequest(bytes, start, end).name);
-  if (error !== null) throw error;
 }
 
 // List responses. There may be 100,000 users, roles or permissions, so they are sorted and encoded

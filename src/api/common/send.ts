@@ -2,14 +2,17 @@
 
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
+import { METHODS, type MethodTypes } from "../../wire/generated/services.ts";
+import { decodeMessage, encodeMessage } from "../../wire/protobuf/message-codec.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
   type Caller,
   MAX_MESSAGE_BYTES,
-  type Method,
   type StreamCall,
   type UnaryCall,
+  type UnaryMethod,
   unary,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -125,14 +128,40 @@ export function failWith(
   }
 }
 
-/** Returns a method whose request type has no fields. Malformed requests are still rejected. */
-export function emptyRequestMethod(handle: (call: UnaryCall) => void): Method {
-  return unary((call, bytes, start, end) => {
-    skipAll(new Reader(bytes, start, end));
-    handle(call);
+type RequestOf<Path extends keyof MethodTypes> = NonNullable<
+  MethodTypes[Path]["request"]["message"]
+>;
+
+/** Sends the response of the method at `Path`. */
+type Respond<Path extends keyof MethodTypes> = (
+  response: NonNullable<MethodTypes[Path]["response"]["init"]>,
+) => void;
+
+/**
+ * Returns the method table entry of a unary method outside the hot path. `handle` receives the
+ * decoded request, which it may keep, and must either call `respond` or fail the call. The
+ * transport rejects a malformed request.
+ */
+export function unaryRpc<Path extends keyof MethodTypes>(
+  path: Path,
+  handle: (call: UnaryCall, request: RequestOf<Path>, respond: Respond<Path>) => void,
+): [string, UnaryMethod] {
+  const { request, response } = METHODS.get(path)!;
+  const method = unary((call, bytes, start, end) => {
+    // Copy the input, because decoded bytes are views and the transport reuses its buffer.
+    const message = decodeMessage(request, new Uint8Array(bytes.subarray(start, end)));
+    handle(call, message as RequestOf<Path>, (init) =>
+      sendBytes(call, encodeMessage(response, init)),
+    );
   });
+  return [path, method];
 }
 
-function skipAll(reader: Reader): void {
-  while (reader.at < reader.end) reader.skip(reader.tag());
+/** Runs `ready` once this member has applied everything that was committed before the call. */
+export function afterReadBarrier(
+  { reads }: { readonly reads: ReadBarrier },
+  call: UnaryCall,
+  ready: () => void,
+): void {
+  if (reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
 }

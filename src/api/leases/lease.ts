@@ -11,7 +11,6 @@ import type { ApplyOutcome } from "../../state/outcome.ts";
 import {
   decodeLeaseGrantRequest,
   decodeLeaseRevokeRequest,
-  decodeLeaseTimeToLiveRequest,
   encodeLeaseGrantRequest,
   encodeLeaseLeasesResponse,
   encodeLeaseTimeToLiveResponse,
@@ -32,13 +31,7 @@ import { sizeBig, sizeDelimited, writeBig, writeUint32 } from "../../wire/protob
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import {
-  type Encoder,
-  emptyRequestMethod,
-  ProposalWaiter,
-  send,
-  sendHeadAndRest,
-} from "../common/send.ts";
+import { type Encoder, ProposalWaiter, send, sendHeadAndRest, unaryRpc } from "../common/send.ts";
 import { type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
@@ -77,13 +70,8 @@ export function leaseMethods(member: Lessor): [string, Method][] {
         member.admission.write(call, RequestField.LeaseRevoke, bytes, start, end, 0, response);
       }),
     ],
-    [
-      Paths.Lease.LeaseTimeToLive,
-      unary((call, bytes, start, end) => {
-        timeToLive(member, call, decodeLeaseTimeToLiveRequest(bytes, start, end));
-      }),
-    ],
-    [Paths.Lease.LeaseLeases, emptyRequestMethod((call) => listLeases(member, call))],
+    unaryRpc(Paths.Lease.LeaseTimeToLive, (call, request) => timeToLive(member, call, request)),
+    unaryRpc(Paths.Lease.LeaseLeases, (call) => listLeases(member, call)),
     [
       Paths.Lease.LeaseKeepAlive,
       { kind: "bidi-stream", open: (call) => new KeepAliveCall(member, call, renewalsInFlight) },

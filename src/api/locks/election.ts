@@ -4,17 +4,8 @@
 import { latin1Bytes } from "../../base/latin1.ts";
 import { withUnknownCode } from "../../server/admission/method-policy.ts";
 import {
-  decodeCampaignRequest,
   decodeLeaderRequest,
-  decodeProclaimRequest,
-  decodeResignRequest,
-  encodeCampaignResponse,
-  encodeLeaderResponse,
-  encodeProclaimResponse,
-  encodeResignResponse,
-  type LeaderKey,
   type LeaderResponseInit,
-  type ProclaimRequest,
   sizeLeaderResponse,
   writeLeaderResponse,
 } from "../../wire/generated/messages/v3election.ts";
@@ -26,13 +17,12 @@ import {
   NO_LEADER,
   NOT_LEADER,
 } from "../../wire/lock-queue.ts";
-import { type Method, type StreamCall, type UnaryCall, unary } from "../../wire/rpc.ts";
+import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { FailableCall } from "../common/run-for-call.ts";
-import { type Encoder, sendBytes, sendStreamMessage } from "../common/send.ts";
+import { type Encoder, sendStreamMessage, unaryRpc } from "../common/send.ts";
 import {
   authorizeQueueRead,
-  copyOf,
   endOfPrefix,
   type LockBackend,
   type LockQueue,
@@ -46,37 +36,45 @@ const missingLeader = new RpcError(Code.Unknown, '"leader" field must be provide
 
 export function electionMethods(member: LockBackend, queue: LockQueue): [string, Method][] {
   return [
-    [
-      Paths.Election.Campaign,
-      unary((call, bytes, start, end) => {
-        const request = decodeCampaignRequest(copyOf(bytes, start, end));
-        queue.enter(call, request, ({ key, lease, createRevision: rev, enteredRevision }) => {
-          const leader = { name: request.name, key: latin1Bytes(key), rev, lease };
-          const header = member.headers.at(enteredRevision);
-          sendBytes(call, encodeCampaignResponse({ header, leader }));
+    unaryRpc(Paths.Election.Campaign, (call, request, respond) => {
+      queue.enter(call, request, ({ key, lease, createRevision: rev, enteredRevision }) => {
+        const leader = { name: request.name, key: latin1Bytes(key), rev, lease };
+        respond({ header: member.headers.at(enteredRevision), leader });
+      });
+    }),
+    unaryRpc(Paths.Election.Proclaim, (call, { leader, value }, respond) => {
+      if (leader === undefined) {
+        call.fail(missingLeader);
+        return;
+      }
+      queue.withLease(leader.lease, call, (lease) => {
+        const change = changeValue(leader.key, leader.rev, lease, value);
+        queue.propose(change, call, ({ txn, revision }) => {
+          if (txn!.succeeded) respond({ header: member.headers.at(revision) });
+          else call.fail(NOT_LEADER);
         });
-      }),
-    ],
-    [
-      Paths.Election.Proclaim,
-      unary((call, bytes, start, end) => {
-        proclaim(member, queue, call, decodeProclaimRequest(copyOf(bytes, start, end)));
-      }),
-    ],
-    [
-      Paths.Election.Resign,
-      unary((call, bytes, start, end) => {
-        const { leader } = decodeResignRequest(copyOf(bytes, start, end));
-        if (leader === undefined) call.fail(missingLeader);
-        else resign(member, queue, call, leader);
-      }),
-    ],
-    [
-      Paths.Election.Leader,
-      unary((call, bytes, start, end) => {
-        sendLeader(member, call, prefixOf(decodeLeaderRequest(bytes, start, end).name));
-      }),
-    ],
+      });
+    }),
+    // Succeeds as a no-op if the caller is not the leader.
+    unaryRpc(Paths.Election.Resign, (call, { leader }, respond) => {
+      if (leader === undefined) {
+        call.fail(missingLeader);
+        return;
+      }
+      queue.propose(leaveQueue(leader.key, leader.rev), call, ({ revision }) => {
+        respond({ header: member.headers.at(revision) });
+      });
+    }),
+    unaryRpc(Paths.Election.Leader, (call, { name }, respond) => {
+      const prefix = prefixOf(name);
+      whenReadable(member, call, prefix, () => {
+        const header = member.headers.at();
+        searchQueue(member, call, { prefix }, (leader) => {
+          if (leader === undefined) call.fail(NO_LEADER);
+          else respond({ header, kv: leader.kv });
+        });
+      });
+    }),
     [
       Paths.Election.Observe,
       {
@@ -88,50 +86,6 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
       },
     ],
   ];
-}
-
-function proclaim(
-  member: LockBackend,
-  queue: LockQueue,
-  call: UnaryCall,
-  { leader, value }: ProclaimRequest,
-): void {
-  if (leader === undefined) {
-    call.fail(missingLeader);
-    return;
-  }
-  queue.withLease(leader.lease, call, (lease) => {
-    queue.propose(
-      changeValue(leader.key, leader.rev, lease, value),
-      call,
-      ({ txn: result, revision }) => {
-        if (!result!.succeeded) call.fail(NOT_LEADER);
-        else sendBytes(call, encodeProclaimResponse({ header: member.headers.at(revision) }));
-      },
-    );
-  });
-}
-
-/** Gives up leadership. Succeeds as a no-op if the caller is not the leader. */
-function resign(
-  member: LockBackend,
-  queue: LockQueue,
-  call: UnaryCall,
-  { key, rev }: LeaderKey,
-): void {
-  queue.propose(leaveQueue(key, rev), call, ({ revision }) => {
-    sendBytes(call, encodeResignResponse({ header: member.headers.at(revision) }));
-  });
-}
-
-function sendLeader(member: LockBackend, call: UnaryCall, prefix: string): void {
-  whenReadable(member, call, prefix, () => {
-    const header = member.headers.at();
-    searchQueue(member, call, { prefix }, (leader) => {
-      if (leader === undefined) call.fail(NO_LEADER);
-      else sendBytes(call, encodeLeaderResponse({ header, kv: leader.kv }));
-    });
-  });
 }
 
 /** Calls `then` after a read barrier, if the caller may read the queue. */

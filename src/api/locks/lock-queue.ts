@@ -31,12 +31,6 @@ import {
 } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/messages/rpc-txn.ts";
-import {
-  decodeLockRequest,
-  decodeUnlockRequest,
-  encodeLockResponse,
-  encodeUnlockResponse,
-} from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
@@ -48,11 +42,11 @@ import {
   queueRangeRequest,
   SESSION_EXPIRED,
 } from "../../wire/lock-queue.ts";
-import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
+import type { Caller, Method, UnaryCall } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { hasElectionTimeoutElapsed, type ServiceContext } from "../common/context.ts";
 import { type FailableCall, runForCall } from "../common/run-for-call.ts";
-import { sendBytes } from "../common/send.ts";
+import { unaryRpc } from "../common/send.ts";
 
 /** What the Lock and Election services need from the member. */
 export interface LockBackend extends ServiceContext {
@@ -385,11 +379,6 @@ export function authorizeQueueRead(
   return rejection === null ? null : withUnknownCode(rejection);
 }
 
-/** Copies bytes for a request that waits; a view would keep the whole read buffer in memory. */
-export function copyOf(bytes: Uint8Array, start: number, end: number): Uint8Array {
-  return new Uint8Array(bytes.subarray(start, end));
-}
-
 /** Returns the key prefix of the named queue. */
 export function prefixOf(name: Uint8Array): string {
   return `${latin1(name)}/`;
@@ -474,26 +463,17 @@ function queueKey(kv: Uint8Array): QueueKey {
  */
 export function lockMethods(member: LockBackend, queue: LockQueue): [string, Method][] {
   return [
-    [
-      Paths.Lock.Lock,
-      unary((call, bytes, start, end) => {
-        const { name, lease } = decodeLockRequest(copyOf(bytes, start, end));
-        queue.enter(call, { name, lease }, ({ key, revision }) => {
-          const header = member.headers.at(revision);
-          sendBytes(call, encodeLockResponse({ header, key: latin1Bytes(key) }));
-        });
-      }),
-    ],
-    [
-      Paths.Lock.Unlock,
-      unary((call, bytes, start, end) => {
-        const { key } = decodeUnlockRequest(bytes, start, end);
-        if (key.length === 0) return call.fail(withUnknownCode(Errors.EmptyKey));
-        const body = encodeDeleteRangeRequest({ key });
-        queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
-          sendBytes(call, encodeUnlockResponse({ header: member.headers.at(revision) }));
-        });
-      }),
-    ],
+    unaryRpc(Paths.Lock.Lock, (call, request, respond) => {
+      queue.enter(call, request, ({ key, revision }) => {
+        respond({ header: member.headers.at(revision), key: latin1Bytes(key) });
+      });
+    }),
+    unaryRpc(Paths.Lock.Unlock, (call, { key }, respond) => {
+      if (key.length === 0) return call.fail(withUnknownCode(Errors.EmptyKey));
+      const body = encodeDeleteRangeRequest({ key });
+      queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
+        respond({ header: member.headers.at(revision) });
+      });
+    }),
   ];
 }

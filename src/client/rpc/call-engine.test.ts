@@ -26,8 +26,8 @@ import { bytes } from "./bytes.ts";
 import type { CallEngine } from "./call-engine.ts";
 import { type ClientOptions, dial } from "./dial.ts";
 import { failureLogger } from "./failure-logger.ts";
+import { Maintenance } from "./generated/maintenance.ts";
 import { Kv } from "./kv.ts";
-import { Maintenance } from "./maintenance.ts";
 
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");
 const key = bytes("k");

@@ -9,13 +9,13 @@
 // Requests and responses are protobuf messages. Omitted fields are zero, and keys and values
 // are bytes. Calls fail with an `RpcError` that has the server's `code` and `message`.
 
-import { Auth } from "./auth.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
-import { Cluster } from "./cluster.ts";
 import { type ClientOptions, dial } from "./dial.ts";
+import { Auth } from "./generated/auth.ts";
+import { Cluster } from "./generated/cluster.ts";
+import { Maintenance } from "./generated/maintenance.ts";
 import { Kv } from "./kv.ts";
 import { Lease } from "./lease.ts";
-import { Maintenance } from "./maintenance.ts";
 import { Watch, type WatchCreate } from "./watch.ts";
 import { Watcher } from "./watcher.ts";
 

@@ -10,8 +10,8 @@ import {
   type Connection,
 } from "../../net/grpc/client.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
-import { Auth } from "./auth.ts";
 import { CallEngine, type FailedAttempt } from "./call-engine.ts";
+import { Auth } from "./generated/auth.ts";
 
 export interface ClientOptions {
   /** Member addresses, as `host:port`, `http://…`, `https://…` or `unix://…`. */

@@ -1,12 +1,12 @@
 // `etcd.raw`: thin wrappers around etcd's gRPC services. They throw EtcdErrors, and their responses
 // work with JSON.stringify even though they contain bigints.
 
-import { Auth } from "../rpc/auth.ts";
 import type { CallEngine, CallOptions, Calls, MessageStream } from "../rpc/call-engine.ts";
-import { Cluster } from "../rpc/cluster.ts";
+import { Auth } from "../rpc/generated/auth.ts";
+import { Cluster } from "../rpc/generated/cluster.ts";
+import { Maintenance } from "../rpc/generated/maintenance.ts";
 import { Kv } from "../rpc/kv.ts";
 import { Lease } from "../rpc/lease.ts";
-import { Maintenance } from "../rpc/maintenance.ts";
 import { Watch, type WatchCreate } from "../rpc/watch.ts";
 import { Watcher } from "../rpc/watcher.ts";
 import { toEtcdError } from "./error-mapping.ts";

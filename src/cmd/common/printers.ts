@@ -17,9 +17,9 @@ import type { ResponseHeader } from "../../wire/generated/messages/rpc.ts";
 import {
   type AuthRoleGetResponse,
   AuthRoleGetResponse_DESCRIPTOR,
-  encodeAuthRoleGetResponse,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import type { FieldDescriptor, MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
+import { encodeMessage } from "../../wire/protobuf/message-codec.ts";
 import type { OutputChunk } from "./console.ts";
 import { Exit, ExitCode } from "./exit.ts";
 
@@ -44,12 +44,11 @@ export type View = { readonly [F in Format]?: (style: Style) => readonly OutputC
 /** Returns the views that can be derived from the message type alone: JSON and protobuf. */
 export function messageView<M>(
   message: M,
-  descriptor: MessageDescriptor,
-  encode: (message: M) => Uint8Array,
+  descriptor: MessageDescriptor<M>,
 ): Required<Pick<View, "json" | "protobuf">> {
   return {
     json: () => [`${messageJson(descriptor, message)}\n`],
-    protobuf: () => [encode(message)],
+    protobuf: () => [encodeMessage(descriptor, message)],
   };
 }
 
@@ -247,12 +246,11 @@ export function tableView(
 /** Returns the view of a mutation: `sentence` in the simple format, otherwise the response. */
 export function changeView<M extends { header: ResponseHeader | undefined }>(
   message: M,
-  descriptor: MessageDescriptor,
-  encode: (message: M) => Uint8Array,
+  descriptor: MessageDescriptor<M>,
   sentence: string,
 ): View {
   return {
-    ...messageView(message, descriptor, encode),
+    ...messageView(message, descriptor),
     simple: () => [`${sentence}\n`],
     fields: (style) => [headerFields(message.header, style)],
   };
@@ -288,7 +286,7 @@ export function roleView(role: string, response: AuthRoleGetResponse): View {
       .filter(({ permType }) => permType === type || permType === PermissionType.READWRITE)
       .flatMap(permissionLine);
   return {
-    ...messageView(response, AuthRoleGetResponse_DESCRIPTOR, encodeAuthRoleGetResponse),
+    ...messageView(response, AuthRoleGetResponse_DESCRIPTOR),
     simple: () => [
       `Role ${role}\nKV Read:\n`,
       ...linesOf(PermissionType.READ),

@@ -159,6 +159,8 @@ export interface ServiceMethod {
   readonly service: string;
   readonly name: string;
   readonly kind: "unary" | "server-stream" | "client-stream" | "bidi-stream";
+  /** "read" if the method has no side effects, which makes it safe to retry. */
+  readonly effect: "read" | "write";
   readonly request: MessageDescriptor;
   readonly response: MessageDescriptor;
 }
@@ -188,12 +190,80 @@ export const Paths: {
   Lock: LockPaths,
 };
 
+/** The descriptor types of each method, by path. */
+export interface MethodTypes {
+  "/grpc.health.v1.Health/Check": { request: typeof HealthCheckRequest_DESCRIPTOR; response: typeof HealthCheckResponse_DESCRIPTOR };
+  "/grpc.health.v1.Health/Watch": { request: typeof HealthCheckRequest_DESCRIPTOR; response: typeof HealthCheckResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Usage": { request: typeof UsageRequest_DESCRIPTOR; response: typeof UsageResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Writers": { request: typeof WritersRequest_DESCRIPTOR; response: typeof WritersResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Forecast": { request: typeof ForecastRequest_DESCRIPTOR; response: typeof ForecastResponse_DESCRIPTOR };
+  "/quoratepb.Admin/MaintenanceLog": { request: typeof MaintenanceLogRequest_DESCRIPTOR; response: typeof MaintenanceLogResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Quotas": { request: typeof QuotasRequest_DESCRIPTOR; response: typeof QuotasResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Status": { request: typeof HealthReportRequest_DESCRIPTOR; response: typeof HealthReport_DESCRIPTOR };
+  "/quoratepb.Admin/TimeSeries": { request: typeof TimeSeriesRequest_DESCRIPTOR; response: typeof TimeSeriesResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Events": { request: typeof EventsRequest_DESCRIPTOR; response: typeof EventsResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
+  "/quoratepb.Admin/ThrottleAdd": { request: typeof ThrottleAddRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
+  "/quoratepb.Admin/ThrottleRemove": { request: typeof ThrottleRemoveRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
+  "/quoratepb.Admin/ThrottleList": { request: typeof ThrottleListRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/Range": { request: typeof RangeRequest_DESCRIPTOR; response: typeof RangeResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/RangeStream": { request: typeof RangeRequest_DESCRIPTOR; response: typeof RangeStreamResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/Put": { request: typeof PutRequest_DESCRIPTOR; response: typeof PutResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/DeleteRange": { request: typeof DeleteRangeRequest_DESCRIPTOR; response: typeof DeleteRangeResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/Txn": { request: typeof TxnRequest_DESCRIPTOR; response: typeof TxnResponse_DESCRIPTOR };
+  "/etcdserverpb.KV/Compact": { request: typeof CompactionRequest_DESCRIPTOR; response: typeof CompactionResponse_DESCRIPTOR };
+  "/etcdserverpb.Watch/Watch": { request: typeof WatchRequest_DESCRIPTOR; response: typeof WatchResponse_DESCRIPTOR };
+  "/etcdserverpb.Lease/LeaseGrant": { request: typeof LeaseGrantRequest_DESCRIPTOR; response: typeof LeaseGrantResponse_DESCRIPTOR };
+  "/etcdserverpb.Lease/LeaseRevoke": { request: typeof LeaseRevokeRequest_DESCRIPTOR; response: typeof LeaseRevokeResponse_DESCRIPTOR };
+  "/etcdserverpb.Lease/LeaseKeepAlive": { request: typeof LeaseKeepAliveRequest_DESCRIPTOR; response: typeof LeaseKeepAliveResponse_DESCRIPTOR };
+  "/etcdserverpb.Lease/LeaseTimeToLive": { request: typeof LeaseTimeToLiveRequest_DESCRIPTOR; response: typeof LeaseTimeToLiveResponse_DESCRIPTOR };
+  "/etcdserverpb.Lease/LeaseLeases": { request: typeof LeaseLeasesRequest_DESCRIPTOR; response: typeof LeaseLeasesResponse_DESCRIPTOR };
+  "/etcdserverpb.Cluster/MemberAdd": { request: typeof MemberAddRequest_DESCRIPTOR; response: typeof MemberAddResponse_DESCRIPTOR };
+  "/etcdserverpb.Cluster/MemberRemove": { request: typeof MemberRemoveRequest_DESCRIPTOR; response: typeof MemberRemoveResponse_DESCRIPTOR };
+  "/etcdserverpb.Cluster/MemberUpdate": { request: typeof MemberUpdateRequest_DESCRIPTOR; response: typeof MemberUpdateResponse_DESCRIPTOR };
+  "/etcdserverpb.Cluster/MemberList": { request: typeof MemberListRequest_DESCRIPTOR; response: typeof MemberListResponse_DESCRIPTOR };
+  "/etcdserverpb.Cluster/MemberPromote": { request: typeof MemberPromoteRequest_DESCRIPTOR; response: typeof MemberPromoteResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Alarm": { request: typeof AlarmRequest_DESCRIPTOR; response: typeof AlarmResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Status": { request: typeof StatusRequest_DESCRIPTOR; response: typeof StatusResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Defragment": { request: typeof DefragmentRequest_DESCRIPTOR; response: typeof DefragmentResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Hash": { request: typeof HashRequest_DESCRIPTOR; response: typeof HashResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/HashKV": { request: typeof HashKVRequest_DESCRIPTOR; response: typeof HashKVResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Snapshot": { request: typeof SnapshotRequest_DESCRIPTOR; response: typeof SnapshotResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/MoveLeader": { request: typeof MoveLeaderRequest_DESCRIPTOR; response: typeof MoveLeaderResponse_DESCRIPTOR };
+  "/etcdserverpb.Maintenance/Downgrade": { request: typeof DowngradeRequest_DESCRIPTOR; response: typeof DowngradeResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/AuthEnable": { request: typeof AuthEnableRequest_DESCRIPTOR; response: typeof AuthEnableResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/AuthDisable": { request: typeof AuthDisableRequest_DESCRIPTOR; response: typeof AuthDisableResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/AuthStatus": { request: typeof AuthStatusRequest_DESCRIPTOR; response: typeof AuthStatusResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/Authenticate": { request: typeof AuthenticateRequest_DESCRIPTOR; response: typeof AuthenticateResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserAdd": { request: typeof AuthUserAddRequest_DESCRIPTOR; response: typeof AuthUserAddResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserGet": { request: typeof AuthUserGetRequest_DESCRIPTOR; response: typeof AuthUserGetResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserList": { request: typeof AuthUserListRequest_DESCRIPTOR; response: typeof AuthUserListResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserDelete": { request: typeof AuthUserDeleteRequest_DESCRIPTOR; response: typeof AuthUserDeleteResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserChangePassword": { request: typeof AuthUserChangePasswordRequest_DESCRIPTOR; response: typeof AuthUserChangePasswordResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserGrantRole": { request: typeof AuthUserGrantRoleRequest_DESCRIPTOR; response: typeof AuthUserGrantRoleResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/UserRevokeRole": { request: typeof AuthUserRevokeRoleRequest_DESCRIPTOR; response: typeof AuthUserRevokeRoleResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleAdd": { request: typeof AuthRoleAddRequest_DESCRIPTOR; response: typeof AuthRoleAddResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleGet": { request: typeof AuthRoleGetRequest_DESCRIPTOR; response: typeof AuthRoleGetResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleList": { request: typeof AuthRoleListRequest_DESCRIPTOR; response: typeof AuthRoleListResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleDelete": { request: typeof AuthRoleDeleteRequest_DESCRIPTOR; response: typeof AuthRoleDeleteResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleGrantPermission": { request: typeof AuthRoleGrantPermissionRequest_DESCRIPTOR; response: typeof AuthRoleGrantPermissionResponse_DESCRIPTOR };
+  "/etcdserverpb.Auth/RoleRevokePermission": { request: typeof AuthRoleRevokePermissionRequest_DESCRIPTOR; response: typeof AuthRoleRevokePermissionResponse_DESCRIPTOR };
+  "/v3electionpb.Election/Campaign": { request: typeof CampaignRequest_DESCRIPTOR; response: typeof CampaignResponse_DESCRIPTOR };
+  "/v3electionpb.Election/Proclaim": { request: typeof ProclaimRequest_DESCRIPTOR; response: typeof ProclaimResponse_DESCRIPTOR };
+  "/v3electionpb.Election/Leader": { request: typeof LeaderRequest_DESCRIPTOR; response: typeof LeaderResponse_DESCRIPTOR };
+  "/v3electionpb.Election/Observe": { request: typeof LeaderRequest_DESCRIPTOR; response: typeof LeaderResponse_DESCRIPTOR };
+  "/v3electionpb.Election/Resign": { request: typeof ResignRequest_DESCRIPTOR; response: typeof ResignResponse_DESCRIPTOR };
+  "/v3lockpb.Lock/Lock": { request: typeof LockRequest_DESCRIPTOR; response: typeof LockResponse_DESCRIPTOR };
+  "/v3lockpb.Lock/Unlock": { request: typeof UnlockRequest_DESCRIPTOR; response: typeof UnlockResponse_DESCRIPTOR };
+}
+
 const ALL: readonly ServiceMethod[] = [
   {
     path: "/grpc.health.v1.Health/Check",
     service: "grpc.health.v1.Health",
     name: "Check",
     kind: "unary",
+    effect: "write",
     request: HealthCheckRequest_DESCRIPTOR,
     response: HealthCheckResponse_DESCRIPTOR,
   },
@@ -202,6 +272,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "grpc.health.v1.Health",
     name: "Watch",
     kind: "server-stream",
+    effect: "write",
     request: HealthCheckRequest_DESCRIPTOR,
     response: HealthCheckResponse_DESCRIPTOR,
   },
@@ -210,6 +281,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Usage",
     kind: "unary",
+    effect: "read",
     request: UsageRequest_DESCRIPTOR,
     response: UsageResponse_DESCRIPTOR,
   },
@@ -218,6 +290,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Writers",
     kind: "unary",
+    effect: "read",
     request: WritersRequest_DESCRIPTOR,
     response: WritersResponse_DESCRIPTOR,
   },
@@ -226,6 +299,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Forecast",
     kind: "unary",
+    effect: "read",
     request: ForecastRequest_DESCRIPTOR,
     response: ForecastResponse_DESCRIPTOR,
   },
@@ -234,6 +308,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "MaintenanceLog",
     kind: "unary",
+    effect: "read",
     request: MaintenanceLogRequest_DESCRIPTOR,
     response: MaintenanceLogResponse_DESCRIPTOR,
   },
@@ -242,6 +317,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Quotas",
     kind: "unary",
+    effect: "read",
     request: QuotasRequest_DESCRIPTOR,
     response: QuotasResponse_DESCRIPTOR,
   },
@@ -250,6 +326,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Status",
     kind: "unary",
+    effect: "read",
     request: HealthReportRequest_DESCRIPTOR,
     response: HealthReport_DESCRIPTOR,
   },
@@ -258,6 +335,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "TimeSeries",
     kind: "unary",
+    effect: "read",
     request: TimeSeriesRequest_DESCRIPTOR,
     response: TimeSeriesResponse_DESCRIPTOR,
   },
@@ -266,6 +344,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Events",
     kind: "unary",
+    effect: "read",
     request: EventsRequest_DESCRIPTOR,
     response: EventsResponse_DESCRIPTOR,
   },
@@ -274,6 +353,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "Activity",
     kind: "unary",
+    effect: "read",
     request: ActivityRequest_DESCRIPTOR,
     response: ActivityResponse_DESCRIPTOR,
   },
@@ -290,6 +370,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "ThrottleAdd",
     kind: "unary",
+    effect: "write",
     request: ThrottleAddRequest_DESCRIPTOR,
     response: ThrottleResponse_DESCRIPTOR,
   },
@@ -298,6 +379,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "ThrottleRemove",
     kind: "unary",
+    effect: "write",
     request: ThrottleRemoveRequest_DESCRIPTOR,
     response: ThrottleResponse_DESCRIPTOR,
   },
@@ -306,6 +388,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "ThrottleList",
     kind: "unary",
+    effect: "read",
     request: ThrottleListRequest_DESCRIPTOR,
     response: ThrottleResponse_DESCRIPTOR,
   },
@@ -314,6 +397,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "Range",
     kind: "unary",
+    effect: "read",
     request: RangeRequest_DESCRIPTOR,
     response: RangeResponse_DESCRIPTOR,
   },
@@ -322,6 +406,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "RangeStream",
     kind: "server-stream",
+    effect: "write",
     request: RangeRequest_DESCRIPTOR,
     response: RangeStreamResponse_DESCRIPTOR,
   },
@@ -330,6 +415,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "Put",
     kind: "unary",
+    effect: "write",
     request: PutRequest_DESCRIPTOR,
     response: PutResponse_DESCRIPTOR,
   },
@@ -338,6 +424,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "DeleteRange",
     kind: "unary",
+    effect: "write",
     request: DeleteRangeRequest_DESCRIPTOR,
     response: DeleteRangeResponse_DESCRIPTOR,
   },
@@ -346,6 +433,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "Txn",
     kind: "unary",
+    effect: "write",
     request: TxnRequest_DESCRIPTOR,
     response: TxnResponse_DESCRIPTOR,
   },
@@ -354,6 +442,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.KV",
     name: "Compact",
     kind: "unary",
+    effect: "write",
     request: CompactionRequest_DESCRIPTOR,
     response: CompactionResponse_DESCRIPTOR,
   },
@@ -362,6 +451,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Watch",
     name: "Watch",
     kind: "bidi-stream",
+    effect: "write",
     request: WatchRequest_DESCRIPTOR,
     response: WatchResponse_DESCRIPTOR,
   },
@@ -370,6 +460,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Lease",
     name: "LeaseGrant",
     kind: "unary",
+    effect: "write",
     request: LeaseGrantRequest_DESCRIPTOR,
     response: LeaseGrantResponse_DESCRIPTOR,
   },
@@ -378,6 +469,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Lease",
     name: "LeaseRevoke",
     kind: "unary",
+    effect: "write",
     request: LeaseRevokeRequest_DESCRIPTOR,
     response: LeaseRevokeResponse_DESCRIPTOR,
   },
@@ -386,6 +478,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Lease",
     name: "LeaseKeepAlive",
     kind: "bidi-stream",
+    effect: "write",
     request: LeaseKeepAliveRequest_DESCRIPTOR,
     response: LeaseKeepAliveResponse_DESCRIPTOR,
   },
@@ -394,6 +487,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Lease",
     name: "LeaseTimeToLive",
     kind: "unary",
+    effect: "read",
     request: LeaseTimeToLiveRequest_DESCRIPTOR,
     response: LeaseTimeToLiveResponse_DESCRIPTOR,
   },
@@ -402,6 +496,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Lease",
     name: "LeaseLeases",
     kind: "unary",
+    effect: "read",
     request: LeaseLeasesRequest_DESCRIPTOR,
     response: LeaseLeasesResponse_DESCRIPTOR,
   },
@@ -410,6 +505,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Cluster",
     name: "MemberAdd",
     kind: "unary",
+    effect: "write",
     request: MemberAddRequest_DESCRIPTOR,
     response: MemberAddResponse_DESCRIPTOR,
   },
@@ -418,6 +514,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Cluster",
     name: "MemberRemove",
     kind: "unary",
+    effect: "write",
     request: MemberRemoveRequest_DESCRIPTOR,
     response: MemberRemoveResponse_DESCRIPTOR,
   },
@@ -426,6 +523,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Cluster",
     name: "MemberUpdate",
     kind: "unary",
+    effect: "write",
     request: MemberUpdateRequest_DESCRIPTOR,
     response: MemberUpdateResponse_DESCRIPTOR,
   },
@@ -434,6 +532,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Cluster",
     name: "MemberList",
     kind: "unary",
+    effect: "read",
     request: MemberListRequest_DESCRIPTOR,
     response: MemberListResponse_DESCRIPTOR,
   },
@@ -442,6 +541,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Cluster",
     name: "MemberPromote",
     kind: "unary",
+    effect: "write",
     request: MemberPromoteRequest_DESCRIPTOR,
     response: MemberPromoteResponse_DESCRIPTOR,
   },
@@ -450,6 +550,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Alarm",
     kind: "unary",
+    effect: "write",
     request: AlarmRequest_DESCRIPTOR,
     response: AlarmResponse_DESCRIPTOR,
   },
@@ -458,6 +559,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Status",
     kind: "unary",
+    effect: "read",
     request: StatusRequest_DESCRIPTOR,
     response: StatusResponse_DESCRIPTOR,
   },
@@ -466,6 +568,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Defragment",
     kind: "unary",
+    effect: "write",
     request: DefragmentRequest_DESCRIPTOR,
     response: DefragmentResponse_DESCRIPTOR,
   },
@@ -474,6 +577,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Hash",
     kind: "unary",
+    effect: "read",
     request: HashRequest_DESCRIPTOR,
     response: HashResponse_DESCRIPTOR,
   },
@@ -482,6 +586,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "HashKV",
     kind: "unary",
+    effect: "read",
     request: HashKVRequest_DESCRIPTOR,
     response: HashKVResponse_DESCRIPTOR,
   },
@@ -490,6 +595,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Snapshot",
     kind: "server-stream",
+    effect: "write",
     request: SnapshotRequest_DESCRIPTOR,
     response: SnapshotResponse_DESCRIPTOR,
   },
@@ -498,6 +604,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "MoveLeader",
     kind: "unary",
+    effect: "write",
     request: MoveLeaderRequest_DESCRIPTOR,
     response: MoveLeaderResponse_DESCRIPTOR,
   },
@@ -506,6 +613,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Maintenance",
     name: "Downgrade",
     kind: "unary",
+    effect: "write",
     request: DowngradeRequest_DESCRIPTOR,
     response: DowngradeResponse_DESCRIPTOR,
   },
@@ -514,6 +622,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "AuthEnable",
     kind: "unary",
+    effect: "write",
     request: AuthEnableRequest_DESCRIPTOR,
     response: AuthEnableResponse_DESCRIPTOR,
   },
@@ -522,6 +631,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "AuthDisable",
     kind: "unary",
+    effect: "write",
     request: AuthDisableRequest_DESCRIPTOR,
     response: AuthDisableResponse_DESCRIPTOR,
   },
@@ -530,6 +640,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "AuthStatus",
     kind: "unary",
+    effect: "read",
     request: AuthStatusRequest_DESCRIPTOR,
     response: AuthStatusResponse_DESCRIPTOR,
   },
@@ -538,6 +649,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "Authenticate",
     kind: "unary",
+    effect: "write",
     request: AuthenticateRequest_DESCRIPTOR,
     response: AuthenticateResponse_DESCRIPTOR,
   },
@@ -546,6 +658,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserAdd",
     kind: "unary",
+    effect: "write",
     request: AuthUserAddRequest_DESCRIPTOR,
     response: AuthUserAddResponse_DESCRIPTOR,
   },
@@ -554,6 +667,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserGet",
     kind: "unary",
+    effect: "read",
     request: AuthUserGetRequest_DESCRIPTOR,
     response: AuthUserGetResponse_DESCRIPTOR,
   },
@@ -562,6 +676,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserList",
     kind: "unary",
+    effect: "read",
     request: AuthUserListRequest_DESCRIPTOR,
     response: AuthUserListResponse_DESCRIPTOR,
   },
@@ -570,6 +685,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserDelete",
     kind: "unary",
+    effect: "write",
     request: AuthUserDeleteRequest_DESCRIPTOR,
     response: AuthUserDeleteResponse_DESCRIPTOR,
   },
@@ -578,6 +694,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserChangePassword",
     kind: "unary",
+    effect: "write",
     request: AuthUserChangePasswordRequest_DESCRIPTOR,
     response: AuthUserChangePasswordResponse_DESCRIPTOR,
   },
@@ -586,6 +703,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserGrantRole",
     kind: "unary",
+    effect: "write",
     request: AuthUserGrantRoleRequest_DESCRIPTOR,
     response: AuthUserGrantRoleResponse_DESCRIPTOR,
   },
@@ -594,6 +712,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "UserRevokeRole",
     kind: "unary",
+    effect: "write",
     request: AuthUserRevokeRoleRequest_DESCRIPTOR,
     response: AuthUserRevokeRoleResponse_DESCRIPTOR,
   },
@@ -602,6 +721,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleAdd",
     kind: "unary",
+    effect: "write",
     request: AuthRoleAddRequest_DESCRIPTOR,
     response: AuthRoleAddResponse_DESCRIPTOR,
   },
@@ -610,6 +730,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleGet",
     kind: "unary",
+    effect: "read",
     request: AuthRoleGetRequest_DESCRIPTOR,
     response: AuthRoleGetResponse_DESCRIPTOR,
   },
@@ -618,6 +739,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleList",
     kind: "unary",
+    effect: "read",
     request: AuthRoleListRequest_DESCRIPTOR,
     response: AuthRoleListResponse_DESCRIPTOR,
   },
@@ -626,6 +748,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleDelete",
     kind: "unary",
+    effect: "write",
     request: AuthRoleDeleteRequest_DESCRIPTOR,
     response: AuthRoleDeleteResponse_DESCRIPTOR,
   },
@@ -634,6 +757,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleGrantPermission",
     kind: "unary",
+    effect: "write",
     request: AuthRoleGrantPermissionRequest_DESCRIPTOR,
     response: AuthRoleGrantPermissionResponse_DESCRIPTOR,
   },
@@ -642,6 +766,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "etcdserverpb.Auth",
     name: "RoleRevokePermission",
     kind: "unary",
+    effect: "write",
     request: AuthRoleRevokePermissionRequest_DESCRIPTOR,
     response: AuthRoleRevokePermissionResponse_DESCRIPTOR,
   },
@@ -650,6 +775,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3electionpb.Election",
     name: "Campaign",
     kind: "unary",
+    effect: "write",
     request: CampaignRequest_DESCRIPTOR,
     response: CampaignResponse_DESCRIPTOR,
   },
@@ -658,6 +784,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3electionpb.Election",
     name: "Proclaim",
     kind: "unary",
+    effect: "write",
     request: ProclaimRequest_DESCRIPTOR,
     response: ProclaimResponse_DESCRIPTOR,
   },
@@ -666,6 +793,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3electionpb.Election",
     name: "Leader",
     kind: "unary",
+    effect: "read",
     request: LeaderRequest_DESCRIPTOR,
     response: LeaderResponse_DESCRIPTOR,
   },
@@ -674,6 +802,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3electionpb.Election",
     name: "Observe",
     kind: "server-stream",
+    effect: "write",
     request: LeaderRequest_DESCRIPTOR,
     response: LeaderResponse_DESCRIPTOR,
   },
@@ -682,6 +811,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3electionpb.Election",
     name: "Resign",
     kind: "unary",
+    effect: "write",
     request: ResignRequest_DESCRIPTOR,
     response: ResignResponse_DESCRIPTOR,
   },
@@ -690,6 +820,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3lockpb.Lock",
     name: "Lock",
     kind: "unary",
+    effect: "write",
     request: LockRequest_DESCRIPTOR,
     response: LockResponse_DESCRIPTOR,
   },
@@ -698,6 +829,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "v3lockpb.Lock",
     name: "Unlock",
     kind: "unary",
+    effect: "write",
     request: UnlockRequest_DESCRIPTOR,
     response: UnlockResponse_DESCRIPTOR,
   },

@@ -11,7 +11,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { Admin } from "../../../src/client/rpc/admin.ts";
+import { Admin } from "../../../src/client/rpc/generated/admin.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";

@@ -2,7 +2,7 @@
 
 import { latin1 } from "../../../base/latin1.ts";
 import type { CommandBody } from "../../../cli/command.ts";
-import { Auth } from "../../../client/rpc/auth.ts";
+import { Auth } from "../../../client/rpc/generated/auth.ts";
 import { METHOD_PERMISSIONS } from "../../../server/admission/method-permissions.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
 import { PermissionTree } from "../../../state/auth/permission-tree.ts";
@@ -10,10 +10,7 @@ import { coversKeys } from "../../../state/auth/permissions.ts";
 import { endOf, keyRangeOf } from "../../../state/auth/role-permissions.ts";
 import { Errors } from "../../../wire/errors.ts";
 import { type Permission, PermissionType } from "../../../wire/generated/messages/auth.ts";
-import {
-  AuthStatusResponse_DESCRIPTOR,
-  encodeAuthStatusResponse,
-} from "../../../wire/generated/messages/rpc-auth.ts";
+import { AuthStatusResponse_DESCRIPTOR } from "../../../wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../wire/generated/services.ts";
 import { isError } from "../../../wire/status.ts";
 import { type OutputChunk, toBytes } from "../../common/console.ts";
@@ -71,7 +68,7 @@ export const authStatus: CommandBody<CtlSession> = {
     const response = await auth.authStatus(session.callOptions);
     const { enabled, authRevision } = response;
     session.show({
-      ...messageView(response, AuthStatusResponse_DESCRIPTOR, encodeAuthStatusResponse),
+      ...messageView(response, AuthStatusResponse_DESCRIPTOR),
       simple: () => [`Authentication Status: ${enabled}\nAuthRevision: ${authRevision}\n`],
     });
   },

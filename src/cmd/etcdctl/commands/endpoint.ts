@@ -5,10 +5,10 @@ import { goJson } from "../../../base/go-strings.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { bytes } from "../../../client/rpc/bytes.ts";
-import { Cluster } from "../../../client/rpc/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../client/rpc/generated/cluster.ts";
+import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
-import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   AlarmAction,

@@ -9,9 +9,6 @@ import {
   type DeleteRangeRequestInit,
   type DeleteRangeResponse,
   DeleteRangeResponse_DESCRIPTOR,
-  encodeDeleteRangeResponse,
-  encodePutResponse,
-  encodeRangeResponse,
   newRangeResponse,
   type PutRequestInit,
   type PutResponse,
@@ -176,7 +173,7 @@ export function rangeView(response: RangeResponse, options: { valueOnly?: boolea
   const values = (style: Style): OutputChunk[] =>
     response.kvs.flatMap((kv) => [plain(kv.value, style), "\n"]);
   return {
-    ...messageView(response, RangeResponse_DESCRIPTOR, encodeRangeResponse),
+    ...messageView(response, RangeResponse_DESCRIPTOR),
     simple: options.valueOnly === true ? values : (style) => rangeLines(response, style),
     fields: (style) => [rangeFields(response, style)],
   };
@@ -260,7 +257,7 @@ export function putFields(response: PutResponse, style: Style): string {
 
 function putView(response: PutResponse): View {
   return {
-    ...messageView(response, PutResponse_DESCRIPTOR, encodePutResponse),
+    ...messageView(response, PutResponse_DESCRIPTOR),
     simple: (style) => putLines(response, style),
     fields: (style) => [putFields(response, style)],
   };
@@ -330,7 +327,7 @@ export function deleteFields(response: DeleteRangeResponse, style: Style): strin
 
 function deleteView(response: DeleteRangeResponse): View {
   return {
-    ...messageView(response, DeleteRangeResponse_DESCRIPTOR, encodeDeleteRangeResponse),
+    ...messageView(response, DeleteRangeResponse_DESCRIPTOR),
     simple: (style) => deleteLines(response, style),
     fields: (style) => [deleteFields(response, style)],
   };

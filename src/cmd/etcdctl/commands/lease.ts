@@ -8,7 +8,6 @@ import { errorText } from "../../../client/rpc/error-text.ts";
 import { Lease } from "../../../client/rpc/lease.ts";
 import { encodeResponseHeader, type ResponseHeader } from "../../../wire/generated/messages/rpc.ts";
 import {
-  encodeLeaseRevokeResponse,
   type LeaseGrantResponse,
   type LeaseKeepAliveResponse,
   type LeaseLeasesResponse,
@@ -224,11 +223,7 @@ export const leaseRevoke: CommandBody<CtlSession> = {
     const lease = new Lease(await session.client());
     try {
       const response = await lease.leaseRevoke({ id }, session.callOptions);
-      const { json } = messageView(
-        response,
-        LeaseRevokeResponse_DESCRIPTOR,
-        encodeLeaseRevokeResponse,
-      );
+      const { json } = messageView(response, LeaseRevokeResponse_DESCRIPTOR);
       session.show({
         json,
         protobuf: () => {

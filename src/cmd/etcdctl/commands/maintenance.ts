@@ -5,7 +5,7 @@ import { pushAll } from "../../../base/lists.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseUint64 } from "../../../cli/go-text.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
-import { Maintenance } from "../../../client/rpc/maintenance.ts";
+import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";
 import {
   AlarmAction,
   type AlarmMember,
@@ -14,9 +14,6 @@ import {
   AlarmType_DESCRIPTOR,
   DowngradeAction,
   DowngradeResponse_DESCRIPTOR,
-  encodeAlarmResponse,
-  encodeDowngradeResponse,
-  encodeMoveLeaderResponse,
   MoveLeaderResponse_DESCRIPTOR,
   newAlarmResponse,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
@@ -37,7 +34,7 @@ function line(alarm: AlarmMember): string {
 
 function alarmView(response: AlarmResponse): View {
   return {
-    ...messageView(response, AlarmResponse_DESCRIPTOR, encodeAlarmResponse),
+    ...messageView(response, AlarmResponse_DESCRIPTOR),
     simple: () => response.alarms.map(line),
     fields: (style) => [
       headerFields(response.header, style),
@@ -152,7 +149,7 @@ export const moveLeaderCommand: CommandBody<CtlSession> = {
     const from = leader.id.toString(16);
     const to = targetID.toString(16);
     session.show({
-      ...messageView(response, MoveLeaderResponse_DESCRIPTOR, encodeMoveLeaderResponse),
+      ...messageView(response, MoveLeaderResponse_DESCRIPTOR),
       simple: () => [`Leadership transferred from ${from} to ${to}\n`],
     });
   },
@@ -182,7 +179,7 @@ async function downgrade(
   const maintenance = new Maintenance(await session.client());
   const response = await maintenance.downgrade({ action, version }, session.callOptions);
   session.show({
-    ...messageView(response, DowngradeResponse_DESCRIPTOR, encodeDowngradeResponse),
+    ...messageView(response, DowngradeResponse_DESCRIPTOR),
     simple: () => [`Downgrade ${names[action]} success, cluster version ${response.version}\n`],
   });
 }

@@ -2,15 +2,10 @@
 
 import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
-import { Cluster } from "../../../client/rpc/cluster.ts";
+import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
-  encodeMemberAddResponse,
-  encodeMemberListResponse,
-  encodeMemberPromoteResponse,
-  encodeMemberRemoveResponse,
-  encodeMemberUpdateResponse,
   type Member,
   type MemberAddResponse,
   MemberAddResponse_DESCRIPTOR,
@@ -30,6 +25,7 @@ import {
   headerFields,
   idField,
   messageJson,
+  messageView,
   quotedField,
   type Style,
   type View,
@@ -76,16 +72,11 @@ export function peerUrls(list: string): string[] {
 const idFields: HexFields = new Set(["cluster_id", "member_id", "ID"]);
 
 /** `text` is the output in the simple format. With `--hex`, IDs in JSON are hexadecimal strings. */
-function membersView<M>(
-  message: M,
-  descriptor: MessageDescriptor,
-  encode: (message: M) => Uint8Array,
-  text: string,
-): View {
+function membersView<M>(message: M, descriptor: MessageDescriptor<M>, text: string): View {
   return {
+    ...messageView(message, descriptor),
     simple: () => [text],
     json: (style) => [`${messageJson(descriptor, message, style.hex ? idFields : new Set())}\n`],
-    protobuf: () => [encode(message)],
   };
 }
 
@@ -110,7 +101,7 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
 
 export function addedView(response: MemberAddResponse, name: string): View {
   const text = addedText(response, name);
-  return membersView(response, MemberAddResponse_DESCRIPTOR, encodeMemberAddResponse, text);
+  return membersView(response, MemberAddResponse_DESCRIPTOR, text);
 }
 
 const PROMOTE_RETRY_MS = 1000;
@@ -211,7 +202,7 @@ function listView(response: MemberListResponse): View {
   const { members } = response;
   const lines = members.map((peer) => `${row(peer).join(", ")}\n`).join("");
   return {
-    ...membersView(response, MemberListResponse_DESCRIPTOR, encodeMemberListResponse, lines),
+    ...membersView(response, MemberListResponse_DESCRIPTOR, lines),
     table: () => [drawTable(HEADERS, members.map(row))],
     fields: (style) => [
       headerFields(response.header, style),
@@ -249,9 +240,7 @@ export const memberPromote: CommandBody<CtlSession> = {
     const response = await cluster.memberPromote({ id }, session.callOptions);
     const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
     const text = `Member ${id.toString(16).padStart(16)} promoted in cluster ${clusterId}\n`;
-    session.show(
-      membersView(response, MemberPromoteResponse_DESCRIPTOR, encodeMemberPromoteResponse, text),
-    );
+    session.show(membersView(response, MemberPromoteResponse_DESCRIPTOR, text));
   },
 };
 
@@ -262,9 +251,7 @@ export const memberRemove: CommandBody<CtlSession> = {
     const response = await cluster.memberRemove({ id }, session.callOptions);
     const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
     const text = `Member ${id.toString(16).padStart(16)} removed from cluster ${clusterId}\n`;
-    session.show(
-      membersView(response, MemberRemoveResponse_DESCRIPTOR, encodeMemberRemoveResponse, text),
-    );
+    session.show(membersView(response, MemberRemoveResponse_DESCRIPTOR, text));
   },
 };
 
@@ -279,9 +266,7 @@ export const memberUpdate: CommandBody<CtlSession> = {
       const response = await cluster.memberUpdate({ id, peerURLs }, session.callOptions);
       const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
       const text = `Member ${id.toString(16).padStart(16)} updated in cluster ${clusterId}\n`;
-      session.show(
-        membersView(response, MemberUpdateResponse_DESCRIPTOR, encodeMemberUpdateResponse, text),
-      );
+      session.show(membersView(response, MemberUpdateResponse_DESCRIPTOR, text));
     };
   },
 };

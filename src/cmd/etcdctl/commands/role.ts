@@ -4,7 +4,7 @@ import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
-import { Auth } from "../../../client/rpc/auth.ts";
+import { Auth } from "../../../client/rpc/generated/auth.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
 import {
   type PermissionType,
@@ -16,11 +16,6 @@ import {
   AuthRoleGrantPermissionResponse_DESCRIPTOR,
   AuthRoleListResponse_DESCRIPTOR,
   AuthRoleRevokePermissionResponse_DESCRIPTOR,
-  encodeAuthRoleAddResponse,
-  encodeAuthRoleDeleteResponse,
-  encodeAuthRoleGrantPermissionResponse,
-  encodeAuthRoleListResponse,
-  encodeAuthRoleRevokePermissionResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { badArguments } from "../../common/exit.ts";
 import {
@@ -66,14 +61,7 @@ export const roleAdd: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.roleAdd(request, session.callOptions);
-    session.show(
-      changeView(
-        response,
-        AuthRoleAddResponse_DESCRIPTOR,
-        encodeAuthRoleAddResponse,
-        `Role ${name} created`,
-      ),
-    );
+    session.show(changeView(response, AuthRoleAddResponse_DESCRIPTOR, `Role ${name} created`));
   },
 };
 
@@ -86,14 +74,7 @@ export const roleDelete: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { role };
     const response = await auth.roleDelete(request, session.callOptions);
-    session.show(
-      changeView(
-        response,
-        AuthRoleDeleteResponse_DESCRIPTOR,
-        encodeAuthRoleDeleteResponse,
-        `Role ${role} deleted`,
-      ),
-    );
+    session.show(changeView(response, AuthRoleDeleteResponse_DESCRIPTOR, `Role ${role} deleted`));
   },
 };
 
@@ -126,12 +107,7 @@ export const roleGrantPermission: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.roleGrantPermission({ name, perm }, session.callOptions);
       session.show(
-        changeView(
-          response,
-          AuthRoleGrantPermissionResponse_DESCRIPTOR,
-          encodeAuthRoleGrantPermissionResponse,
-          `Role ${name} updated`,
-        ),
+        changeView(response, AuthRoleGrantPermissionResponse_DESCRIPTOR, `Role ${name} updated`),
       );
     };
   },
@@ -143,7 +119,7 @@ export const roleList: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const response = await auth.roleList(session.callOptions);
     session.show({
-      ...messageView(response, AuthRoleListResponse_DESCRIPTOR, encodeAuthRoleListResponse),
+      ...messageView(response, AuthRoleListResponse_DESCRIPTOR),
       simple: () => response.roles.map((role) => `${role}\n`),
       fields: (style) => [
         headerFields(response.header, style),
@@ -168,11 +144,7 @@ export const roleRevokePermission: CommandBody<CtlSession> = {
       const response = await auth.roleRevokePermission({ role, ...keys }, session.callOptions);
       const what = keys.rangeEnd.length === 0 ? "key" : "range";
       session.show({
-        ...messageView(
-          response,
-          AuthRoleRevokePermissionResponse_DESCRIPTOR,
-          encodeAuthRoleRevokePermissionResponse,
-        ),
+        ...messageView(response, AuthRoleRevokePermissionResponse_DESCRIPTOR),
         simple: () => [
           `Permission of ${what} `,
           // Print the key as typed, because an empty key was replaced by a zero byte.

@@ -19,7 +19,7 @@ import { fileErrorText } from "../../../base/file-error.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
-import { Maintenance } from "../../../client/rpc/maintenance.ts";
+import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
 import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";

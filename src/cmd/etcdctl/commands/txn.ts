@@ -8,7 +8,6 @@ import {
   type CompareInit,
   CompareResult,
   CompareTarget,
-  encodeTxnResponse,
   type RequestOpInit,
   type ResponseOp,
   type TxnRequestInit,
@@ -76,7 +75,7 @@ function operationFields(op: ResponseOp, style: Style): string {
 
 function txnView(response: TxnResponse): View {
   return {
-    ...messageView(response, TxnResponse_DESCRIPTOR, encodeTxnResponse),
+    ...messageView(response, TxnResponse_DESCRIPTOR),
     simple: (style) => [
       response.succeeded ? "SUCCESS\n" : "FAILURE\n",
       ...response.responses.flatMap((op) => ["\n", ...operationLines(op, style)]),

@@ -2,7 +2,7 @@
 
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
-import { Auth } from "../../../client/rpc/auth.ts";
+import { Auth } from "../../../client/rpc/generated/auth.ts";
 import {
   type AuthUserAddRequestInit,
   AuthUserAddResponse_DESCRIPTOR,
@@ -13,13 +13,6 @@ import {
   AuthUserGrantRoleResponse_DESCRIPTOR,
   AuthUserListResponse_DESCRIPTOR,
   AuthUserRevokeRoleResponse_DESCRIPTOR,
-  encodeAuthUserAddResponse,
-  encodeAuthUserChangePasswordResponse,
-  encodeAuthUserDeleteResponse,
-  encodeAuthUserGetResponse,
-  encodeAuthUserGrantRoleResponse,
-  encodeAuthUserListResponse,
-  encodeAuthUserRevokeRoleResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { badArguments } from "../../common/exit.ts";
 import { changeView, messageView, roleView, type View } from "../../common/printers.ts";
@@ -63,12 +56,7 @@ export const userAdd: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.userAdd(user, session.callOptions);
       session.show(
-        changeView(
-          response,
-          AuthUserAddResponse_DESCRIPTOR,
-          encodeAuthUserAddResponse,
-          `User ${user.name} created`,
-        ),
+        changeView(response, AuthUserAddResponse_DESCRIPTOR, `User ${user.name} created`),
       );
     };
   },
@@ -83,20 +71,13 @@ export const userDelete: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.userDelete(request, session.callOptions);
-    session.show(
-      changeView(
-        response,
-        AuthUserDeleteResponse_DESCRIPTOR,
-        encodeAuthUserDeleteResponse,
-        `User ${name} deleted`,
-      ),
-    );
+    session.show(changeView(response, AuthUserDeleteResponse_DESCRIPTOR, `User ${name} deleted`));
   },
 };
 
 function userView(name: string, response: AuthUserGetResponse): View {
   return {
-    ...messageView(response, AuthUserGetResponse_DESCRIPTOR, encodeAuthUserGetResponse),
+    ...messageView(response, AuthUserGetResponse_DESCRIPTOR),
     simple: () => [`User: ${name}\nRoles:${response.roles.map((role) => ` ${role}`).join("")}\n`],
   };
 }
@@ -137,7 +118,6 @@ export const userGrantRole: CommandBody<CtlSession> = {
       changeView(
         response,
         AuthUserGrantRoleResponse_DESCRIPTOR,
-        encodeAuthUserGrantRoleResponse,
         `Role ${role} is granted to user ${user}`,
       ),
     );
@@ -151,7 +131,7 @@ export const userList: CommandBody<CtlSession> = {
     // No timeout, as in etcdctl: the command waits until the cluster is available.
     const response = await auth.userList();
     session.show({
-      ...messageView(response, AuthUserListResponse_DESCRIPTOR, encodeAuthUserListResponse),
+      ...messageView(response, AuthUserListResponse_DESCRIPTOR),
       simple: () => response.users.map((user) => `${user}\n`),
     });
   },
@@ -169,12 +149,7 @@ export const userPasswd: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.userChangePassword({ name, password }, session.callOptions);
       session.show(
-        changeView(
-          response,
-          AuthUserChangePasswordResponse_DESCRIPTOR,
-          encodeAuthUserChangePasswordResponse,
-          "Password updated",
-        ),
+        changeView(response, AuthUserChangePasswordResponse_DESCRIPTOR, "Password updated"),
       );
     };
   },
@@ -193,7 +168,6 @@ export const userRevokeRole: CommandBody<CtlSession> = {
       changeView(
         response,
         AuthUserRevokeRoleResponse_DESCRIPTOR,
-        encodeAuthUserRevokeRoleResponse,
         `Role ${role} is revoked from user ${name}`,
       ),
     );

@@ -4,7 +4,6 @@ import { humanSize } from "../../../../base/human-size.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
-  encodeUsageResponse,
   type Finding,
   type PrefixUsage,
   type UsageResponse,
@@ -110,7 +109,7 @@ function usageView(response: UsageResponse, levels?: number): View {
   const sorted = sortTree(response.prefixes);
   const rows = levels === undefined ? sorted : foldTree(sorted, levels);
   return {
-    ...messageView(response, UsageResponse_DESCRIPTOR, encodeUsageResponse),
+    ...messageView(response, UsageResponse_DESCRIPTOR),
     ...tableView((table) => [
       table(HEADERS, rows.map(duCells)),
       `\n${databaseText(response)}. Compacted at revision ${response.compactRevision}.\n`,

@@ -4,9 +4,9 @@
 // member responded and reports every connection error as "context deadline exceeded". These
 // commands need the opposite: one member per connection, and the real error as soon as it occurs.
 
-import { Admin } from "../../../../client/rpc/admin.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Admin } from "../../../../client/rpc/generated/admin.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";

@@ -6,11 +6,9 @@ import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
-import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import {
-  encodeForecastResponse,
-  encodeMaintenanceLogResponse,
   type ForecastResponse,
   ForecastResponse_DESCRIPTOR,
   type MaintenanceAction,
@@ -71,7 +69,7 @@ function cells(event: MaintenanceAction): string[] {
 
 function actionsView(response: MaintenanceLogResponse): View {
   return {
-    ...messageView(response, MaintenanceLogResponse_DESCRIPTOR, encodeMaintenanceLogResponse),
+    ...messageView(response, MaintenanceLogResponse_DESCRIPTOR),
     ...tableView((table) => [
       table(HEADERS, response.actions.map(cells)),
       `\nThis member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
@@ -121,7 +119,7 @@ function forecastView(response: ForecastResponse): View {
   const quota = dbSizeQuota === 0 ? "no quota" : `quota ${humanSize(dbSizeQuota)}`;
   const next = nextAction === "" ? "" : ` Next action: ${nextAction}.`;
   return {
-    ...messageView(response, ForecastResponse_DESCRIPTOR, encodeForecastResponse),
+    ...messageView(response, ForecastResponse_DESCRIPTOR),
     ...tableView((table) => [
       table(["data", "size", "growth", "quota full in"], rows),
       `\nDB size ${humanSize(response.dbSize)}, ${quota}. `,

@@ -14,7 +14,6 @@ import {
   QUOTA_KEY_PREFIX,
 } from "../../../../server/admission/quota-keys.ts";
 import {
-  encodeQuotasResponse,
   type PrefixUsage,
   type QuotasResponse,
   QuotasResponse_DESCRIPTOR,
@@ -22,8 +21,6 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import {
   DeleteRangeResponse_DESCRIPTOR,
-  encodeDeleteRangeResponse,
-  encodePutResponse,
   PutResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
@@ -51,7 +48,7 @@ function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage):
 function quotasView(response: QuotasResponse): View {
   const rows = response.quotas.map(cells);
   return {
-    ...messageView(response, QuotasResponse_DESCRIPTOR, encodeQuotasResponse),
+    ...messageView(response, QuotasResponse_DESCRIPTOR),
     ...tableView((table) => [rows.length === 0 ? "No quotas are set.\n" : table(HEADERS, rows)]),
   };
 }
@@ -77,9 +74,7 @@ export const quotaRemove: CommandBody<CtlSession> = {
     const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
     const response = await kv.deleteRange({ key }, session.callOptions);
     if (response.deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
-    session.show(
-      changeView(response, DeleteRangeResponse_DESCRIPTOR, encodeDeleteRangeResponse, "OK"),
-    );
+    session.show(changeView(response, DeleteRangeResponse_DESCRIPTOR, "OK"));
   },
 };
 
@@ -135,7 +130,7 @@ is included in backups and mirrors like any other key.`,
       if (!yes.value) await confirmIfExceeded(session, quota);
       const kv = new Kv(await session.client());
       const response = await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
-      session.show(changeView(response, PutResponse_DESCRIPTOR, encodePutResponse, "OK"));
+      session.show(changeView(response, PutResponse_DESCRIPTOR, "OK"));
       await warnIfNotEnforced(session, "quotas");
     };
   },

@@ -11,11 +11,11 @@ import { existsSync } from "node:fs";
 import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
-import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
+import { Maintenance } from "../../../../client/rpc/generated/maintenance.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { Lease } from "../../../../client/rpc/lease.ts";
-import { Maintenance } from "../../../../client/rpc/maintenance.ts";
 import { Errors } from "../../../../wire/errors.ts";
 import {
   AlarmAction,

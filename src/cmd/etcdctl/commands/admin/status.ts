@@ -4,7 +4,6 @@
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
-  encodeHealthReport,
   type HealthReport,
   HealthReport_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
@@ -122,7 +121,7 @@ Exit codes:
         const { NO_COLOR = "" } = session.deps.environment;
         const screen = [statusScreen(report, session.console.isOutputTerminal && NO_COLOR === "")];
         session.show({
-          ...messageView(report, HealthReport_DESCRIPTOR, encodeHealthReport),
+          ...messageView(report, HealthReport_DESCRIPTOR),
           simple: () => screen,
           table: () => screen,
         });

@@ -11,7 +11,6 @@ import {
 } from "../../../../server/admission/throttle-keys.ts";
 import {
   type ClientSelector,
-  encodeThrottleResponse,
   type ThrottleResponse,
   ThrottleResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
@@ -50,7 +49,7 @@ function throttlesView(response: ThrottleResponse): View {
   ]);
   const headers = ["client", "write limit", "expires in", "rejected"];
   return {
-    ...messageView(response, ThrottleResponse_DESCRIPTOR, encodeThrottleResponse),
+    ...messageView(response, ThrottleResponse_DESCRIPTOR),
     ...tableView((table) => [
       rows.length === 0 ? "No throttles are active.\n" : table(headers, rows),
     ]),

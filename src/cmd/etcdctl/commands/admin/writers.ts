@@ -8,7 +8,6 @@ import { maxOf } from "../../../../base/lists.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
-  encodeWritersResponse,
   type LeaseUsage,
   type Writer,
   type WritersResponse,
@@ -106,7 +105,7 @@ function writersView(response: WritersResponse): View {
   const unlisted = writers.reduce((rest, writer) => rest - writesOf(writer), writes);
   const others = unlisted > 0 ? `, ${unlisted} of them by clients not listed` : "";
   return {
-    ...messageView(response, WritersResponse_DESCRIPTOR, encodeWritersResponse),
+    ...messageView(response, WritersResponse_DESCRIPTOR),
     ...tableView((table) => [
       table([...COUNT_HEADERS, ...CLIENT_HEADERS], rows),
       ...(leases.length === 0 ? [] : ["\n", table(LEASE_HEADERS, leases.map(leaseCells))]),
