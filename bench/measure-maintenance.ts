@@ -107,19 +107,11 @@ export async function measureParallelReads(bench: Bench): Promise<Row[]> {
       const args = ["drain", `--endpoint=${server.endpoint}`, ...many];
       const { failed } = JSON.parse(await capture(bench.tools.load, args)) as { failed: number };
       const metrics = await (await fetch(`http://${server.endpoint}/metrics`)).text();
-      const gauge = (name: string): number =>
-        Number(
-          new RegExp(`^quorate_streamed_response_buffer_${name}_bytes (\\S+)`, "m").exec(
-            metrics,
-          )![1],
-        );
+      const evictions = Number(/^quorate_client_buffer_evictions_total (\S+)/m.exec(metrics)![1]);
       if (failed !== 0) throw new Error(`${failed} ranges failed`);
-      const megabytes = (bytes: number) => ({ stock: Number.NaN, quorate: bytes / 1e6 });
+      if (evictions !== 0) throw new Error(`the client buffers overflowed ${evictions} times`);
       const row = rowsFor(`${PARALLEL} concurrent ranges of 100 MB`);
-      rows.push(
-        row("peak response buffers", "MB", megabytes(gauge("peak")), { max: gauge("limit") / 1e6 }),
-        row("peak RSS", "MB", megabytes(server.peakBytes())),
-      );
+      rows.push(row("peak RSS", "MB", { stock: Number.NaN, quorate: server.peakBytes() / 1e6 }));
       await server.stop();
     },
   );

@@ -12,7 +12,7 @@ import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, type UnaryHandler, unary } from "../wire/rpc.ts";
 import { RpcError } from "../wire/status.ts";
 import type { ResponseHeaders } from "./common/context.ts";
-import { afterReadBarrier, type Respond, unaryRpc } from "./common/send.ts";
+import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 import { type MemberListResponseInit } from "../wire/generated/messages/rpc-cluster.ts";
 
 /** What the Cluster service needs from the member. */

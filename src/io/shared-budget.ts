@@ -15,10 +15,9 @@
 // Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
 // instead of evicted. It does not replace the budget, to which the same bytes are also charged:
 //
-//   RequestMemory      grants receive window to 64 MiB of large requests per connection at a time
-//   SendQueue          refuses new streams while a connection has 64 MiB of responses queued
-//   ResponseScheduler  encodes less of each streamed response in advance once 32 MiB are unsent
-//   WatchStream        stops sending to a stream that is not read; it catches up from history
+//   RequestMemory  grants receive window to 64 MiB of large requests per connection at a time
+//   SendQueue      refuses new streams while a connection has 64 MiB of responses queued
+//   WatchStream    stops sending to a stream that is not read; it catches up from history
 //
 // Internal queues, such as proposals and unapplied entries, have fixed limits (`scaleToMemory`).
 //

@@ -18,11 +18,6 @@ export interface Limits {
    * connections has its newest connection closed.
    */
   readonly maxConnections: number;
-  /**
-   * Soft limit on the unsent bytes of all streamed responses. Above it, less data is encoded in
-   * advance. The default is enough to saturate 100 fast clients.
-   */
-  readonly maxLargeResponseBytes: number;
   /** The size of the `SharedBudget` for partial requests and unread responses of all clients. */
   readonly maxHeldBytes: number;
 }
@@ -39,7 +34,6 @@ export const defaultLimits: Limits = {
   keepaliveIntervalMs: 7_200_000,
   keepaliveTimeoutMs: 20_000,
   maxConnections: Math.min(50_000, Math.floor(memoryLimitBytes() / 2 / TLS_CONNECTION_BYTES)),
-  maxLargeResponseBytes: 32 * MIB,
   maxHeldBytes: Math.min(1024 * MIB, memoryLimitBytes() / 4),
 };
 
@@ -102,6 +96,11 @@ export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
 /** A socket gets no more chunks while its backlog exceeds this. Enough to saturate a fast link. */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
+/**
+ * With more streamed responses than this, chunks are a quarter of the size and a socket gets one at
+ * a time. Reading ahead takes up to 512 KiB per response, so it costs at most 32 MiB in total.
+ */
+export const MAX_READ_AHEAD_RESPONSES = 64;
 /** Abort a response after the client has read nothing for this long. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 

@@ -145,18 +145,6 @@ export function streamedResponseMetrics(responses: ResponseScheduler): Metric[] 
       "Number of large Range responses being streamed.",
       () => responses.count,
     ],
-    quorate_streamed_response_buffer_bytes: [
-      "Bytes of streamed responses that are not yet written to a socket.",
-      () => responses.usedBytes,
-    ],
-    quorate_streamed_response_buffer_peak_bytes: [
-      "Peak of quorate_streamed_response_buffer_bytes since startup.",
-      () => responses.peakBytes,
-    ],
-    quorate_streamed_response_buffer_limit_bytes: [
-      "Soft limit for quorate_streamed_response_buffer_bytes. Above it, read-ahead shrinks.",
-      () => responses.limitBytes,
-    ],
   });
 }
 

@@ -23,8 +23,6 @@ export class ChunkSender implements ResponseFeeder {
   /** Streams that wait for the socket's backlog to shrink. */
   readonly #blocked: Http2Stream[] = [];
   #responseCount = 0;
-  /** The socket's backlog as last reported to the scheduler. */
-  #reportedBytes = 0;
   #isClosed = false;
 
   /** Calls `onComplete` when a whole response has been written and its stream can end. */
@@ -89,7 +87,6 @@ export class ChunkSender implements ResponseFeeder {
     else if (remainingBytes > 0) this.#queue.enqueue(stream);
     else this.#onComplete(stream);
     frames.flush();
-    this.#reportBacklog();
     this.#queue.pump();
     return chunk.length;
   }
@@ -101,15 +98,12 @@ export class ChunkSender implements ResponseFeeder {
     response.source.close();
     stream.unsentResponse = null;
     this.#responses.end(stream);
-    this.#responseCount--;
-    this.#reportBacklog();
+    if (--this.#responseCount === 0) this.#frames.output.onWritten = undefined;
   }
 
-  /** Releases all memory, because the connection is gone. */
+  /** Stops scheduling chunks, because the connection is gone. */
   close(): void {
     this.#isClosed = true;
-    this.#responses.charge(-this.#reportedBytes);
-    this.#reportedBytes = 0;
   }
 
   get #isBacklogged(): boolean {
@@ -123,20 +117,8 @@ export class ChunkSender implements ResponseFeeder {
     return true;
   }
 
-  /** Must be called after every change of the socket's backlog. */
-  #reportBacklog(): void {
-    if (this.#isClosed) return;
-    const { output } = this.#frames;
-    const bytes = this.#responseCount > 0 || this.#reportedBytes > 0 ? output.pendingBytes : 0;
-    if (this.#responseCount === 0 && bytes === 0) output.onWritten = undefined;
-    this.#responses.charge(bytes - this.#reportedBytes);
-    this.#reportedBytes = bytes;
-  }
-
   readonly #onWritten = (): void => {
-    if (this.#isClosed) return;
-    this.#reportBacklog();
-    if (this.#blocked.length === 0 || this.#isBacklogged) return;
+    if (this.#isClosed || this.#blocked.length === 0 || this.#isBacklogged) return;
     for (const stream of this.#blocked.splice(0)) this.#queue.enqueue(stream);
     this.#queue.pump();
   };

@@ -90,7 +90,7 @@ class Harness {
       input: new JobQueue(this.clock),
       pool: new BufferPool(),
       budget: new SharedBudget(this.clock, 1 << 20),
-      responses: new ResponseScheduler(this.clock, 1 << 20),
+      responses: new ResponseScheduler(this.clock),
       goAwayCounts: new Float64Array(14),
       open: (stream, head) =>
         grpc.isGrpc(head) ? grpc.open(stream, head) : grpc.rejectContentType(stream, head),

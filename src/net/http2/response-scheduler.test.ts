@@ -58,15 +58,15 @@ function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   call.sendFrom?.(sizeBytes, new Counting(sizeBytes, 100 * bytes[start + 2]! + 1));
 }
 
-function serverWith(maxLargeResponseBytes: number): TestServer {
+function newServer(): TestServer {
   const methods = new Map([["/test.T/Flow", { kind: "unary" as const, handle: flow }]]);
-  return new TestServer({ methods, limits: { maxLargeResponseBytes } });
+  return new TestServer({ methods });
 }
 
 const WINDOW_SHARES = [1, 7, 100, 5000, 65_535];
 
 test("large responses of all connections arrive complete for any windows", async () => {
-  const server = serverWith(150_000);
+  const server = newServer();
   const address = await server.listen();
   const scenario = fc.record({
     calls: fc.array(
@@ -110,7 +110,7 @@ test("large responses of all connections arrive complete for any windows", async
       assert.equal(server.server.largeResponses.count, 0);
       for (const client of clients) client.destroy();
       await server.until(() => server.server.connectionCount === 0);
-      assert.equal(server.server.largeResponses.usedBytes, 0);
+      assert.equal(server.server.budget.usedBytes, 0);
       assert.equal(Counting.open, 0);
     }),
     { numRuns: 60 },
@@ -119,9 +119,7 @@ test("large responses of all connections arrive complete for any windows", async
 });
 
 test("clients that do not read hold one small chunk each and delay no other client", async () => {
-  // The first two clients reach the limit.
-  const limitBytes = LARGE_RESPONSE_CHUNK_BYTES * 2;
-  const server = serverWith(limitBytes);
+  const server = newServer();
   const address = await server.listen();
   const windows: [number, number][] = [[Setting.InitialWindowSize, 1 << 24]];
   const stuck = Array.from({ length: 20 }, () => {
@@ -140,11 +138,11 @@ test("clients that do not read hold one small chunk each and delay no other clie
   const { body } = await reader.answer(1);
   assert.equal(body.length, 255 * 1024 + 255 * 256 + 5);
   const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 2;
-  const { peakBytes } = server.server.largeResponses;
-  assert.ok(
-    peakBytes <= limitBytes + 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES,
-    `${peakBytes}`,
-  );
+  // A sweep charges each socket's backlog to the budget.
+  server.clock.pass(TICK_MS * TICKS_PER_SWEEP);
+  const { usedBytes, longLivedBytes } = server.server.budget;
+  const heldBytes = usedBytes - longLivedBytes;
+  assert.ok(heldBytes <= 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES, `${heldBytes}`);
   for (const client of [...stuck, reader]) client.destroy();
   await server.until(() => server.server.connectionCount === 0);
   assert.equal(Counting.open, 0);
@@ -152,7 +150,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
 });
 
 test("a response whose window stays closed is aborted after a minute", async () => {
-  const server = serverWith(1 << 20);
+  const server = newServer();
   const address = await server.listen();
   const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1000]]);
   client.call(1, "/test.T/Flow", Buffer.from([100, 0, 10]));

@@ -6,9 +6,11 @@
 //        ▲                                                                        │
 //        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
-// When many clients read slowly, each gets one small chunk at a time, and none blocks another. A
-// client that does not read costs almost nothing, because no chunk is encoded while its window is
-// closed. Its stream is reset after a minute, because the response pins the revision being read.
+// While many responses are in progress, each gets one small chunk at a time, so that slow readers
+// hold little memory and none blocks another. The connection charges its socket's backlog to the
+// `SharedBudget`, like all other output. A client that does not read costs almost nothing, because
+// no chunk is encoded while its window is closed. Its stream is reset after a minute, because the
+// response pins the revision being read.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
@@ -19,6 +21,7 @@ import {
   LARGE_RESPONSE_BATCH_BYTES,
   LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
+  MAX_READ_AHEAD_RESPONSES,
 } from "../limits.ts";
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
@@ -35,21 +38,14 @@ interface Waiting {
 }
 
 export class ResponseScheduler {
-  /** Soft limit on `usedBytes`. Above it, less data is encoded in advance. */
-  readonly limitBytes: number;
-  /** Bytes that are encoded but not yet accepted by the kernel. */
-  usedBytes = 0;
-  /** The highest value of `usedBytes` so far. */
-  peakBytes = 0;
   readonly #clock: Clock;
   /** When each stream last produced a chunk. */
   readonly #lastChunkMs = new Map<Http2Stream, number>();
   readonly #queue = new Fifo<Waiting>();
   #isArmed = false;
 
-  constructor(clock: Clock, limitBytes: number) {
+  constructor(clock: Clock) {
     this.#clock = clock;
-    this.limitBytes = limitBytes;
   }
 
   /** Large responses in progress. */
@@ -59,7 +55,11 @@ export class ResponseScheduler {
 
   /** A socket gets more chunks only while its backlog is at most this size. */
   get backlogBytes(): number {
-    return this.usedBytes > this.limitBytes ? 0 : LARGE_RESPONSE_BACKLOG_BYTES;
+    return this.#readsAhead ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
+  }
+
+  get #readsAhead(): boolean {
+    return this.count <= MAX_READ_AHEAD_RESPONSES;
   }
 
   begin(stream: Http2Stream): void {
@@ -74,12 +74,6 @@ export class ResponseScheduler {
   schedule(feeder: ResponseFeeder, stream: Http2Stream): void {
     this.#queue.push({ feeder, stream });
     this.#arm();
-  }
-
-  /** Adds `bytes`, which may be negative, to `usedBytes`. */
-  charge(bytes: number): void {
-    this.usedBytes += bytes;
-    if (this.usedBytes > this.peakBytes) this.peakBytes = this.usedBytes;
   }
 
   /** Called about once a second. */
@@ -103,8 +97,7 @@ export class ResponseScheduler {
     // encode.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     while (left > 0 && this.#queue.length > 0) {
-      const isOverLimit = this.usedBytes > this.limitBytes;
-      const chunkBytes = isOverLimit ? LARGE_RESPONSE_CHUNK_BYTES / 4 : LARGE_RESPONSE_CHUNK_BYTES;
+      const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#readsAhead ? 1 : 4);
       const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.feed(stream, chunkBytes);
       if (bytes < 0) continue;

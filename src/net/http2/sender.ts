@@ -252,7 +252,7 @@ export class Http2Sender {
     this.#frames.flush();
   }
 
-  /** Releases all memory, because the connection is gone. */
+  /** Stops sending streamed responses, because the connection is gone. */
   close(): void {
     this.#chunkSender.close();
   }

@@ -133,7 +133,7 @@ export class ClientServer {
       input: new JobQueue(clock),
       pool: new BufferPool(),
       budget,
-      responses: new ResponseScheduler(clock, limits.maxLargeResponseBytes),
+      responses: new ResponseScheduler(clock),
       goAwayCounts: this.goAwayCounts,
       open: (stream, head) => this.#open(stream, head),
     };
@@ -173,7 +173,7 @@ export class ClientServer {
     return this.#context.budget;
   }
 
-  /** The count and memory usage of streamed responses in progress. */
+  /** The streamed responses in progress. */
   get largeResponses(): ResponseScheduler {
     return this.#context.responses;
   }
