@@ -203,6 +203,7 @@ export interface MethodTypes {
   "/quoratepb.Admin/TimeSeries": { request: typeof TimeSeriesRequest_DESCRIPTOR; response: typeof TimeSeriesResponse_DESCRIPTOR };
   "/quoratepb.Admin/Events": { request: typeof EventsRequest_DESCRIPTOR; response: typeof EventsResponse_DESCRIPTOR };
   "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
+  "/quoratepb.Admin/RevisionAt": { request: typeof RevisionAtRequest_DESCRIPTOR; response: typeof RevisionAtResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleAdd": { request: typeof ThrottleAddRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleRemove": { request: typeof ThrottleRemoveRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleList": { request: typeof ThrottleListRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
@@ -362,6 +363,7 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Admin",
     name: "RevisionAt",
     kind: "unary",
+    effect: "read",
     request: RevisionAtRequest_DESCRIPTOR,
     response: RevisionAtResponse_DESCRIPTOR,
   },
