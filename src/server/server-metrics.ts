@@ -37,13 +37,10 @@ const NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(RequestField).map(([name, field]) => [field, name]),
 );
 
-class HistogramPair {
+interface HistogramPair {
   readonly ok: Histogram;
+  /** Lazy, so that the series appears only after the first failure. */
   readonly failed: () => Histogram;
-  constructor(ok: Histogram, failed: () => Histogram) {
-    this.ok = ok;
-    this.failed = failed;
-  }
 }
 
 class LatencyByType {
@@ -63,10 +60,10 @@ class LatencyByType {
   observe(field: number, isOk: boolean, seconds: number): void {
     let pair = this.#pairs.get(field);
     if (pair === undefined) {
-      const name = NAMES.get(field) ?? "unknown";
+      const name = fieldName(field);
       const histogramFor = (success: string): Histogram =>
         this.family.with(...this.#labels(name, success));
-      pair = new HistogramPair(histogramFor("true"), () => histogramFor("false"));
+      pair = { ok: histogramFor("true"), failed: () => histogramFor("false") };
       this.#pairs.set(field, pair);
     }
     (isOk ? pair.ok : pair.failed()).observe(seconds);

@@ -17,13 +17,13 @@ export type MetricSource =
 
 /** One value of a metric whose label values are only known at scrape time. */
 export interface Sample {
-  readonly labels: readonly (readonly [string, string])[];
+  readonly labels: Labels;
   readonly value: number;
 }
 
 export interface Metric {
   readonly name: string;
-  readonly kind: "counter" | "gauge" | "histogram" | "summary";
+  readonly kind: "counter" | "gauge" | "histogram";
   readonly help: string;
   readonly source: MetricSource;
 }
@@ -50,26 +50,29 @@ function* samples(name: string, source: MetricSource, includeNames: boolean): It
   if (source instanceof Family) {
     const children: string[] = [];
     for (const { values, metric } of source.children()) {
-      const labels = source.labels.map((label, index) => [label, values[index] ?? ""] as const);
-      children.push(formatSeries(name, labels, metric));
+      const labels = source.labels.map((label, index) => [label, values[index] ?? ""]);
+      children.push(formatSeries(name, Object.fromEntries(labels), metric));
     }
     yield* children.sort();
   } else if (typeof source === "function") {
     const value = source(includeNames);
-    if (typeof value === "number") yield formatSeries(name, [], { value });
+    if (typeof value === "number") yield formatSeries(name, {}, { value });
     else yield* Array.from(value, (sample) => formatSeries(name, sample.labels, sample)).sort();
   } else {
-    yield formatSeries(name, [], source);
+    yield formatSeries(name, {}, source);
   }
 }
 
-type Labels = readonly (readonly [string, string])[];
+/** Label values by name, in the order in which they are printed. */
+type Labels = Readonly<Record<string, string>>;
 
 /**
  * Formats one series. Labels are formatted once per histogram, because a scrape has 2,000 lines.
  */
 function formatSeries(name: string, labels: Labels, metric: Histogram | { value: number }): string {
-  const inner = labels.map(([label, text]) => `${label}="${escapeLabel(text)}"`).join(",");
+  const inner = Object.entries(labels)
+    .map(([label, text]) => `${label}="${escapeLabel(text)}"`)
+    .join(",");
   const braced = inner === "" ? "" : `{${inner}}`;
   if (!(metric instanceof Histogram)) return `${name}${braced} ${formatNumber(metric.value)}\n`;
   const bucket = `${name}_bucket{${inner}${inner === "" ? "" : ","}le="`;

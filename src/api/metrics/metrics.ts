@@ -23,10 +23,11 @@ import {
 } from "../http/exposition.ts";
 import type { HealthChecks } from "../http/health-checks.ts";
 
-export function memberMetrics(deps: MetricDeps): Metric[] {
-  const { member } = deps;
+export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps): Metric[] {
   return [
-    ...serverMetrics(deps),
+    ...identityMetrics(member, serverInfo),
+    ...raftMetrics(member),
+    ...healthMetrics(health, guard),
     ...storeMetrics(member),
     ...compactionMetrics(member),
     ...diskMetrics(member),
@@ -228,18 +229,10 @@ interface MetricDeps {
   readonly serverInfo: ServerInfo;
 }
 
-function serverMetrics({ member, health, guard, serverInfo }: MetricDeps): Metric[] {
-  return [
-    ...identityMetrics(member, serverInfo),
-    ...raftMetrics(member),
-    ...healthMetrics(health, guard),
-  ];
-}
-
 function identityMetrics(member: Member, serverInfo: ServerInfo): Metric[] {
   const id = idText(member.id);
   const infoMetric = (label: string, text: () => string): MetricSource => {
-    return () => [{ labels: [[label, text()]] as const, value: 1 }];
+    return () => [{ labels: { [label]: text() }, value: 1 }];
   };
   return [
     ...gauges({
@@ -265,10 +258,7 @@ function identityMetrics(member: Member, serverInfo: ServerInfo): Metric[] {
         "1 for an enabled feature gate, 0 for a disabled one.",
         () =>
           serverInfo.featureGates.map(({ name, stage, isEnabled }) => ({
-            labels: [
-              ["name", name],
-              ["stage", stage],
-            ] as const,
+            labels: { name, stage },
             value: Number(isEnabled),
           })),
       ],
@@ -276,10 +266,7 @@ function identityMetrics(member: Member, serverInfo: ServerInfo): Metric[] {
         "1 for each active alarm.",
         () =>
           member.status.alarms.map(({ memberID, alarm }) => ({
-            labels: [
-              ["server_id", idText(memberID)],
-              ["alarm_type", alarmName(alarm)],
-            ] as const,
+            labels: { server_id: idText(memberID), alarm_type: alarmName(alarm) },
             value: 1,
           })),
       ],
@@ -512,13 +499,13 @@ function statusMetrics(member: Member): Metric[] {
   const samples = (includeNames: boolean, read: (resource: Resource) => number): Sample[] =>
     health.resources(includeNames).flatMap((resource) => {
       const value = read(resource);
-      const labels = [
-        ["kind", resource.kind],
-        ["runbook", RESOURCE_ADVICE[resource.kind]!.runbook],
-        ["scope", printable(resource.scope)],
+      const labels = {
+        kind: resource.kind,
+        runbook: RESOURCE_ADVICE[resource.kind]!.runbook,
+        scope: printable(resource.scope),
         // A prefix can have a quota on both its bytes and its key count.
-        ["unit", resource.unit],
-      ] as const;
+        unit: resource.unit,
+      };
       return value < 0 ? [] : [{ labels, value }];
     });
   return gauges({
@@ -544,7 +531,7 @@ function statusMetrics(member: Member): Metric[] {
         [...member.status.raftStatus().progress]
           .filter(([id]) => id !== member.id)
           .map(([id, { match }]) => ({
-            labels: [["member", members.find(id)?.name || idText(id)]] as const,
+            labels: { member: members.find(id)?.name || idText(id) },
             value: Math.max(0, member.status.commitIndex - match),
           })),
     ],
@@ -554,7 +541,7 @@ function statusMetrics(member: Member): Metric[] {
 function jobMetrics({ clock }: Member): Metric[] {
   const queues: [string, JobQueue][] = Object.entries(clock.jobs);
   const perQueue = (read: (queue: JobQueue) => number) => (): Sample[] =>
-    queues.map(([name, queue]) => ({ labels: [["queue", name]], value: read(queue) }));
+    queues.map(([name, queue]) => ({ labels: { queue: name }, value: read(queue) }));
   return [
     ...gauges({
       quorate_jobs_queued: [
@@ -612,9 +599,9 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
   let shown = 0;
   for (const { prefix, value } of largest) {
     shown += value;
-    yield { labels: [["prefix", printable(prefix)]], value };
+    yield { labels: { prefix: printable(prefix) }, value };
   }
-  yield { labels: [["prefix", OTHER]], value: total - shown };
+  yield { labels: { prefix: OTHER }, value: total - shown };
 }
 
 function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Sample> {
@@ -624,21 +611,16 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
     shown += row.writes;
     const { user, certificateName, address, agent, writes } = row;
     yield {
-      labels: [
-        ["user", printable(user)],
-        ["certificate", printable(certificateName)],
-        ["address", address],
-        ["agent", printable(agent)],
-      ],
+      labels: {
+        user: printable(user),
+        certificate: printable(certificateName),
+        address,
+        agent: printable(agent),
+      },
       value: writes,
     };
   }
-  const labels = [
-    ["user", ""],
-    ["certificate", ""],
-    ["address", OTHER],
-    ["agent", ""],
-  ] as const;
+  const labels = { user: "", certificate: "", address: OTHER, agent: "" };
   yield { labels, value: writers.writes - shown };
 }
 

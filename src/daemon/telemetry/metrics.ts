@@ -34,55 +34,37 @@ export function auditMetrics({ written, dropped }: AuditFile): Metric[] {
  * Returns the grpc_server_* metrics. As in etcd, every method and status code is pre-registered.
  */
 export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
-  const labelsOf = (methodIndex: number): (readonly [string, string])[] => {
-    const { service, method, type } = metrics.methods[methodIndex]!;
-    return [
-      ["grpc_method", method],
-      ["grpc_service", service],
-      ["grpc_type", type],
-    ];
-  };
+  const labels = metrics.methods.map(({ service, method, type }) => {
+    return { grpc_method: method, grpc_service: service, grpc_type: type };
+  });
   const perMethod = (values: Float64Array) => (): Sample[] =>
-    metrics.methods.map((_, methodIndex) => ({
-      labels: labelsOf(methodIndex),
-      value: values[methodIndex]!,
-    }));
+    labels.map((method, index) => ({ labels: method, value: values[index]! }));
   const handled = (): Sample[] =>
-    metrics.methods.flatMap((_, methodIndex) =>
+    labels.flatMap((method, index) =>
       CODE_NAMES.map((name, code) => ({
-        labels: [["grpc_code", name] as const, ...labelsOf(methodIndex)],
-        value: metrics.handled[methodIndex * CODE_COUNT + code]!,
+        labels: { grpc_code: name, ...method },
+        value: metrics.handled[index * CODE_COUNT + code]!,
       })),
     );
-  const counter = (name: string, help: string, source: Metric["source"]): Metric => {
-    return { name, kind: "counter", help, source };
-  };
   const { handlingFamily } = metrics;
-  const name = "grpc_server_handling_seconds";
-  const help = "Latency of RPCs.";
-  const latencyMetrics = handlingFamily && [
-    { name, kind: "histogram", help, source: handlingFamily } as const,
-  ];
   return [
-    ...(latencyMetrics ?? []),
-    counter("grpc_server_started_total", "Total RPCs started.", perMethod(metrics.started)),
-    counter("grpc_server_handled_total", "Total RPCs completed, by status code.", handled),
-    counter(
-      "grpc_server_msg_received_total",
-      "Messages received.",
-      perMethod(metrics.messagesReceived),
-    ),
-    counter("grpc_server_msg_sent_total", "Messages sent.", perMethod(metrics.messagesSent)),
-    counter(
-      "etcd_network_client_grpc_received_bytes_total",
-      "Total gRPC message bytes received from clients.",
-      metrics.receivedBytes,
-    ),
-    counter(
-      "etcd_network_client_grpc_sent_bytes_total",
-      "Total gRPC message bytes sent to clients.",
-      metrics.sentBytes,
-    ),
+    ...(handlingFamily === null
+      ? []
+      : histograms({ grpc_server_handling_seconds: ["Latency of RPCs.", handlingFamily] })),
+    ...counters({
+      grpc_server_started_total: ["Total RPCs started.", perMethod(metrics.started)],
+      grpc_server_handled_total: ["Total RPCs completed, by status code.", handled],
+      grpc_server_msg_received_total: ["Messages received.", perMethod(metrics.messagesReceived)],
+      grpc_server_msg_sent_total: ["Messages sent.", perMethod(metrics.messagesSent)],
+      etcd_network_client_grpc_received_bytes_total: [
+        "Total gRPC message bytes received from clients.",
+        metrics.receivedBytes,
+      ],
+      etcd_network_client_grpc_sent_bytes_total: [
+        "Total gRPC message bytes sent to clients.",
+        metrics.sentBytes,
+      ],
+    }),
   ];
 }
 
@@ -112,10 +94,6 @@ export function memoryMetrics(
   mvcc: { readonly memoryBytes: number },
   budget: SharedBudget,
 ): Metric[] {
-  const sample = (name: string, value: number): Sample => ({
-    labels: [["component", name]],
-    value,
-  });
   return gauges({
     quorate_memory_bytes: [
       "Resident memory by component. 'pages' covers database pages and WAL buffers.",
@@ -126,14 +104,11 @@ export function memoryMetrics(
         const pages = Math.max(0, arrayBuffers - index - connections);
         const binary = filePagesBytes();
         const other = Math.max(0, rss - index - pages - connections - heapTotal - binary);
-        return [
-          sample("index", index),
-          sample("pages", pages),
-          sample("connections", connections),
-          sample("heap", heapTotal),
-          sample("binary", binary),
-          sample("other", other),
-        ];
+        const sizes = { index, pages, connections, heap: heapTotal, binary, other };
+        return Object.entries(sizes).map(([component, value]) => ({
+          labels: { component },
+          value,
+        }));
       },
     ],
   });
@@ -245,7 +220,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
           expiry
             .clients()
             .slice(0, 1)
-            .map(({ expiresUnixMs }) => ({ labels: [], value: expiresUnixMs / 1000 })),
+            .map(({ expiresUnixMs }) => ({ labels: {}, value: expiresUnixMs / 1000 })),
       ],
       quorate_tls_handshakes_pending: [
         "Number of connections waiting for a TLS handshake, on all ports.",
@@ -262,11 +237,5 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
 }
 
 function sampleOf({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
-  return {
-    labels: [
-      ["port", port],
-      ["file", source],
-    ],
-    value: expiresUnixMs / 1000 || 0,
-  };
+  return { labels: { port, file: source }, value: expiresUnixMs / 1000 || 0 };
 }

@@ -8,6 +8,7 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
+import { counters, gauges } from "../../api/http/exposition.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";
@@ -68,52 +69,30 @@ export function filePagesBytes(): number {
 }
 
 export function processMetrics(): Metric[] {
-  const row = (name: string, kind: Metric["kind"], help: string, source: () => number): Metric => ({
-    name,
-    kind,
-    help,
-    source,
-  });
   const started = Date.now() / 1000 - process.uptime();
+  const virtualBytes = (): number =>
+    Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
   return [
-    row("process_cpu_seconds_total", "counter", "CPU time that the process has used.", cpuSeconds),
-    row(
-      "process_start_time_seconds",
-      "gauge",
-      "Unix time at which the process started.",
-      () => started,
-    ),
-    row("process_resident_memory_bytes", "gauge", "Resident memory.", () =>
-      process.memoryUsage.rss(),
-    ),
-    row("process_virtual_memory_bytes", "gauge", "Virtual memory.", () => {
-      return Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
+    ...counters({
+      process_cpu_seconds_total: ["CPU time that the process has used.", cpuSeconds],
+      process_network_receive_bytes_total: ["Bytes received by the host.", () => networkBytes(0)],
+      process_network_transmit_bytes_total: ["Bytes sent by the host.", () => networkBytes(8)],
+      promhttp_metric_handler_requests_total: ["Total scrapes, by HTTP status code.", scrapes()],
     }),
-    row("process_virtual_memory_max_bytes", "gauge", "Virtual memory limit.", () =>
-      limitOf("Max address space"),
-    ),
-    row("process_open_fds", "gauge", "Open file descriptors.", openFiles),
-    row("process_max_fds", "gauge", "Open file descriptor limit.", openFilesLimit),
-    row("os_fd_used", "gauge", "Open file descriptors.", openFiles),
-    row("os_fd_limit", "gauge", "Open file descriptor limit.", openFilesLimit),
-    row("process_network_receive_bytes_total", "counter", "Bytes received by the host.", () =>
-      networkBytes(0),
-    ),
-    row("process_network_transmit_bytes_total", "counter", "Bytes sent by the host.", () =>
-      networkBytes(8),
-    ),
-    row(
-      "promhttp_metric_handler_requests_in_flight",
-      "gauge",
-      "Number of scrapes being served.",
-      () => 1,
-    ),
-    {
-      name: "promhttp_metric_handler_requests_total",
-      kind: "counter",
-      help: "Total scrapes, by HTTP status code.",
-      source: scrapes(),
-    },
+    ...gauges({
+      process_start_time_seconds: ["Unix time at which the process started.", () => started],
+      process_resident_memory_bytes: ["Resident memory.", () => process.memoryUsage.rss()],
+      process_virtual_memory_bytes: ["Virtual memory.", virtualBytes],
+      process_virtual_memory_max_bytes: [
+        "Virtual memory limit.",
+        () => limitOf("Max address space"),
+      ],
+      process_open_fds: ["Open file descriptors.", openFiles],
+      process_max_fds: ["Open file descriptor limit.", openFilesLimit],
+      os_fd_used: ["Open file descriptors.", openFiles],
+      os_fd_limit: ["Open file descriptor limit.", openFilesLimit],
+      promhttp_metric_handler_requests_in_flight: ["Number of scrapes being served.", () => 1],
+    }),
   ];
 }
 
@@ -122,7 +101,7 @@ function scrapes(): () => Sample[] {
   return () => {
     count++;
     return [200, 500, 503].map((code) => ({
-      labels: [["code", String(code)]] as const,
+      labels: { code: String(code) },
       value: code === 200 ? count - 1 : 0,
     }));
   };
