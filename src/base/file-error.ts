@@ -1,4 +1,4 @@
-// Formats file errors as Go does, because operators and their tools match on etcd's messages:
+// Formats system errors as Go does, because operators and their tools match on etcd's messages:
 // `write /data/member/wal/0.wal: no space left on device`. Node's own errors lack the path when the
 // operation used a file descriptor, as most of ours do.
 
@@ -19,17 +19,23 @@ const REASONS: Readonly<Record<string, string>> = {
   EPIPE: "broken pipe",
   EMFILE: "too many open files",
   ENFILE: "too many open files in system",
+  EADDRINUSE: "address already in use",
+  EADDRNOTAVAIL: "cannot assign requested address",
+  ECONNREFUSED: "connection refused",
+  ECONNRESET: "connection reset by peer",
+  EHOSTUNREACH: "no route to host",
+  ENETUNREACH: "network is unreachable",
+  ETIMEDOUT: "i/o timeout",
 };
 
-/** Returns the reason without operation and path. */
-function fileErrorReason(error: unknown): string {
-  const { code, message } = error as { code?: string; message: string };
-  return (code === undefined ? undefined : REASONS[code]) ?? message;
+/** Returns Go's text for the error's code, such as "broken pipe", or undefined if it is unknown. */
+export function systemErrorText(error: unknown): string | undefined {
+  return REASONS[(error as { code?: string }).code ?? ""];
 }
 
 /** Formats an error: `open x.db: no such file or directory` */
 export function fileErrorText(operation: string, path: string, error: unknown): string {
-  return `${operation} ${path}: ${fileErrorReason(error)}`;
+  return `${operation} ${path}: ${systemErrorText(error) ?? (error as Error).message}`;
 }
 
 /** A failed file access. */

@@ -19,7 +19,7 @@ import { deadlineExceeded, unknownMethod } from "../grpc/text.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
 import { type Limits, STREAM_BYTES } from "../limits.ts";
-import { GatewayCall, type GatewayPeer, GatewayRequest, type RequestLimits } from "./call.ts";
+import { GatewayCall, type GatewayPeer, GatewayRequest } from "./call.ts";
 import {
   type GatewayOutput,
   gatewayMetadata,
@@ -45,25 +45,15 @@ interface JsonGatewayOptions {
 }
 
 export class JsonGateway {
-  readonly #clock: Clock;
-  readonly #methods: MethodTable;
+  readonly #options: JsonGatewayOptions;
   readonly #services: ReadonlySet<string>;
-  readonly #limits: RequestLimits;
   readonly #responses: GatewayResponses;
-  readonly #metrics: GrpcMetrics;
 
   constructor(options: JsonGatewayOptions) {
-    this.#clock = options.clock;
-    this.#responses = {
-      clock: options.clock,
-      log: options.log,
-      budget: options.budget,
-      calls: new Set(),
-    };
-    this.#metrics = options.metrics;
-    this.#methods = options.methods;
-    this.#services = new Set([...options.methods.keys()].map((path) => path.split("/")[1]!));
-    this.#limits = options.limits;
+    const { clock, log, budget, methods } = options;
+    this.#options = options;
+    this.#responses = { clock, log, budget, calls: new Set() };
+    this.#services = new Set([...methods.keys()].map((path) => path.split("/")[1]!));
   }
 
   /** Returns false if the path does not belong to the gateway. */
@@ -107,7 +97,7 @@ export class JsonGateway {
 
   /** Serves a WebSocket on a gateway path. Each WebSocket message is one JSON message. */
   handleWebSocket(exchange: Http1Exchange): void {
-    acceptWebSocket(exchange, this.#clock.jobs.clients, (webSocket) =>
+    acceptWebSocket(exchange, this.#options.clock.jobs.clients, (webSocket) =>
       this.#serveWebSocket(exchange, webSocket),
     );
   }
@@ -133,7 +123,7 @@ export class JsonGateway {
       onText: (bytes: Uint8Array): void => incoming.push(bytes),
       onClose: (): void => call.drop(),
     };
-    webSocket.listen(sink, call.account, this.#clock.jobs.clients, peer.origin);
+    webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.origin);
   }
 
   /** Returns undefined if the call has failed already. */
@@ -143,10 +133,11 @@ export class JsonGateway {
     peer: GatewayPeer,
     isEager: boolean,
   ): { readonly call: GatewayCall; readonly incoming: GatewayRequest } | undefined {
+    const { clock, methods, metrics, limits } = this.#options;
     let timer: Timer | undefined;
     let incoming: GatewayRequest | undefined;
     const call = new GatewayCall({
-      count: new CallCount(this.#metrics, route.path, () => this.#clock.monotonicMs()),
+      count: new CallCount(metrics, route.path, () => clock.monotonicMs()),
       peer,
       output,
       responses: this.#responses,
@@ -167,14 +158,14 @@ export class JsonGateway {
       call.fail(deadlineExceeded);
       return undefined;
     }
-    const method = this.#methods.get(route.path);
+    const method = methods.get(route.path);
     if (method === undefined) {
       call.fail(unknownMethod(route.path, this.#services));
       return undefined;
     }
-    incoming = new GatewayRequest({ call, method, route, limits: this.#limits, isEager });
+    incoming = new GatewayRequest({ call, method, route, limits, isEager });
     if (timeout !== 0 && !call.isCanceled) {
-      timer = this.#clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
+      timer = clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
     }
     if (!call.isCanceled) {
       this.#responses.calls.add(call);

@@ -13,6 +13,7 @@
 // TLS port, or the reverse, is never used. `onChange` listeners run after every state change.
 
 import { connect as connectSocket, type Socket } from "node:net";
+import { systemErrorText } from "../../base/file-error.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { ClientSession } from "../http2/client/client-session.ts";
 import { joinHostPort } from "../resolver.ts";
@@ -349,16 +350,6 @@ export type Address =
 
 type ReachableAddress = Exclude<Address, { kind: "bad" }>;
 
-const systemErrors: Readonly<Record<string, string>> = {
-  ECONNREFUSED: "connection refused",
-  ECONNRESET: "connection reset by peer",
-  EHOSTUNREACH: "no route to host",
-  ENETUNREACH: "network is unreachable",
-  ENOENT: "no such file or directory",
-  ETIMEDOUT: "i/o timeout",
-  EPIPE: "broken pipe",
-};
-
 /**
  * Translates a socket error into Go's wording. `isConnecting` is true until the connection is
  * established, including its TLS handshake.
@@ -381,7 +372,7 @@ export function dialErrorText(
     address.kind === "tcp"
       ? `tcp ${joinHostPort(address.host, address.port)}`
       : `unix ${address.path}`;
-  const text = systemErrors[code];
+  const text = systemErrorText(first);
   if (text === undefined) return first.message;
   return syscall === "read" || syscall === "write"
     ? `${syscall} ${target}: ${text}`

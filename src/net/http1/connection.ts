@@ -537,6 +537,6 @@ const STATUS_TEXTS: Readonly<Record<number, string>> = {
   505: "HTTP Version Not Supported",
 };
 
-function httpStatusText(status: number): string {
+export function httpStatusText(status: number): string {
   return STATUS_TEXTS[status] ?? `status code ${status}`;
 }

@@ -3,6 +3,7 @@
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
+import { systemErrorText } from "../../base/file-error.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import { nodeHttp, nodeHttps } from "../lazy-node.ts";
 import { tcpOptions } from "../tcp.ts";
@@ -49,9 +50,44 @@ export class HttpClient implements DialOptions {
 
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
   call(call: HttpCall, done: ResponseCallback): () => void {
-    const task = new CallTask(call, (current, headers) => this.open(current, headers), done);
-    task.start();
-    return () => task.cancel();
+    let request: ClientRequest | undefined;
+    let isDone = false;
+    const cancel = (): void => {
+      isDone = true;
+      clearTimeout(timer);
+      request?.destroy();
+    };
+    const finish = (response: PeerResponse | Error): void => {
+      if (isDone) return;
+      // The connection of a complete response returns to the pool.
+      if (!(response instanceof Error)) request = undefined;
+      cancel();
+      done(response);
+    };
+    const timer = setTimeout(() => finish(new Error("i/o timeout")), call.timeoutMs);
+    const send = (canRetry: boolean): void => {
+      const { body, headers, url } = call;
+      // A GET has a body only if its length is announced.
+      const length = body === undefined ? {} : { "Content-Length": String(body.length) };
+      try {
+        const attempt = this.open(call, { ...headers, ...length });
+        request = attempt;
+        attempt.on("response", (response) => collect(response, finish));
+        attempt.on("error", (error: Error & { code?: string }) => {
+          const wasIdle = attempt.reusedSocket && error.code === "ECONNRESET";
+          if (wasIdle && canRetry && !isDone) send(false);
+          else finish(new Error(networkErrorText(error, peerAddress(url).text)));
+        });
+        attempt.end(body);
+      } catch (error) {
+        // Never call `done` synchronously.
+        process.nextTick(finish, error);
+      }
+    };
+    // If a pooled connection is reset, only a GET is retried, once, because the peer may have
+    // processed a POST, and a proposal would then be applied twice.
+    send(call.method === "GET");
+    return cancel;
   }
 
   /**
@@ -102,84 +138,6 @@ export class HttpClient implements DialOptions {
   }
 }
 
-type Open = (call: HttpCall, headers: Readonly<Record<string, string>>) => ClientRequest;
-
-class CallTask {
-  readonly #call: HttpCall;
-  readonly #open: Open;
-  readonly #done: ResponseCallback;
-  #request: ClientRequest | null = null;
-  #timer: NodeJS.Timeout | null = null;
-  #isDone = false;
-  #isRetry = false;
-
-  constructor(call: HttpCall, open: Open, done: ResponseCallback) {
-    this.#call = call;
-    this.#open = open;
-    this.#done = done;
-  }
-
-  start(): void {
-    const { timeoutMs } = this.#call;
-    this.#timer ??= setTimeout(() => this.#finish(new Error("i/o timeout")), timeoutMs);
-    try {
-      this.#send();
-    } catch (error) {
-      // Never call `done` synchronously.
-      process.nextTick(() => this.#finish(error as Error));
-    }
-  }
-
-  cancel(): void {
-    this.#end();
-  }
-
-  #send(): void {
-    const { body, headers, url } = this.#call;
-    // A GET has a body only if its length is announced.
-    const length = body === undefined ? {} : { "Content-Length": String(body.length) };
-    const request = this.#open(this.#call, { ...headers, ...length });
-    this.#request = request;
-    request.on("response", (response) => this.#onResponse(response));
-    request.on("error", (error: Error & { code?: string }) => {
-      const wasIdle = request.reusedSocket && error.code === "ECONNRESET";
-      if (wasIdle && this.#canRetry()) {
-        this.#isRetry = true;
-        this.start();
-      } else {
-        this.#finish(new Error(networkErrorText(error, peerAddress(url).text)));
-      }
-    });
-    if (body === undefined) request.end();
-    else request.end(body);
-  }
-
-  /**
-   * Reports whether to retry after a pooled connection was reset. Only a GET is retried, once,
-   * because the peer may have processed a POST, and a proposal would then be applied twice.
-   */
-  #canRetry(): boolean {
-    return this.#call.method === "GET" && !this.#isRetry && !this.#isDone;
-  }
-
-  #onResponse(response: IncomingMessage): void {
-    collect(response, (response) => this.#finish(response));
-  }
-
-  #finish(response: PeerResponse | Error): void {
-    if (this.#isDone) return;
-    const isComplete = !(response instanceof Error);
-    this.#end(isComplete);
-    this.#done(response);
-  }
-
-  #end(isComplete = false): void {
-    this.#isDone = true;
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    if (!isComplete) this.#request?.destroy();
-  }
-}
-
 /** Collects the whole response. */
 export function collect(response: IncomingMessage, done: ResponseCallback): void {
   const chunks: Buffer[] = [];
@@ -199,16 +157,6 @@ export function collect(response: IncomingMessage, done: ResponseCallback): void
 
 // Network errors in Go's wording, because operators search etcd's logs for it.
 
-const SYSTEM_ERROR_MESSAGES: Readonly<Record<string, string>> = {
-  ECONNREFUSED: "connect: connection refused",
-  ECONNRESET: "read: connection reset by peer",
-  EHOSTUNREACH: "connect: no route to host",
-  ENETUNREACH: "connect: network is unreachable",
-  ETIMEDOUT: "i/o timeout",
-  EPIPE: "write: broken pipe",
-  ENOENT: "connect: no such file or directory",
-};
-
 /** Translates a socket error. `address` is host:port, such as "127.0.0.1:2380". */
 export function networkErrorText(error: Error & { code?: string }, address: string): string {
   const code = error.code ?? "";
@@ -216,7 +164,9 @@ export function networkErrorText(error: Error & { code?: string }, address: stri
     const host = address.replace(/:\d+$/, "");
     return `dial tcp: lookup ${host}: no such host`;
   }
-  const text = SYSTEM_ERROR_MESSAGES[code];
+  const text = systemErrorText(error);
   if (text === undefined) return tlsErrorText(error) ?? error.message.trim();
-  return text.startsWith("connect:") ? `dial tcp ${address}: ${text}` : text;
+  if (code === "ETIMEDOUT") return text;
+  if (code === "ECONNRESET") return `read: ${text}`;
+  return code === "EPIPE" ? `write: ${text}` : `dial tcp ${address}: connect: ${text}`;
 }

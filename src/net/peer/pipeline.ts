@@ -3,6 +3,7 @@
 
 import type { PeerResponse } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
+import { httpStatusText } from "../http1/connection.ts";
 import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
 import { REMOVED_TEXT } from "./http-bodies.ts";
 import type { PeerContext } from "./peer-context.ts";
@@ -96,16 +97,6 @@ export class Pipeline {
 
 // Interprets the response to a POST of raft traffic.
 
-const statusTexts: Readonly<Record<number, string>> = {
-  200: "OK",
-  400: "Bad Request",
-  403: "Forbidden",
-  404: "Not Found",
-  405: "Method Not Allowed",
-  500: "Internal Server Error",
-  503: "Service Unavailable",
-};
-
 /**
  * Returns null if the raft message was accepted, or else an error message. Logs version and cluster
  * ID mismatches, and notifies the server if this member has been removed.
@@ -144,6 +135,6 @@ export function postError(
       return `unhandled error ${JSON.stringify(text)} when precondition failed`;
     }
   }
-  const text = statusTexts[response.status] ?? String(response.status);
+  const text = httpStatusText(response.status);
   return `unexpected http status ${text} while posting to ${JSON.stringify(url)}`;
 }

@@ -5,6 +5,7 @@
 
 import { unlinkSync } from "node:fs";
 import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
+import { systemErrorText } from "../../base/file-error.ts";
 import { MAX_SOCKET_BACKLOG_BYTES } from "../http2/output-buffer.ts";
 import { MAX_WAITING_CONNECTIONS } from "../limits.ts";
 import { joinHostPort, lookupHost } from "../resolver.ts";
@@ -100,9 +101,9 @@ export class Listener {
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;
       const where = path === null ? `tcp ${joinHostPort(host, port)}` : `unix ${path}`;
-      throw Object.assign(new Error(`listen ${where}: ${BIND_ERRORS[code ?? ""] ?? message}`), {
-        code,
-      });
+      const text = systemErrorText(error);
+      const reason = text === undefined ? message : `bind: ${text}`;
+      throw Object.assign(new Error(`listen ${where}: ${reason}`), { code });
     }
   }
 
@@ -169,13 +170,6 @@ export class Listener {
 const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
 /** Errors from binding an IPv6 address on a kernel without IPv6. */
 const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
-
-const BIND_ERRORS: Readonly<Record<string, string>> = {
-  EADDRINUSE: "bind: address already in use",
-  EACCES: "bind: permission denied",
-  EADDRNOTAVAIL: "bind: cannot assign requested address",
-  ENOENT: "bind: no such file or directory",
-};
 
 /** A socket file outlives its process; etcd removes it too. */
 function removeStaleSocket(path: string): void {
