@@ -131,6 +131,12 @@ export class FlagSet {
   args: string[] = [];
   /** How many of `args` came before `--`, or -1 without `--`. */
   argsBeforeDash = -1;
+  readonly #hidden: boolean;
+
+  /** `hidden` is the default for the flags that this set defines. */
+  constructor({ hidden = false }: Pick<FlagOptions, "hidden"> = {}) {
+    this.#hidden = hidden;
+  }
 
   #define<Value>(
     kind: FlagType<Value>,
@@ -143,7 +149,7 @@ export class FlagSet {
       name,
       short: options.short ?? "",
       usage,
-      hidden: options.hidden ?? false,
+      hidden: options.hidden ?? this.#hidden,
       typeName: kind.typeName,
       get defaultText() {
         return kind.zero(value) ? "" : kind.showDefault(value);

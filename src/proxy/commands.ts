@@ -15,7 +15,6 @@ import { selfCertFiles } from "../net/tls/auto-tls.ts";
 import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readCredentials } from "../net/tls/read-credentials.ts";
-import type { GrpcProxyOptions } from "./grpc-proxy.ts";
 
 const LISTEN = "127.0.0.1:23790";
 const MEMBER = "127.0.0.1:2379";
@@ -193,13 +192,10 @@ function listenerTls(
 }
 
 /** Defines the flags for proxy self-registration. */
-function resolverFlags(flags: FlagSet): (address: string) => {
-  readonly resolverPrefix: string;
-  readonly resolverTtlSeconds: number;
-} {
+function resolverFlags(flags: FlagSet) {
   const prefix = flags.string("resolver-prefix", "", "key prefix under which proxies register");
   const ttl = flags.integer("resolver-ttl", 0n, "TTL of the proxy's registration in seconds");
-  return (address) => {
+  return (address: string) => {
     if (prefix.value !== "" && ttl.value < 1) throw new Error(`invalid resolver-ttl ${ttl.value}`);
     if (prefix.value === "" && ttl.value > 0) throw new Error('invalid resolver-prefix ""');
     if (prefix.value !== "" && address === "") throw new Error('invalid advertise-client-url ""');
@@ -208,14 +204,7 @@ function resolverFlags(flags: FlagSet): (address: string) => {
 }
 
 /** Defines the flags that affect request handling. */
-function serviceFlags(
-  flags: FlagSet,
-): () => Promise<
-  Pick<
-    GrpcProxyOptions,
-    "namespace" | "syncIntervalMs" | "leasingPrefix" | "isOrdered" | "logsMessages" | "pprof"
-  >
-> {
+function serviceFlags(flags: FlagSet) {
   const namespace = flags.string("namespace", "", "prefix to add to all client keys");
   const leasingPrefix = flags.string(
     "experimental-leasing-prefix",
@@ -251,12 +240,7 @@ function serviceFlags(
 }
 
 /** Defines the flags for message size limits and keepalives. */
-function connectionFlags(
-  flags: FlagSet,
-): () => Pick<
-  GrpcProxyOptions,
-  "maxRequestBytes" | "maxResponseBytes" | "keepaliveTimeMs" | "keepaliveTimeoutMs" | "limits"
-> {
+function connectionFlags(flags: FlagSet) {
   const maxSend = flags.integer("max-send-bytes", 1572864n, "maximum request size in bytes");
   const maxReceive = flags.integer("max-recv-bytes", 2147483647n, "maximum response size in bytes");
   const maxStreams = flags.unsigned(

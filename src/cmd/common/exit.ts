@@ -1,5 +1,7 @@
 // etcdctl's exit codes. Scripts test them, so they must match etcd's.
 
+import { ParseError } from "../../cli/go-text.ts";
+
 export const ExitCode = {
   Success: 0,
   Error: 1,
@@ -27,4 +29,19 @@ export class Exit extends Error {
 
 export function badArguments(text: string): Exit {
   return new Exit(ExitCode.BadArguments, text);
+}
+
+/** Returns the argument. @throws Exit with the text `usage` unless there is exactly one */
+export function onlyArgument(args: readonly string[], usage: string): string {
+  if (args.length !== 1) throw badArguments(usage);
+  return args[0]!;
+}
+
+/** Runs `parse`. @throws the result of `toExit` for the message of a ParseError */
+export function parseOrExit<Value>(parse: () => Value, toExit: (reason: string) => Exit): Value {
+  try {
+    return parse();
+  } catch (error) {
+    throw error instanceof ParseError ? toExit(error.message) : error;
+  }
 }

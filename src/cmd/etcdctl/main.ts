@@ -7,7 +7,7 @@ import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { processConsole } from "../common/console.ts";
-import { type CtlRoot, rootCommand } from "./root.ts";
+import { rootCommand } from "./root.ts";
 import { runEtcdctl } from "./run.ts";
 import type { CtlDeps } from "./session/ctl-session.ts";
 import { Interrupts } from "./session/interrupts.ts";
@@ -18,10 +18,6 @@ export function commandOf(words: readonly string[]): string {
   return commandName(tree.root, words);
 }
 
-export function main(): Promise<void> {
-  return runInProcess(tree);
-}
-
 export { redactSecrets, restoreArguments };
 
 async function open(options: ClientOptions): Promise<CallEngine> {
@@ -30,7 +26,7 @@ async function open(options: ClientOptions): Promise<CallEngine> {
 }
 
 /** Runs this process's command line, then exits. */
-async function runInProcess(root: CtlRoot): Promise<void> {
+export async function main(): Promise<void> {
   const interrupts = new Interrupts();
   const deps: CtlDeps = {
     console: processConsole(),
@@ -41,5 +37,5 @@ async function runInProcess(root: CtlRoot): Promise<void> {
     onStarted: interrupts.markStarted,
     nowMs: monotonicMs,
   };
-  process.exit(await runEtcdctl(root, process.argv.slice(2), deps));
+  process.exit(await runEtcdctl(tree, process.argv.slice(2), deps));
 }

@@ -3,29 +3,7 @@
 import type { Command, CommandGroup } from "../../cli/command.ts";
 import type { CtlSession } from "./session/ctl-session.ts";
 import { type CtlGlobals, defineGlobals } from "./session/globals.ts";
-import {
-  alarm,
-  auth,
-  check,
-  completion,
-  defrag,
-  downgrade,
-  elect,
-  endpoint,
-  kv,
-  lease,
-  lock,
-  makeMirror,
-  member,
-  moveLeader,
-  options,
-  quorateCommands,
-  role,
-  snapshot,
-  user,
-  version,
-  watch,
-} from "./tree.ts";
+import { topLevelCommands } from "./tree.ts";
 
 export interface CtlRoot {
   readonly root: Command<CtlSession>;
@@ -41,32 +19,14 @@ const groups: readonly CommandGroup[] = [
   { id: "util", title: "Utility commands" },
 ];
 
-/** Returns a fresh command tree. Its order is the order of "Did you mean" suggestions. */
+/** Returns a fresh command tree. */
 export function rootCommand(): CtlRoot {
   const globals = defineGlobals();
-  const commands = [
-    ...kv,
-    alarm,
-    defrag,
-    endpoint(),
-    moveLeader,
-    watch,
-    version,
-    lease,
-    member,
-    snapshot,
-    ...quorateCommands,
-    makeMirror,
-    lock,
-    elect,
-    auth,
-    user,
-    role,
-    check,
-    completion,
-    downgrade,
-    options,
-  ];
+  const commands = topLevelCommands().map((command) => {
+    const { name, short, commands: children } = command;
+    if (children === undefined) return command;
+    return { ...command, listed: `${short}; see \`etcdctl ${name} --help\`` };
+  });
   const root: Command<CtlSession> = {
     name: "etcdctl",
     short: "A command-line client for Quorate and etcd.",

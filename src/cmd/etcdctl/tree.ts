@@ -4,224 +4,196 @@ import type { Command } from "../../cli/command.ts";
 import { FlagSet } from "../../cli/flag-set.ts";
 import type { CtlSession } from "./session/ctl-session.ts";
 
-export const kv: readonly Command<CtlSession>[] = [
-  {
-    name: "get",
-    arguments: "[options] <key> [range_end]",
-    short: "Gets a key or a range of keys",
-    group: "kv",
-    load: async () => (await import("./commands/kv.ts")).getCommand,
-  },
-  {
-    name: "ls",
-    arguments: "[options] [prefix]",
-    short: "Lists one level of keys, like a directory",
-    group: "kv",
-    // Keep the suggestions for misspelled commands the same as etcd's.
-    suggestionDistance: 1,
-    needsFullName: true,
-    load: async () => (await import("./commands/kv.ts")).lsCommand,
-  },
-  {
-    name: "put",
-    arguments: "[options] <key> <value> (<value> can also be given from stdin)",
-    short: "Puts a key",
-    group: "kv",
-    load: async () => (await import("./commands/kv.ts")).putCommand,
-  },
-  {
-    name: "del",
-    arguments: "[options] <key> [range_end]",
-    short: "Deletes a key or a range of keys [key, range_end)",
-    group: "kv",
-    load: async () => (await import("./commands/kv.ts")).delCommand,
-  },
-  {
-    name: "txn",
-    arguments: "[options]",
-    short: "Runs several requests in one transaction",
-    group: "kv",
-    load: async () => (await import("./commands/txn.ts")).txnCommand,
-  },
-  {
-    name: "compaction",
-    arguments: "[options] <revision>",
-    short: "Compacts the key history up to a revision",
-    group: "kv",
-    aliases: ["compact"],
-    load: async () => (await import("./commands/kv.ts")).compactionCommand,
-  },
-];
-
-export const version: Command<CtlSession> = {
-  name: "version",
-  short: "Prints the version of etcdctl",
-  group: "util",
-  load: async () => (await import("./commands/util.ts")).versionCommand,
-};
-
-// Watches, leases, locks and elections.
-
-export const watch: Command<CtlSession> = {
-  name: "watch",
-  arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-  short: "Watches keys or prefixes for changes",
-  group: "kv",
-  load: async () => (await import("./commands/watch.ts")).watchCommand,
-};
-
-export const lease: Command<CtlSession> = {
-  name: "lease",
-  short: "Manages leases",
-  listed: "Manages leases; see `etcdctl lease --help`",
-  group: "kv",
-  commands: [
+/**
+ * Returns the top-level commands, in the order of "Did you mean" suggestions. Each call returns new
+ * objects, because flags hold the values of one command line.
+ */
+export function topLevelCommands(): Command<CtlSession>[] {
+  const endpointFlags = new FlagSet();
+  endpointFlags.boolean(
+    "cluster",
+    false,
+    "use all members in the member list instead of --endpoints",
+  );
+  return [
     {
-      name: "grant",
-      arguments: "<ttl>",
-      short: "Grants a lease",
-      load: async () => (await import("./commands/lease.ts")).leaseGrant,
+      name: "get",
+      arguments: "[options] <key> [range_end]",
+      short: "Gets a key or a range of keys",
+      group: "kv",
+      load: async () => (await import("./commands/kv.ts")).getCommand,
     },
     {
-      name: "keep-alive",
-      arguments: "[options] <leaseID>",
-      short: "Keeps a lease alive",
-      load: async () => (await import("./commands/lease.ts")).leaseKeepAlive,
+      name: "ls",
+      arguments: "[options] [prefix]",
+      short: "Lists one level of keys, like a directory",
+      group: "kv",
+      // Keep the suggestions for misspelled commands the same as etcd's.
+      suggestionDistance: 1,
+      needsFullName: true,
+      load: async () => (await import("./commands/kv.ts")).lsCommand,
     },
     {
-      name: "list",
-      short: "Lists the leases",
-      load: async () => (await import("./commands/lease.ts")).leaseList,
+      name: "put",
+      arguments: "[options] <key> <value> (<value> can also be given from stdin)",
+      short: "Puts a key",
+      group: "kv",
+      load: async () => (await import("./commands/kv.ts")).putCommand,
     },
     {
-      name: "revoke",
-      arguments: "<leaseID>",
-      short: "Revokes a lease and deletes its keys",
-      load: async () => (await import("./commands/lease.ts")).leaseRevoke,
+      name: "del",
+      arguments: "[options] <key> [range_end]",
+      short: "Deletes a key or a range of keys [key, range_end)",
+      group: "kv",
+      load: async () => (await import("./commands/kv.ts")).delCommand,
     },
     {
-      name: "timetolive",
-      arguments: "<leaseID> [options]",
-      short: "Shows a lease's remaining TTL and attached keys",
-      load: async () => (await import("./commands/lease.ts")).leaseTimeToLive,
-    },
-  ],
-};
-
-export const lock: Command<CtlSession> = {
-  name: "lock",
-  arguments: "<lockname> [exec-command arg1 arg2 ...]",
-  short: "Acquires a named lock",
-  group: "concurrency",
-  load: async () => (await import("./commands/lock.ts")).lockCommand,
-};
-
-export const elect: Command<CtlSession> = {
-  name: "elect",
-  arguments: "<election-name> [proposal]",
-  short: "Observes or campaigns in a leader election",
-  group: "concurrency",
-  load: async () => (await import("./commands/lock.ts")).electCommand,
-};
-
-// Cluster maintenance.
-
-export const alarm: Command<CtlSession> = {
-  name: "alarm",
-  short: "Lists and disarms alarms",
-  listed: "Lists and disarms alarms; see `etcdctl alarm --help`",
-  group: "cluster",
-  commands: [
-    {
-      name: "disarm",
-      short: "Disarms all alarms",
-      load: async () => (await import("./commands/maintenance.ts")).alarmDisarm,
+      name: "txn",
+      arguments: "[options]",
+      short: "Runs several requests in one transaction",
+      group: "kv",
+      load: async () => (await import("./commands/txn.ts")).txnCommand,
     },
     {
-      name: "list",
-      short: "Lists the alarms",
-      load: async () => (await import("./commands/maintenance.ts")).alarmList,
-    },
-  ],
-};
-
-export const defrag: Command<CtlSession> = {
-  name: "defrag",
-  short: "Defragments the members' databases",
-  group: "cluster",
-  load: async () => (await import("./commands/maintenance.ts")).defragCommand,
-};
-
-const endpointCommands: Command<CtlSession> = {
-  name: "endpoint",
-  short: "Queries individual endpoints",
-  listed: "Queries individual endpoints; see `etcdctl endpoint --help`",
-  group: "cluster",
-  commands: [
-    {
-      name: "hashkv",
-      short: "Prints the hash of each endpoint's key history",
-      load: async () => (await import("./commands/endpoint.ts")).endpointHashKv,
+      name: "compaction",
+      arguments: "[options] <revision>",
+      short: "Compacts the key history up to a revision",
+      group: "kv",
+      aliases: ["compact"],
+      load: async () => (await import("./commands/kv.ts")).compactionCommand,
     },
     {
-      name: "health",
-      short: "Checks whether each endpoint is healthy",
-      load: async () => (await import("./commands/endpoint.ts")).endpointHealth,
+      name: "alarm",
+      short: "Lists and disarms alarms",
+      group: "cluster",
+      commands: [
+        {
+          name: "disarm",
+          short: "Disarms all alarms",
+          load: async () => (await import("./commands/maintenance.ts")).alarmDisarm,
+        },
+        {
+          name: "list",
+          short: "Lists the alarms",
+          load: async () => (await import("./commands/maintenance.ts")).alarmList,
+        },
+      ],
     },
     {
-      name: "status",
-      short: "Prints the status of each endpoint",
-      load: async () => (await import("./commands/endpoint.ts")).endpointStatus,
-    },
-  ],
-};
-
-/** Returns a fresh `endpoint` command, because its flags hold the values of one command line. */
-export function endpoint(): Command<CtlSession> {
-  const flags = new FlagSet();
-  flags.boolean("cluster", false, "use all members in the member list instead of --endpoints");
-  return { ...endpointCommands, persistent: flags };
-}
-
-export const moveLeader: Command<CtlSession> = {
-  name: "move-leader",
-  arguments: "<transferee-member-id>",
-  short: "Transfers leadership to another member",
-  group: "cluster",
-  load: async () => (await import("./commands/maintenance.ts")).moveLeaderCommand,
-};
-
-export const member: Command<CtlSession> = {
-  name: "member",
-  short: "Manages cluster membership",
-  listed: "Manages cluster membership; see `etcdctl member --help`",
-  group: "cluster",
-  commands: [
-    {
-      name: "add",
-      arguments: "<memberName> [options]",
-      short: "Adds a member",
-      load: async () => (await import("./commands/member.ts")).memberAdd,
+      name: "defrag",
+      short: "Defragments the members' databases",
+      group: "cluster",
+      load: async () => (await import("./commands/maintenance.ts")).defragCommand,
     },
     {
-      name: "list",
-      short: "Lists the members",
-      load: async () => (await import("./commands/member.ts")).memberList,
+      name: "endpoint",
+      short: "Queries individual endpoints",
+      persistent: endpointFlags,
+      group: "cluster",
+      commands: [
+        {
+          name: "hashkv",
+          short: "Prints the hash of each endpoint's key history",
+          load: async () => (await import("./commands/endpoint.ts")).endpointHashKv,
+        },
+        {
+          name: "health",
+          short: "Checks whether each endpoint is healthy",
+          load: async () => (await import("./commands/endpoint.ts")).endpointHealth,
+        },
+        {
+          name: "status",
+          short: "Prints the status of each endpoint",
+          load: async () => (await import("./commands/endpoint.ts")).endpointStatus,
+        },
+      ],
     },
     {
-      name: "promote",
-      arguments: "<memberID>",
-      short: "Promotes a learner to a voting member",
-      load: async () => (await import("./commands/member.ts")).memberPromote,
+      name: "move-leader",
+      arguments: "<transferee-member-id>",
+      short: "Transfers leadership to another member",
+      group: "cluster",
+      load: async () => (await import("./commands/maintenance.ts")).moveLeaderCommand,
     },
     {
-      name: "remove",
-      arguments: "<memberID>",
-      short: "Removes a member",
-      load: async () => (await import("./commands/member.ts")).memberRemove,
+      name: "watch",
+      arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
+      short: "Watches keys or prefixes for changes",
+      group: "kv",
+      load: async () => (await import("./commands/watch.ts")).watchCommand,
     },
     {
-      name: "replace",
+      name: "version",
+      short: "Prints the version of etcdctl",
+      group: "util",
+      load: async () => (await import("./commands/util.ts")).versionCommand,
+    },
+    {
+      name: "lease",
+      short: "Manages leases",
+      group: "kv",
+      commands: [
+        {
+          name: "grant",
+          arguments: "<ttl>",
+          short: "Grants a lease",
+          load: async () => (await import("./commands/lease.ts")).leaseGrant,
+        },
+        {
+          name: "keep-alive",
+          arguments: "[options] <leaseID>",
+          short: "Keeps a lease alive",
+          load: async () => (await import("./commands/lease.ts")).leaseKeepAlive,
+        },
+        {
+          name: "list",
+          short: "Lists the leases",
+          load: async () => (await import("./commands/lease.ts")).leaseList,
+        },
+        {
+          name: "revoke",
+          arguments: "<leaseID>",
+          short: "Revokes a lease and deletes its keys",
+          load: async () => (await import("./commands/lease.ts")).leaseRevoke,
+        },
+        {
+          name: "timetolive",
+          arguments: "<leaseID> [options]",
+          short: "Shows a lease's remaining TTL and attached keys",
+          load: async () => (await import("./commands/lease.ts")).leaseTimeToLive,
+        },
+      ],
+    },
+    {
+      name: "member",
+      short: "Manages cluster membership",
+      group: "cluster",
+      commands: [
+        {
+          name: "add",
+          arguments: "<memberName> [options]",
+          short: "Adds a member",
+          load: async () => (await import("./commands/member.ts")).memberAdd,
+        },
+        {
+          name: "list",
+          short: "Lists the members",
+          load: async () => (await import("./commands/member.ts")).memberList,
+        },
+        {
+          name: "promote",
+          arguments: "<memberID>",
+          short: "Promotes a learner to a voting member",
+          load: async () => (await import("./commands/member.ts")).memberPromote,
+        },
+        {
+          name: "remove",
+          arguments: "<memberID>",
+          short: "Removes a member",
+          load: async () => (await import("./commands/member.ts")).memberRemove,
+        },
+        {
+          name: "replace",
       arguments: "<memberName | memberID> [options]",
       short: "Replaces a member that has lost its data",
       needsFullName: true,
@@ -229,243 +201,241 @@ export const member: Command<CtlSession> = {
     },
     {
       name: "update",
-      arguments: "<memberID> [options]",
-      short: "Updates a member's peer URLs",
-      load: async () => (await import("./commands/member.ts")).memberUpdate,
-    },
-  ],
-};
-
-export const snapshot: Command<CtlSession> = {
-  name: "snapshot",
-  short: "Manages snapshots",
-  listed: "Manages snapshots; see `etcdctl snapshot --help`",
-  group: "cluster",
-  commands: [
-    {
-      name: "save",
-      arguments: "<filename>",
-      short: "Saves a snapshot of a member's database to a file",
-      load: async () => (await import("./commands/snapshot.ts")).snapshotSave,
+          arguments: "<memberID> [options]",
+          short: "Updates a member's peer URLs",
+          load: async () => (await import("./commands/member.ts")).memberUpdate,
+        },
+      ],
     },
     {
-      name: "restore",
-      arguments: "<filename> [options]",
-      short: "Deprecated alias for `etcdutl snapshot restore`",
-      hidden: true,
-      needsFullName: true,
-      load: async () => (await import("./commands/snapshot.ts")).snapshotRestore(),
+      name: "snapshot",
+      short: "Manages snapshots",
+      group: "cluster",
+      commands: [
+        {
+          name: "save",
+          arguments: "<filename>",
+          short: "Saves a snapshot of a member's database to a file",
+          load: async () => (await import("./commands/snapshot.ts")).snapshotSave,
+        },
+        {
+          name: "restore",
+          arguments: "<filename> [options]",
+          short: "Deprecated alias for `etcdutl snapshot restore`",
+          hidden: true,
+          needsFullName: true,
+          load: async () => (await import("./commands/snapshot.ts")).snapshotRestore(),
+        },
+        {
+          name: "status",
+          arguments: "<filename>",
+          short: "Deprecated alias for `etcdutl snapshot status`",
+          hidden: true,
+          needsFullName: true,
+          load: async () => (await import("./commands/snapshot.ts")).snapshotStatus(),
+        },
+      ],
+    },
+    ...quorateCommands,
+    {
+      name: "make-mirror",
+      arguments: "[options] <destination>",
+      short: "Mirrors keys to another cluster",
+      group: "util",
+      load: async () => (await import("./commands/make-mirror.ts")).makeMirrorCommand,
     },
     {
-      name: "status",
-      arguments: "<filename>",
-      short: "Deprecated alias for `etcdutl snapshot status`",
-      hidden: true,
-      needsFullName: true,
-      load: async () => (await import("./commands/snapshot.ts")).snapshotStatus(),
-    },
-  ],
-};
-
-export const downgrade: Command<CtlSession> = {
-  name: "downgrade",
-  short: "Manages cluster downgrades",
-  listed: "Manages cluster downgrades; see `etcdctl downgrade --help`",
-  group: "cluster",
-  commands: [
-    {
-      name: "cancel",
-      short: "Cancels a downgrade in progress",
-      load: async () => (await import("./commands/maintenance.ts")).downgradeCancel,
+      name: "lock",
+      arguments: "<lockname> [exec-command arg1 arg2 ...]",
+      short: "Acquires a named lock",
+      group: "concurrency",
+      load: async () => (await import("./commands/lock.ts")).lockCommand,
     },
     {
-      name: "enable",
-      arguments: "<TARGET_VERSION>",
-      short: "Starts a downgrade",
-      load: async () => (await import("./commands/maintenance.ts")).downgradeEnable,
+      name: "elect",
+      arguments: "<election-name> [proposal]",
+      short: "Observes or campaigns in a leader election",
+      group: "concurrency",
+      load: async () => (await import("./commands/lock.ts")).electCommand,
     },
     {
-      name: "validate",
-      arguments: "<TARGET_VERSION>",
-      short: "Checks whether a downgrade is possible",
-      load: async () => (await import("./commands/maintenance.ts")).downgradeValidate,
-    },
-  ],
-};
-
-// Authentication, users and roles.
-
-export const auth: Command<CtlSession> = {
-  name: "auth",
-  short: "Manages authentication",
-  listed: "Manages authentication; see `etcdctl auth --help`",
-  group: "auth",
-  commands: [
-    {
-      name: "can",
-      needsFullName: true,
-      arguments: "<user name> <method> [key] [endkey]",
-      short: "Checks whether a user is allowed to call a method",
-      load: async () => (await import("./commands/auth.ts")).authCan,
-    },
-    {
-      name: "disable",
-      short: "Disables authentication",
-      load: async () => (await import("./commands/auth.ts")).authDisable,
-    },
-    {
-      name: "enable",
-      short: "Enables authentication",
-      load: async () => (await import("./commands/auth.ts")).authEnable,
+      name: "auth",
+      short: "Manages authentication",
+      group: "auth",
+      commands: [
+        {
+          name: "can",
+          needsFullName: true,
+          arguments: "<user name> <method> [key] [endkey]",
+          short: "Checks whether a user is allowed to call a method",
+          load: async () => (await import("./commands/auth.ts")).authCan,
+        },
+        {
+          name: "disable",
+          short: "Disables authentication",
+          load: async () => (await import("./commands/auth.ts")).authDisable,
+        },
+        {
+          name: "enable",
+          short: "Enables authentication",
+          load: async () => (await import("./commands/auth.ts")).authEnable,
+        },
+        {
+          name: "status",
+          short: "Shows whether authentication is enabled",
+          load: async () => (await import("./commands/auth.ts")).authStatus,
+        },
+      ],
     },
     {
-      name: "status",
-      short: "Shows whether authentication is enabled",
-      load: async () => (await import("./commands/auth.ts")).authStatus,
-    },
-  ],
-};
-
-export const user: Command<CtlSession> = {
-  name: "user",
-  short: "Manages users",
-  listed: "Manages users; see `etcdctl user --help`",
-  group: "auth",
-  commands: [
-    {
-      name: "add",
-      arguments: "<user name or user:password> [options]",
-      short: "Adds a user",
-      load: async () => (await import("./commands/user.ts")).userAdd,
-    },
-    {
-      name: "delete",
-      arguments: "<user name>",
-      short: "Deletes a user",
-      load: async () => (await import("./commands/user.ts")).userDelete,
-    },
-    {
-      name: "get",
-      arguments: "<user name> [options]",
-      short: "Shows a user's roles",
-      load: async () => (await import("./commands/user.ts")).userGet,
-    },
-    {
-      name: "grant-role",
-      arguments: "<user name> <role name>",
-      short: "Grants a role to a user",
-      load: async () => (await import("./commands/user.ts")).userGrantRole,
-    },
-    {
-      name: "list",
-      short: "Lists the users",
-      load: async () => (await import("./commands/user.ts")).userList,
-    },
-    {
-      name: "passwd",
-      arguments: "<user name> [options]",
-      short: "Changes a user's password",
-      load: async () => (await import("./commands/user.ts")).userPasswd,
-    },
-    {
-      name: "revoke-role",
-      arguments: "<user name> <role name>",
-      short: "Revokes a role from a user",
-      load: async () => (await import("./commands/user.ts")).userRevokeRole,
-    },
-  ],
-};
-
-export const role: Command<CtlSession> = {
-  name: "role",
-  short: "Manages roles and permissions",
-  listed: "Manages roles and permissions; see `etcdctl role --help`",
-  group: "auth",
-  commands: [
-    {
-      name: "add",
-      arguments: "<role name>",
-      short: "Adds a role",
-      load: async () => (await import("./commands/role.ts")).roleAdd,
+      name: "user",
+      short: "Manages users",
+      group: "auth",
+      commands: [
+        {
+          name: "add",
+          arguments: "<user name or user:password> [options]",
+          short: "Adds a user",
+          load: async () => (await import("./commands/user.ts")).userAdd,
+        },
+        {
+          name: "delete",
+          arguments: "<user name>",
+          short: "Deletes a user",
+          load: async () => (await import("./commands/user.ts")).userDelete,
+        },
+        {
+          name: "get",
+          arguments: "<user name> [options]",
+          short: "Shows a user's roles",
+          load: async () => (await import("./commands/user.ts")).userGet,
+        },
+        {
+          name: "grant-role",
+          arguments: "<user name> <role name>",
+          short: "Grants a role to a user",
+          load: async () => (await import("./commands/user.ts")).userGrantRole,
+        },
+        {
+          name: "list",
+          short: "Lists the users",
+          load: async () => (await import("./commands/user.ts")).userList,
+        },
+        {
+          name: "passwd",
+          arguments: "<user name> [options]",
+          short: "Changes a user's password",
+          load: async () => (await import("./commands/user.ts")).userPasswd,
+        },
+        {
+          name: "revoke-role",
+          arguments: "<user name> <role name>",
+          short: "Revokes a role from a user",
+          load: async () => (await import("./commands/user.ts")).userRevokeRole,
+        },
+      ],
     },
     {
-      name: "delete",
-      arguments: "<role name>",
-      short: "Deletes a role",
-      load: async () => (await import("./commands/role.ts")).roleDelete,
+      name: "role",
+      short: "Manages roles and permissions",
+      group: "auth",
+      commands: [
+        {
+          name: "add",
+          arguments: "<role name>",
+          short: "Adds a role",
+          load: async () => (await import("./commands/role.ts")).roleAdd,
+        },
+        {
+          name: "delete",
+          arguments: "<role name>",
+          short: "Deletes a role",
+          load: async () => (await import("./commands/role.ts")).roleDelete,
+        },
+        {
+          name: "get",
+          arguments: "<role name>",
+          short: "Shows a role's permissions",
+          load: async () => (await import("./commands/role.ts")).roleGet,
+        },
+        {
+          name: "grant-permission",
+          arguments: "[options] <role name> <permission type> <key> [endkey]",
+          short: "Grants a role permission to read or write keys",
+          load: async () => (await import("./commands/role.ts")).roleGrantPermission,
+        },
+        {
+          name: "list",
+          short: "Lists the roles",
+          load: async () => (await import("./commands/role.ts")).roleList,
+        },
+        {
+          name: "revoke-permission",
+          arguments: "<role name> <key> [endkey]",
+          short: "Revokes a permission from a role",
+          load: async () => (await import("./commands/role.ts")).roleRevokePermission,
+        },
+      ],
     },
     {
-      name: "get",
-      arguments: "<role name>",
-      short: "Shows a role's permissions",
-      load: async () => (await import("./commands/role.ts")).roleGet,
+      name: "check",
+      short: "Runs performance checks",
+      group: "util",
+      commands: [
+        {
+          name: "datascale",
+          arguments: "[options]",
+          short: "Measures a member's memory usage under a workload",
+          load: async () => (await import("./commands/check.ts")).checkDatascaleCommand,
+        },
+        {
+          name: "perf",
+          arguments: "[options]",
+          short: "Measures throughput and latency under a workload",
+          load: async () => (await import("./commands/check.ts")).checkPerfCommand,
+        },
+      ],
     },
     {
-      name: "grant-permission",
-      arguments: "[options] <role name> <permission type> <key> [endkey]",
-      short: "Grants a role permission to read or write keys",
-      load: async () => (await import("./commands/role.ts")).roleGrantPermission,
+      name: "completion",
+      arguments: "[bash|zsh|fish|powershell]",
+      short: "Generates a shell completion script",
+      group: "util",
+      omitFlagsInUsage: true,
+      load: async () => (await import("./commands/util.ts")).completionCommand,
     },
     {
-      name: "list",
-      short: "Lists the roles",
-      load: async () => (await import("./commands/role.ts")).roleList,
+      name: "downgrade",
+      short: "Manages cluster downgrades",
+      group: "cluster",
+      commands: [
+        {
+          name: "cancel",
+          short: "Cancels a downgrade in progress",
+          load: async () => (await import("./commands/maintenance.ts")).downgradeCancel,
+        },
+        {
+          name: "enable",
+          arguments: "<TARGET_VERSION>",
+          short: "Starts a downgrade",
+          load: async () => (await import("./commands/maintenance.ts")).downgradeEnable,
+        },
+        {
+          name: "validate",
+          arguments: "<TARGET_VERSION>",
+          short: "Checks whether a downgrade is possible",
+          load: async () => (await import("./commands/maintenance.ts")).downgradeValidate,
+        },
+      ],
     },
     {
-      name: "revoke-permission",
-      arguments: "<role name> <key> [endkey]",
-      short: "Revokes a permission from a role",
-      load: async () => (await import("./commands/role.ts")).roleRevokePermission,
+      name: "options",
+      short: "Lists the global flags",
+      group: "util",
+      load: async () => (await import("./commands/util.ts")).optionsCommand,
     },
-  ],
-};
-
-// Utilities.
-
-export const makeMirror: Command<CtlSession> = {
-  name: "make-mirror",
-  arguments: "[options] <destination>",
-  short: "Mirrors keys to another cluster",
-  group: "util",
-  load: async () => (await import("./commands/make-mirror.ts")).makeMirrorCommand,
-};
-
-export const check: Command<CtlSession> = {
-  name: "check",
-  short: "Runs performance checks",
-  listed: "Runs performance checks; see `etcdctl check --help`",
-  group: "util",
-  commands: [
-    {
-      name: "datascale",
-      arguments: "[options]",
-      short: "Measures a member's memory usage under a workload",
-      load: async () => (await import("./commands/check.ts")).checkDatascaleCommand,
-    },
-    {
-      name: "perf",
-      arguments: "[options]",
-      short: "Measures throughput and latency under a workload",
-      load: async () => (await import("./commands/check.ts")).checkPerfCommand,
-    },
-  ],
-};
-
-export const completion: Command<CtlSession> = {
-  name: "completion",
-  arguments: "[bash|zsh|fish|powershell]",
-  short: "Generates a shell completion script",
-  group: "util",
-  omitFlagsInUsage: true,
-  load: async () => (await import("./commands/util.ts")).completionCommand,
-};
-
-export const options: Command<CtlSession> = {
-  name: "options",
-  short: "Lists the global flags",
-  group: "util",
-  load: async () => (await import("./commands/util.ts")).optionsCommand,
-};
+  ];
+}
 
 // Quorate's own commands.
 
@@ -512,7 +482,7 @@ const throttle: readonly Command<CtlSession>[] = [
 /** Keeps our commands from changing etcd's abbreviations and "Did you mean" suggestions. */
 const quorateCommand = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
-export const quorateCommands: readonly Command<CtlSession>[] = [
+const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "status",
     short: "Checks the health of the cluster and suggests fixes",
@@ -555,14 +525,12 @@ export const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "quota",
     short: "Manages prefix quotas",
-    listed: "Manages prefix quotas; see `etcdctl quota --help`",
     ...quorateCommand,
     commands: quota,
   },
   {
     name: "throttle",
     short: "Manages client write throttles",
-    listed: "Manages client write throttles; see `etcdctl throttle --help`",
     ...quorateCommand,
     commands: throttle,
   },

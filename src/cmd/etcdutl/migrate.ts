@@ -16,7 +16,7 @@ import {
 import { readLog, validSnapshots } from "../../storage/wal/read-log.ts";
 import { decodeInternalRaftRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { isLegacyMetadata } from "../../wire/legacy-request.ts";
-import { badArguments, Exit } from "../common/exit.ts";
+import { badArguments, Exit, parseOrExit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 const MINIMUM: StorageVersion = { major: 3, minor: 5 };
@@ -37,13 +37,10 @@ function parseTarget(text: string): StorageVersion {
   if (text.split(".").length !== 2) {
     throw badArguments(`wrong target version format, expected "X.Y", got "${text}"`);
   }
-  let target: StorageVersion;
-  try {
-    target = parseNumbers(text);
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(`failed to parse target version: ${error.message}`);
-  }
+  const target = parseOrExit(
+    () => parseNumbers(text),
+    (reason) => badArguments(`failed to parse target version: ${reason}`),
+  );
   if (target.major < MINIMUM.major || (target.major === 3 && target.minor < MINIMUM.minor)) {
     throw badArguments(
       `target version "${text}" not supported. Minimal "${shortVersion(MINIMUM)}"`,

@@ -1,7 +1,7 @@
 import { humanSize } from "../../base/human-size.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import type { Flag, FlagSet } from "../../cli/flag-set.ts";
+import type { FlagSet } from "../../cli/flag-set.ts";
 import { ParseError } from "../../cli/go-text.ts";
 import {
   type ClusterUrls,
@@ -15,7 +15,7 @@ import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
 import { createRestoredDataDir, type RestoredMember } from "../../storage/backup/restore.ts";
-import { badArguments, Exit } from "../common/exit.ts";
+import { badArguments, Exit, onlyArgument } from "../common/exit.ts";
 import { drawTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlSession } from "./utl-session.ts";
@@ -24,20 +24,10 @@ import type { UtlSession } from "./utl-session.ts";
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
 const PEER_URL = "http://localhost:2380";
 
-interface RestoreFlags {
-  readonly dataDir: Flag<string>;
-  readonly walDir: Flag<string>;
-  readonly name: Flag<string>;
-  readonly cluster: Flag<string>;
-  readonly token: Flag<string>;
-  readonly peerUrls: Flag<string>;
-  readonly skipHashCheck: Flag<boolean>;
-  readonly markCompacted: Flag<boolean>;
-  readonly bumpRevision: Flag<bigint>;
-}
+type RestoreFlags = ReturnType<typeof defineRestoreFlags>;
 
-function defineRestoreFlags(flags: FlagSet): RestoreFlags {
-  const defined: RestoreFlags = {
+function defineRestoreFlags(flags: FlagSet) {
+  const defined = {
     dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
     walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),
     name: flags.string("name", "default", "name of this member"),
@@ -77,10 +67,7 @@ async function restore(
   flags: RestoreFlags,
   args: readonly string[],
 ): Promise<void> {
-  const [path] = args;
-  if (path === undefined || args.length > 1) {
-    throw badArguments("snapshot restore requires exactly one argument");
-  }
+  const path = onlyArgument(args, "snapshot restore requires exactly one argument");
   session.checkIsFile(path);
   const bumpRevision = revisionBump(flags);
   const name = flags.name.value;
@@ -195,10 +182,7 @@ async function readStatus(session: UtlSession, path: string): Promise<BackupStat
 export const statusCommand: CommandBody<UtlSession> = {
   long: `Verifies a snapshot and prints its hash, revision, key count, size and storage version.`,
   prepare: () => async (session, args) => {
-    const [path] = args;
-    if (path === undefined || args.length > 1) {
-      throw badArguments("snapshot status requires exactly one argument");
-    }
+    const path = onlyArgument(args, "snapshot status requires exactly one argument");
     session.checkFormat();
     session.show(statusView(await readStatus(session, path)));
   },

@@ -1,9 +1,9 @@
 // The context of one etcdutl command: its console, global flags, disk and clock.
 
 import { statSync } from "node:fs";
-import { goJson } from "../../base/go-strings.ts";
-import type { Fields, Level, Logger } from "../../base/log.ts";
+import type { Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
+import { encodeConsole, lineLogger } from "../../cli/zap.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
@@ -41,7 +41,12 @@ export class UtlSession {
 
   constructor(deps: UtlDeps, globals: UtlGlobals) {
     this.deps = deps;
-    this.log = consoleLogger((text) => deps.console.err(text));
+    this.log = lineLogger((level, logger, message, fields) => {
+      const wallMs = Date.now();
+      const time = new Date(wallMs).toISOString().replace(/\.\d+Z$/, "Z");
+      const line = { level, wallMs, logger, caller: "etcdutl", message, fields };
+      deps.console.err(encodeConsole(line, time));
+    });
     this.#globals = globals;
   }
 
@@ -136,46 +141,6 @@ export class UtlSession {
 /** Aborts the command after a failed write. */
 function fail(error: Error): never {
   throw error;
-}
-
-// Writes log lines to standard error like zap's console encoder, separated by tabs:
-//
-//   2026-01-31T13:01:02Z  info  backup/restore.ts  restoring snapshot  {"path": "a.db"}
-
-/** Printed where zap prints file and line. */
-const CALLER = "etcdutl";
-
-function consoleLogger(err: (text: string) => void, name = ""): Logger {
-  const write =
-    (level: Level) =>
-    (message: string, fields: Fields = {}): void => {
-      const parts = [timestamp(), level, ...(name === "" ? [] : [name]), CALLER, message];
-      const entries = Object.entries(fields);
-      if (entries.length > 0) parts.push(fieldsText(entries));
-      err(`${parts.join("\t")}\n`);
-    };
-  return {
-    debug: () => {},
-    info: write("info"),
-    warn: write("warn"),
-    error: write("error"),
-    named: (next) => consoleLogger(err, next),
-  };
-}
-
-function timestamp(): string {
-  return new Date().toISOString().replace(/\.\d+Z$/, "Z");
-}
-
-function fieldsText(entries: readonly [string, unknown][]): string {
-  return `{${entries.map(([key, value]) => `${goJson(key)}: ${valueText(value)}`).join(", ")}}`;
-}
-
-function valueText(value: unknown): string {
-  if (typeof value === "bigint" || typeof value === "number") return String(value);
-  if (value instanceof Error) return goJson(value.message);
-  if (Array.isArray(value)) return `[${value.map(valueText).join(", ")}]`;
-  return typeof value === "string" ? goJson(value) : (JSON.stringify(value) ?? "null");
 }
 
 /** Returns a validator that reports missing required flags with cobra's error message. */

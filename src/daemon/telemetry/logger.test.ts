@@ -5,7 +5,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
-import { createLogger, encodeConsole, encodeJson, parseLevel, timestamp } from "./logger.ts";
+import { encodeConsole, encodeJson, timestamp } from "../../cli/zap.ts";
+import { createLogger, parseLevel } from "./logger.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-logger-"));
 after(() => rmSync(root, { recursive: true }));

@@ -45,25 +45,13 @@ export function logListening(config: EtcdConfig, log: Logger): void {
   });
 }
 
-export function logStart(startup: StartupInfo, log: Logger): void {
+export function logStart(
+  { config, initialCluster, memberInitialized }: StartupInfo,
+  log: Logger,
+): void {
+  const { autoCompactionMode, autoCompactionRetention } = config;
+  const retention = formatDuration(retentionNumber(autoCompactionMode, autoCompactionRetention));
   log.info("starting an etcd server", {
-    ...buildFields(),
-    ...memberFields(startup),
-    ...addressFields(startup),
-    ...limitFields(startup.config),
-    ...discoveryFields(startup.config),
-    "downgrade-check-interval": durationText(startup.config.downgradeCheckMs),
-    "max-learners": startup.config.maxLearners,
-    "v2-deprecation": "write-only",
-  });
-  logSizeLimits(startup.config, log);
-  if (/^simple\b/.test(startup.config.authToken)) {
-    log.warn("simple token is not cryptographically signed");
-  }
-}
-
-function buildFields() {
-  return {
     "etcd-version": ETCD_VERSION,
     "git-sha": `none (Quorate ${PRODUCT_VERSION})`,
     "go-version": runtimeName(),
@@ -71,11 +59,6 @@ function buildFields() {
     "go-arch": architectureName(),
     "max-cpu-set": availableParallelism(),
     "max-cpu-available": cpus().length,
-  };
-}
-
-function memberFields({ config, memberInitialized }: StartupInfo) {
-  return {
     "member-initialized": memberInitialized,
     name: config.name,
     "data-dir": config.dataDir,
@@ -90,11 +73,6 @@ function memberFields({ config, memberInitialized }: StartupInfo) {
     "max-wals": config.maxWals,
     "max-snapshots": config.maxSnapshots,
     "snapshot-catchup-entries": config.snapshotCatchupEntries,
-  };
-}
-
-function addressFields({ config, initialCluster, memberInitialized }: StartupInfo) {
-  return {
     "initial-advertise-peer-urls": urlTexts(config.advertisePeerUrls),
     "listen-peer-urls": urlTexts(config.listenPeerUrls),
     "advertise-client-urls": urlTexts(config.advertiseClientUrls),
@@ -106,13 +84,6 @@ function addressFields({ config, initialCluster, memberInitialized }: StartupInf
     "initial-cluster": formatClusterUrls(initialCluster),
     "initial-cluster-state": config.initialClusterState,
     "initial-cluster-token": memberInitialized ? "" : config.initialClusterToken,
-  };
-}
-
-function limitFields(config: EtcdConfig) {
-  const { autoCompactionMode, autoCompactionRetention } = config;
-  const retention = formatDuration(retentionNumber(autoCompactionMode, autoCompactionRetention));
-  return {
     "quota-backend-bytes": config.quotaBackendBytes || DEFAULT_QUOTA_BYTES,
     "max-request-bytes": config.maxRequestBytes,
     "max-concurrent-streams": config.maxConcurrentStreams,
@@ -124,7 +95,13 @@ function limitFields(config: EtcdConfig) {
     "auto-compaction-mode": config.autoCompactionMode,
     "auto-compaction-retention": retention,
     "auto-compaction-interval": retention,
-  };
+    ...discoveryFields(config),
+    "downgrade-check-interval": durationText(config.downgradeCheckMs),
+    "max-learners": config.maxLearners,
+    "v2-deprecation": "write-only",
+  });
+  logSizeLimits(config, log);
+  if (/^simple\b/.test(config.authToken)) log.warn("simple token is not cryptographically signed");
 }
 
 type Discovery = NonNullable<EtcdConfig["discovery"]>;

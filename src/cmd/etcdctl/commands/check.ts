@@ -1,4 +1,5 @@
 import { randomBytes } from "node:crypto";
+import { maxOf } from "../../../base/lists.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { fetchText } from "../../../cli/fetch-text.ts";
@@ -86,7 +87,8 @@ function report(session: CtlSession, result: Statistics, load: Workload): boolea
 export const checkPerfCommand: CommandBody<CtlSession> = {
   long: `Writes at the workload's target rate for one minute and reports whether the cluster keeps up.`,
   prepare(flags) {
-    const { prefix, compact, defrag, choose } = defineLoadFlags(flags, "check-perf");
+    const loadFlags = defineLoadFlags(flags, "check-perf");
+    const { prefix, choose } = loadFlags;
     return async (session) => {
       const load = choose(workloads);
       const { endpoints } = await session.config();
@@ -100,11 +102,7 @@ export const checkPerfCommand: CommandBody<CtlSession> = {
         workers: load.clients,
         next: pacer(session, load),
       });
-      await cleanUp(session, connections[0]!, {
-        prefix: prefix.value,
-        compact: compact.value,
-        defrag: defrag.value,
-      });
+      await cleanUp(session, connections[0]!, loadFlags);
       const failed = reportErrors(session, result);
       const ok = report(session, result, load) && !failed;
       session.print(ok ? "PASS\n" : "FAIL\n");
@@ -130,22 +128,17 @@ const PAIR_BYTES = 1024;
 
 const MEMORY_METRIC = "process_resident_memory_bytes";
 
-/** Returns the memory use from the member's metrics, or undefined if they cannot be read. */
-async function residentBytes(session: CtlSession, endpoint: string): Promise<number | undefined> {
-  const { tls } = await session.config();
-  const text = await fetchText(endpoint, "/metrics", tls);
-  const line = text?.split("\n").find((item) => item.startsWith(`${MEMORY_METRIC} `));
-  const value = Number(line?.slice(MEMORY_METRIC.length + 1));
-  return Number.isFinite(value) && value > 0 ? value : undefined;
-}
-
-async function residentBytesOrExit(
+/** Returns the memory use from the member's metrics. @throws Exit if they cannot be read */
+async function residentBytes(
   session: CtlSession,
   endpoint: string,
   when: "before" | "after",
 ): Promise<number> {
-  const value = await residentBytes(session, endpoint);
-  if (value !== undefined) return value;
+  const { tls } = await session.config();
+  const text = await fetchText(endpoint, "/metrics", tls);
+  const line = text?.split("\n").find((item) => item.startsWith(`${MEMORY_METRIC} `));
+  const value = Number(line?.slice(MEMORY_METRIC.length + 1));
+  if (Number.isFinite(value) && value > 0) return value;
   session.print(`FAIL: Could not read ${MEMORY_METRIC} ${when} the put operations.\n`);
   throw new Exit(ExitCode.Error);
 }
@@ -168,14 +161,15 @@ export const checkDatascaleCommand: CommandBody<CtlSession> = {
   long: `Writes the workload's key-value pairs through the first endpoint, and reports how much that
 member's memory usage grew.`,
   prepare(flags) {
-    const { prefix, compact, defrag, choose } = defineLoadFlags(flags, "check-datascale");
+    const loadFlags = defineLoadFlags(flags, "check-datascale");
+    const { prefix, choose } = loadFlags;
     return async (session) => {
       const load = choose(scaleWorkloads);
       const endpoint = (await session.config()).endpoints[0] ?? "";
       const connections = await openClients(session, load.clients, [endpoint]);
       const remedy = `etcdctl del --prefix ${prefix.value}`;
       await checkPrefixIsEmpty(session, new Kv(connections[0]!), prefix.value, remedy);
-      const beforeBytes = await residentBytesOrExit(session, endpoint, "before");
+      const beforeBytes = await residentBytes(session, endpoint, "before");
       session.print(
         `Start data scale check for work load [${load.pairs} key-value pairs, ` +
           `${PAIR_BYTES} bytes per key-value, ${load.clients} concurrent clients].\n`,
@@ -187,12 +181,8 @@ member's memory usage grew.`,
         workers: load.clients,
         next: counter(session, load.pairs),
       });
-      const afterBytes = await residentBytesOrExit(session, endpoint, "after");
-      await cleanUp(session, connections[0]!, {
-        prefix: prefix.value,
-        compact: compact.value,
-        defrag: defrag.value,
-      });
+      const afterBytes = await residentBytes(session, endpoint, "after");
+      await cleanUp(session, connections[0]!, loadFlags);
       if (reportErrors(session, result)) throw new Exit(ExitCode.Error);
       const usedMb = (afterBytes - beforeBytes) / 2 ** 20;
       session.print(`PASS: Approximate system memory used : ${usedMb.toFixed(2)} MB.\n`);
@@ -240,45 +230,11 @@ function defineLoadFlags(flags: FlagSet, check: string): LoadFlags {
 }
 
 interface Statistics {
-  readonly count: number;
   readonly perSecond: number;
   readonly slowestSeconds: number;
   readonly stddevSeconds: number;
   /** How often each error occurred. */
   readonly errors: ReadonlyMap<string, number>;
-}
-
-class LatencyRecorder {
-  #count = 0;
-  #sum = 0;
-  #squares = 0;
-  #slowest = 0;
-  readonly #errors = new Map<string, number>();
-
-  add(seconds: number): void {
-    this.#count++;
-    this.#sum += seconds;
-    this.#squares += seconds * seconds;
-    this.#slowest = Math.max(this.#slowest, seconds);
-  }
-
-  fail(error: unknown): void {
-    const text = errorText(error);
-    this.#errors.set(text, (this.#errors.get(text) ?? 0) + 1);
-  }
-
-  /** Returns the statistics of a run that took `elapsedSeconds`. */
-  finish(elapsedSeconds: number): Statistics {
-    const count = Math.max(1, this.#count);
-    const mean = this.#sum / count;
-    return {
-      count: this.#count,
-      perSecond: elapsedSeconds > 0 ? this.#count / elapsedSeconds : 0,
-      slowestSeconds: this.#slowest,
-      stddevSeconds: Math.sqrt(Math.max(0, this.#squares / count - mean * mean)),
-      errors: this.#errors,
-    };
-  }
 }
 
 /** Opens the connections for the load. @throws Exit */
@@ -308,10 +264,12 @@ async function checkPrefixIsEmpty(
   throw new Exit(ExitCode.InvalidInput, text);
 }
 
-interface PutOptions {
+interface LoadOptions {
   readonly prefix: string;
   readonly keyBytes: number;
   readonly valueBytes: number;
+  readonly workers: number;
+  readonly next: () => Promise<boolean>;
 }
 
 /**
@@ -321,10 +279,11 @@ interface PutOptions {
 async function runLoad(
   session: CtlSession,
   connections: readonly CallEngine[],
-  options: PutOptions & { readonly workers: number; readonly next: () => Promise<boolean> },
+  options: LoadOptions,
 ): Promise<Statistics> {
   const { nowMs } = session.deps;
-  const recorder = new LatencyRecorder();
+  const latencies: number[] = [];
+  const errors = new Map<string, number>();
   const prefix = bytesOf(options.prefix);
   const value = new Uint8Array(options.valueBytes);
   const startMs = nowMs();
@@ -336,29 +295,39 @@ async function runLoad(
       const sentMs = nowMs();
       try {
         await kv.put({ key, value });
-        recorder.add((nowMs() - sentMs) / 1000);
+        latencies.push((nowMs() - sentMs) / 1000);
       } catch (error) {
-        recorder.fail(error);
+        const text = errorText(error);
+        errors.set(text, (errors.get(text) ?? 0) + 1);
       }
     }
   };
   const kvs = connections.map((engine) => new Kv(engine));
   const loops = Array.from({ length: options.workers }, (_, i) => worker(kvs[i % kvs.length]!));
   await Promise.all(loops);
-  return recorder.finish((nowMs() - startMs) / 1000);
+  const elapsedSeconds = (nowMs() - startMs) / 1000;
+  const mean = (values: readonly number[]): number =>
+    values.reduce((sum, item) => sum + item, 0) / Math.max(1, values.length);
+  const meanSeconds = mean(latencies);
+  return {
+    perSecond: elapsedSeconds > 0 ? latencies.length / elapsedSeconds : 0,
+    slowestSeconds: maxOf(latencies, 0),
+    stddevSeconds: Math.sqrt(mean(latencies.map((seconds) => (seconds - meanSeconds) ** 2))),
+    errors,
+  };
 }
 
 /** Deletes the generated keys, then optionally compacts and defragments. */
 async function cleanUp(
   session: CtlSession,
   engine: CallEngine,
-  options: { prefix: string; compact: boolean; defrag: boolean },
+  { prefix, compact, defrag }: LoadFlags,
 ): Promise<void> {
   const kv = new Kv(engine);
-  const key = bytesOf(options.prefix);
+  const key = bytesOf(prefix.value);
   try {
     const { header } = await kv.deleteRange({ key, rangeEnd: prefixEnd(key) });
-    if (options.compact) {
+    if (compact.value) {
       const revision = header?.revision ?? 0;
       session.print(`Compacting with revision ${revision}\n`);
       await kv.compact({ revision, physical: true });
@@ -368,7 +337,7 @@ async function cleanUp(
     session.print(`FAIL: Cleanup failed during key deletion: ERROR(${errorText(error)})\n`);
     throw new Exit(ExitCode.Error);
   }
-  if (!options.defrag) return;
+  if (!defrag.value) return;
   for (const endpoint of engine.endpoints) {
     session.print(`Defragmenting ${quote(endpoint)}\n`);
     await new Maintenance(await session.clientFor(endpoint)).defragment();

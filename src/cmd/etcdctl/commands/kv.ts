@@ -1,7 +1,7 @@
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
-import { ParseError, parseInt64, quote } from "../../../cli/go-text.ts";
+import { parseInt64, quote } from "../../../cli/go-text.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
@@ -20,7 +20,7 @@ import {
   SortTarget,
 } from "../../../wire/generated/messages/rpc-kv.ts";
 import type { OutputChunk } from "../../common/console.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
   field,
   headerFields,
@@ -221,7 +221,10 @@ export function putRequest(
     return {
       key: bytesOf(key),
       value,
-      lease: parseLease(lease.value),
+      lease: parseOrExit(
+        () => parseInt64(lease.value, 16),
+        (reason) => badArguments(`bad lease ID (${reason}), expecting ID in Hex`),
+      ),
       prevKv: prevKv.value,
       ignoreValue: ignoreValue.value,
       ignoreLease: ignoreLease.value,
@@ -231,15 +234,6 @@ export function putRequest(
 
 function tooFewArguments(): Error {
   return badArguments("put command needs 1 argument and input from stdin or 2 arguments");
-}
-
-function parseLease(text: string): bigint {
-  try {
-    return parseInt64(text, 16);
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(`bad lease ID (${error.message}), expecting ID in Hex`);
-  }
 }
 
 export function putLines(response: PutResponse, style: Style): OutputChunk[] {
@@ -344,15 +338,6 @@ export const delCommand: CommandBody<CtlSession> = {
   },
 };
 
-function parseRevision(text: string): number {
-  try {
-    return Number(parseInt64(text));
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw new Exit(ExitCode.Error, error.message);
-  }
-}
-
 export const compactionCommand: CommandBody<CtlSession> = {
   prepare(flags) {
     const physical = flags.boolean(
@@ -361,8 +346,11 @@ export const compactionCommand: CommandBody<CtlSession> = {
       "wait until the old revisions are removed from disk",
     );
     return async (session, args) => {
-      if (args.length !== 1) throw badArguments("compaction command needs 1 argument");
-      const revision = parseRevision(args[0]!);
+      const text = onlyArgument(args, "compaction command needs 1 argument");
+      const revision = parseOrExit(
+        () => Number(parseInt64(text)),
+        (reason) => new Exit(ExitCode.Error, reason),
+      );
       const kv = new Kv(await session.client());
       // No timeout with --physical, because removing the revisions from disk can take a long time.
       const options = physical.value ? {} : session.callOptions;

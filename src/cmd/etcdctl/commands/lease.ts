@@ -2,7 +2,7 @@
 
 import { goJson } from "../../../base/go-strings.ts";
 import type { CommandBody } from "../../../cli/command.ts";
-import { ParseError, parseInt64 } from "../../../cli/go-text.ts";
+import { parseInt64 } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Lease } from "../../../client/rpc/lease.ts";
@@ -16,14 +16,14 @@ import {
   type LeaseTimeToLiveResponse,
 } from "../../../wire/generated/messages/rpc-lease.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
   base64,
+  changeView,
   field,
   headerFields,
   leaseField,
   leaseId,
-  messageView,
   quotedField,
   type View,
 } from "../../common/printers.ts";
@@ -31,12 +31,23 @@ import type { CtlSession } from "../session/ctl-session.ts";
 
 /** @throws Exit */
 function leaseIdArgument(text: string): bigint {
-  try {
-    return parseInt64(text, 16);
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(`bad lease ID arg (${error.message}), expecting ID in Hex`);
-  }
+  return parseOrExit(
+    () => parseInt64(text, 16),
+    (reason) => badArguments(`bad lease ID arg (${reason}), expecting ID in Hex`),
+  );
+}
+
+/** Returns a rejection handler that exits like etcdctl after a failed RPC of `action`. */
+function failedTo(action: string): (error: unknown) => never {
+  return (error) => {
+    if (!(error instanceof RpcError)) throw error;
+    throw new Exit(ExitCode.Error, `failed to ${action} (${errorText(error)})`);
+  };
+}
+
+/** The rejection handler of the commands for which etcdctl reports any failure with code 2. */
+function badConnection(error: unknown): never {
+  throw error instanceof RpcError ? new Exit(ExitCode.BadConnection, errorText(error)) : error;
 }
 
 /** Returns the nonzero fields of a header with their names. */
@@ -71,16 +82,6 @@ function headerProtobuf(header: ResponseHeader | undefined): Required<Pick<View,
   return { protobuf: () => (header === undefined ? [] : [encodeResponseHeader(header)]) };
 }
 
-function parseTtl(args: readonly string[]): number {
-  if (args.length !== 1) throw badArguments("lease grant command needs TTL argument");
-  try {
-    return Number(parseInt64(args[0]!));
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(`bad TTL (${error.message})`);
-  }
-}
-
 function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
   return {
     ...headerProtobuf(header),
@@ -96,14 +97,14 @@ function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
 
 export const leaseGrant: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const ttl = parseTtl(args);
+    const text = onlyArgument(args, "lease grant command needs TTL argument");
+    const ttl = parseOrExit(
+      () => Number(parseInt64(text)),
+      (reason) => badArguments(`bad TTL (${reason})`),
+    );
     const lease = new Lease(await session.client());
-    try {
-      session.show(grantView(await lease.leaseGrant({ ttl }, session.callOptions)));
-    } catch (error) {
-      if (!(error instanceof RpcError)) throw error;
-      throw new Exit(ExitCode.Error, `failed to grant lease (${errorText(error)})`);
-    }
+    const granting = lease.leaseGrant({ ttl }, session.callOptions);
+    session.show(grantView(await granting.catch(failedTo("grant lease"))));
   },
 };
 
@@ -154,22 +155,16 @@ export const leaseKeepAlive: CommandBody<CtlSession> = {
   prepare(flags) {
     const once = flags.boolean("once", false, "renew the lease once and exit");
     return async (session, args) => {
-      if (args.length !== 1) {
-        throw badArguments("lease keep-alive command needs lease ID as argument");
-      }
-      const id = leaseIdArgument(args[0]!);
+      const id = leaseIdArgument(
+        onlyArgument(args, "lease keep-alive command needs lease ID as argument"),
+      );
       const engine = await session.client();
-      try {
-        if (once.value) {
-          const response = await new Lease(engine).leaseKeepAliveOnce(id, session.callOptions);
-          session.show(keepAliveView(response));
-          return;
-        }
-        await keepAlive(session, engine, id);
-      } catch (error) {
-        if (!(error instanceof RpcError)) throw error;
-        throw new Exit(ExitCode.BadConnection, errorText(error));
+      if (once.value) {
+        const renewing = new Lease(engine).leaseKeepAliveOnce(id, session.callOptions);
+        session.show(keepAliveView(await renewing.catch(badConnection)));
+        return;
       }
+      await keepAlive(session, engine, id).catch(badConnection);
       session.print(`lease ${leaseId(id)} expired or revoked.\n`);
     };
   },
@@ -196,12 +191,7 @@ function listView({ header, leases }: LeaseLeasesResponse): View {
 export const leaseList: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
     const lease = new Lease(await session.client());
-    try {
-      session.show(listView(await lease.leaseLeases(session.callOptions)));
-    } catch (error) {
-      if (!(error instanceof RpcError)) throw error;
-      throw new Exit(ExitCode.BadConnection, errorText(error));
-    }
+    session.show(listView(await lease.leaseLeases(session.callOptions).catch(badConnection)));
   },
 };
 
@@ -218,24 +208,16 @@ function noProtobuf({ header }: LeaseRevokeResponse): Exit {
 
 export const leaseRevoke: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    if (args.length !== 1) throw badArguments("lease revoke command needs 1 argument");
-    const id = leaseIdArgument(args[0]!);
+    const id = leaseIdArgument(onlyArgument(args, "lease revoke command needs 1 argument"));
     const lease = new Lease(await session.client());
-    try {
-      const response = await lease.leaseRevoke({ id }, session.callOptions);
-      const { json } = messageView(response, LeaseRevokeResponse_DESCRIPTOR);
-      session.show({
-        json,
-        protobuf: () => {
-          throw noProtobuf(response);
-        },
-        simple: () => [`lease ${leaseId(id)} revoked\n`],
-        fields: (style) => [headerFields(response.header, style)],
-      });
-    } catch (error) {
-      if (!(error instanceof RpcError)) throw error;
-      throw new Exit(ExitCode.Error, `failed to revoke lease (${errorText(error)})`);
-    }
+    const revoking = lease.leaseRevoke({ id }, session.callOptions);
+    const response = await revoking.catch(failedTo("revoke lease"));
+    session.show({
+      ...changeView(response, LeaseRevokeResponse_DESCRIPTOR, `lease ${leaseId(id)} revoked`),
+      protobuf: () => {
+        throw noProtobuf(response);
+      },
+    });
   },
 };
 
@@ -273,19 +255,12 @@ export const leaseTimeToLive: CommandBody<CtlSession> = {
   prepare(flags) {
     const keys = flags.boolean("keys", false, "also list the attached keys");
     return async (session, args) => {
-      if (args.length !== 1) {
-        throw badArguments("lease timetolive command needs lease ID as argument");
-      }
-      const id = leaseIdArgument(args[0]!);
+      const id = leaseIdArgument(
+        onlyArgument(args, "lease timetolive command needs lease ID as argument"),
+      );
       const lease = new Lease(await session.client());
-      try {
-        const request = { id, keys: keys.value };
-        const response = await lease.leaseTimeToLive(request, session.callOptions);
-        session.show(timeToLiveView(response, keys.value));
-      } catch (error) {
-        if (!(error instanceof RpcError)) throw error;
-        throw new Exit(ExitCode.BadConnection, errorText(error));
-      }
+      const reading = lease.leaseTimeToLive({ id, keys: keys.value }, session.callOptions);
+      session.show(timeToLiveView(await reading.catch(badConnection), keys.value));
     };
   },
 };

@@ -3,7 +3,7 @@
 import { formatDuration } from "../../../base/duration-text.ts";
 import { pushAll } from "../../../base/lists.ts";
 import type { CommandBody } from "../../../cli/command.ts";
-import { ParseError, parseUint64 } from "../../../cli/go-text.ts";
+import { parseUint64 } from "../../../cli/go-text.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";
 import {
@@ -17,7 +17,7 @@ import {
   MoveLeaderResponse_DESCRIPTOR,
   newAlarmResponse,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import { field, headerFields, idField, messageView, type View } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { endpointsOf } from "./endpoint.ts";
@@ -112,16 +112,6 @@ Quorate members keep serving requests during defragmentation. etcd members block
   },
 };
 
-function target(args: readonly string[]): bigint {
-  if (args.length !== 1) throw badArguments("move-leader command needs 1 argument");
-  try {
-    return parseUint64(args[0]!, 16);
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(error.message);
-  }
-}
-
 /** Returns the endpoint that is the leader, if any. Only the leader can transfer leadership. */
 async function findLeader(
   session: CtlSession,
@@ -138,7 +128,8 @@ async function findLeader(
 
 export const moveLeaderCommand: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const targetID = target(args);
+    const text = onlyArgument(args, "move-leader command needs 1 argument");
+    const targetID = parseOrExit(() => parseUint64(text, 16), badArguments);
     const { endpoints } = await session.config();
     const leader = await findLeader(session, endpoints);
     if (leader === undefined) {
@@ -165,39 +156,29 @@ function targetVersion(args: readonly string[]): string {
   return args[0]!;
 }
 
-const names: Readonly<Record<DowngradeAction, string>> = {
-  [DowngradeAction.VALIDATE]: "validate",
-  [DowngradeAction.ENABLE]: "enable",
-  [DowngradeAction.CANCEL]: "cancel",
-};
-
-async function downgrade(
-  session: CtlSession,
-  action: DowngradeAction,
-  version: string,
-): Promise<void> {
-  const maintenance = new Maintenance(await session.client());
-  const response = await maintenance.downgrade({ action, version }, session.callOptions);
-  session.show({
-    ...messageView(response, DowngradeResponse_DESCRIPTOR),
-    simple: () => [`Downgrade ${names[action]} success, cluster version ${response.version}\n`],
-  });
+function downgradeCommand(name: string, action: DowngradeAction): CommandBody<CtlSession> {
+  return {
+    prepare: () => async (session, args) => {
+      const version = action === DowngradeAction.CANCEL ? "" : targetVersion(args);
+      const maintenance = new Maintenance(await session.client());
+      const response = await maintenance.downgrade({ action, version }, session.callOptions);
+      session.show({
+        ...messageView(response, DowngradeResponse_DESCRIPTOR),
+        simple: () => [`Downgrade ${name} success, cluster version ${response.version}\n`],
+      });
+    },
+  };
 }
 
-export const downgradeCancel: CommandBody<CtlSession> = {
-  prepare: () => async (session) => {
-    await downgrade(session, DowngradeAction.CANCEL, "");
-  },
-};
-
-export const downgradeEnable: CommandBody<CtlSession> = {
-  prepare: () => async (session, args) => {
-    await downgrade(session, DowngradeAction.ENABLE, targetVersion(args));
-  },
-};
-
-export const downgradeValidate: CommandBody<CtlSession> = {
-  prepare: () => async (session, args) => {
-    await downgrade(session, DowngradeAction.VALIDATE, targetVersion(args));
-  },
-};
+export const downgradeCancel: CommandBody<CtlSession> = downgradeCommand(
+  "cancel",
+  DowngradeAction.CANCEL,
+);
+export const downgradeEnable: CommandBody<CtlSession> = downgradeCommand(
+  "enable",
+  DowngradeAction.ENABLE,
+);
+export const downgradeValidate: CommandBody<CtlSession> = downgradeCommand(
+  "validate",
+  DowngradeAction.VALIDATE,
+);

@@ -7,16 +7,17 @@
 
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
-import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
+import type { FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
+import { Errors } from "../../../wire/errors.ts";
 import { type Event, EventType } from "../../../wire/generated/messages/kv.ts";
 import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument } from "../../common/exit.ts";
 import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../session/ctl-session.ts";
 
 /** Keys per request. */
@@ -25,21 +26,9 @@ const PAGE_KEYS = 1000;
 /** Interval between progress reports. */
 const REPORT_MS = 30_000;
 
-interface MirrorFlags {
-  readonly prefix: Flag<string>;
-  readonly destPrefix: Flag<string>;
-  readonly noDestPrefix: Flag<boolean>;
-  readonly rev: Flag<bigint>;
-  readonly maxTxnOps: Flag<bigint>;
-  readonly cert: Flag<string>;
-  readonly key: Flag<string>;
-  readonly cacert: Flag<string>;
-  readonly insecureTransport: Flag<boolean>;
-  readonly user: Flag<string>;
-  readonly password: Flag<string>;
-}
+type MirrorFlags = ReturnType<typeof mirrorFlags>;
 
-function mirrorFlags(set: FlagSet): MirrorFlags {
+function mirrorFlags(set: FlagSet) {
   return {
     prefix: set.string("prefix", "", "prefix of the keys to mirror"),
     destPrefix: set.string("dest-prefix", "", "replace --prefix with this at the destination"),
@@ -147,10 +136,9 @@ class Mirror {
   /** Replicates all changes starting at `startRevision`. @throws Exit when the watch ends */
   async follow(startRevision: number): Promise<never> {
     const watcher = new Watcher(this.#source, { ...this.#range, startRevision });
-    for (let next = await watcher.next(); next !== undefined; next = await watcher.next()) {
+    for await (const next of watcher) {
       if (next.canceled) {
-        const compacted = "etcdserver: mvcc: required revision has been compacted";
-        const text = next.compactRevision > 0 ? compacted : next.cancelReason;
+        const text = next.compactRevision > 0 ? Errors.Compacted.message : next.cancelReason;
         throw new Exit(ExitCode.Error, text);
       }
       let at = 0;
@@ -197,10 +185,7 @@ The number of keys copied so far is printed every 30 seconds.`,
   prepare(set) {
     const flags = mirrorFlags(set);
     return async (session, args) => {
-      const [endpoint] = args;
-      if (endpoint === undefined || args.length > 1) {
-        throw badArguments("make-mirror takes one destination argument");
-      }
+      const endpoint = onlyArgument(args, "make-mirror takes one destination argument");
       if (flags.destPrefix.value !== "" && flags.noDestPrefix.value) {
         throw badArguments(
           "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",

@@ -1,7 +1,7 @@
 // `etcdctl member`.
 
 import type { CommandBody } from "../../../cli/command.ts";
-import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
+import { parseUint64, quote } from "../../../cli/go-text.ts";
 import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -17,7 +17,7 @@ import {
 } from "../../../wire/generated/messages/rpc-cluster.ts";
 import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
   drawTable,
   field,
@@ -34,13 +34,11 @@ import type { CtlSession } from "../session/ctl-session.ts";
 
 /** Parses a hexadecimal member ID, which must be the only argument. @throws Exit */
 function memberIdArgument(args: readonly string[]): bigint {
-  if (args.length !== 1) throw badArguments("member ID is not provided");
-  try {
-    return parseUint64(args[0]!, 16);
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw badArguments(`bad member ID arg (${error.message}), expecting ID in Hex`);
-  }
+  const text = onlyArgument(args, "member ID is not provided");
+  return parseOrExit(
+    () => parseUint64(text, 16),
+    (reason) => badArguments(`bad member ID arg (${reason}), expecting ID in Hex`),
+  );
 }
 
 function urlProblem(text: string): string | undefined {

@@ -17,7 +17,7 @@ import {
   AuthRoleListResponse_DESCRIPTOR,
   AuthRoleRevokePermissionResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import { badArguments } from "../../common/exit.ts";
+import { badArguments, onlyArgument } from "../../common/exit.ts";
 import {
   changeView,
   headerFields,
@@ -54,10 +54,7 @@ export function permissionRange(flags: FlagSet): (words: readonly string[]) => P
 
 export const roleAdd: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const [name] = args;
-    if (name === undefined || args.length > 1) {
-      throw badArguments("role add command requires role name as its argument");
-    }
+    const name = onlyArgument(args, "role add command requires role name as its argument");
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.roleAdd(request, session.callOptions);
@@ -67,10 +64,7 @@ export const roleAdd: CommandBody<CtlSession> = {
 
 export const roleDelete: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const [role] = args;
-    if (role === undefined || args.length > 1) {
-      throw badArguments("role delete command requires role name as its argument");
-    }
+    const role = onlyArgument(args, "role delete command requires role name as its argument");
     const auth = new Auth(await session.client());
     const request = { role };
     const response = await auth.roleDelete(request, session.callOptions);
@@ -80,10 +74,7 @@ export const roleDelete: CommandBody<CtlSession> = {
 
 export const roleGet: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const [role] = args;
-    if (role === undefined || args.length > 1) {
-      throw badArguments("role get command requires role name as its argument");
-    }
+    const role = onlyArgument(args, "role get command requires role name as its argument");
     const auth = new Auth(await session.client());
     session.show(roleView(role, await auth.roleGet({ role }, session.callOptions)));
   },

@@ -25,7 +25,7 @@ import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../wire/status.ts";
 import { statusText } from "../../../wire/status-text.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument } from "../../common/exit.ts";
 import { ProgressLine } from "../../common/progress-line.ts";
 import { type CtlSession, logLine } from "../session/ctl-session.ts";
 
@@ -237,10 +237,7 @@ export const snapshotSave: CommandBody<CtlSession> = {
   # stream the snapshot to another command
   etcdctl snapshot save - | gzip > backup.db.gz`,
   prepare: () => async (session, args) => {
-    const [path] = args;
-    if (path === undefined || args.length > 1) {
-      throw badArguments("snapshot save expects one argument <filename>");
-    }
+    const path = onlyArgument(args, "snapshot save expects one argument <filename>");
     const { endpoints } = await session.config();
     if (endpoints.length !== 1) {
       throw interrupted(

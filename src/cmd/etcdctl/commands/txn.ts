@@ -2,7 +2,7 @@ import { byteText } from "../../../cli/byte-text.ts";
 import { type CommandBody, prepare } from "../../../cli/command.ts";
 import { usageText } from "../../../cli/execute.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
-import { ParseError, parseInt64, quote, unquote } from "../../../cli/go-text.ts";
+import { parseInt64, quote, unquote } from "../../../cli/go-text.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import {
   type CompareInit,
@@ -15,7 +15,7 @@ import {
   TxnResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-txn.ts";
 import type { OutputChunk } from "../../common/console.ts";
-import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { badArguments, Exit, ExitCode, parseOrExit } from "../../common/exit.ts";
 import { field, headerFields, messageView, type Style, type View } from "../../common/printers.ts";
 import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
 import {
@@ -153,24 +153,14 @@ const results: Readonly<Record<string, CompareResult>> = {
   "<": CompareResult.LESS,
 };
 
-type Target = "version" | "create" | "mod" | "value" | "lease";
-
-const targets: Readonly<Record<string, Target>> = {
-  ver: "version",
-  version: "version",
-  c: "create",
-  create: "create",
-  m: "mod",
-  mod: "mod",
-  val: "value",
-  value: "value",
-  lease: "lease",
-};
-
-const targetNumbers: Readonly<Record<Target, CompareTarget>> = {
+const targets: Readonly<Record<string, CompareTarget>> = {
+  ver: CompareTarget.VERSION,
   version: CompareTarget.VERSION,
+  c: CompareTarget.CREATE,
   create: CompareTarget.CREATE,
+  m: CompareTarget.MOD,
   mod: CompareTarget.MOD,
+  val: CompareTarget.VALUE,
   value: CompareTarget.VALUE,
   lease: CompareTarget.LEASE,
 };
@@ -222,29 +212,23 @@ function parseCompare(deps: CtlDeps, line: string): CompareInit {
     throw invalid(`malformed comparison: ${line} (unknown target ${name})`);
   }
   const result = results[operator];
-  const text = Buffer.from(value).toString();
-  const number = target === "value" || target === "lease" ? 0 : parseNumber(line, text);
+  const parseNumber = (): number => Number(parseInt64(Buffer.from(value).toString()));
+  const number =
+    target === CompareTarget.VALUE || target === CompareTarget.LEASE
+      ? 0
+      : parseOrExit(parseNumber, () => invalid(`invalid txn compare request: ${line}`));
   if (result === undefined) throw panic(deps, "Unknown result op");
   // A lease can only be compared with a number, but the syntax only allows strings.
-  if (target === "lease") throw panic(deps, "bad value");
+  if (target === CompareTarget.LEASE) throw panic(deps, "bad value");
   return {
     key,
     result,
-    target: targetNumbers[target],
-    version: target === "version" ? number : undefined,
-    createRevision: target === "create" ? number : undefined,
-    modRevision: target === "mod" ? number : undefined,
-    value: target === "value" ? value : undefined,
+    target,
+    version: target === CompareTarget.VERSION ? number : undefined,
+    createRevision: target === CompareTarget.CREATE ? number : undefined,
+    modRevision: target === CompareTarget.MOD ? number : undefined,
+    value: target === CompareTarget.VALUE ? value : undefined,
   };
-}
-
-function parseNumber(line: string, text: string): number {
-  try {
-    return Number(parseInt64(text));
-  } catch (error) {
-    if (!(error instanceof ParseError)) throw error;
-    throw invalid(`invalid txn compare request: ${line}`);
-  }
 }
 
 /** Splits a line into words. Quotes keep spaces together. @throws Exit */
@@ -297,21 +281,14 @@ async function parseOperation(deps: CtlDeps, line: string): Promise<RequestOpIni
 }
 
 async function usageOf(name: string, operation: Operation): Promise<string> {
-  const path = [
-    {
-      name,
-      arguments: "[options] <key> …",
-      short: "",
-      load: () =>
-        Promise.resolve({
-          prepare(flags: FlagSet) {
-            operation(flags);
-            return () => Promise.resolve();
-          },
-        }),
+  const body = {
+    prepare(flags: FlagSet) {
+      operation(flags);
+      return async () => {};
     },
-  ] as const;
+  };
+  const command = { name, arguments: "[options] <key> …", short: "", load: async () => body };
   // A root command's usage omits its flags, so give the command a parent.
-  const nested = [{ name: "txn", short: "" }, path[0]] as const;
-  return usageText(nested, await prepare(nested));
+  const path = [{ name: "txn", short: "" }, command] as const;
+  return usageText(path, await prepare(path));
 }

@@ -14,7 +14,7 @@ import {
   AuthUserListResponse_DESCRIPTOR,
   AuthUserRevokeRoleResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import { badArguments } from "../../common/exit.ts";
+import { badArguments, onlyArgument } from "../../common/exit.ts";
 import { changeView, messageView, roleView, type View } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { newPassword } from "../session/passwords.ts";
@@ -49,10 +49,10 @@ export const userAdd: CommandBody<CtlSession> = {
   prepare(flags) {
     const request = userRequest(flags);
     return async (session, args) => {
-      if (args.length !== 1) {
-        throw badArguments("user add command requires user name as its argument");
-      }
-      const user = await request(session, args[0]!);
+      const user = await request(
+        session,
+        onlyArgument(args, "user add command requires user name as its argument"),
+      );
       const auth = new Auth(await session.client());
       const response = await auth.userAdd(user, session.callOptions);
       session.show(
@@ -64,10 +64,7 @@ export const userAdd: CommandBody<CtlSession> = {
 
 export const userDelete: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
-    const [name] = args;
-    if (name === undefined || args.length > 1) {
-      throw badArguments("user delete command requires user name as its argument");
-    }
+    const name = onlyArgument(args, "user delete command requires user name as its argument");
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.userDelete(request, session.callOptions);
@@ -86,10 +83,7 @@ export const userGet: CommandBody<CtlSession> = {
   prepare(flags) {
     const detail = flags.boolean("detail", false, "also show each role's permissions");
     return async (session, args) => {
-      const [name] = args;
-      if (name === undefined || args.length > 1) {
-        throw badArguments("user get command requires user name as its argument");
-      }
+      const name = onlyArgument(args, "user get command requires user name as its argument");
       const auth = new Auth(await session.client());
       const response = await auth.userGet({ name }, session.callOptions);
       if (!detail.value) {
@@ -141,10 +135,7 @@ export const userPasswd: CommandBody<CtlSession> = {
   prepare(flags) {
     const interactive = flags.boolean("interactive", true, "prompt for the password");
     return async (session, args) => {
-      const [name] = args;
-      if (name === undefined || args.length > 1) {
-        throw badArguments("user passwd command requires user name as its argument");
-      }
+      const name = onlyArgument(args, "user passwd command requires user name as its argument");
       const password = await newPassword(session, name, { interactive: interactive.value });
       const auth = new Auth(await session.client());
       const response = await auth.userChangePassword({ name, password }, session.callOptions);

@@ -1,4 +1,5 @@
 import { spawn } from "node:child_process";
+import { fileErrorText } from "../../../base/file-error.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
@@ -77,15 +78,11 @@ function watch(engine: CallEngine, { create }: WatchArguments): Watcher {
   return new Watcher(engine, create, { requireLeader: true });
 }
 
-interface Line {
-  readonly args: WatchArguments | "progress";
-}
-
 /**
  * Parses a line of `watch -i`. For an invalid line, prints the error and returns undefined.
  * @throws Exit for an invalid flag
  */
-function parseLine(session: CtlSession, line: string): Line | undefined {
+function parseLine(session: CtlSession, line: string): WatchArguments | "progress" | undefined {
   const { environment } = session.deps;
   const words = splitWords(line);
   const reject = (reason: string): undefined => {
@@ -95,7 +92,7 @@ function parseLine(session: CtlSession, line: string): Line | undefined {
     session.console.err(`Invalid command: ${line} (watch and progress supported)\n`);
     return undefined;
   }
-  if (words[0] === "progress") return { args: "progress" };
+  if (words[0] === "progress") return "progress";
   if (words[0] !== "watch") return reject("only support watch");
   if (words.length < 2 && (environment[WATCH_KEY] ?? "") === "") {
     return reject("command type or key is not provided");
@@ -104,7 +101,7 @@ function parseLine(session: CtlSession, line: string): Line | undefined {
   const parse = watchArguments(flags);
   try {
     flags.parse(words.slice(1));
-    return { args: parse(flags, environment) };
+    return parse(flags, environment);
   } catch (error) {
     if (error instanceof FlagError) throw badArguments(error.message);
     if (error instanceof Exit) return reject(error.text ?? "");
@@ -123,11 +120,11 @@ async function watchInteractively(session: CtlSession, engine: CallEngine): Prom
         }
         const parsed = parseLine(session, line.trim());
         if (parsed === undefined) continue;
-        if (parsed.args === "progress") for (const watcher of watchers) watcher.requestProgress();
+        if (parsed === "progress") for (const watcher of watchers) watcher.requestProgress();
         else {
-          const watcher = watch(engine, parsed.args);
+          const watcher = watch(engine, parsed);
           watchers.push(watcher);
-          follow(session, watcher, parsed.args.program).catch(fail);
+          follow(session, watcher, parsed.program).catch(fail);
         }
       }
     };
@@ -288,11 +285,6 @@ interface ProgramResult {
   readonly error: string;
 }
 
-const startErrors: Readonly<Record<string, string>> = {
-  ENOENT: "no such file or directory",
-  EACCES: "permission denied",
-};
-
 /**
  * Runs a command and resolves when it exits. It gets an empty standard input and inherits our
  * output streams. The event loop keeps running meanwhile, so a lock's lease is still renewed.
@@ -322,5 +314,5 @@ function startErrorText(program: string, error: Error): string {
   if (!program.includes("/") && code === "ENOENT") {
     return `exec: ${quote(program)}: executable file not found in $PATH`;
   }
-  return `fork/exec ${program}: ${startErrors[code ?? ""] ?? error.message}`;
+  return fileErrorText("fork/exec", program, error);
 }

@@ -4,10 +4,11 @@
 // client. That way a missing certificate cannot break `version` or mask a usage error.
 
 import { FileError } from "../../../base/file-error.ts";
-import type { Fields, Level, Logger } from "../../../base/log.ts";
+import type { Fields, Level } from "../../../base/log.ts";
 import { applyEnvironment, envNameOf } from "../../../cli/environment.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import { redactSecrets } from "../../../cli/redact.ts";
+import { encodeJson, lineLogger } from "../../../cli/zap.ts";
 import type { CallEngine, CallOptions, FailedAttempt } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { failureLogger } from "../../../client/rpc/failure-logger.ts";
@@ -105,7 +106,9 @@ export class CtlSession {
 
   async openClient(config: ClientOptions, name: string): Promise<CallEngine> {
     const caller = "client/rpc/call-engine.ts";
-    const log = stderrLogger((text) => this.console.err(text), { name, caller });
+    const log = lineLogger((level, logger, message, fields) => {
+      if (level !== "info") this.console.err(logLine(level, logger, caller, message, fields));
+    }, name);
     try {
       const logFailure = failureLogger(log, config.endpoints);
       const onFailure = (failure: FailedAttempt): void => {
@@ -324,48 +327,15 @@ export async function userAndPassword(
 
 // Logging to standard error in the format of zap's production encoder, as etcd's client does.
 
-function valueText(value: unknown): string {
-  if (typeof value === "bigint") return String(value);
-  return JSON.stringify(value instanceof Error ? value.message : value) ?? "null";
-}
-
-/** Formats a time as `2026-01-31T13:01:02.000123Z`. */
-function timestamp(wallMs: number): string {
-  return new Date(wallMs).toISOString().replace("Z", "000Z");
-}
-
 /** Formats a JSON log line. `caller` identifies the source module. */
 export function logLine(
   level: Level,
   name: string,
   caller: string,
   message: string,
-  fields: Fields,
+  fields: Fields | undefined,
 ): string {
-  let line = `{"level":"${level}","ts":"${timestamp(Date.now())}"`;
-  if (name !== "") line += `,"logger":${JSON.stringify(name)}`;
-  line += `,"caller":${JSON.stringify(caller)},"msg":${JSON.stringify(message)}`;
-  for (const [key, value] of Object.entries(fields)) {
-    line += `,${JSON.stringify(key)}:${valueText(value)}`;
-  }
-  return `${line}}\n`;
-}
-
-/** Returns a logger for a client. Debug and info lines are dropped unless `verbose`. */
-function stderrLogger(
-  err: (text: string) => void,
-  options: { name: string; caller: string; verbose?: boolean },
-): Logger {
-  const write =
-    (level: Level) =>
-    (message: string, fields: Fields = {}): void =>
-      err(logLine(level, options.name, options.caller, message, fields));
-  const quiet = (): void => {};
-  return {
-    debug: quiet,
-    info: options.verbose === true ? write("info") : quiet,
-    warn: write("warn"),
-    error: write("error"),
-    named: (name) => stderrLogger(err, { ...options, name }),
-  };
+  const wallMs = Date.now();
+  const time = new Date(wallMs).toISOString().replace("Z", "000Z");
+  return encodeJson({ level, wallMs, logger: name, caller, message, fields }, time);
 }

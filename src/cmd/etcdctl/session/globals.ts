@@ -28,111 +28,77 @@ export interface CtlGlobals {
 }
 
 const SECOND_NS = 1e9;
-const hidden = { hidden: true };
 
 export function defineGlobals(): CtlGlobals {
-  const set = new FlagSet();
+  const set = new FlagSet({ hidden: true });
   return {
     flags: set,
-    endpoints: set.strings("endpoints", ["127.0.0.1:2379"], "endpoints to connect to", hidden),
-    debug: set.boolean("debug", false, "enable client debug logging", hidden),
+    endpoints: set.strings("endpoints", ["127.0.0.1:2379"], "endpoints to connect to"),
+    debug: set.boolean("debug", false, "enable client debug logging"),
     writeOut: set.string(
       "write-out",
       "simple",
       "output format: fields, json, protobuf, simple, table",
-      { hidden: true, short: "w" },
+      { short: "w" },
     ),
-    hex: set.boolean("hex", false, "print bytes and IDs in hexadecimal", hidden),
+    hex: set.boolean("hex", false, "print bytes and IDs in hexadecimal"),
     dialTimeoutNs: set.durationNs(
       "dial-timeout",
       2 * SECOND_NS,
       "timeout for establishing a connection",
-      hidden,
     ),
     commandTimeoutNs: set.durationNs(
       "command-timeout",
       5 * SECOND_NS,
       "timeout for short-running commands, excluding the dial timeout",
-      hidden,
     ),
     keepaliveTimeNs: set.durationNs(
       "keepalive-time",
       2 * SECOND_NS,
       "interval between keepalive pings during a call",
-      hidden,
     ),
     keepaliveTimeoutNs: set.durationNs(
       "keepalive-timeout",
       6 * SECOND_NS,
       "timeout for keepalive pings",
-      hidden,
     ),
     maxRequestBytes: set.integer(
       "max-request-bytes",
       0n,
       "maximum request size in bytes (0 means 2 MiB)",
-      hidden,
     ),
     maxReceiveBytes: set.integer(
       "max-recv-bytes",
       0n,
       "maximum response size in bytes (0 means unlimited)",
-      hidden,
     ),
     insecureTransport: set.boolean(
       "insecure-transport",
       true,
       "connect without TLS unless an https endpoint or a certificate is given",
-      hidden,
     ),
     insecureDiscovery: set.boolean(
       "insecure-discovery",
       true,
       "accept SRV records that point to endpoints without TLS",
-      hidden,
     ),
     insecureSkipTlsVerify: set.boolean(
       "insecure-skip-tls-verify",
       false,
       "skip verification of the server certificate (for testing only)",
-      hidden,
     ),
-    ...defineIdentity(set),
-  };
-}
-
-function defineIdentity(
-  set: FlagSet,
-): Pick<
-  CtlGlobals,
-  "cert" | "key" | "cacert" | "jwtToken" | "user" | "password" | "discoverySrv" | "discoverySrvName"
-> {
-  return {
-    cert: set.string("cert", "", "client certificate file", hidden),
-    key: set.string("key", "", "private key file for --cert", hidden),
-    cacert: set.string("cacert", "", "CA bundle for verifying server certificates", hidden),
-    jwtToken: set.string("auth-jwt-token", "", "JWT for authentication", hidden),
-    user: set.string(
-      "user",
-      "",
-      "username[:password] (prompts if the password is omitted)",
-      hidden,
-    ),
-    password: set.string("password", "", "password for --user", hidden),
+    cert: set.string("cert", "", "client certificate file"),
+    key: set.string("key", "", "private key file for --cert"),
+    cacert: set.string("cacert", "", "CA bundle for verifying server certificates"),
+    jwtToken: set.string("auth-jwt-token", "", "JWT for authentication"),
+    user: set.string("user", "", "username[:password] (prompts if the password is omitted)"),
+    password: set.string("password", "", "password for --user"),
     discoverySrv: set.string(
       "discovery-srv",
       "",
       "domain to query for the endpoints' SRV records",
-      {
-        hidden: true,
-        short: "d",
-      },
+      { short: "d" },
     ),
-    discoverySrvName: set.string(
-      "discovery-srv-name",
-      "",
-      "service name for the SRV query",
-      hidden,
-    ),
+    discoverySrvName: set.string("discovery-srv-name", "", "service name for the SRV query"),
   };
 }

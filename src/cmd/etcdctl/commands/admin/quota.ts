@@ -24,7 +24,7 @@ import {
   PutResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
-import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument } from "../../../common/exit.ts";
 import { changeView, messageView, tableView, type View } from "../../../common/printers.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
@@ -66,10 +66,7 @@ export const quotaList: CommandBody<CtlSession> = {
 export const quotaRemove: CommandBody<CtlSession> = {
   long: "Removes a prefix quota. The keys under the prefix are not affected.",
   prepare: () => async (session, args) => {
-    const [prefix] = args;
-    if (prefix === undefined || args.length > 1) {
-      throw badArguments("quota remove command needs a prefix");
-    }
+    const prefix = onlyArgument(args, "quota remove command needs a prefix");
     const kv = new Kv(await session.client());
     const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
     const response = await kv.deleteRange({ key }, session.callOptions);
