@@ -196,7 +196,10 @@ function writersResponse(
   };
 }
 
-function revisionAt(member: AdminBackend, request: RevisionAtRequest): RevisionAtResponseInit | RpcError {
+function revisionAt(
+  member: AdminBackend,
+  request: RevisionAtRequest,
+): RevisionAtResponseInit | RpcError {
   const { clock, usage, mvcc } = member;
   const nowUnixMs = Math.floor(clock.wallMs());
   const unixMs = request.unixMs === 0 ? nowUnixMs - request.ageMs : request.unixMs;
@@ -219,12 +222,12 @@ function revisionAt(member: AdminBackend, request: RevisionAtRequest): RevisionA
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
   return {
-      header: member.headers.at(),
-      unixMs,
-      revision: sample.revision,
-      sampleUnixMs: Math.round(sample.atMs + offsetMs),
-      nextRevision: samples[index + 1]?.revision ?? mvcc.currentRevision,
-    };
+    header: member.headers.at(),
+    unixMs,
+    revision: sample.revision,
+    sampleUnixMs: Math.round(sample.atMs + offsetMs),
+    nextRevision: samples[index + 1]?.revision ?? mvcc.currentRevision,
+  };
 }
 
 function forecast(member: AdminBackend): ForecastResponseInit {

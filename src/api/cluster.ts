@@ -7,13 +7,12 @@ import type { Membership } from "../server/cluster/membership.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { MemberRecord, Members } from "../state/members.ts";
 import { Errors } from "../wire/errors.ts";
-import type { MemberInit } from "../wire/generated/messages/rpc-cluster.ts";
+import type { MemberInit, MemberListResponseInit } from "../wire/generated/messages/rpc-cluster.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, type UnaryHandler, unary } from "../wire/rpc.ts";
 import { RpcError } from "../wire/status.ts";
 import type { ResponseHeaders } from "./common/context.ts";
 import { afterReadBarrier, unaryRpc } from "./common/send.ts";
-import { type MemberListResponseInit } from "../wire/generated/messages/rpc-cluster.ts";
 
 /** What the Cluster service needs from the member. */
 interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {

@@ -129,7 +129,7 @@ function metricsPage(): string[] {
     section("quorate_"),
     "## etcd metrics",
     `These have etcd's names, labels and histogram buckets, so existing dashboards and alerts keep
-working. The standard \`grpc_server_*\`, \`etcd_network_client_grpc_*\`, \`process_*\` and \`os_fd_*\`
+working. The standard \`grpc_server_*\`, \`process_*\` and \`os_fd_*\`
 metrics are also exported, but are not listed here.`,
     section("etcd_"),
   ];

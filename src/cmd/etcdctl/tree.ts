@@ -194,13 +194,13 @@ export function topLevelCommands(): Command<CtlSession>[] {
         },
         {
           name: "replace",
-      arguments: "<memberName | memberID> [options]",
-      short: "Replaces a member that has lost its data",
-      needsFullName: true,
-      load: async () => (await import("./commands/member-replace.ts")).memberReplace,
-    },
-    {
-      name: "update",
+          arguments: "<memberName | memberID> [options]",
+          short: "Replaces a member that has lost its data",
+          needsFullName: true,
+          load: async () => (await import("./commands/member-replace.ts")).memberReplace,
+        },
+        {
+          name: "update",
           arguments: "<memberID> [options]",
           short: "Updates a member's peer URLs",
           load: async () => (await import("./commands/member.ts")).memberUpdate,

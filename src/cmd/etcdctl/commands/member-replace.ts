@@ -6,8 +6,8 @@
 // failed voter can only make a quorum easier to reach.
 
 import type { CommandBody } from "../../../cli/command.ts";
-import { Cluster } from "../../../client/rpc/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import type { Member, MemberListResponse } from "../../../wire/generated/messages/rpc-cluster.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { confirm } from "../session/confirm.ts";

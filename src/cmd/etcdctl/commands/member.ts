@@ -2,8 +2,8 @@
 
 import type { CommandBody } from "../../../cli/command.ts";
 import { parseUint64, quote } from "../../../cli/go-text.ts";
-import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
+import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   type Member,
