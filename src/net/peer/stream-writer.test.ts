@@ -44,3 +44,20 @@ test("large entries are sent without a copy and arrive in order", () => {
   assert.equal(received.length, entries.length);
   assert.equal(decoder.next(), undefined);
 });
+
+test("a buffer is reused once its write has completed, and not before", () => {
+  const callbacks: (() => void)[] = [];
+  const write = (_bytes: Uint8Array, done: () => void) => callbacks.push(done) > 0;
+  const output = new ChunkedOutput({ write, writableLength: 1 }, new BufferPool());
+  const send = (): Uint8Array => {
+    output.ensure(1);
+    const { bytes } = output;
+    output.length++;
+    output.flush();
+    return bytes;
+  };
+  const first = send();
+  assert.notEqual(send(), first);
+  callbacks[0]!();
+  assert.equal(send(), first);
+});

@@ -224,10 +224,12 @@ export class ChunkedOutput implements FrameOutput {
   readonly #pool: BufferPool;
   readonly #onWritten = (): void => {
     this.hasProgressed = true;
-    this.#queuedFrames -= this.#writes.shift() ?? 0;
+    const { frameCount, buffer } = this.#writes.shift()!;
+    this.#queuedFrames -= frameCount;
+    this.#pool.release(buffer);
   };
-  /** The number of frames in each pending write, oldest first. */
-  readonly #writes: number[] = [];
+  /** The pending writes, oldest first. Each owns its buffer until it completes. */
+  readonly #writes: { readonly frameCount: number; readonly buffer: Uint8Array }[] = [];
   #queuedFrames = 0;
   #openFrames = 0;
 
@@ -276,7 +278,7 @@ export class ChunkedOutput implements FrameOutput {
     this.bytes = EMPTY;
     this.length = 0;
     this.#queuedFrames += this.#openFrames;
-    this.#writes.push(this.#openFrames);
+    this.#writes.push({ frameCount: this.#openFrames, buffer: bytes });
     this.#openFrames = 0;
     let size = length - HEAD_BYTES + data.length;
     for (let at = SIZE_DIGITS - 1; at >= 0; at--) {
@@ -294,7 +296,5 @@ export class ChunkedOutput implements FrameOutput {
       this.#sink.write(data, ignore);
       this.#sink.write(TAIL, this.#onWritten);
     }
-    // Reuse the buffer if the write completed synchronously, as it usually does.
-    if (this.#sink.writableLength === 0) this.#pool.release(bytes);
   }
 }
