@@ -1,23 +1,34 @@
 // Output buffers, shared by all connections of a server.
 
+import { BufferPool as IdleClearedPool } from "../base/buffer-pool.ts";
+
 /**
  * Fits about 200 small responses, a typical write under load. Larger output takes several flushes.
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
+/**
+ * Fits a chunk of a streamed range, or a full watch response, with its frame headers. Each write
+ * wakes the client, so bulk data is sent in fewer, larger writes.
+ */
+export const BULK_BUFFER_BYTES: number = 320 * 1024;
 /** Caps the pool at 4 MiB. It is rare for more connections to have unsent output at once. */
 const MAX_POOLED_BUFFERS = 64;
+
+const bulkBuffers = new IdleClearedPool();
 
 export class BufferPool {
   readonly #free: Uint8Array[] = [];
 
   /** Returns a buffer of at least `size` bytes. */
   acquire(size: number): Uint8Array {
-    if (size > OUTPUT_BUFFER_BYTES) return Buffer.allocUnsafeSlow(size);
+    if (size > BULK_BUFFER_BYTES) return Buffer.allocUnsafeSlow(size);
+    if (size > OUTPUT_BUFFER_BYTES) return bulkBuffers.acquire(BULK_BUFFER_BYTES);
     return this.#free.pop() ?? Buffer.allocUnsafeSlow(OUTPUT_BUFFER_BYTES);
   }
 
   /** Returns a buffer to the pool. Oversized buffers are left to the garbage collector. */
   release(bytes: Uint8Array): void {
+    if (bytes.length === BULK_BUFFER_BYTES) bulkBuffers.release(bytes);
     if (bytes.length !== OUTPUT_BUFFER_BYTES) return;
     if (this.#free.length < MAX_POOLED_BUFFERS) this.#free.push(bytes);
   }

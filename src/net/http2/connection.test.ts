@@ -277,6 +277,46 @@ test("above the socket's backlog limit, responses are queued and reading stops",
   harness.close();
 });
 
+test("responses of any size are framed correctly and never exceed the windows", () => {
+  const nearBoundary = fc
+    .tuple(fc.constantFrom(8192, 16_384, 65_536, 99_950), fc.integer({ min: -50, max: 50 }))
+    .map(([boundary, offset]) => boundary + offset);
+  const sizes = fc.array(fc.oneof(nearBoundary, fc.nat(100_000)), { minLength: 1, maxLength: 6 });
+  const property = fc.property(sizes, fc.nat(600_000), (sizesBytes, extraWindowBytes) => {
+    const harness = new Harness().neverLetInputWait();
+    const send = (...frames: Buffer[]) => harness.connection.receive(Buffer.concat(frames));
+    const grantWindow = (bytes: number) =>
+      send(...[0, 1].map((id) => frame(FrameType.WindowUpdate, 0, id, uint32(bytes))));
+    const block = headerBlock(grpcHeaders("/test.T/Bidi"));
+    send(hello, frame(FrameType.Headers, Flag.EndHeaders, 1, block));
+    grantWindow(1 + extraWindowBytes);
+    const requests = sizesBytes.map((size, at) => message(Buffer.alloc(size, `message ${at}`)));
+    for (const request of requests) {
+      for (let at = 0; at < request.length; at += 16_384) {
+        send(frame(FrameType.Data, 0, 1, request.subarray(at, at + 16_384)));
+      }
+    }
+    const expected = Buffer.concat(requests);
+    assert.ok(dataOf(harness.output).equals(expected.subarray(0, 65_536 + extraWindowBytes)));
+    grantWindow(expected.length);
+    assert.ok(dataOf(harness.output).equals(expected));
+    harness.close();
+  });
+  fc.assert(property, { numRuns: 60 });
+});
+
+/** Returns the concatenated payloads of all DATA frames. */
+function dataOf(output: Buffer): Buffer {
+  const payloads: Buffer[] = [];
+  for (let at = 0; at < output.length; ) {
+    const length = output.readUIntBE(at, 3);
+    assert.ok(length <= 16_384, `frame of ${length} bytes`);
+    if (output[at + 3] === FrameType.Data) payloads.push(output.subarray(at + 9, at + 9 + length));
+    at += 9 + length;
+  }
+  return Buffer.concat(payloads);
+}
+
 test("after the last response of a drain, further frames get no response", () => {
   const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));

@@ -3,6 +3,7 @@
 // iteration (`Outbox`).
 
 import { writeUint32 } from "../../base/big-endian.ts";
+import { BULK_BUFFER_BYTES } from "../buffer-pool.ts";
 import {
   Flag,
   FRAME_HEADER_BYTES,
@@ -54,12 +55,11 @@ export class FrameWriter implements Flushable {
     return stream.sendWindowBytes <= MAX_WINDOW_BYTES;
   }
 
-  /** Reports whether one DATA frame can take the whole payload now. */
+  /** Reports whether the windows and the socket can take the whole payload now. */
   fits(stream: Http2Stream, payloadBytes: number): boolean {
     return (
       payloadBytes <= stream.sendWindowBytes &&
       payloadBytes <= this.windowBytes &&
-      payloadBytes <= FRAME_PAYLOAD_BYTES &&
       !this.output.isBacklogged
     );
   }
@@ -102,11 +102,19 @@ export class FrameWriter implements Flushable {
     const { output } = this;
     let sent = 0;
     for (;;) {
-      const windowBytes = Math.min(this.windowBytes, stream.sendWindowBytes, FRAME_PAYLOAD_BYTES);
-      let length = Math.min(chunk.length - sent, windowBytes);
-      if (length <= 0) break;
-      const freeBytes = output.bytes.length - output.length - FRAME_HEADER_BYTES;
-      if (freeBytes >= FRAME_PAYLOAD_BYTES / 2) length = Math.min(length, freeBytes);
+      const sendableBytes = Math.min(chunk.length - sent, this.windowBytes, stream.sendWindowBytes);
+      if (sendableBytes <= 0) break;
+      if (
+        output.freeBytes <
+        FRAME_HEADER_BYTES + Math.min(sendableBytes, FRAME_PAYLOAD_BYTES / 2)
+      ) {
+        output.ensure(Math.min(FRAME_HEADER_BYTES + sendableBytes, BULK_BUFFER_BYTES));
+      }
+      const length = Math.min(
+        sendableBytes,
+        FRAME_PAYLOAD_BYTES,
+        output.freeBytes - FRAME_HEADER_BYTES,
+      );
       this.writeData(stream, chunk, sent, length);
       sent += length;
     }

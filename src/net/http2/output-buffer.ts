@@ -1,7 +1,7 @@
 // Coalesces a connection's output into one write, because the system call is the largest cost of a
 // small request.
 //
-// Messages are encoded in place into `bytes` at `length`. The 64 KiB buffers are borrowed from a
+// Messages are encoded in place into `bytes` at `length`. The buffers are borrowed from a
 // pool only while they hold data, so idle connections hold none. A buffer returns to the pool
 // immediately if the kernel accepts the write synchronously (`writableLength` is 0), and otherwise
 // after the write completes.
@@ -46,6 +46,11 @@ export class OutputBuffer {
   /** Bytes that the kernel has not accepted yet. */
   get pendingBytes(): number {
     return this.length + this.#sink.writableLength;
+  }
+
+  /** The space that is left in `bytes`. */
+  get freeBytes(): number {
+    return this.bytes.length - this.length;
   }
 
   /** Ensures space for `size` more bytes at `length`. May flush and replace `bytes`. */

@@ -1,7 +1,9 @@
-// The sending half of a connection. A message takes one of three paths:
+// The sending half of a connection. A message takes one of four paths:
 //
 //   direct    It fits the windows, one frame and the socket. It is encoded in place, together with
 //             its headers and trailers: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
+//   staged    It fits the windows and the socket, but needs several frames. It is encoded in a
+//             pooled buffer and copied into frames immediately, so it creates no garbage.
 //   queued    It does not fit, or the stream has a backlog. It gets its own buffer, and `SendQueue`
 //             sends it frame by frame as the windows allow.
 //   streamed  It is too large to encode in one step. `ChunkSender` sends it chunk by chunk.
@@ -9,16 +11,19 @@
 // Header blocks are encoded when written, as HPACK requires.
 
 import { assert } from "../../base/assert.ts";
+import { BufferPool } from "../../base/buffer-pool.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { ChunkSender } from "./chunk-sender.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { WINDOW_BYTES_DEFAULT } from "./frames.ts";
+import { FRAME_PAYLOAD_BYTES, WINDOW_BYTES_DEFAULT } from "./frames.ts";
 import type { HpackEncoder } from "./hpack-encoder.ts";
 import type { Outbox } from "./outbox.ts";
-import type { OutputBuffer } from "./output-buffer.ts";
+import { MAX_SOCKET_BACKLOG_BYTES, type OutputBuffer } from "./output-buffer.ts";
 import type { ResponseScheduler } from "./response-scheduler.ts";
 import { SendQueue } from "./send-queue.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
+
+const stagingPool = new BufferPool();
 
 export interface SenderOwner {
   /** Called when END_STREAM of `stream` was written. */
@@ -36,7 +41,7 @@ export class Http2Sender {
   readonly #chunkSender: ChunkSender;
   #reservedFor: Http2Stream | null = null;
   #reservedBytes = 0;
-  #isDirect = false;
+  #path: "direct" | "staged" | "queued" = "direct";
   /** Streams to end once the current input has been handled. */
   readonly #streamsToEnd: Http2Stream[] = [];
 
@@ -80,14 +85,22 @@ export class Http2Sender {
   reserve(stream: Http2Stream, payloadBytes: number): number {
     this.#reservedFor = stream;
     this.#reservedBytes = payloadBytes;
-    this.#isDirect = !stream.isQueued && this.#frames.fits(stream, payloadBytes);
-    if (!this.#isDirect) {
-      this.buffer = Buffer.allocUnsafeSlow(payloadBytes);
-      return 0;
+    const frames = this.#frames;
+    const fits = !stream.isQueued && frames.fits(stream, payloadBytes);
+    if (fits && payloadBytes <= FRAME_PAYLOAD_BYTES) {
+      this.#path = "direct";
+      const at = frames.reserveData(stream, payloadBytes);
+      this.buffer = frames.output.bytes;
+      return at;
     }
-    const at = this.#frames.reserveData(stream, payloadBytes);
-    this.buffer = this.#frames.output.bytes;
-    return at;
+    if (fits && frames.output.pendingBytes + payloadBytes <= MAX_SOCKET_BACKLOG_BYTES) {
+      this.#path = "staged";
+      this.buffer = stagingPool.acquire(payloadBytes);
+    } else {
+      this.#path = "queued";
+      this.buffer = Buffer.allocUnsafeSlow(payloadBytes);
+    }
+    return 0;
   }
 
   /** Scratch space for a response that will be discarded. */
@@ -104,14 +117,19 @@ export class Http2Sender {
     assert(this.#reservedFor === stream, "message committed for a stream that has reserved none");
     this.#reservedFor = null;
     const frames = this.#frames;
-    if (!this.#isDirect) {
+    if (this.#path === "direct") frames.commitData(stream, this.#reservedBytes);
+    else {
       const message = this.buffer;
       // Otherwise an idle connection would keep its last large message in memory.
       this.buffer = frames.output.bytes;
-      this.#enqueue(stream, message, ending);
-      return;
+      if (this.#path === "queued") {
+        this.#enqueue(stream, message, ending);
+        return;
+      }
+      if (!stream.headSent) frames.writeGrpcHead(stream);
+      frames.writeLargeData(stream, message.subarray(0, this.#reservedBytes));
+      stagingPool.release(message);
     }
-    frames.commitData(stream, this.#reservedBytes);
     if (ending === null) frames.scheduleFlush();
     else {
       this.#putEnding(stream, ending);

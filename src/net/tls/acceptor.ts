@@ -28,6 +28,7 @@ import {
 } from "./certificate-checks.ts";
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
+import { writeLargeBuffersSeparately } from "./large-writes.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
 import { chainErrorText, tlsErrorText, verificationError } from "./tls-error-text.ts";
@@ -171,6 +172,7 @@ export class TlsAcceptor {
       attempt.isDone = true;
       onHandshakeDone();
       socket._releaseControl();
+      writeLargeBuffersSeparately(socket);
       socket.on("error", () => socket.destroy());
       // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
