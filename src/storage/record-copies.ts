@@ -9,9 +9,12 @@ import { allocUninitialized } from "../base/alloc.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Batch } from "./batch.ts";
 import type { View } from "./bolt/db.ts";
+import { sharingSavesPage } from "./bolt/node.ts";
 import {
+  ELEMENT_BYTES,
   elementsProblem,
   headerProblem,
+  PAGE_HEADER_BYTES,
   Page,
   PageFlag,
   pageError,
@@ -82,13 +85,13 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
       else sortKeys[count++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
     }
   });
-  return hasBranches && (count === 0 || new LeafRuns(view.cache, copies).copy(count));
+  return hasBranches && (count === 0 || new LeafRuns(view, copies).copy(count));
 }
 
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
   const main = copies.mainRevisions[at]!;
   const sub = copies.subRevisions[at]!;
-  const exists = findRecord(view, batches, main, sub, found);
+  const exists = findRecord(view, batches, main, sub, found, "borrow");
   if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
   copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);
 }
@@ -106,11 +109,13 @@ class LeafRuns {
   readonly #cache: PageCache;
   readonly #copies: RecordCopies;
   readonly #pageSize: number;
+  readonly #filePageCount: number;
   /** Number of the first page in `pages`. */
   #first = 0;
   #pageCount = 0;
 
-  constructor(cache: PageCache, copies: RecordCopies) {
+  constructor({ cache, meta }: View, copies: RecordCopies) {
+    this.#filePageCount = meta.pageCount;
     this.#cache = cache;
     this.#copies = copies;
     this.#pageSize = cache.pageSize;
@@ -174,14 +179,28 @@ class LeafRuns {
 
   /** Returns how many pages to read to cover this leaf and nearby requested leaves. */
   #runLength(id: number, from: number, count: number): number {
-    const maxId = id + Math.floor(MAX_READ_BYTES / this.#pageSize);
-    let last = id;
+    const maxEnd = id + Math.floor(MAX_READ_BYTES / this.#pageSize);
+    let end = id + 1;
     for (let at = from; at < count; at++) {
       const next = Math.floor(sortKeys[at]! / MAX_COPIES);
-      if (next > last + 1 + GAP_PAGES || next >= maxId) break;
-      last = next;
+      const nextEnd = next + this.#estimatePageCount(sortKeys[at]! % MAX_COPIES);
+      if (next > end + GAP_PAGES || nextEnd > maxEnd) break;
+      end = Math.max(end, nextEnd);
     }
-    return last + 1 - id;
+    // The estimate may reach past the last page in use.
+    return Math.max(1, Math.min(end, this.#filePageCount) - id);
+  }
+
+  /**
+   * Estimates the length of a record's leaf, so that a single read usually covers it. It assumes that
+   * the neighboring record has a similar size. A wrong estimate only costs a longer or a second read.
+   */
+  #estimatePageCount(recordIndex: number): number {
+    const pageSize = this.#pageSize;
+    const elementBytes = ELEMENT_BYTES + REVISION_BYTES + this.#copies.sizes[recordIndex]!;
+    const leafBytes = PAGE_HEADER_BYTES + elementBytes;
+    const isShared = leafBytes > pageSize && sharingSavesPage(leafBytes, elementBytes, pageSize);
+    return Math.ceil((isShared ? leafBytes + elementBytes : leafBytes) / pageSize);
   }
 
   #read(id: number, pageCount: number): void {

@@ -14,12 +14,13 @@ interface Record {
 }
 
 /** Creates a database with these records, which must be in order. */
-function dbWith(records: readonly Record[]): Db {
+function dbWith(records: readonly Record[], onRead = () => {}): Db {
   const bytes = new Uint8Array(4 << 20);
   bytes.set(emptyFile(1024));
   const db = new Db({
     sizeBytes: () => bytes.length,
     read(target, position) {
+      onRead();
       target.set(bytes.subarray(position, position + target.length));
       return target.length;
     },
@@ -116,6 +117,27 @@ test("any selection of records is copied to the requested offsets", () => {
     }),
     { numRuns: 60 },
   );
+});
+
+test("copying large records takes one read per leaf, or per run of adjacent leaves", () => {
+  const valueBytes = 2500;
+  const records = Array.from({ length: 200 }, (_, at) => {
+    return { main: at + 1, sub: 0, tombstone: false, valueBytes };
+  });
+  let readCount = 0;
+  const { view } = dbWith(records, () => readCount++);
+  const readsToCopy = (step: number): number => {
+    const copies = new RecordCopies();
+    copies.reset(10 * valueBytes);
+    for (let at = 0; at < 10; at++) copies.add(1 + at * step, 0, valueBytes, at * valueBytes);
+    readCount = 0;
+    copyRecords(view, [], copies);
+    return readCount;
+  };
+  // The first call also loads the branch pages.
+  readsToCopy(20);
+  assert.equal(readsToCopy(20), 10);
+  assert.equal(readsToCopy(1), 1);
 });
 
 test("a record whose size differs from the index is corruption", () => {
