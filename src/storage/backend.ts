@@ -37,7 +37,7 @@ import {
   scanRecords,
 } from "./overlay.ts";
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
-import { newFoundRecord } from "./revision-search.ts";
+import { newFoundRecord, type RecordUse } from "./revision-search.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
 import { Verification } from "./verify.ts";
@@ -117,11 +117,11 @@ export class Backend {
   }
 
   /** Looks up a record, ignoring tombstones. Its value is `foundBytes[foundStart, foundEnd)`. */
-  findRecord(main: number, sub: number): boolean {
+  findRecord(main: number, sub: number, use?: RecordUse): boolean {
     const found = this.#found;
     try {
       return (
-        findRecord(this.#queue.store.db.view, this.#queue.batches, main, sub, found) &&
+        findRecord(this.#queue.store.db.view, this.#queue.batches, main, sub, found, use) &&
         !found.tombstone
       );
     } catch (error) {

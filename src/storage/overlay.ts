@@ -7,7 +7,7 @@ import type { Batch, Change } from "./batch.ts";
 import type { VisitEntry } from "./bolt/bucket.ts";
 import type { View } from "./bolt/db.ts";
 import { type ScanMemory, scanBucket } from "./bolt/scan.ts";
-import { type FoundRecord, findRevision } from "./revision-search.ts";
+import { type FoundRecord, findRevision, type RecordUse } from "./revision-search.ts";
 import { Bucket, readRevision, revisionBytes, TOMBSTONE_BYTES } from "./schema.ts";
 
 const NO_KEY = new Uint8Array(0);
@@ -29,6 +29,7 @@ export function findRecord(
   main: number,
   sub: number,
   found: FoundRecord,
+  use?: RecordUse,
 ): boolean {
   for (let i = batches.length - 1; i >= 0; i--) {
     const { records, deletedRecords } = batches[i]!;
@@ -46,7 +47,7 @@ export function findRecord(
     if (!deletedRecords.isEmpty && deletedRecords.has(main, sub)) return false;
   }
   const bucket = view.bucket(Bucket.key);
-  return bucket !== undefined && findRevision(bucket, main, sub, found);
+  return bucket !== undefined && findRevision(bucket, main, sub, found, use);
 }
 
 /**

@@ -19,6 +19,12 @@ export interface FoundRecord {
   tombstone: boolean;
 }
 
+/**
+ * How long the caller needs a record's bytes. With "retain", the default, they stay valid for as long
+ * as they are referenced. With "borrow", they are valid until the next read, which saves a copy.
+ */
+export type RecordUse = "retain" | "borrow";
+
 export function newFoundRecord(): FoundRecord {
   return { bytes: new Uint8Array(0), keyStart: 0, start: 0, end: 0, tombstone: false };
 }
@@ -31,6 +37,7 @@ export function findRevision(
   main: number,
   sub: number,
   found: FoundRecord,
+  use: RecordUse = "retain",
 ): boolean {
   const high = Math.floor(main / WORD);
   const low = main >>> 0;
@@ -44,7 +51,7 @@ export function findRevision(
   const length = keySize + page.valueSize(index);
   let { bytes } = page;
   let keyStart = page.keyStart(index);
-  if (bucket.cache.isTransient(page)) {
+  if (use === "retain" && bucket.cache.isTransient(page)) {
     keyStart = retain(bytes, keyStart, length);
     bytes = retainedBytes;
   }

@@ -4,6 +4,7 @@ import { assert } from "../../src/base/assert.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
 import type { EntryVisitor, RecordVisitor } from "../../src/storage/overlay.ts";
 import type { RecordCopies } from "../../src/storage/record-copies.ts";
+import type { RecordUse } from "../../src/storage/revision-search.ts";
 import { Bucket, type BucketName, MetaKey, uint64Bytes } from "../../src/storage/schema.ts";
 
 interface MemoryRecord {
@@ -33,6 +34,7 @@ export class MemoryStore implements RecordStore {
   #records: MemoryRecord[] = [];
   #buckets = new Map<BucketName, Map<string, Uint8Array>>();
   #used = 0;
+  #borrowed: Uint8Array | undefined;
 
   /** Returns what a crash now would leave behind if everything had been synced. */
   copy(): MemoryStore {
@@ -73,13 +75,20 @@ export class MemoryStore implements RecordStore {
     return start;
   }
 
-  findRecord(main: number, sub: number): boolean {
+  findRecord(main: number, sub: number, use: RecordUse = "retain"): boolean {
+    // Destroy the last borrowed record, so that tests fail if a caller has kept it.
+    this.#borrowed?.fill(0xff);
+    this.#borrowed = undefined;
     const record = this.#records[this.#lowerBound(main, sub)];
     if (record === undefined || record.main !== main || record.sub !== sub) return false;
     if (record.tombstone) return false;
     this.foundBytes = record.bytes;
     this.foundStart = record.start;
     this.foundEnd = record.end;
+    if (use === "retain") return true;
+    this.foundBytes = this.#borrowed = record.bytes.slice(record.start, record.end);
+    this.foundStart = 0;
+    this.foundEnd = this.foundBytes.length;
     return true;
   }
 

@@ -7,6 +7,7 @@
 // A proposal is held back before it reaches Raft in two cases: while there is no leader or
 // leadership is being transferred, and while a write is waiting for compaction to free space.
 
+import { allocUninitialized } from "../../base/alloc.ts";
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -520,7 +521,7 @@ class EntrySlab {
   #used = 0;
 
   allocate(sizeBytes: number): Uint8Array {
-    if (sizeBytes > MAX_SLAB_ENTRY_BYTES) return new Uint8Array(sizeBytes);
+    if (sizeBytes > MAX_SLAB_ENTRY_BYTES) return allocUninitialized(sizeBytes);
     if (this.#used + sizeBytes > CHUNK_BYTES) {
       this.#chunk = new ArrayBuffer(CHUNK_BYTES);
       this.#used = 0;

@@ -20,6 +20,7 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { Counter } from "../../base/metrics.ts";
 import { recordChecksum } from "../../storage/checksum.ts";
+import type { RecordUse } from "../../storage/revision-search.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
@@ -259,22 +260,22 @@ export class Mvcc {
    * Loads the key's record as of `revision` into the `found*` fields of `records`. Returns false if
    * the key did not exist at that revision.
    */
-  findRecordOf(slot: number, revision: number): boolean {
+  findRecordOf(slot: number, revision: number, use?: RecordUse): boolean {
     const history = this.index.history;
     if (slot < 0 || !history.find(slot, revision)) return false;
-    this.loadVerified(slot, history.foundMain, history.foundSub);
+    this.loadVerified(slot, history.foundMain, history.foundSub, use);
     return true;
   }
 
   /** Loads a record that exists according to the index. @throws CorruptionError */
-  loadRecord(main: number, sub: number): void {
-    if (this.records.findRecord(main, sub)) return;
+  loadRecord(main: number, sub: number, use?: RecordUse): void {
+    if (this.records.findRecord(main, sub, use)) return;
     throw this.#corruption(`revision ${main}.${sub} is in the index but not in the database`);
   }
 
   /** Loads a record of the key in `slot` and verifies it. @throws CorruptionError */
-  loadVerified(slot: number, main: number, sub: number): void {
-    this.loadRecord(main, sub);
+  loadVerified(slot: number, main: number, sub: number, use?: RecordUse): void {
+    this.loadRecord(main, sub, use);
     const { foundBytes, foundStart, foundEnd } = this.records;
     this.verify(slot, main, sub, foundBytes, foundStart, foundEnd);
   }

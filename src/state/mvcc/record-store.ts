@@ -5,6 +5,7 @@
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
 import type { RecordCopies } from "../../storage/record-copies.ts";
+import type { RecordUse } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 
 /** Reading this many bytes of a value costs about as much as the fixed work per record. */
@@ -21,7 +22,7 @@ export interface RecordStore {
   /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
   /** Looks up a record that is not a tombstone, and leaves its value in the `found*` fields. */
-  findRecord(main: number, sub: number): boolean;
+  findRecord(main: number, sub: number, use?: RecordUse): boolean;
   readonly foundBytes: Uint8Array;
   readonly foundStart: number;
   readonly foundEnd: number;

@@ -231,7 +231,7 @@ export class SizedRange {
       return sizeKeyValueOf(keyLength, foundCreated, foundMain, foundVersion, 0, 0n);
     }
     if (history.modRevision(slot) === foundMain) return space.sizeOf(slot) - REVISION_BYTES;
-    this.#mvcc.loadRecord(foundMain, foundSub);
+    this.#mvcc.loadRecord(foundMain, foundSub, "borrow");
     return records.foundEnd - records.foundStart;
   }
 

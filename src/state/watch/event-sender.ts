@@ -1,5 +1,5 @@
-// Encodes and sends WatchResponses. For a group with several watchers, the response is encoded once
-// as a template, and each watcher gets a copy with its own watch ID patched in.
+// Encodes and sends WatchResponses. For a group with several watchers, a small response is encoded
+// once as a template, and each watcher gets a copy with its own watch ID patched in.
 //
 //   │ header: the same for all │ 0x10 id │ events: the same for the group │
 
@@ -27,6 +27,9 @@ const COST_BYTES = 512;
  */
 const NEW_BUFFER_OFFSET = 64;
 
+/** A template saves a fixed amount of work per watcher, which only matters for small responses. */
+const MAX_TEMPLATE_BYTES = 4096;
+
 /** Encoded events that all watchers of a group share. */
 export interface EventChunks {
   readonly chunks: Uint8Array[];
@@ -50,7 +53,7 @@ export class EventSender {
   #termNow = 0;
   #headerSize = 0;
   #eventsSize = 0;
-  #isShared = false;
+  #usesTemplate = false;
 
   constructor(deps: { header: HeaderTemplate; term: () => number; limits: WatchLimits }) {
     this.#header = deps.header;
@@ -80,7 +83,7 @@ export class EventSender {
     for (let i = from; i < to; i++) {
       this.#eventsSize += column.ends[eventIndexes[i]!]! - column.starts[eventIndexes[i]!]!;
     }
-    this.#isShared = isShared;
+    this.#usesTemplate = isShared && this.#eventsSize <= MAX_TEMPLATE_BYTES;
     this.#templates.length = 0;
   }
 
@@ -95,7 +98,7 @@ export class EventSender {
     }
     this.responsesSent++;
     const at = sink.reserve(size);
-    if (this.#isShared) {
+    if (this.#usesTemplate) {
       const template = (this.#templates[idSize] ??= this.#newTemplate(watcher.id, size));
       const target = sink.buffer;
       target.set(template, at);
@@ -383,7 +386,7 @@ export class EventBatch {
 
   /**
    * Returns the key's previous record, or null if this event created the key or the previous record
-   * is compacted.
+   * is compacted. The bytes are valid until the next read from the store.
    */
   #previousOf(at: number): RecordView | null {
     const before = this.revisions[at]! - 1;
@@ -391,7 +394,7 @@ export class EventBatch {
     const cached = this.#previous[at];
     if (cached !== undefined) return cached;
     const slot = this.#mvcc.index.findText(this.#keys[at]!);
-    if (!this.#mvcc.findRecordOf(slot, before)) return null;
+    if (!this.#mvcc.findRecordOf(slot, before, "borrow")) return null;
     const { foundBytes, foundStart, foundEnd } = this.#mvcc.records;
     return { bytes: foundBytes, start: foundStart, end: foundEnd };
   }

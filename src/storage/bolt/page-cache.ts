@@ -32,7 +32,7 @@ const OVERFLOW_CACHE_BYTES = 4 << 20;
 const BRANCH_CACHE_BYTES = 8 << 20;
 const SLAB_BYTES = 64 << 10;
 /** Larger leaves are cached on their first read. A leaf with 10 KB records takes 20 to 40 KB. */
-const SCRATCH_BYTES = 64 << 10;
+const SCRATCH_BYTES = 256 << 10;
 /**
  * Slots in the admission filter, which remembers the leaves that were read once. It has about as
  * many slots as the cache has pages.
@@ -126,6 +126,8 @@ export class PageCache {
     if (problem !== null) throw pageError(id, pageSize, problem);
     const isBranch = header.flags === PageFlag.branch;
     const length = (1 + header.overflow) * pageSize;
+    // Overflow pages are read directly, so reading ahead would read them twice.
+    if (header.overflow > 0) this.#readAhead.endSequence();
     const fits = !isBranch && length <= this.#scratch.length;
     if (allowTransient && fits && (this.#readAhead.isSequential || !this.#isSeen(header))) {
       if (length > pageSize) this.#read(this.#scratch.subarray(pageSize, length), id + 1, id);
@@ -267,6 +269,10 @@ export class ReadAhead {
    */
   get isSequential(): boolean {
     return this.#sequence >= SEQUENCE_PAGES;
+  }
+
+  endSequence(): void {
+    this.#sequence = 0;
   }
 
   /** Drops the read-ahead buffer. */
