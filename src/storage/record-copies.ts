@@ -192,8 +192,9 @@ class LeafRuns {
   }
 
   /**
-   * Estimates the length of a record's leaf, so that a single read usually covers it. It assumes that
-   * the neighboring record has a similar size. A wrong estimate only costs a longer or a second read.
+   * Estimates the length of a record's leaf, so that a single read usually covers it. It assumes
+   * that the neighboring record has a similar size. A wrong estimate only costs a longer or a
+   * second read.
    */
   #estimatePageCount(recordIndex: number): number {
     const pageSize = this.#pageSize;

@@ -20,8 +20,9 @@ export interface FoundRecord {
 }
 
 /**
- * How long the caller needs a record's bytes. With "retain", the default, they stay valid for as long
- * as they are referenced. With "borrow", they are valid until the next read, which saves a copy.
+ * How long the caller needs a record's bytes. With "retain", the default, they stay valid for as
+ * long as they are referenced. With "borrow", they are valid until the next read, which saves a
+ * copy.
  */
 export type RecordUse = "retain" | "borrow";
 

@@ -4,7 +4,9 @@ import { Writable } from "node:stream";
 import { test } from "node:test";
 import { writeLargeBuffersSeparately } from "./large-writes.ts";
 
-/** Writes buffers of these sizes to an asynchronous stream. Returns the sizes in each of its calls. */
+/**
+ * Writes buffers of these sizes to an asynchronous stream. Returns the sizes in each of its calls.
+ */
 async function callsFor(sizes: readonly number[], failingSize = -1): Promise<number[][]> {
   const calls: number[][] = [];
   const stream = new Writable({
