@@ -116,6 +116,13 @@ export class Backend {
     return this.#queue.chunks.bytes;
   }
 
+  /**
+   * Supplies the `recordChecksum` of the last reserved record. Otherwise the commit computes it.
+   */
+  setRecordChecksum(checksum: number): void {
+    this.#queue.change().records.setLastChecksum(checksum);
+  }
+
   /** Looks up a record, ignoring tombstones. Its value is `foundBytes[foundStart, foundEnd)`. */
   findRecord(main: number, sub: number, use?: RecordUse): boolean {
     const found = this.#found;

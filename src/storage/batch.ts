@@ -170,6 +170,8 @@ interface Block {
   readonly ends: Uint32Array;
   /** 0 marks a deleted record. */
   readonly keySizes: Uint8Array;
+  /** 0 if the checksum has not been supplied. */
+  readonly checksums: Int32Array;
 }
 
 /** Memory for records. Batches share it, so that a small batch does not waste a chunk. */
@@ -230,6 +232,11 @@ export class RecordBatch {
     return writeRevision(bytes, start, main, sub, tombstone);
   }
 
+  setLastChecksum(checksum: number): void {
+    const index = this.count - 1;
+    this.#blocks[index >>> BLOCK_BITS]!.checksums[index & BLOCK_MASK] = checksum;
+  }
+
   get firstMain(): number {
     return this.count === 0 ? Infinity : this.mainAt(0);
   }
@@ -288,6 +295,11 @@ export class RecordBatch {
     return this.#blocks[index >>> BLOCK_BITS]!.ends[index & BLOCK_MASK]!;
   }
 
+  /** Returns the checksum that was supplied for the record, or 0. */
+  checksumAt(index: number): number {
+    return this.#blocks[index >>> BLOCK_BITS]!.checksums[index & BLOCK_MASK]!;
+  }
+
   deleteAt(index: number): void {
     this.#blocks[index >>> BLOCK_BITS]!.keySizes[index & BLOCK_MASK] = 0;
   }
@@ -307,6 +319,7 @@ export class RecordBatch {
     block.starts.set(old.starts);
     block.ends.set(old.ends);
     block.keySizes.set(old.keySizes);
+    block.checksums.set(old.checksums);
     this.#blocks[0] = block;
   }
 }
@@ -319,5 +332,6 @@ function newBlock(capacity: number): Block {
     starts: new Uint32Array(capacity),
     ends: new Uint32Array(capacity),
     keySizes: new Uint8Array(capacity),
+    checksums: new Int32Array(capacity),
   };
 }

@@ -676,7 +676,9 @@ function* appendRecords(
     const length = records.endAt(i) - start;
     const bytes = records.bytesAt(i);
     tree.append(bytes, start, keySize, length - keySize);
-    addEntry(sums, 1, Bucket.key, bytes, start, keySize, length - keySize);
+    const checksum = records.checksumAt(i);
+    if (checksum !== 0) sums.records = (sums.records + checksum) | 0;
+    else addEntry(sums, 1, Bucket.key, bytes, start, keySize, length - keySize);
     cost += COST_APPEND + length * COST_BYTE;
     if (--untilFlush > 0 && cost < FLUSH_COST) continue;
     untilFlush = FLUSH_RECORDS;

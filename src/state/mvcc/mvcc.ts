@@ -221,7 +221,9 @@ export class Mvcc {
     changes.push(target, start, end, slot, false);
     if (existed) changes.setPrevious(previousMain, previousSub);
     this.space.put(slot, size, lease, index);
-    this.checksums.set(slot, recordChecksum(main, sub, false, target, start, end));
+    const checksum = recordChecksum(main, sub, false, target, start, end);
+    this.checksums.set(slot, checksum);
+    this.records.setRecordChecksum?.(checksum);
     if (lease !== 0n || (existed && this.#leases.isAnyAttached)) {
       this.#leases.attach(slot, lease, size);
     }

@@ -21,6 +21,8 @@ export interface RecordStore {
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number;
   /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
+  /** Supplies the `recordChecksum` of the last reserved record, so that the commit can reuse it. */
+  setRecordChecksum?(checksum: number): void;
   /** Looks up a record that is not a tombstone, and leaves its value in the `found*` fields. */
   findRecord(main: number, sub: number, use?: RecordUse): boolean;
   readonly foundBytes: Uint8Array;
