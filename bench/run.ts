@@ -12,6 +12,7 @@ import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
 import { alternateLoads, warmUp } from "./loads.ts";
 import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
+import { measureBackup } from "./measure-backup.ts";
 import { measureCli } from "./measure-cli.ts";
 import { measureClient } from "./measure-client.ts";
 import {
@@ -109,6 +110,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["watch", measureWatch],
     ["lease", measureLeases],
     ["security", (bench) => measureSecurity(bench, certificate)],
+    ["backup", measureBackup],
     ["auto-maintenance", measureAutoMaintenance],
     ["memory", measureMemory],
     ["compaction", measureCompaction],

@@ -171,7 +171,16 @@ tests:
         values: 1x15 2x5
       - series: 'quorate_backup_failing{job="etcd", instance="n1"}'
         values: 1x5
+      - series: 'quorate_backup_continuous_failing{job="etcd", instance="n1"}'
+        values: 1x5
     alert_rule_test:
+      - alertname: EtcdContinuousBackupFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: The continuous backup of n1 is behind.
+              runbook_url: docs/runbooks/backup-failed.md
       - alertname: EtcdMemoryHigh
         eval_time: 12m
         exp_alerts:

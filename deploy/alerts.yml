@@ -145,6 +145,13 @@ groups:
         annotations:
           summary: The last backup of {{ $labels.instance }} failed or is overdue.
           runbook_url: docs/runbooks/backup-failed.md
+      - alert: EtcdContinuousBackupFailing
+        expr: quorate_backup_continuous_failing == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The continuous backup of {{ $labels.instance }} is behind.
+          runbook_url: docs/runbooks/backup-failed.md
 
       # Certificates.
       - alert: EtcdCertificateExpiryImminent

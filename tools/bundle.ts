@@ -20,19 +20,22 @@ import { ROOT } from "./paths.ts";
 /** Source files by output name. */
 type EntryPoints = Readonly<Record<string, string>>;
 
-/** The server loads these on demand, because they have large dependencies. */
-const LAZY_SERVER_MODULES: EntryPoints = {
+/** The binaries load these on demand, because they have large dependencies. */
+const LAZY_MODULES: EntryPoints = {
+  "backup-destination": "src/daemon/backup/destination.ts",
   "self-cert": "src/net/tls/self-cert.ts",
   tracing: "src/daemon/telemetry/tracing.ts",
 };
 
-/** A worker thread of the server, which looks for passwords.cjs next to its own bundle. */
-const PASSWORD_WORKER: EntryPoints = { passwords: "src/daemon/passwords/worker.ts" };
+/** The worker threads of the server, which looks for them next to its own bundle. */
+const WORKERS: EntryPoints = {
+  "backup-worker": "src/daemon/backup/worker.ts",
+  passwords: "src/daemon/passwords/worker.ts",
+};
 
 const SERVER: EntryPoints = {
   etcd: "src/cmd/etcd/bundle.ts",
-  ...PASSWORD_WORKER,
-  ...LAZY_SERVER_MODULES,
+  ...LAZY_MODULES,
 };
 
 const COMMAND_LINE_TOOLS: EntryPoints = {
@@ -43,7 +46,7 @@ const COMMAND_LINE_TOOLS: EntryPoints = {
 const STANDALONE: EntryPoints = {
   etcd: "src/cmd/standalone/etcd.ts",
   etcdctl: "src/cmd/standalone/etcdctl.ts",
-  ...PASSWORD_WORKER,
+  ...WORKERS,
 };
 
 const SERVER_PACKAGE: EntryPoints = {
@@ -104,21 +107,23 @@ export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
 }
 
 async function bundleBinaries(outdir: string): Promise<void> {
-  const lazyModules = Object.entries(LAZY_SERVER_MODULES);
+  const lazyModules = Object.entries(LAZY_MODULES).map(([name, file]) => [file, `./${name}.cjs`]);
+  const plugins = [externalize(Object.fromEntries(lazyModules))];
   const server = bundleScripts({
     ...COMMON_JS,
     outdir,
     entryPoints: SERVER,
     inject: REAL_TIMERS,
-    plugins: [
-      externalize(Object.fromEntries(lazyModules.map(([name, file]) => [file, `./${name}.cjs`]))),
-    ],
+    plugins,
   });
+  // A worker is evaluated from a string, so it cannot load a sibling file.
+  const workers = bundleScripts({ ...COMMON_JS, outdir, entryPoints: WORKERS });
   // Scripts call these hundreds of times, so they are tuned for startup time.
   const commandLineTools = bundleScripts({
     ...COMMON_JS,
     outdir,
     entryPoints: COMMAND_LINE_TOOLS,
+    plugins,
     minifyIdentifiers: true,
     sourcemap: false,
     // `createRequire` also accepts a path, and building a URL takes as long as loading a module.
@@ -127,7 +132,7 @@ async function bundleBinaries(outdir: string): Promise<void> {
     banner: { js: "(function (exports, require, module, __filename, __dirname) {" },
     footer: { js: "})" },
   });
-  const metafiles = await Promise.all([server, commandLineTools, bundleConsole(outdir)]);
+  const metafiles = await Promise.all([server, workers, commandLineTools, bundleConsole(outdir)]);
   writeFileSync(join(outdir, "LICENSES.txt"), formatLicenses(bundledPackages(metafiles)));
 }
 

@@ -52,6 +52,7 @@ const JOBS: readonly Job[] = [
   { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
   { name: "outages", command: `${E2E} outages 10` },
   { name: "corruption", command: `${E2E} corruption 20` },
+  { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },
   { name: "container", command: `${E2E} container` },
   { name: "package", command: `${E2E} package` },
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },

@@ -35,6 +35,7 @@ import { ClientServer, type ClientServerOptions } from "../net/server/server.ts"
 import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { notJoined } from "../server/admission/admission.ts";
+import { isS3Location } from "../server/backup/backup-store.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
@@ -131,7 +132,8 @@ export class ClientPorts {
     const { ports, security, auditFile, clock } = deps;
     this.#deps = deps;
     const { dataDir, walDir, backup } = deps.loaded.config;
-    this.#disks = new DiskMonitor([dataDir, walDir, backup?.directory ?? ""]);
+    const isLocal = backup !== undefined && !isS3Location(backup.directory);
+    this.#disks = new DiskMonitor([dataDir, walDir, isLocal ? backup.directory : ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
     this.#metricsPortHandler = startingHttpHandler(clock, this.#metrics, () => this.startupDelay);
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);

@@ -832,6 +832,21 @@ test("a backup setting of 0 never deletes backups", async () => {
   assert.match(JSON.stringify(noInterval.lines), /--backup-interval must be at least 1s/);
 });
 
+test("invalid backup flags are rejected without repeating a secret", async () => {
+  for (const [flags, message] of [
+    [["--backup-continuous"], /--backup-continuous requires --backup-dir/],
+    [["--backup-dir=gs://bucket"], /invalid S3 location/],
+    [["--backup-dir=s3://key:hunter2@bucket"], /invalid S3 location/],
+    [["--backup-dir=s3://bucket?endpont=http://host"], /invalid S3 location/],
+    [["--backup-dir=/b", "--backup-age-recipients=AGE-SECRET-KEY-1hunter2"], /expects public keys/],
+  ] as const) {
+    const { loaded, lines } = await load(valid(...flags));
+    assert.equal(loaded, undefined);
+    assert.match(JSON.stringify(lines), message);
+    assert.doesNotMatch(JSON.stringify(lines.at(-1)), /hunter2/);
+  }
+});
+
 test("access restrictions that have no effect cause a warning", async () => {
   const authority = new Authority(root, "ineffective");
   const { certFile, keyFile } = authority.issue("member");

@@ -14,6 +14,7 @@ import { PeerTransport } from "../net/peer/transport.ts";
 import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { Joiner } from "../server/auto-join/joiner.ts";
+import { needsStaging } from "../server/backup/backup-store.ts";
 import { type Booted, boot } from "../server/bootstrap/boot.ts";
 import { createMember, type MemberDeps } from "../server/bootstrap/create-member.ts";
 import type { Member } from "../server/member/member.ts";
@@ -21,6 +22,7 @@ import type { JoinedCluster } from "../server/options.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
+import { WorkerStore } from "./backup/worker-store.ts";
 import { bindPorts, ClientPorts, closePorts, type Ports, type TlsState } from "./client-ports.ts";
 import { gateEnabled } from "./config/feature-gates.ts";
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
@@ -109,6 +111,7 @@ export class RunningMember {
   readonly #clients: ClientPorts;
   #deps: MemberDeps;
   readonly #host: Host;
+  readonly #backupStore: WorkerStore | undefined;
   #member: Member | undefined;
   #profiles: HttpHandler | undefined;
   #tracing: Tracing | undefined;
@@ -121,7 +124,7 @@ export class RunningMember {
   constructor(loaded: LoadedConfig, ports: Ports, resources: StartupResources) {
     const { network, clock, disk, prepared, host, security } = resources;
     const { log, config } = loaded;
-    const { auditLog } = config;
+    const { auditLog, backup } = config;
     stallMeter.onStall = logStall(log);
     this.#published = new Promise((resolve, reject) => {
       this.#settlePublished = (failure) => (failure === undefined ? resolve() : reject(failure));
@@ -140,11 +143,16 @@ export class RunningMember {
       peerMetrics: network.metrics,
       auditFile: auditLog === "" ? undefined : new AuditFile(auditLog, clock, log),
     });
+    if (backup !== undefined && (backup.isContinuous || needsStaging(backup))) {
+      const { directory, ageRecipients } = backup;
+      this.#backupStore = new WorkerStore({ location: directory, recipients: ageRecipients });
+    }
     this.#deps = {
       world: { clock, disk, random: new NodeRandom(), network },
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       testRestore,
+      backupStore: this.#backupStore,
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: (hasher ??= new BcryptHasher()),
       processStats: () => this.#clients.processStats(),
@@ -294,6 +302,7 @@ export class RunningMember {
     await this.#tracing?.close();
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));
+    this.#backupStore?.close();
     // Also close the ports that were never served, because an embedding application keeps running.
     closePorts(this.#ports);
     log.info("closed etcd server", fields);
@@ -319,6 +328,7 @@ export class RunningMember {
   /** Closes ports and connections immediately, without draining. */
   async #abandon(): Promise<void> {
     this.#member?.abandon();
+    this.#backupStore?.close();
     this.#deps.world.network?.close();
     await this.#clients.close(0);
     closePorts(this.#ports);

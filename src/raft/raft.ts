@@ -347,6 +347,12 @@ export class Raft {
     return this.#core.log.term(index);
   }
 
+  /** Returns the entry at `index`, or undefined if it was compacted or does not exist. */
+  entryAt(index: number): Entry | undefined {
+    const { log } = this.#core;
+    return index >= log.first && index <= log.last ? log.entry(index) : undefined;
+  }
+
   /** Reports whether the given committed entry is durable in the log or already compacted. */
   hasDurable(index: number, term: number): boolean {
     const { log } = this.#core;

@@ -41,10 +41,15 @@ export interface CallerLimits {
 }
 
 export interface BackupOptions {
+  /** A directory or an s3:// URL. */
   readonly directory: string;
   readonly intervalMs: number;
   /** How many backups of this member to keep; 0 keeps all. */
   readonly keepCount: number;
+  /** Also archive all changes between full backups. Default: false. */
+  readonly isContinuous?: boolean;
+  /** The age public keys to encrypt backups to. Default: no encryption. */
+  readonly ageRecipients?: readonly string[];
 }
 
 export type AutoMaintenanceMode = "on" | "observe" | "off";
@@ -79,6 +84,8 @@ export interface TestOptions {
   readonly readAtStartBytes?: number | undefined;
   /** Keys per slice of a large request. Default: as many as take about 0.5 ms. */
   readonly sliceKeys?: number | undefined;
+  /** The limit of the upload queue of continuous backup. Default: derived from `memoryBytes`. */
+  readonly archiveQueueBytes?: number | undefined;
   /** The interval of the consistency check; 0 disables it. Default: 10 s. */
   readonly consistencyCheckMs?: number | undefined;
 }

@@ -4,6 +4,7 @@ import { spanText } from "../base/duration-text.ts";
 import { countOf, percentOf } from "../base/english.ts";
 import { humanSize } from "../base/human-size.ts";
 import type {
+  ArchiveHealth,
   BackupHealth,
   HealthReport,
   MemberHealth,
@@ -101,6 +102,11 @@ export function backupText({
 }: Pick<BackupHealth, "ageMs" | "revision" | "keyCount">): string {
   if (ageMs < 0) return "none yet";
   return `${spanText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
+}
+
+/** Returns "3s ago, revision 21" for the recovery point of continuous backup. */
+export function archiveText({ ageMs, revision }: ArchiveHealth): string {
+  return ageMs < 0 ? "none since startup" : `${spanText(ageMs)} ago, revision ${revision}`;
 }
 
 /** Returns "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */

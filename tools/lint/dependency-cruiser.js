@@ -33,9 +33,11 @@ const RESTRICTED = {
 
 /** The npm packages that production code may import, and from where. See docs/DEPENDENCIES.md. */
 const PACKAGES = {
+  "@aws-sdk": "daemon/backup/s3-files.ts",
   "@opentelemetry": "daemon/telemetry/tracing.ts",
   "@peculiar": "net/tls/self-cert.ts",
   "@preact": "console/page/",
+  "age-encryption": "daemon/backup/destination.ts",
   bcryptjs: "daemon/passwords/",
   diff: "console/",
   koffi: "io/",

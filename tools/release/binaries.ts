@@ -144,6 +144,7 @@ function buildServer(arch: Architecture, bundleDir: string, outfile: string): vo
     // A code cache is valid only on the architecture that produced it.
     useCodeCache: arch === host,
     assets: {
+      "backup-worker.cjs": "backup-worker.cjs",
       "passwords.cjs": "passwords.cjs",
       "console.html": "console.html",
       "koffi.node": runtimeFile(arch, "koffi"),

@@ -5,6 +5,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
+import type { Archiver } from "../../server/backup/archiver.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member/member.ts";
@@ -450,9 +451,10 @@ const DEPTH = 2;
 const OTHER = "(other)";
 
 export function usageMetrics(member: Member): Metric[] {
-  const { backups, throttles, maintenance } = member;
+  const { backups, archiver, throttles, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
+    ...(archiver === undefined ? [] : archiveMetrics(archiver)),
     ...gauges({
       quorate_throttles_active: ["Number of active throttles.", () => throttles.active.length],
       quorate_prefix_live_bytes: [
@@ -580,6 +582,38 @@ function backupMetrics(backups: Backups): Metric[] {
     }),
     ...counters({
       quorate_backups_total: ["Total backup attempts, by result.", backups.results],
+    }),
+  ];
+}
+
+function archiveMetrics(archiver: Archiver): Metric[] {
+  return [
+    ...gauges({
+      quorate_backup_continuous_failing: [
+        "1 if the recovery point of continuous backup is more than 30 seconds old.",
+        () => Number(archiver.health().failing),
+      ],
+      quorate_backup_continuous_age_seconds: [
+        "Age of the recovery point of continuous backup; NaN if there is none since startup.",
+        () => {
+          const { ageMs } = archiver.health();
+          return ageMs < 0 ? Number.NaN : ageMs / 1000;
+        },
+      ],
+      quorate_backup_continuous_queue_bytes: [
+        "Size of the segments that are waiting to be uploaded.",
+        () => archiver.queuedBytes,
+      ],
+    }),
+    ...counters({
+      quorate_backup_continuous_uploaded_bytes_total: [
+        "Total size of the uploaded segments.",
+        archiver.uploadedBytes,
+      ],
+      quorate_backup_continuous_overflows_total: [
+        "Total times that the upload queue overflowed, which leaves a gap in this member's archive.",
+        archiver.overflows,
+      ],
     }),
   ];
 }

@@ -25,7 +25,34 @@ const snapshot: readonly Command<UtlSession>[] = [
   },
 ];
 
+const backup: readonly Command<UtlSession>[] = [
+  {
+    name: "list",
+    arguments: "<location>",
+    short: "Lists the recoverable revisions and times",
+    load: async () => (await import("./backup.ts")).listCommand,
+  },
+  {
+    name: "restore",
+    arguments: "<location> {--output <filename> | --data-dir <directory>} [options]",
+    short: "Restores the state at a time or revision",
+    load: async () => (await import("./backup.ts")).restoreCommand,
+  },
+  {
+    name: "verify",
+    arguments: "<location>",
+    short: "Checks that all backups are complete and can be restored",
+    load: async () => (await import("./backup.ts")).verifyCommand,
+  },
+];
+
 const commands: readonly Command<UtlSession>[] = [
+  {
+    name: "backup",
+    needsFullName: true,
+    short: "Manages automatic backups",
+    commands: backup,
+  },
   {
     name: "completion",
     arguments: "[bash|zsh|fish|powershell]",

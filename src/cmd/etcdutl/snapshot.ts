@@ -26,7 +26,7 @@ const PEER_URL = "http://localhost:2380";
 
 type RestoreFlags = ReturnType<typeof defineRestoreFlags>;
 
-function defineRestoreFlags(flags: FlagSet) {
+export function defineRestoreFlags(flags: FlagSet) {
   const defined = {
     dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
     walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),
@@ -69,6 +69,14 @@ async function restore(
 ): Promise<void> {
   const path = onlyArgument(args, "snapshot restore requires exactly one argument");
   session.checkIsFile(path);
+  await (await prepareRestore(session, flags))(path);
+}
+
+/** Validates the flags. Returns the function that restores a snapshot file. @throws Exit */
+export async function prepareRestore(
+  session: UtlSession,
+  flags: RestoreFlags,
+): Promise<(path: string) => Promise<void>> {
   const bumpRevision = revisionBump(flags);
   const name = flags.name.value;
   const resolve = withRetries(lookupHost, session.log, session.deps.clock);
@@ -81,23 +89,24 @@ async function restore(
     .map(([member, urls]) => toMember(member, ids.get(member)!, urlTexts(urls)))
     .sort((left, right) => (left.id < right.id ? -1 : 1));
   const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
-  await createRestoredDataDir({
-    onCopied(bytes, totalBytes) {
-      progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
-      if (bytes === totalBytes) progress.end();
-    },
-    disk: session.deps.disk,
-    clock: session.deps.clock,
-    log: session.log,
-    path,
-    dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
-    walDir: flags.walDir.value === "" ? undefined : flags.walDir.value,
-    skipHashCheck: flags.skipHashCheck.value,
-    memberId: memberIdOf(urlTexts(own), token),
-    clusterId: clusterIdOf([...ids.values()]),
-    members,
-    bumpRevision,
-  });
+  return (path) =>
+    createRestoredDataDir({
+      onCopied(bytes, totalBytes) {
+        progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
+        if (bytes === totalBytes) progress.end();
+      },
+      disk: session.deps.disk,
+      clock: session.deps.clock,
+      log: session.log,
+      path,
+      dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
+      walDir: flags.walDir.value === "" ? undefined : flags.walDir.value,
+      skipHashCheck: flags.skipHashCheck.value,
+      memberId: memberIdOf(urlTexts(own), token),
+      clusterId: clusterIdOf([...ids.values()]),
+      members,
+      bumpRevision,
+    });
 }
 
 /**

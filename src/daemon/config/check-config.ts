@@ -9,6 +9,8 @@ import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
 import { requiresClientCertificate } from "../../net/tls/options.ts";
+import { attempt } from "../../server/backup/backup-store.ts";
+import { parseS3Location } from "../backup/location.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
 import { hasSecureClientUrl } from "./port-tls.ts";
@@ -32,7 +34,7 @@ export function checkConfig(
     checkBootstrap(config, values) ??
     checkAutoJoin(config, values) ??
     checkTimeouts(config) ??
-    checkBackup(config) ??
+    checkBackup(config, values) ??
     checkModes(config, log) ??
     checkTls(config.tls)
   );
@@ -54,10 +56,26 @@ function checkAutoJoin(config: EtcdConfig, values: FlagValues): string | undefin
   );
 }
 
-/** Rejects an interval near 0, which would rotate out all existing backups within seconds. */
-function checkBackup({ backup }: EtcdConfig): string | undefined {
-  if (backup === undefined || backup.intervalMs >= 1000) return undefined;
-  return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
+/** A public key in Bech32. The library validates its checksum on first use. */
+const AGE_RECIPIENT = /^age1[0-9a-z]{58,}$/;
+
+function checkBackup({ backup }: EtcdConfig, values: FlagValues): string | undefined {
+  if (backup === undefined) {
+    return values.get("backup-continuous")
+      ? "--backup-continuous requires --backup-dir"
+      : undefined;
+  }
+  // An interval near 0 would rotate out all existing backups within seconds.
+  if (backup.intervalMs < 1000) {
+    return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
+  }
+  // The message omits the value, because it may be a private key.
+  if (backup.ageRecipients?.some((recipient) => !AGE_RECIPIENT.test(recipient))) {
+    return '--backup-age-recipients expects public keys ("age1…"), as printed by "age-keygen -y"';
+  }
+  if (!/^\w+:\/\//.test(backup.directory)) return undefined;
+  const error = attempt(() => parseS3Location(backup.directory));
+  return error === null ? undefined : `--backup-dir: ${error.message}`;
 }
 
 function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {

@@ -866,7 +866,8 @@ const MAINTENANCE_FLAGS = {
       "backup-dir",
       text,
       "",
-      "Directory for automatic backups. Default: backups are disabled.",
+      "Directory or s3://BUCKET/PREFIX[?endpoint=URL&region=REGION] for automatic backups. " +
+        "Default: backups are disabled.",
     ),
     intervalMs: flag(
       "backup-interval",
@@ -875,6 +876,18 @@ const MAINTENANCE_FLAGS = {
       "Interval between automatic backups. At least 1s.",
     ),
     keepCount: flag("backup-keep", uint, 7, "Number of automatic backups to keep; 0 keeps all."),
+    isContinuous: flag(
+      "backup-continuous",
+      bool,
+      false,
+      "Archive all changes between full backups, for point-in-time recovery.",
+    ),
+    ageRecipients: flag(
+      "backup-age-recipients",
+      list,
+      [],
+      "Comma-separated age public keys to encrypt backups to. Default: no encryption.",
+    ),
   },
 };
 

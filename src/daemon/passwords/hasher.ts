@@ -1,26 +1,10 @@
 // Runs bcrypt on a worker thread, so that hashing does not block the event loop. The worker starts
 // on first use and runs at a lower priority than the main thread.
 
-import { readFileSync } from "node:fs";
 import { Worker } from "node:worker_threads";
-import { embeddedFile } from "../../io/embedded-files.ts";
 import type { PasswordHasher } from "../../server/auth/passwords.ts";
+import { workerSource } from "../worker-source.ts";
 import type { PasswordReply, PasswordRequest } from "./worker.ts";
-
-/**
- * Returns the worker's source code or URL. In a bundle the worker is a separate file
- * (tools/bundle.ts). It is read at startup, because an upgrade may replace it while this process
- * runs.
- */
-function workerSource(): string | URL {
-  const name = "passwords.cjs";
-  let content = embeddedFile(name);
-  if (content === undefined) {
-    if (!import.meta.url.endsWith(".cjs")) return new URL("./worker.ts", import.meta.url);
-    content = readFileSync(new URL(name, import.meta.url));
-  }
-  return Buffer.from(content).toString();
-}
 
 /**
  * Timeout per request, because other requests queue behind it. Each cost increment doubles the
@@ -31,7 +15,7 @@ const TIMEOUT_MS = 30_000;
 type Done = (reply: PasswordReply["reply"] | Error) => void;
 
 export class BcryptHasher implements PasswordHasher {
-  readonly #source = workerSource();
+  readonly #source = workerSource("passwords.cjs", new URL("./worker.ts", import.meta.url));
   readonly #pending = new Map<number, Done>();
   #worker: Worker | undefined;
   #nextId = 1;

@@ -2,6 +2,9 @@
 //
 //   <cluster ID>-<member ID>-<UTC time>-r<revision>-k<key count>.db
 //
+// With continuous backup, `-t<timeline>-i<index>-c<checksum>` precedes ".db". An encrypted backup
+// has the additional suffix ".age".
+//
 // The IDs let members and clusters share a directory, because each member manages only the files
 // with its own prefix. The revision and key count make an empty backup obvious in any listing.
 
@@ -13,24 +16,41 @@ export interface BackupFile {
   readonly unixMs: number;
   readonly revision: number;
   readonly keyCount: number;
+  /** Present if archived entries can be applied to this backup. */
+  readonly base?: ArchiveBase;
 }
 
-const NAME = /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)\.db$/;
+/** The position of a full backup in a timeline. */
+interface ArchiveBase {
+  readonly timeline: string;
+  /** The index of the last entry that the backup contains. */
+  readonly index: number;
+  /** See `ContentSummary`. */
+  readonly checksum: number;
+}
+
+const NAME =
+  /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)(?:-t([0-9a-f]+)-i(\d+)-c([0-9a-f]+))?\.db(?:\.age)?$/;
 
 /** `prefix` contains both IDs and ends with a dash. */
 export function backupName(prefix: string, file: Omit<BackupFile, "name">): string {
   const time = isoTime(file.unixMs).replace(/[-:]|\.\d+/g, "");
-  return `${prefix}${time}-r${file.revision}-k${file.keyCount}.db`;
+  const { revision, keyCount, base } = file;
+  const position = base ? `-t${base.timeline}-i${base.index}-c${base.checksum.toString(16)}` : "";
+  return `${prefix}${time}-r${revision}-k${keyCount}${position}.db`;
 }
 
 /** Returns undefined unless `name` is a backup with this prefix. */
 export function parseBackupName(prefix: string, name: string): BackupFile | undefined {
   const match = name.startsWith(prefix) ? NAME.exec(name.slice(prefix.length)) : null;
   if (match === null) return undefined;
-  const [, year, month, day, hour, minute, second, revision, keyCount] = match;
+  const [, year, month, day, hour, minute, second, revision, keyCount, timeline, index, checksum] =
+    match;
   const unixMs = unixMsOfIso(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
   if (Number.isNaN(unixMs)) return undefined;
-  return { name, unixMs, revision: Number(revision), keyCount: Number(keyCount) };
+  const file = { name, unixMs, revision: Number(revision), keyCount: Number(keyCount) };
+  if (timeline === undefined) return file;
+  return { ...file, base: { timeline, index: Number(index), checksum: Number(`0x${checksum}`) } };
 }
 
 /**
@@ -40,7 +60,11 @@ export function parseBackupName(prefix: string, name: string): BackupFile | unde
 export function oldestFirst(files: readonly BackupFile[], wallMs: number): BackupFile[] {
   const rank = ({ unixMs }: BackupFile): number => (unixMs > wallMs ? 0 : 1);
   return [...files].sort(
-    (a, b) => rank(a) - rank(b) || a.unixMs - b.unixMs || a.revision - b.revision,
+    (a, b) =>
+      rank(a) - rank(b) ||
+      a.unixMs - b.unixMs ||
+      a.revision - b.revision ||
+      (a.base?.index ?? 0) - (b.base?.index ?? 0),
   );
 }
 

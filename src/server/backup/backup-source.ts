@@ -17,7 +17,7 @@ const CATCH_UP_RETRY_MS = 500;
 /** Peers that do not respond within this time are left out of the comparison. */
 const PEER_TIMEOUT_MS = 2000;
 
-interface BackupSourceDeps {
+export interface BackupSourceDeps {
   readonly clock: Clock;
   readonly memberId: bigint;
   readonly state: Pick<State, "alarms" | "mvcc">;

@@ -9,6 +9,7 @@
 //   3. Compare the member's checksum with its peers'.
 //   4. Write and sync a temporary file.
 //   5. Restore the file as a test, and compare what it contains with the values from step 2.
+//   6. Rename the file, or upload it if it was staged in the data directory (backup-store.ts).
 //
 // Old backups are deleted only after a success. A step that hangs, for example on NFS, cannot be
 // canceled. It is reported as a failure after a timeout, and the attempt continues if it recovers.
@@ -30,6 +31,7 @@ import { copyBackup, openDatabase } from "../../storage/backup/backup.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
+import type { Archiver } from "./archiver.ts";
 import {
   type BackupFile,
   backupName,
@@ -38,6 +40,13 @@ import {
   parseBackupName,
 } from "./backup-files.ts";
 import type { BackupSource } from "./backup-source.ts";
+import {
+  attempt,
+  directoryStore,
+  type FullBackupStore,
+  fileSuffix,
+  isS3Location,
+} from "./backup-store.ts";
 
 /** Restores the backup at `path` to `<path>.restore`, checks the result, and removes it again. */
 export type TestRestore = (path: string, done: (result: ContentSummary | Error) => void) => void;
@@ -48,7 +57,7 @@ export type TestRestore = (path: string, done: (result: ContentSummary | Error) 
  */
 export type WhenReachable = (path: string, done: () => void) => void;
 
-interface BackupsDeps {
+export interface BackupsDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
@@ -58,6 +67,10 @@ interface BackupsDeps {
   readonly source: BackupSource;
   readonly testRestore: TestRestore;
   readonly whenReachable: WhenReachable;
+  /** If omitted, backups are written directly into `options.directory`. */
+  readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
+  /** Present with continuous backup. */
+  readonly archiver?: Pick<Archiver, "whenResumed" | "needsFullBackup" | "prune"> | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
 
@@ -83,6 +96,9 @@ export class Backups {
   lastFailure: string | null = null;
   readonly #deps: BackupsDeps;
   readonly #prefix: string;
+  readonly #store: FullBackupStore;
+  /** Where a backup is written and verified. */
+  readonly #workDirectory: string;
   /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
   #latestMs = Number.NaN;
   #dueMs = 0;
@@ -95,6 +111,8 @@ export class Backups {
 
   constructor(deps: BackupsDeps) {
     this.#deps = deps;
+    this.#store = deps.staging?.store ?? directoryStore(deps.disk, deps.options.directory);
+    this.#workDirectory = deps.staging?.directory ?? deps.options.directory;
     // Prometheus sees the first failure as an increase only if it has scraped the zero before.
     for (const result of ["good", "failed"]) this.results.with(result);
     this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
@@ -108,9 +126,9 @@ export class Backups {
   /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
   start(): void {
     const { clock, options } = this.#deps;
-    this.#awaitDirectory(() => {
+    this.#list((names) => {
       const wallMs = clock.wallMs();
-      const files = this.#list(wallMs);
+      const files = this.#ownBackups(names, wallMs);
       const newest = files.at(-1);
       if (newest !== undefined && newest.unixMs <= wallMs) {
         this.latest = newest;
@@ -130,13 +148,12 @@ export class Backups {
   }
 
   #poll(): void {
-    const { clock, source } = this.#deps;
+    const { clock, source, archiver } = this.#deps;
     const nowMs = clock.monotonicMs();
     const isEarlyDue =
-      this.lastFailure === null &&
-      nowMs < this.#earlyBackup.untilMs &&
-      source.keyCount >= this.#earlyBackup.keyCount;
-    if (nowMs >= this.#dueMs || isEarlyDue) this.#begin();
+      nowMs < this.#earlyBackup.untilMs && source.keyCount >= this.#earlyBackup.keyCount;
+    const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
+    if (nowMs >= this.#dueMs || isNeeded) this.#begin();
     else this.#schedule();
   }
 
@@ -162,28 +179,30 @@ export class Backups {
   }
 
   #begin(): void {
-    const { source } = this.#deps;
+    const { source, archiver } = this.#deps;
+    const takeSnapshot = (timeline?: string): void => {
+      this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
+      source.snapshot(
+        (snapshot, expected) => this.#save(snapshot, expected, timeline),
+        (error) => this.#fail(error),
+      );
+    };
     this.#reportIfStuck(CATCH_UP_TIMEOUT_MS, "this member has not caught up with a leader");
     source.awaitCaughtUp(() => {
-      this.#awaitDirectory(() => {
-        const error = attempt(() => this.#prepareDirectory());
-        if (error !== null) {
-          this.#fail(error);
-          return;
-        }
-        this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
-        source.snapshot(
-          (snapshot, expected) => this.#save(snapshot, expected),
-          (error) => this.#fail(error),
-        );
+      // Do not copy the database unless the destination is accessible.
+      this.#list((names) => {
+        const error = names instanceof Error ? names : attempt(() => this.#prepareDirectory());
+        if (error !== null) this.#fail(error);
+        else if (archiver === undefined) takeSnapshot();
+        else archiver.whenResumed(takeSnapshot);
       });
     });
   }
 
   /** @throws Error if the directory is not accessible or lacks space */
   #prepareDirectory(): void {
-    const { disk, options, source } = this.#deps;
-    const { directory } = options;
+    const { disk, source } = this.#deps;
+    const directory = this.#workDirectory;
     if (!disk.exists(directory)) disk.makeDirectory(directory);
     // Remove temporary files left by a crash. Other files with our prefix, such as `….db.gz`,
     // belong to the operator.
@@ -196,36 +215,42 @@ export class Backups {
     checkDiskSpace(disk, directory, what, 2 * source.sizeBytes, WAL_RESERVE_BYTES);
   }
 
-  #save(snapshot: BackendSnapshot, expected: ContentSummary): void {
+  #save(snapshot: BackendSnapshot, expected: ContentSummary, timeline?: string): void {
     const { clock, disk, log, options, source, testRestore } = this.#deps;
     const startedMs = clock.monotonicMs();
     const metadata = {
       unixMs: clock.wallMs(),
       revision: expected.revision,
       keyCount: expected.keyCount,
+      ...(timeline === undefined
+        ? {}
+        : { base: { timeline, index: snapshot.appliedIndex, checksum: expected.checksum } }),
     };
-    const file = { ...metadata, name: backupName(this.#prefix, metadata) };
-    const path = `${options.directory}/${file.name}`;
-    const partialPath = `${path}.part`;
+    const name = backupName(this.#prefix, metadata);
+    const file = { ...metadata, name: name + fileSuffix(options) };
+    const partialPath = `${this.#workDirectory}/${name}.part`;
     const discard = (error: Error): void => {
       removeQuietly(disk, partialPath);
       this.#fail(error);
     };
     const publish = (restored: ContentSummary | Error, sizeBytes: number, peers: number): void => {
-      const error =
-        checkRestored(restored, expected) ??
-        attempt(() => {
-          disk.rename(partialPath, path);
-          disk.syncDirectory(options.directory);
-        });
-      if (error !== null) {
-        discard(error);
+      const mismatch = checkRestored(restored, expected);
+      if (mismatch !== null) {
+        discard(mismatch);
         return;
       }
+      this.#reportIfStuck(COPY_TIMEOUT_MS, "the upload has not finished");
+      this.#store.putFile(file.name, partialPath, (error) => {
+        removeQuietly(disk, partialPath);
+        if (error === null) published(sizeBytes, peers);
+        else this.#fail(error);
+      });
+    };
+    const published = (sizeBytes: number, peers: number): void => {
       const text = `Saved a backup of revision ${file.revision} with ${file.keyCount} keys`;
       this.#deps.events?.record("backup", text);
       log.info("saved a backup and verified it", {
-        path,
+        path: this.#pathOf(file.name),
         revision: file.revision,
         keys: file.keyCount,
         size: humanSize(sizeBytes),
@@ -252,25 +277,35 @@ export class Backups {
   }
 
   #succeed(file: BackupFile, sizeBytes: number, startedMs: number): void {
-    const { clock, disk, log, options } = this.#deps;
+    const { clock, options } = this.#deps;
     this.results.with("good").add();
     this.latest = file;
     this.latestBytes = sizeBytes;
     this.#latestMs = startedMs;
     this.lastFailure = null;
-    // List the backups as of the new backup's time, so that it sorts last even if the clock has
-    // jumped.
-    const files = this.#list(file.unixMs);
-    for (const { name } of expiredBackups(files, options.keepCount)) {
-      const path = `${options.directory}/${name}`;
-      const error = name === file.name ? null : attempt(() => disk.remove(path));
-      if (error !== null)
-        log.warn("failed to delete an old backup", { path, error: error.message });
-    }
-    this.#planEarlyBackup(files);
-    this.#retryMs = MIN_RETRY_MS;
-    this.#dueMs = clock.monotonicMs() + options.intervalMs;
-    this.#schedule();
+    this.#list((names) => {
+      // Sort as of the new backup's time, so that it is last even if the clock has jumped.
+      const files = this.#ownBackups(names, file.unixMs);
+      if (!(names instanceof Error)) this.#deleteExpired(names, files, file);
+      this.#planEarlyBackup(files.length > 0 ? files : [file]);
+      this.#retryMs = MIN_RETRY_MS;
+      this.#dueMs = clock.monotonicMs() + options.intervalMs;
+      this.#schedule();
+    });
+  }
+
+  #deleteExpired(names: string[], files: readonly BackupFile[], newest: BackupFile): void {
+    const { log, options, archiver } = this.#deps;
+    const expired = expiredBackups(files, options.keepCount).filter(
+      ({ name }) => name !== newest.name,
+    );
+    const interruptedUploads = names.filter(
+      (name) => name.startsWith(this.#prefix) && name.endsWith(".db.age.part"),
+    );
+    this.#store.remove([...expired.map(({ name }) => name), ...interruptedUploads], (error) => {
+      if (error !== null) log.warn("failed to delete an old backup", { error: error.message });
+      else archiver?.prune([newest, ...files.filter((file) => !expired.includes(file))]);
+    });
   }
 
   #fail(error: Error): void {
@@ -296,7 +331,7 @@ export class Backups {
   #awaitDirectory(then: () => void): void {
     const { options, whenReachable } = this.#deps;
     this.#reportIfStuck(DIRECTORY_TIMEOUT_MS, `${options.directory} has not responded`);
-    whenReachable(options.directory, () => {
+    whenReachable(this.#workDirectory, () => {
       if (!this.#isStopped) then();
     });
   }
@@ -306,18 +341,24 @@ export class Backups {
     if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
   }
 
-  /** Returns this member's backups, oldest first; none if the directory is unreadable. */
-  #list(wallMs: number): BackupFile[] {
-    const { disk, options } = this.#deps;
-    try {
-      const names = disk.list(options.directory);
-      return oldestFirst(
-        names.flatMap((name) => parseBackupName(this.#prefix, name) ?? []),
-        wallMs,
-      );
-    } catch {
-      return [];
-    }
+  #list(done: (names: string[] | Error) => void): void {
+    this.#awaitDirectory(() => {
+      this.#store.list("", {}, (names) => {
+        if (!this.#isStopped) done(names);
+      });
+    });
+  }
+
+  /** Returns this member's backups, oldest first; none if the listing has failed. */
+  #ownBackups(names: string[] | Error, wallMs: number): BackupFile[] {
+    if (names instanceof Error) return [];
+    const files = names.flatMap((name) => parseBackupName(this.#prefix, name) ?? []);
+    return oldestFirst(files, wallMs);
+  }
+
+  #pathOf(name: string): string {
+    const { directory } = this.#deps.options;
+    return `${isS3Location(directory) ? directory.split("?")[0] : directory}/${name}`;
   }
 }
 
@@ -333,7 +374,7 @@ function checkRestored(restored: ContentSummary | Error, expected: ContentSummar
  * Writes and syncs a snapshot and its hash, and closes the snapshot. `done` receives the size in
  * bytes.
  */
-function writeSnapshot(
+export function writeSnapshot(
   disk: Disk,
   snapshot: BackendSnapshot,
   path: string,
@@ -406,15 +447,5 @@ export function testRestoreInProcess(disk: Disk, path: string): ContentSummary |
     return error as Error;
   } finally {
     removeQuietly(disk, target);
-  }
-}
-
-/** Returns what `task` throws, or null. */
-function attempt(task: () => void): Error | null {
-  try {
-    task();
-    return null;
-  } catch (error) {
-    return error as Error;
   }
 }

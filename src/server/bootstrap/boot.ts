@@ -151,6 +151,7 @@ export type BootOptions = Pick<
   | "initialClusterToken"
   | "joined"
   | "autoJoin"
+  | "backup"
   | "tickMs"
   | "electionMs"
   | "preVote"
@@ -545,9 +546,11 @@ function* restart(
   dataDir.checkSnapshots(snapshotRecords);
   const { voters, learners } = state.members.confState();
   const hasFollowers = voters.length + learners.length > 1;
+  // Followers and continuous backup may still need entries that this member has applied.
+  const needsApplied = hasFollowers || options.backup?.isContinuous === true;
   const readOptions = {
     appliedIndex,
-    retainBytes: hasFollowers ? options.catchupBytes : 0,
+    retainBytes: needsApplied ? options.catchupBytes : 0,
     includeSmall: !wasLastAppliedByQuorate(backend),
   };
   const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);

@@ -20,13 +20,7 @@ import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
 import { Reauthorizer } from "../auth/reauthorizer.ts";
 import { JoinService } from "../auto-join/join-service.ts";
-import { BackupSource } from "../backup/backup-source.ts";
-import {
-  Backups,
-  type TestRestore,
-  testRestoreInProcess,
-  type WhenReachable,
-} from "../backup/backups.ts";
+import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
 import { Leadership } from "../cluster/leadership.ts";
 import { LearnerPromotion } from "../cluster/learner-promotion.ts";
@@ -75,17 +69,13 @@ import { type Booted, boot } from "./boot.ts";
 /** Default interval of the consistency check. */
 const CONSISTENCY_CHECK_MS = 10_000;
 
-export interface MemberDeps extends MemberOwner {
+export interface MemberDeps extends MemberOwner, BackupHost {
   /** Without a network, the member cannot have peers. */
   readonly world: Pick<World, "clock" | "disk" | "random"> & Partial<Pick<World, "network">>;
   readonly log: Logger;
   readonly options: MemberOptions;
   /** Called after a batch of responses, so that the connections can flush them. */
   readonly onResponsesSent: () => void;
-  /** Verifies a backup. Default: a test restore on this thread. */
-  readonly testRestore?: TestRestore;
-  /** Default: the backup directory is assumed to be responsive. */
-  readonly whenReachable?: WhenReachable;
   /** If omitted, password logins fail. */
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
@@ -257,6 +247,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     state,
     dataDir,
     snapshotIndex,
+    beforeTruncation: (index, proceed) =>
+      archiver === undefined ? proceed() : archiver.whenArchived(index, proceed),
     fatal,
   });
   const sender = new SnapshotSender({
@@ -287,6 +279,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       snapshots.onSnapshotInstalled(index);
       peers.onSnapshotInstalled();
       publisher.onSnapshotInstalled();
+      archiver?.onSnapshotInstalled();
       compactor.wake();
       callbacks.applied();
     },
@@ -407,17 +400,22 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         fatal,
       })
     : undefined;
-  const backups =
-    options.backup &&
-    new Backups({
+  const { backups, archiver } = createBackupServices(
+    {
       ...env,
       disk,
-      options: options.backup,
+      random,
+      dataDir,
+      raft,
+      state,
+      backend,
+      consistency,
       events,
-      source: new BackupSource({ ...env, raft, state, backend, consistency, confirmRead }),
-      testRestore: deps.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
-      whenReachable: deps.whenReachable ?? ((_, done) => done()),
-    });
+      confirmRead,
+      requestPeerTimelines: (done) => health.requestPeerTimelines(done),
+    },
+    deps,
+  );
   const health: Health = new Health({
     ...env,
     network,
@@ -429,6 +427,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     throttles,
     prefixQuotas,
     backups,
+    archiver,
     quarantine,
     repair,
     consistency,
@@ -528,7 +527,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         proposals.leaderKnown();
         if (!status.isQuarantined) publisher.leaderKnown();
       },
-      entryApplied: () => consistency.onApplied(),
+      entryApplied: () => {
+        consistency.onApplied();
+        archiver?.onApplied();
+      },
       batchApplied: () => {
         reads.notifyApplied();
         applied.notifyApplied();
@@ -581,8 +583,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     consistency,
     usage,
     maintenance,
-    ...(joinService === undefined ? [] : [joinService]),
-    ...(backups === undefined ? [] : [backups]),
+    ...[joinService, archiver, backups].filter((service) => service !== undefined),
   ];
   const lifecycle: Lifecycle = new Lifecycle({
     ...env,
@@ -663,6 +664,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     compactor,
     maintenance,
     backups,
+    archiver,
     health,
     consistency,
     corruption,

@@ -29,6 +29,7 @@ import {
   EntryType,
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
+import { saveTimeline } from "../backup/timeline.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { changeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
@@ -103,6 +104,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
           ? [emptyEntry(state.term, lastKeptIndex + 1)]
           : changes;
       const last = lastKeptIndex + forcedEntries.length;
+      // The history may branch here, so continuous backup must start a new timeline.
+      saveTimeline(disk, dataDir, undefined);
       await append(wal, forcedEntries, { ...state, commit: last });
       const removed = [...members.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);

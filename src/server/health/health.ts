@@ -23,6 +23,7 @@ import type { MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import {
+  type ArchiveHealth,
   type BackupHealth,
   type Certificate,
   decodeMemberReport,
@@ -85,6 +86,7 @@ interface HealthDeps {
   readonly throttles: Pick<Throttles, "active">;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
   readonly backups: BackupStatus | undefined;
+  readonly archiver?: { health(): ArchiveHealth } | undefined;
   readonly quarantine: Pick<Quarantine, "phase">;
   readonly repair: Pick<Repair, "lastError"> | undefined;
   readonly consistency: Pick<
@@ -193,7 +195,22 @@ export class Health {
       failing: lastFailure !== null || isOverdue,
       revision: latest?.revision ?? 0,
       keyCount: latest?.keyCount ?? 0,
+      archive: this.#deps.archiver?.health(),
     };
+  }
+
+  /** Returns the timeline of each peer that responds and has continuous backup enabled. */
+  requestPeerTimelines(done: (timelines: Map<bigint, string>) => void): void {
+    const { clock, consistency } = this.#deps;
+    const probedMs = clock.monotonicMs();
+    consistency.probePeers(PROBE_TIMEOUT_MS, () => {
+      const timelines = new Map<bigint, string>();
+      for (const [id, latest] of consistency.lastResponses) {
+        const archive = latest.atMs >= probedMs ? decodeReport(latest)?.backup?.archive : undefined;
+        if (archive !== undefined) timelines.set(id, archive.timeline);
+      }
+      done(timelines);
+    });
   }
 
   #cachedReport(audience: Audience): HealthReport {
@@ -417,6 +434,11 @@ function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | un
 const ANONYMOUS_ERROR =
   /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
 
+/** The error of a backup can contain key names, checksums and the location. */
+function withoutError<Status extends { readonly lastError: string }>(status: Status): Status {
+  return status.lastError ? { ...status, lastError: "visible to administrators only" } : status;
+}
+
 function redact(member: MemberHealth, audience: Audience): MemberHealth {
   if (audience === "admin") return member;
   const backup = member.report?.backup;
@@ -426,8 +448,10 @@ function redact(member: MemberHealth, audience: Audience): MemberHealth {
       certificate.kind === "client" ? { ...certificate, subject: "", source: "" } : certificate,
     ),
     throttles: member.report.throttles.map((throttle) => ({ ...throttle, selector: undefined })),
-    // A verification error can contain key names and checksums.
-    backup: backup?.lastError ? { ...backup, lastError: "visible to administrators only" } : backup,
+    backup: backup && {
+      ...withoutError(backup),
+      archive: backup.archive && { ...withoutError(backup.archive), location: "" },
+    },
   };
   if (audience === "user") return { ...member, report };
   const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";

@@ -25,6 +25,7 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
+  archiveText,
   backupText,
   displayName,
   nameIn,
@@ -79,6 +80,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   failedRequestProblems,
   voterCountProblems,
   backupProblems,
+  archiveProblems,
   latencyProblems,
 ];
 
@@ -532,6 +534,24 @@ function backupProblems(cluster: Cluster): Problem[] {
       details: [
         ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
         ageMs < 0 ? `${name} has no verified backup.` : `Last good backup: ${backupText(backup)}.`,
+      ],
+      checks: serviceCommand(cluster, member, "logs"),
+      runbook: "backup-failed",
+    });
+  });
+}
+
+function archiveProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const archive = member.report.backup?.archive;
+    if (archive?.failing !== true) return [];
+    return newProblem("continuous-backup-failing", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)}'s continuous backup is behind`,
+      details: [
+        `Error: ${printable(archive.lastError)}.`,
+        `Recovery point: ${archiveText(archive)}.`,
       ],
       checks: serviceCommand(cluster, member, "logs"),
       runbook: "backup-failed",

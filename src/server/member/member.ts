@@ -14,6 +14,7 @@ import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { Reauthorizer } from "../auth/reauthorizer.ts";
+import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
@@ -96,6 +97,8 @@ export interface Member {
   readonly maintenance: MaintenanceScheduler;
   /** Undefined if automatic backups are off. */
   readonly backups: Backups | undefined;
+  /** Undefined if continuous backup is off. */
+  readonly archiver: Archiver | undefined;
   readonly health: Health;
   readonly consistency: ConsistencyCheck;
   readonly corruption: CorruptionCheck;

@@ -65,6 +65,8 @@ export interface LogSnapshotDeps {
   readonly metrics: ServerMetrics;
   readonly options: LogSnapshotOptions;
   readonly snapshotIndex: number;
+  /** Lets continuous backup delay the snapshot, after which a restart reads no earlier entries. */
+  readonly beforeTruncation?: (index: number, proceed: () => void) => void;
   readonly fatal: (error: Error) => void;
 }
 
@@ -187,7 +189,8 @@ export class LogSnapshots {
       removed: members.removed(),
       version: members.clusterVersion,
     };
-    backend.commit(() => this.#save(snapshot, membership));
+    const { beforeTruncation = (_, proceed) => proceed() } = this.#deps;
+    backend.commit(() => beforeTruncation(index, () => this.#save(snapshot, membership)));
   }
 
   #save(snapshot: LogSnapshot, membership: DumpedMembership): void {

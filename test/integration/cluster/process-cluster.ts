@@ -89,6 +89,8 @@ export class ProcessCluster {
 
 export class ClusterMember {
   readonly config: MemberConfig;
+  /** The environment of the next start. */
+  env: typeof BARE_ENVIRONMENT = BARE_ENVIRONMENT;
   readonly #initialCluster: string;
   #proxy: PeerProxy | undefined;
   #child: ChildProcess | undefined;
@@ -141,7 +143,7 @@ export class ClusterMember {
       ...RELAXED_TIMEOUT_FLAGS,
       ...flags,
     ];
-    const child = spawn(program, args, { stdio: ["ignore", log, log], env: BARE_ENVIRONMENT });
+    const child = spawn(program, args, { stdio: ["ignore", log, log], env: this.env });
     closeSync(log);
     this.#child = child;
     this.#exited = new Promise((resolve) => child.once("exit", () => resolve()));

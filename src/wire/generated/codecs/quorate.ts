@@ -32,7 +32,8 @@ export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberRepo
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
-export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i");
+export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i archive:6m", () => [ArchiveHealth_DESCRIPTOR]);
+export const ArchiveHealth_DESCRIPTOR: MessageDescriptor<ArchiveHealth, ArchiveHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.ArchiveHealth", "proto3", "location:1s timeline:2s age_ms:3i revision:4i last_error:5s failing:6t");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
@@ -1134,6 +1135,7 @@ export interface BackupHealth {
   failing: boolean;
   revision: number;
   keyCount: number;
+  archive: ArchiveHealth | undefined;
 }
 
 export interface BackupHealthInit {
@@ -1142,6 +1144,7 @@ export interface BackupHealthInit {
   readonly failing?: boolean | undefined;
   readonly revision?: number | undefined;
   readonly keyCount?: number | undefined;
+  readonly archive?: ArchiveHealthInit | Uint8Array | undefined;
 }
 
 export function newBackupHealth(): BackupHealth {
@@ -1166,6 +1169,48 @@ export function writeBackupHealth(m: BackupHealthInit, target: Uint8Array, at: n
 
 export function encodeBackupHealth(m: BackupHealthInit): Uint8Array {
   return encodeMessage(BackupHealth_DESCRIPTOR, m);
+}
+
+export interface ArchiveHealth {
+  location: string;
+  timeline: string;
+  ageMs: number;
+  revision: number;
+  lastError: string;
+  failing: boolean;
+}
+
+export interface ArchiveHealthInit {
+  readonly location?: string | undefined;
+  readonly timeline?: string | undefined;
+  readonly ageMs?: number | undefined;
+  readonly revision?: number | undefined;
+  readonly lastError?: string | undefined;
+  readonly failing?: boolean | undefined;
+}
+
+export function newArchiveHealth(): ArchiveHealth {
+  return newMessage(ArchiveHealth_DESCRIPTOR);
+}
+
+export function decodeArchiveHealth(bytes: Uint8Array, start = 0, end: number = bytes.length): ArchiveHealth {
+  return readArchiveHealth(new Reader(bytes, start, end), newArchiveHealth());
+}
+
+export function readArchiveHealth(r: Reader, m: ArchiveHealth): ArchiveHealth {
+  return readMessage(r, ArchiveHealth_DESCRIPTOR, m);
+}
+
+export function sizeArchiveHealth(m: ArchiveHealthInit): number {
+  return sizeMessage(ArchiveHealth_DESCRIPTOR, m);
+}
+
+export function writeArchiveHealth(m: ArchiveHealthInit, target: Uint8Array, at: number): number {
+  return writeMessage(ArchiveHealth_DESCRIPTOR, m, target, at);
+}
+
+export function encodeArchiveHealth(m: ArchiveHealthInit): Uint8Array {
+  return encodeMessage(ArchiveHealth_DESCRIPTOR, m);
 }
 
 export interface Problem {

@@ -3,6 +3,7 @@
 export {
   ActivityRequest_DESCRIPTOR,
   ActivityResponse_DESCRIPTOR,
+  ArchiveHealth_DESCRIPTOR,
   BackupHealth_DESCRIPTOR,
   Certificate_DESCRIPTOR,
   ClientReads_DESCRIPTOR,

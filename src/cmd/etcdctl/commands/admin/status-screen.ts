@@ -12,6 +12,7 @@ import type {
   Resource,
 } from "../../../../wire/generated/messages/quorate.ts";
 import {
+  archiveText,
   backupText,
   displayName,
   nameIn,
@@ -130,7 +131,9 @@ function requestsText({ members }: HealthReport): string {
 function backupLines({ members }: HealthReport): string[] {
   return members.flatMap((member) => {
     const backup = member.reachable ? member.report?.backup : undefined;
-    return backup === undefined ? [] : `${displayName(member)}: ${backupText(backup)}`;
+    if (backup === undefined) return [];
+    const continuous = backup.archive ? `; continuous: ${archiveText(backup.archive)}` : "";
+    return `${displayName(member)}: ${backupText(backup)}${continuous}`;
   });
 }
 

@@ -1,0 +1,211 @@
+// `etcdutl backup`: lists, verifies and restores the automatic backups in a directory or a bucket.
+
+import { dirname } from "node:path";
+import { countOf } from "../../base/english.ts";
+import type { CommandBody } from "../../cli/command.ts";
+import type { FlagSet } from "../../cli/flag-set.ts";
+import { withArchive } from "../../daemon/backup/open-archive.ts";
+import { removeQuietly } from "../../io/io.ts";
+import { isoTime } from "../../io/system-clock.ts";
+import {
+  pointText,
+  type RestoreTarget,
+  readCatalog,
+  recoverableRanges,
+  selectTimeline,
+  type Timeline,
+} from "../../server/backup/archive-catalog.ts";
+import { type RecoveryDeps, recover, verifyTimeline } from "../../server/backup/recovery.ts";
+import { badArguments, Exit, ExitCode } from "../common/exit.ts";
+import { tableView, type View } from "../common/printers.ts";
+import { ProgressLine } from "../common/progress-line.ts";
+import { parsePastTime } from "../common/time-argument.ts";
+import { defineRestoreFlags, prepareRestore } from "./snapshot.ts";
+import type { UtlSession } from "./utl-session.ts";
+
+const LOCATION_HELP = `LOCATION is the value of the server's --backup-dir: a directory, or
+s3://BUCKET/PREFIX[?endpoint=URL&region=REGION] with the standard AWS credentials.`;
+
+function locationOf(args: readonly string[]): string {
+  if (args.length !== 1) throw badArguments("expected one argument: a directory or an s3:// URL");
+  return args[0]!;
+}
+
+/** Defines the flags for reading files. Returns their timeline and a function to open an archive. */
+function defineArchiveFlags(flags: FlagSet) {
+  const identities = flags.strings("age-identity", [], "age identity file for encrypted backups");
+  const timeline = flags.string("timeline", "", 'timeline to use, as shown by "backup list"');
+  const tempDir = flags.string(
+    "temp-dir",
+    "",
+    "directory with space for twice the database size (default $TMPDIR or /tmp)",
+  );
+  return {
+    timelineId: (): string | undefined => timeline.value || undefined,
+    /** `use` also receives the paths of the unusable files found so far, which are also printed. */
+    async open<Result>(
+      session: UtlSession,
+      location: string,
+      use: (timelines: Timeline[], deps: RecoveryDeps, badFiles: Set<string>) => Promise<Result>,
+    ): Promise<Result> {
+      const { console, clock } = session.deps;
+      const progress = new ProgressLine(console, () => clock.monotonicMs());
+      const badFiles = new Set<string>();
+      const options = {
+        location,
+        identityFiles: identities.value,
+        tempDir: tempDir.value,
+        onProgress: progress.update.bind(progress),
+        onBadFile(path: string, error: Error): void {
+          progress.end();
+          if (!badFiles.has(path)) console.err(`Warning: cannot use ${path}: ${error.message}\n`);
+          badFiles.add(path);
+        },
+      };
+      try {
+        return await withArchive(options, (timelines, deps) => use(timelines, deps, badFiles));
+      } finally {
+        progress.end();
+      }
+    },
+  };
+}
+
+function rangesView(timelines: readonly Timeline[]): View {
+  const ranges = timelines.flatMap((timeline) =>
+    recoverableRanges(timeline).map(({ first, toRevision, periods, memberIds }) => ({
+      timeline: timeline.id,
+      clusterId: timeline.clusterId,
+      fromRevision: first.revision,
+      toRevision,
+      fullBackup: first.name,
+      fullBackupTime: isoTime(first.unixMs),
+      periods: periods.map(({ fromMs, toMs }) => ({ from: isoTime(fromMs), to: isoTime(toMs) })),
+      memberIds,
+    })),
+  );
+  // A range has one row per period, or one row with the time of its full backup.
+  const rows = ranges.flatMap((range) => {
+    const { timeline, clusterId, fromRevision, toRevision, periods, memberIds } = range;
+    const times = periods.length > 0 ? periods : [{ from: range.fullBackupTime, to: "-" }];
+    const revisions = `${fromRevision}-${toRevision}`;
+    return times.map(({ from, to }, at) =>
+      at === 0
+        ? [timeline, clusterId, revisions, from, to, `${memberIds.length}`]
+        : ["", "", "", from, to, ""],
+    );
+  });
+  const headers = ["timeline", "cluster ID", "revisions", "from", "to", "members"];
+  return {
+    ...tableView((table) => [table(headers, rows)]),
+    json: () => [`${JSON.stringify({ ranges })}\n`],
+  };
+}
+
+export const listCommand: CommandBody<UtlSession> = {
+  long: `Lists the revisions and times that can be restored. It reads only file names, so it needs no
+age identity; "backup verify" checks the content. MEMBERS counts the members whose files are at
+this location. A row without an end time can be restored only by revision.
+
+${LOCATION_HELP}`,
+  prepare: () => async (session, args) => {
+    const location = locationOf(args);
+    session.checkFormat();
+    const { openDestination } = await import("../../daemon/backup/destination.ts");
+    const timelines = await readCatalog(await openDestination({ location }));
+    if (timelines.length === 0) throw new Error("found no backups at this location");
+    session.show(rangesView(timelines));
+    for (const { id, backups } of timelines) {
+      if (backups.length > 0) continue;
+      session.deps.console.err(`Warning: timeline ${id} has segments but no full backup\n`);
+    }
+  },
+};
+
+export const verifyCommand: CommandBody<UtlSession> = {
+  long: `Downloads and checks every file, and replays all archived changes. Exits with status 1 if a
+file is missing or corrupted, even if another member's files can replace it.
+
+${LOCATION_HELP}`,
+  prepare(flags) {
+    const archive = defineArchiveFlags(flags);
+    return async (session, args) => {
+      const lines: string[] = [];
+      let problemCount = 0;
+      await archive.open(session, locationOf(args), async (all, deps, badFiles) => {
+        const id = archive.timelineId();
+        const isAll = id === undefined && all.length > 0;
+        for (const timeline of isAll ? all : [selectTimeline(all, id, undefined)]) {
+          badFiles.clear();
+          const problems = await verifyTimeline(deps, timeline);
+          const count = problems.length + badFiles.size;
+          const backups = countOf(timeline.backups.length, "full backup");
+          const segments = countOf(timeline.segments.length, "segment");
+          const result = count === 0 ? "OK" : countOf(count, "problem");
+          lines.push(`Timeline ${timeline.id}: ${backups}, ${segments}: ${result}\n`);
+          for (const problem of problems) lines.push(`  ${problem}\n`);
+          problemCount += count;
+        }
+      });
+      session.print(lines.join(""));
+      if (problemCount > 0) {
+        throw new Exit(ExitCode.Error, `found ${countOf(problemCount, "problem")}`);
+      }
+    };
+  },
+};
+
+export const restoreCommand: CommandBody<UtlSession> = {
+  long: `Rebuilds the state at a time or revision, by default the newest one, from a full backup and the
+archived changes. With --output, it writes a snapshot file that "snapshot restore" of Quorate or etcd
+accepts. With --data-dir, it creates one member's data directory. To restore several members, write
+one snapshot file and restore that file on every host, so that all members get identical data.
+
+${LOCATION_HELP}`,
+  example: `  etcdutl backup restore /var/backups/etcd --to-time 10m --output snapshot.db
+  etcdutl backup restore s3://backups/prod --to-revision 4711 --data-dir /var/lib/etcd`,
+  prepare(flags) {
+    const archive = defineArchiveFlags(flags);
+    const toTime = flags.string("to-time", "", "RFC 3339 time, or a duration ago such as 10m");
+    const toRevision = flags.unsigned("to-revision", 0n, "revision to restore");
+    const output = flags.string("output", "", "snapshot file to create");
+    const dataDirFlags = defineRestoreFlags(flags);
+    return async (session, args) => {
+      const { disk, clock } = session.deps;
+      const location = locationOf(args);
+      if (toTime.changed && toRevision.changed) {
+        throw badArguments("--to-time and --to-revision cannot be used together");
+      }
+      let target: RestoreTarget | undefined;
+      if (toTime.changed) target = { unixMs: parsePastTime(toTime.value, clock.wallMs()) };
+      if (toRevision.changed) target = { revision: Number(toRevision.value) };
+      const isFile = output.value !== "";
+      if (!isFile && dataDirFlags.dataDir.value === "")
+        throw badArguments("set --output or --data-dir");
+      const conflict = isFile && Object.values(dataDirFlags).find(({ changed }) => changed);
+      if (conflict) throw badArguments(`--${conflict.name} cannot be used with --output`);
+      if (isFile && disk.exists(output.value)) throw new Error(`${output.value} already exists`);
+      const createDataDir = isFile ? undefined : await prepareRestore(session, dataDirFlags);
+
+      const summary = await archive.open(session, location, async (timelines, deps) => {
+        const timeline = selectTimeline(timelines, archive.timelineId(), target);
+        const replayer = await recover(deps, timeline, target);
+        const point = pointText(replayer.revision, replayer.unixMs);
+        const partial = isFile ? `${output.value}.part` : `${deps.scratchDir}/snapshot.db`;
+        try {
+          disk.remove(partial);
+          await replayer.save(partial).finally(() => replayer.close());
+          if (createDataDir !== undefined) await createDataDir(partial);
+          else {
+            disk.rename(partial, output.value);
+            disk.syncDirectory(dirname(output.value));
+          }
+        } finally {
+          removeQuietly(disk, partial);
+        }
+        return `Restored ${point} of timeline ${timeline.id}`;
+      });
+      session.print(`${summary} to ${output.value || dataDirFlags.dataDir.value}\n`);
+    };
+  },
+};

@@ -1,0 +1,56 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { Readable } from "node:stream";
+import { buffer } from "node:stream/consumers";
+import { after, test } from "node:test";
+import { generateIdentity, identityToRecipient } from "age-encryption";
+import { openDestination } from "./destination.ts";
+import { parseS3Location } from "./location.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-destination-"));
+after(() => rmSync(root, { recursive: true }));
+
+test("an S3 location has an optional prefix, endpoint and region", () => {
+  const plain = { bucket: "b", prefix: "", endpoint: undefined, region: undefined };
+  assert.deepEqual(parseS3Location("s3://b"), plain);
+  assert.deepEqual(parseS3Location("s3://b/x//y?endpoint=http://host:9000&region=r"), {
+    bucket: "b",
+    prefix: "x/y/",
+    endpoint: "http://host:9000",
+    region: "r",
+  });
+});
+
+test("an encrypted file is readable only intact and with its identity", async () => {
+  const identity = await generateIdentity();
+  const [keyFile, otherKeyFile] = [join(root, "key"), join(root, "other")];
+  writeFileSync(keyFile, `# a comment\n${identity}\n`);
+  writeFileSync(otherKeyFile, await generateIdentity());
+  const location = join(root, "encrypted");
+  const content = Buffer.from("secret".repeat(20_000));
+  const recipients = [await identityToRecipient(identity)];
+  await (await openDestination({ location, recipients })).write("a/b.age", Readable.from([content]));
+  const read = async (...identityFiles: string[]) =>
+    buffer(Readable.from((await openDestination({ location, identityFiles })).read("a/b.age")));
+  const stored = readFileSync(join(location, "a/b.age"));
+  assert.ok(!stored.includes("secret"));
+  assert.deepEqual(await read(otherKeyFile, keyFile), content);
+  await assert.rejects(read(), /set --age-identity/);
+  await assert.rejects(read(otherKeyFile), /no identity matched/);
+  writeFileSync(join(location, "a/b.age"), stored.subarray(0, -100));
+  await assert.rejects(read(keyFile));
+});
+
+test("a failed write leaves no file, and listings are sorted and paged", async () => {
+  const files = await openDestination({ location: join(root, "plain") });
+  assert.deepEqual(await files.list(""), []);
+  async function* failing(): AsyncGenerator<Uint8Array> {
+    yield Uint8Array.of(1);
+    throw new Error("read error");
+  }
+  await assert.rejects(files.write("bb", failing()), /read error/);
+  for (const name of ["d", "a", "c", "b"]) await files.write(name, Readable.from([]));
+  assert.deepEqual(await files.list("", { after: "a", limit: 2 }), ["b", "c"]);
+});

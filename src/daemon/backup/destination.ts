@@ -1,0 +1,67 @@
+// Opens a backup destination: a directory or an S3 bucket, with age encryption for the files whose
+// names end with ".age". This module has large dependencies, so import it only on demand.
+
+import { readFileSync } from "node:fs";
+import { Decrypter, Encrypter } from "age-encryption";
+import { ENCRYPTED_SUFFIX, isS3Location } from "../../server/backup/backup-store.ts";
+import { directoryFiles } from "./directory-files.ts";
+import type { FileStore } from "./file-store.ts";
+import { parseS3Location } from "./location.ts";
+
+export interface DestinationOptions {
+  /** A directory or an S3 URL (location.ts). */
+  readonly location: string;
+  /** The public keys to encrypt to. */
+  readonly recipients?: readonly string[] | undefined;
+  /** Files with the private keys to decrypt with, as written by `age-keygen`. */
+  readonly identityFiles?: readonly string[] | undefined;
+}
+
+/** @throws Error if the location or a key is invalid */
+export async function openDestination(options: DestinationOptions): Promise<FileStore> {
+  const { location, recipients = [], identityFiles = [] } = options;
+  const encrypter = new Encrypter();
+  for (const recipient of recipients) encrypter.addRecipient(recipient);
+  const decrypter = new Decrypter();
+  for (const path of identityFiles) addIdentities(decrypter, path);
+  const files = isS3Location(location)
+    ? (await import("./s3-files.ts")).s3Files(parseS3Location(location))
+    : directoryFiles(location);
+  return {
+    ...files,
+    async *read(path) {
+      if (!path.endsWith(ENCRYPTED_SUFFIX)) yield* files.read(path);
+      else if (identityFiles.length > 0) yield* await decrypter.decrypt(streamOf(files.read(path)));
+      else throw new Error("the file is encrypted; set --age-identity");
+    },
+    async write(path, content) {
+      const isEncrypted = path.endsWith(ENCRYPTED_SUFFIX);
+      await files.write(path, isEncrypted ? await encrypter.encrypt(streamOf(content)) : content);
+    },
+  };
+}
+
+function addIdentities(decrypter: Decrypter, path: string): void {
+  const lines = readFileSync(path, "utf8")
+    .split("\n")
+    .map((line) => line.trim());
+  try {
+    for (const line of lines) if (line !== "" && !line.startsWith("#")) decrypter.addIdentity(line);
+  } catch {
+    // The library's message may quote the private key.
+    throw new Error(`${path} is not an age identity file: expected lines with AGE-SECRET-KEY-1…`);
+  }
+}
+
+/** Like `ReadableStream.from`, which Bun lacks. */
+function streamOf(chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> {
+  const iterator = chunks[Symbol.asyncIterator]();
+  return new ReadableStream({
+    async pull(controller) {
+      const { done, value } = await iterator.next();
+      if (done === true) controller.close();
+      else controller.enqueue(value);
+    },
+    cancel: async () => void (await iterator.return?.()),
+  });
+}

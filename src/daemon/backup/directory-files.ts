@@ -1,0 +1,79 @@
+// Backup files in a directory. All calls are synchronous on purpose: the server makes them on a
+// thread of their own, whereas asynchronous calls to a hung network mount would occupy the thread
+// pool that also writes the WAL.
+
+import * as fs from "node:fs";
+import { dirname, join, resolve } from "node:path";
+import { setImmediate } from "node:timers/promises";
+import type { FileStore } from "./file-store.ts";
+
+const READ_BYTES = 1 << 20;
+
+export function directoryFiles(root: string): FileStore {
+  return {
+    async list(directory, { after = "", limit = Infinity } = {}) {
+      try {
+        const names = fs.readdirSync(join(root, directory));
+        return names
+          .filter((name) => name > after)
+          .sort()
+          .slice(0, limit);
+      } catch (error) {
+        if ((error as NodeJS.ErrnoException).code === "ENOENT") return [];
+        throw error;
+      }
+    },
+
+    read: (path) => readLocalFile(join(root, path)),
+
+    async write(path, content) {
+      const target = resolve(root, path);
+      const partial = `${target}.part`;
+      const firstCreated = fs.mkdirSync(dirname(target), { recursive: true, mode: 0o700 });
+      const descriptor = fs.openSync(partial, "w", 0o600);
+      try {
+        try {
+          for await (const chunk of content) fs.writeFileSync(descriptor, chunk);
+          fs.fsyncSync(descriptor);
+        } finally {
+          fs.closeSync(descriptor);
+        }
+        fs.renameSync(partial, target);
+      } catch (error) {
+        fs.rmSync(partial, { force: true });
+        throw error;
+      }
+      for (let child = target; child.startsWith(firstCreated ?? target); child = dirname(child)) {
+        syncDirectory(dirname(child));
+      }
+    },
+
+    remove: async (path) => fs.rmSync(join(root, path), { force: true }),
+  };
+}
+
+export async function* readLocalFile(path: string): AsyncGenerator<Uint8Array> {
+  const descriptor = fs.openSync(path, "r");
+  try {
+    for (let leftBytes = fs.fstatSync(descriptor).size; leftBytes > 0; ) {
+      const chunk = new Uint8Array(Math.min(READ_BYTES, leftBytes));
+      const length = fs.readSync(descriptor, chunk);
+      if (length === 0) throw new Error(`${path} was truncated while it was being read`);
+      leftBytes -= length;
+      yield chunk.subarray(0, length);
+      // Let segments be uploaded while a large full backup is copied.
+      await setImmediate();
+    }
+  } finally {
+    fs.closeSync(descriptor);
+  }
+}
+
+function syncDirectory(path: string): void {
+  const descriptor = fs.openSync(path, "r");
+  try {
+    fs.fsyncSync(descriptor);
+  } finally {
+    fs.closeSync(descriptor);
+  }
+}

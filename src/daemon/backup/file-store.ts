@@ -1,0 +1,10 @@
+import type { ListOptions } from "../../server/backup/backup-store.ts";
+
+/** Stores files in a directory or a bucket. See `BackupStore` for the semantics. */
+export interface FileStore {
+  list(directory: string, options?: ListOptions): Promise<string[]>;
+  read(path: string): AsyncIterable<Uint8Array>;
+  write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
+  /** Succeeds if the file does not exist. */
+  remove(path: string): Promise<void>;
+}

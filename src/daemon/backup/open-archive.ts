@@ -1,0 +1,39 @@
+// Opens a backup destination for the command-line tools.
+
+import { mkdtempSync, rmSync } from "node:fs";
+import { constants, tmpdir } from "node:os";
+import { join } from "node:path";
+import { NodeDisk } from "../../io/node-disk.ts";
+import { NodeRandom } from "../../io/node-random.ts";
+import { SystemClock } from "../../io/system-clock.ts";
+import { readCatalog, type Timeline } from "../../server/backup/archive-catalog.ts";
+import type { RecoveryDeps } from "../../server/backup/recovery.ts";
+
+export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBadFile"> {
+  readonly location: string;
+  readonly identityFiles: readonly string[];
+  /** Where to create the scratch directory. Default: the system's temporary directory. */
+  readonly tempDir?: string | undefined;
+}
+
+/** Calls `use` with the destination's timelines and a scratch directory, which is then deleted. */
+export async function withArchive<Result>(
+  options: ArchiveOptions,
+  use: (timelines: Timeline[], deps: RecoveryDeps) => Promise<Result>,
+): Promise<Result> {
+  const { openDestination } = await import("./destination.ts");
+  const source = await openDestination(options);
+  const timelines = await readCatalog(source);
+  const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
+  // The directory holds decrypted data, so it must not outlive an interrupted command.
+  const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });
+  const exit = (signal: NodeJS.Signals): never => process.exit(128 + constants.signals[signal]);
+  process.on("exit", cleanUp).on("SIGINT", exit).on("SIGTERM", exit);
+  try {
+    const world = { disk: new NodeDisk(), clock: new SystemClock(), random: new NodeRandom() };
+    return await use(timelines, { ...options, ...world, source, scratchDir });
+  } finally {
+    process.off("exit", cleanUp).off("SIGINT", exit).off("SIGTERM", exit);
+    cleanUp();
+  }
+}

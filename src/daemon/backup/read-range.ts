@@ -1,0 +1,70 @@
+// Reads a range of keys as it was at a past point, from the files of continuous backup.
+
+import { type RestoreTarget, selectTimeline } from "../../server/backup/archive-catalog.ts";
+import { recover } from "../../server/backup/recovery.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import { openRange, RangeResult } from "../../state/range/range.ts";
+import { decodeKeyValue, type KeyValue } from "../../wire/generated/messages/kv.ts";
+import { encodeRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { type ArchiveOptions, withArchive } from "./open-archive.ts";
+
+export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
+  readonly timeline: string;
+  readonly target: RestoreTarget;
+  /** As in a RangeRequest. */
+  readonly key: Uint8Array;
+  readonly rangeEnd: Uint8Array;
+}
+
+export interface ArchivedRange {
+  readonly revision: number;
+  /** When the revision was written; 0 if that is not known. */
+  readonly unixMs: number;
+  /** Iterates over the keys in order, in bounded memory. It can be called repeatedly. */
+  read(): Iterable<KeyValue>;
+}
+
+/** Keys that are held in memory at a time. */
+const STEP_KEYS = 100;
+
+/**
+ * Calls `use` with the range, which is readable until the promise of `use` settles.
+ * @throws Error that names the last recoverable point, and the first unusable file if any
+ */
+export function withArchivedRange<Result>(
+  options: ArchivedRangeOptions,
+  use: (range: ArchivedRange) => Promise<Result>,
+): Promise<Result> {
+  const { timeline, target, key, rangeEnd } = options;
+  let badFile = "";
+  const onBadFile = (path: string, error: Error): void => {
+    badFile ||= ` (${path}: ${error.message})`;
+  };
+  return withArchive({ ...options, onBadFile }, async (timelines, deps) => {
+    const selected = selectTimeline(timelines, timeline, target);
+    const replayer = await recover(deps, selected, target).catch((error: Error) => {
+      throw new Error(error.message + badFile);
+    });
+    const { revision, unixMs, state } = replayer;
+    const read = () => readKeys(state.mvcc, encodeRangeRequest({ key, rangeEnd }));
+    return use({ revision, unixMs, read }).finally(() => replayer.close());
+  });
+}
+
+function* readKeys(mvcc: Mvcc, request: Uint8Array): Generator<KeyValue> {
+  const [view, result] = [new RangeView(), new RangeResult()];
+  readRange(request, 0, request.length, view);
+  const reader = openRange(mvcc, request, view, result);
+  let isDone = false;
+  try {
+    while (!isDone) {
+      isDone = reader.step(STEP_KEYS);
+      const kvs = result.kvs.views().map((bytes) => decodeKeyValue(new Uint8Array(bytes)));
+      result.kvs.clear();
+      yield* kvs;
+    }
+  } finally {
+    if (!isDone) reader.close();
+  }
+}

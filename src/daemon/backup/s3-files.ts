@@ -1,0 +1,75 @@
+// Backup files in an S3 bucket, with the AWS SDK and its default credential chain.
+
+import { Readable } from "node:stream";
+import {
+  DeleteObjectCommand,
+  GetObjectCommand,
+  paginateListObjectsV2,
+  S3Client,
+} from "@aws-sdk/client-s3";
+import { Upload } from "@aws-sdk/lib-storage";
+import type { FileStore } from "./file-store.ts";
+import type { S3Location } from "./location.ts";
+
+const CONNECT_TIMEOUT_MS = 5000;
+/** A request fails, and is retried, if its connection is silent for this long. */
+const IDLE_TIMEOUT_MS = 20_000;
+/** Limits the memory of an upload. S3 allows 10,000 parts, so a file can have 80 GiB. */
+const PART_BYTES = 8 << 20;
+const CONCURRENT_PARTS = 2;
+/** Servers other than Amazon's usually ignore the region, but the signature needs one. */
+const DEFAULT_REGION = "us-east-1";
+
+export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileStore {
+  const { env } = process;
+  // The SDK is bundled, so an operator cannot act on its warning about future releases.
+  env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
+  const isCustom = Boolean(endpoint || env["AWS_ENDPOINT_URL_S3"] || env["AWS_ENDPOINT_URL"]);
+  const signingRegion = region ?? (isCustom ? env["AWS_REGION"] || DEFAULT_REGION : undefined);
+  const client = new S3Client({
+    ...(endpoint === undefined ? {} : { endpoint }),
+    ...(signingRegion === undefined ? {} : { region: signingRegion }),
+    forcePathStyle: isCustom,
+    followRegionRedirects: true,
+    // Many S3-compatible servers reject the optional checksums. The signature covers the payload.
+    requestChecksumCalculation: "WHEN_REQUIRED",
+    responseChecksumValidation: "WHEN_REQUIRED",
+    requestHandler: { connectionTimeout: CONNECT_TIMEOUT_MS, socketTimeout: IDLE_TIMEOUT_MS },
+  });
+  const object = (path: string) => ({ Bucket: bucket, Key: prefix + path });
+  return {
+    async list(directory, { after = "", limit = Infinity } = {}) {
+      const start = directory === "" ? prefix : `${prefix}${directory}/`;
+      const position = after === "" ? {} : { StartAfter: start + after };
+      const request = { Bucket: bucket, Prefix: start, Delimiter: "/", ...position };
+      const names: string[] = [];
+      for await (const page of paginateListObjectsV2({ client }, request)) {
+        for (const { Key } of page.Contents ?? []) names.push(Key!.slice(start.length));
+        for (const { Prefix } of page.CommonPrefixes ?? []) {
+          names.push(Prefix!.slice(start.length, -1));
+        }
+        if (names.length >= limit) break;
+      }
+      return names.sort().slice(0, limit);
+    },
+
+    async *read(path) {
+      const { Body } = await client.send(new GetObjectCommand(object(path)));
+      yield* Body as Readable;
+    },
+
+    async write(path, content) {
+      const params = { ...object(path), Body: Readable.from(content, { objectMode: false }) };
+      await new Upload({
+        client,
+        params,
+        partSize: PART_BYTES,
+        queueSize: CONCURRENT_PARTS,
+      }).done();
+    },
+
+    async remove(path) {
+      await client.send(new DeleteObjectCommand(object(path)));
+    },
+  };
+}

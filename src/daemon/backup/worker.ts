@@ -1,0 +1,50 @@
+// The worker thread that accesses the backup destination. Requests run concurrently.
+
+import { parentPort, workerData } from "node:worker_threads";
+import type { ListOptions } from "../../server/backup/backup-store.ts";
+import { type DestinationOptions, openDestination } from "./destination.ts";
+import { readLocalFile } from "./directory-files.ts";
+
+/** One request per method of `BackupStore`. */
+export type StoreRequest =
+  | { readonly kind: "list"; readonly directory: string; readonly options: ListOptions }
+  | { readonly kind: "put"; readonly path: string; readonly chunks: readonly Uint8Array[] }
+  | { readonly kind: "putFile"; readonly path: string; readonly localPath: string }
+  | { readonly kind: "remove"; readonly paths: readonly string[] };
+
+export interface StoreReply {
+  readonly id: number;
+  /** The names for "list", and otherwise empty; or an error message. */
+  readonly result: string[] | string;
+}
+
+const destination = openDestination(workerData as DestinationOptions);
+// Each request reports the failure.
+destination.catch(() => {});
+
+async function execute(request: StoreRequest): Promise<string[]> {
+  const files = await destination;
+  switch (request.kind) {
+    case "list":
+      return files.list(request.directory, request.options);
+    case "put":
+      await files.write(request.path, iterate(request.chunks));
+      return [];
+    case "putFile":
+      await files.write(request.path, readLocalFile(request.localPath));
+      return [];
+    case "remove":
+      for (const path of request.paths) await files.remove(path);
+      return [];
+  }
+}
+
+async function* iterate(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Array> {
+  yield* chunks;
+}
+
+parentPort!.on("message", async ({ id, request }: { id: number; request: StoreRequest }) => {
+  // A failure to connect to several addresses has a code but no message.
+  const result = await execute(request).catch((error) => `${error.message || error.code || error}`);
+  parentPort!.postMessage({ id, result } satisfies StoreReply);
+});

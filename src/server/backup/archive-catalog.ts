@@ -1,0 +1,183 @@
+// Works out from file names alone what a backup destination can restore.
+//
+// The members of a timeline have the same log, so their files are interchangeable: a restore can
+// start from one member's full backup and continue with another member's segments. Files of
+// different timelines are never combined.
+
+import { isoTime } from "../../io/system-clock.ts";
+import { type BackupFile, parseBackupName } from "./backup-files.ts";
+import { ARCHIVE_DIRECTORY, parseSegmentName, type SegmentInfo } from "./segment.ts";
+
+/** Read access to a destination. Files are decrypted as they are read. */
+export interface ArchiveSource {
+  /** Returns all names in a directory, like `BackupStore.list`. */
+  list(directory: string): Promise<string[]>;
+  read(path: string): AsyncIterable<Uint8Array>;
+}
+
+export type RestoreTarget = { readonly revision: number } | { readonly unixMs: number };
+
+export interface FullBackup extends BackupFile {
+  readonly memberId: string;
+  /** The index of the last entry that it contains; 0 if it was taken without continuous backup. */
+  readonly index: number;
+}
+
+export interface Segment extends SegmentInfo {
+  readonly memberId: string;
+  readonly path: string;
+}
+
+export interface Timeline {
+  /** Full backups that were taken without continuous backup are grouped under their cluster ID. */
+  readonly id: string;
+  readonly clusterId: string;
+  /** From oldest to newest. */
+  readonly backups: FullBackup[];
+  /** Sorted by `fromIndex`. */
+  readonly segments: Segment[];
+}
+
+export interface Period {
+  readonly fromMs: number;
+  toMs: number;
+}
+
+/** Consecutive revisions that can all be restored. */
+export interface RecoverableRange {
+  readonly first: FullBackup;
+  readonly toIndex: number;
+  readonly toRevision: number;
+  /** The times that can be restored, in order. Between them, no member was known to be current. */
+  readonly periods: readonly Period[];
+  /** The members whose files the range consists of. */
+  readonly memberIds: readonly string[];
+}
+
+const OWNER = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
+/** The name of a full backup has its time rounded down to a second. */
+const NAME_RESOLUTION_MS = 1000;
+
+/** Lists a destination. Files with other names are ignored. */
+export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
+  const timelines = new Map<string, Timeline>();
+  const timelineOf = (id: string, clusterId: string): Timeline => {
+    if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], segments: [] });
+    return timelines.get(id)!;
+  };
+  for (const name of await source.list("")) {
+    const [prefix = "", clusterId = "", memberId = ""] = OWNER.exec(name) ?? [];
+    const file = prefix === "" ? undefined : parseBackupName(prefix, name);
+    if (file === undefined) continue;
+    const { timeline = clusterId, index = 0 } = file.base ?? {};
+    timelineOf(timeline, clusterId).backups.push({ ...file, memberId, index });
+  }
+  for (const owner of await source.list(ARCHIVE_DIRECTORY)) {
+    const [, clusterId, memberId = ""] = OWNER.exec(owner) ?? [];
+    if (clusterId === undefined) continue;
+    const directory = `${ARCHIVE_DIRECTORY}/${owner}`;
+    for (const name of await source.list(directory)) {
+      const info = parseSegmentName(name);
+      if (info === undefined) continue;
+      const segment = { ...info, memberId, path: `${directory}/${name}` };
+      timelineOf(info.timeline, clusterId).segments.push(segment);
+    }
+  }
+  for (const { backups, segments } of timelines.values()) {
+    backups.sort((a, b) => a.index - b.index || a.unixMs - b.unixMs);
+    segments.sort((a, b) => a.fromIndex - b.fromIndex);
+  }
+  const startMs = ({ backups }: Timeline): number => backups[0]?.unixMs ?? Number.MAX_VALUE;
+  return [...timelines.values()].sort((a, b) => startMs(a) - startMs(b));
+}
+
+/** Returns the fewest of the sorted `segments` that lead as far as possible from `index`. */
+export function pathFrom(segments: readonly Segment[], index: number): Segment[] {
+  const path: Segment[] = [];
+  for (let at = 0, reached = index; ; ) {
+    let best: Segment | undefined;
+    for (; at < segments.length && segments[at]!.fromIndex <= reached; at++) {
+      if (segments[at]!.toIndex > (best?.toIndex ?? reached)) best = segments[at];
+    }
+    if (best === undefined) return path;
+    path.push(best);
+    reached = best.toIndex;
+  }
+}
+
+export function recoverableRanges({ backups, segments }: Timeline): RecoverableRange[] {
+  const ranges: RecoverableRange[] = [];
+  for (const first of backups) {
+    if (first.base !== undefined && first.index <= (ranges.at(-1)?.toIndex ?? -1)) continue;
+    const last = pathFrom(segments, first.index).at(-1);
+    const toIndex = last?.toIndex ?? first.index;
+    const included = segments.filter((one) => one.toIndex >= first.index && one.toIndex <= toIndex);
+    ranges.push({
+      first,
+      toIndex,
+      toRevision: last?.revision ?? first.revision,
+      periods: periodsOf(included, first),
+      memberIds: [...new Set([first, ...included].map(({ memberId }) => memberId))].sort(),
+    });
+  }
+  return ranges;
+}
+
+function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
+  const windows = segments
+    .filter(({ toMs }) => toMs > 0)
+    .map(({ fromIndex, fromMs, toMs }) => {
+      // The early part of a segment may precede the full backup.
+      const backupMs = fromIndex < first.index ? first.unixMs + NAME_RESOLUTION_MS : 0;
+      return { fromMs: Math.min(toMs, Math.max(fromMs, backupMs)), toMs };
+    })
+    .sort((a, b) => a.fromMs - b.fromMs);
+  const periods: Period[] = [];
+  for (const window of windows) {
+    const last = periods.at(-1);
+    if (last === undefined || window.fromMs > last.toMs) periods.push(window);
+    else last.toMs = Math.max(last.toMs, window.toMs);
+  }
+  return periods;
+}
+
+/**
+ * Returns the timeline with this ID or, without an ID, the only one that can contain the target.
+ * The newest timeline is not the default, because it may be an empty cluster that was started by
+ * mistake after a disaster.
+ *
+ * @throws Error if there is no such timeline, or more than one
+ */
+export function selectTimeline(
+  timelines: readonly Timeline[],
+  id: string | undefined,
+  target: RestoreTarget | undefined,
+): Timeline {
+  if (timelines.length === 0) throw new Error("found no backups at this location");
+  if (id !== undefined) {
+    const timeline = timelines.find((candidate) => candidate.id === id);
+    if (timeline !== undefined) return timeline;
+    throw new Error(`found no backups of timeline ${id} at this location`);
+  }
+  const matching = timelines.filter((timeline) => spans(timeline, target));
+  const candidates = matching.length > 0 ? matching : timelines;
+  if (candidates.length === 1) return candidates[0]!;
+  const ids = candidates.map((timeline) => timeline.id).join(", ");
+  const problem = matching.length > 0 ? "several timelines match" : "no timeline has this point";
+  throw new Error(`${problem}; run "etcdutl backup list" and set --timeline to one of ${ids}`);
+}
+
+/** Gaps are included, so that a missing file cannot redirect a restore to another timeline. */
+function spans({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
+  if (target === undefined) return true;
+  const [wanted, values] =
+    "revision" in target
+      ? [target.revision, [...backups, ...segments].map(({ revision }) => revision)]
+      : [target.unixMs, segments.flatMap(({ fromMs, toMs }) => (toMs > 0 ? [fromMs, toMs] : []))];
+  return values.some((value) => value <= wanted) && values.some((value) => value >= wanted);
+}
+
+/** Returns "revision 21 (2026-01-31T13:01:02.000Z)", or only the revision if `unixMs` is 0. */
+export function pointText(revision: number, unixMs: number): string {
+  return unixMs > 0 ? `revision ${revision} (${isoTime(unixMs)})` : `revision ${revision}`;
+}

@@ -1,0 +1,71 @@
+// Searches and prunes a member's own directory of segments. The directory gains up to 21,600 files
+// a day, so it is read in pages, and only as far as necessary.
+
+import type { Done } from "../../io/io.ts";
+import type { BackupFile } from "./backup-files.ts";
+import type { BackupStore } from "./backup-store.ts";
+import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
+
+/** One S3 request. Parsing this many names takes about 1 ms. */
+const PAGE_SIZE = 1000;
+
+/** Finds the last segment of a timeline, unless it ends before `minIndex`. */
+export function findLastSegment(
+  store: BackupStore,
+  directory: string,
+  { timeline, minIndex }: { readonly timeline: string; readonly minIndex: number },
+  done: (last: SegmentInfo | undefined | Error) => void,
+): void {
+  let last: SegmentInfo | undefined;
+  const readPage = (after: string): void => {
+    store.list(directory, { after, limit: PAGE_SIZE }, (names) => {
+      if (names instanceof Error) {
+        done(names);
+        return;
+      }
+      const own = names.filter((name) => name.startsWith(`${timeline}-`));
+      for (const name of own) last = parseSegmentName(name) ?? last;
+      if (own.length === PAGE_SIZE) readPage(own.at(-1)!);
+      else done(last);
+    });
+  };
+  readPage(segmentPrefix(timeline, minIndex));
+}
+
+/**
+ * Deletes the segments that cannot be applied to any of the `retained` full backups, including
+ * partial files that a crash has left among them.
+ */
+export function pruneSegments(
+  store: BackupStore,
+  directory: string,
+  retained: readonly BackupFile[],
+  done: Done,
+): void {
+  const oldestIndexes = new Map<string, number>();
+  for (const { timeline, index } of retained.flatMap(({ base }) => base ?? [])) {
+    oldestIndexes.set(timeline, Math.min(index, oldestIndexes.get(timeline) ?? index));
+  }
+  const prunePage = (after: string): void => {
+    store.list(directory, { after, limit: PAGE_SIZE }, (names) => {
+      if (names instanceof Error || names.length === 0) {
+        done(names instanceof Error ? names : null);
+        return;
+      }
+      const expired: string[] = [];
+      let next = names.at(-1)!;
+      for (const name of names) {
+        const info = parseSegmentName(name.replace(/\.part$/, ""));
+        if (info === undefined) continue;
+        if (info.toIndex >= (oldestIndexes.get(info.timeline) ?? Infinity)) {
+          // The rest of this timeline is newer, so continue with the next timeline.
+          next = `${info.timeline}~`;
+          break;
+        }
+        expired.push(`${directory}/${name}`);
+      }
+      store.remove(expired, (error) => (error === null ? prunePage(next) : done(error)));
+    });
+  };
+  prunePage("");
+}

@@ -1,0 +1,354 @@
+// Continuous backup: uploads the committed Raft entries between full backups, so that a restore can
+// replay them up to any revision or time (docs/internals/backup.md).
+//
+//   apply ─► SegmentRecorder ─► queue ─► BackupStore
+//
+// Every member archives its own log, in its own directory, whatever its role. That takes more
+// storage than archiving only on the leader, but it needs no handover after an election, no locking
+// between two members that both believe they lead, and no destination that all members share.
+//
+// Invariants:
+// - Segments are uploaded one at a time, in log order, and are never modified.
+// - Apply never waits for the destination. If the queue overflows, it is dropped and a new chain
+//   starts, which is usable once a full backup at or after its start exists.
+// - After a restart, the chain continues from the WAL, which is not truncated ahead of the archive
+//   while the destination is healthy (`whenArchived`).
+
+import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
+import { every } from "../../io/every.ts";
+import type { Disk, Timer } from "../../io/io.ts";
+import { payloadBytes } from "../../raft/log.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Entry } from "../../raft/ready.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
+import type { BackupOptions } from "../options.ts";
+import { findLastSegment, pruneSegments } from "./archive-directory.ts";
+import type { BackupFile } from "./backup-files.ts";
+import { attempt, type BackupStore, fileSuffix } from "./backup-store.ts";
+import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
+import {
+  type Chain,
+  type RecorderDeps,
+  recoveredSegment,
+  type SealedSegment,
+  SegmentRecorder,
+} from "./segment-recorder.ts";
+import { chooseTimeline, loadTimeline, saveTimeline, type TimelineDeps } from "./timeline.ts";
+
+/** Without a quorum, entries wait for two intervals, which is still within the 10 s objective. */
+const SEGMENT_INTERVAL_MS = 4000;
+/** A recovery point older than this is reported as a problem. It tolerates a few failed uploads. */
+const MAX_RECOVERY_POINT_AGE_MS = 30_000;
+/** How long the truncation of the WAL waits for an upload. */
+const MAX_TRUNCATION_DELAY_MS = 5000;
+
+export interface ArchiverDeps extends RecorderDeps, TimelineDeps {
+  readonly raft: Pick<Raft, "entryAt" | "firstIndex" | "lastIndex">;
+  readonly disk: Disk;
+  readonly dataDir: DataDir;
+  readonly log: Logger;
+  readonly clusterId: bigint;
+  readonly options: BackupOptions;
+  readonly maxQueueBytes: number;
+  readonly store: BackupStore;
+  /** See `BackupSource.awaitCaughtUp`. */
+  readonly awaitCaughtUp: (done: () => void) => void;
+  readonly latestBackup: () => BackupFile | undefined;
+}
+
+/** The log and the state at startup, which are needed until the chain has been resumed. */
+interface StartupState {
+  readonly chain: Chain;
+  readonly firstIndex: number;
+  readonly entries: readonly Entry[];
+  readonly appliedIndex: number;
+  readonly revision: number;
+  readonly checksum: number;
+}
+
+export class Archiver {
+  readonly uploadedBytes: Counter = new Counter();
+  /** How often the queue has overflowed. */
+  readonly overflows: Counter = new Counter();
+  queuedBytes = 0;
+  readonly #deps: ArchiverDeps;
+  readonly #directory: string;
+  readonly #recorder: SegmentRecorder;
+  #timeline: string | undefined;
+  #startup: StartupState | undefined;
+  #queue: SealedSegment[] = [];
+  /** True while the resumption or an upload is in progress. */
+  #isBusy = false;
+  #isConfirming = false;
+  #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
+  /** The newest segment that is connected to a full backup and has a time window. */
+  #recoveryPoint: SegmentInfo | undefined;
+  #lastError: string | undefined;
+  #onResumed: ((timeline: string) => void) | undefined;
+  #truncation: { readonly index: number; readonly proceed: () => void; timer: Timer } | undefined;
+  #startedMs = 0;
+  #timer: Timer | undefined;
+  #isStopped = false;
+
+  constructor(deps: ArchiverDeps) {
+    const { disk, dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
+    this.#deps = deps;
+    this.#directory = `${ARCHIVE_DIRECTORY}/${clusterId.toString(16)}-${memberId.toString(16)}`;
+    this.#timeline = loadTimeline(disk, dataDir);
+    this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
+    const { firstIndex, lastIndex } = raft;
+    const length = lastIndex - firstIndex + 1;
+    this.#startup = {
+      chain: this.#recorder.chain,
+      firstIndex,
+      entries: Array.from({ length }, (_, at) => raft.entryAt(firstIndex + at)!),
+      appliedIndex: backend.appliedIndex,
+      revision: mvcc.currentRevision,
+      checksum: mvcc.checksums.sum,
+    };
+  }
+
+  start(): void {
+    const { clock } = this.#deps;
+    this.#startedMs = clock.monotonicMs();
+    this.#timer = every(clock, SEGMENT_INTERVAL_MS, () => this.#tick());
+    this.#tick();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    this.#truncation?.timer.cancel();
+  }
+
+  onApplied(): void {
+    if (!this.#isStopped) this.#recorder.onApplied();
+  }
+
+  onSnapshotInstalled(): void {
+    if (!this.#isStopped) this.#recorder.restart();
+  }
+
+  /** Calls `done` once the timeline is known. Only one caller may wait at a time. */
+  whenResumed(done: (timeline: string) => void): void {
+    if (this.#startup === undefined) done(this.#timeline!);
+    else this.#onResumed = done;
+  }
+
+  /**
+   * Calls `proceed` once the entry at `index` is archived, or sooner if the destination is failing
+   * or slow. Only one caller may wait at a time.
+   */
+  whenArchived(index: number, proceed: () => void): void {
+    const isArchived = index <= (this.#lastUpload?.info.toIndex ?? 0);
+    if (isArchived || this.#lastError !== undefined || this.#isStopped) {
+      proceed();
+      return;
+    }
+    const timer = this.#deps.clock.after(MAX_TRUNCATION_DELAY_MS, () => this.#allowTruncation());
+    this.#truncation = { index, proceed, timer };
+    this.#recorder.seal();
+  }
+
+  /** True if segments are being uploaded, but no full backup connects to them. */
+  get needsFullBackup(): boolean {
+    const info = this.#lastUpload?.info;
+    return info !== undefined && this.#lastError === undefined && !this.#hasFullBackup(info);
+  }
+
+  /** Deletes this member's segments that precede all of the `retained` full backups. */
+  prune(retained: readonly BackupFile[]): void {
+    const { store, log } = this.#deps;
+    pruneSegments(store, this.#directory, retained, (error) => {
+      if (error !== null)
+        log.warn("failed to delete old backup segments", { error: error.message });
+    });
+  }
+
+  health(): ArchiveHealth {
+    const { clock, options } = this.#deps;
+    const point = this.#recoveryPoint;
+    const ageMs = point === undefined ? -1 : Math.round(Math.max(0, clock.wallMs() - point.toMs));
+    const exposedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
+    const failing = exposedMs > MAX_RECOVERY_POINT_AGE_MS;
+    return {
+      location: options.directory,
+      timeline: this.#timeline ?? "",
+      ageMs,
+      revision: point?.revision ?? 0,
+      lastError: this.#lastError ?? (failing ? this.#delayReason() : ""),
+      failing,
+    };
+  }
+
+  #delayReason(): string {
+    if (this.#timer === undefined || this.#isStopped) return "this member is out of service";
+    if (this.#isConfirming) return "this member has not caught up with a leader";
+    if (this.needsFullBackup) return "waiting for a full backup";
+    return "the destination is slow or is not responding";
+  }
+
+  #hasFullBackup({ timeline, chainStart }: SegmentInfo): boolean {
+    const base = this.#deps.latestBackup()?.base;
+    return base?.timeline === timeline && base.index >= chainStart;
+  }
+
+  #tick(): void {
+    const { clock, awaitCaughtUp } = this.#deps;
+    if (this.#isConfirming) {
+      // The cluster may have lost its quorum, which makes the last entries all the more important.
+      this.#flush();
+      return;
+    }
+    this.#isConfirming = true;
+    const startedMs = clock.wallMs();
+    awaitCaughtUp(() => {
+      if (this.#isStopped) return;
+      this.#isConfirming = false;
+      this.#recorder.confirm(startedMs);
+      this.#flush();
+    });
+  }
+
+  /** While the destination is behind, the open segment keeps growing, so that fewer files queue. */
+  #flush(): void {
+    if (this.#queue.length === 0) this.#recorder.seal();
+    this.#advance();
+  }
+
+  #enqueue(segment: SealedSegment): void {
+    const { log, maxQueueBytes } = this.#deps;
+    if (this.#queue.length > 0 && this.queuedBytes + segment.sizeBytes > maxQueueBytes) {
+      log.warn("continuous backup has fallen too far behind and will resume from a full backup", {
+        "discarded-bytes": this.queuedBytes + segment.sizeBytes,
+      });
+      this.overflows.add();
+      this.#queue = [];
+      this.queuedBytes = 0;
+      this.#recorder.chain = { start: segment.info.toIndex };
+      return;
+    }
+    this.#queue.push(segment);
+    this.queuedBytes += segment.sizeBytes;
+    // After a failure, only the timer retries.
+    if (this.#lastError === undefined) this.#advance();
+  }
+
+  #advance(): void {
+    if (this.#isBusy || this.#isStopped) return;
+    if (this.#startup !== undefined) this.#resume(this.#startup);
+    else if (this.#queue.length > 0) this.#upload(this.#queue[0]!);
+  }
+
+  /** Ends the current operation, and starts the next one unless it has failed. */
+  #finish(error: Error | null): void {
+    const { log, options } = this.#deps;
+    this.#isBusy = false;
+    if (this.#isStopped) return;
+    if (error !== null && this.#lastError === undefined) {
+      log.error("continuous backup failed", { directory: options.directory, error: error.message });
+    } else if (error === null && this.#lastError !== undefined) {
+      log.info("continuous backup has recovered");
+    }
+    this.#lastError = error?.message;
+    if (error === null) this.#advance();
+  }
+
+  #upload(segment: SealedSegment): void {
+    const { store, options } = this.#deps;
+    const info = { ...segment.info, timeline: this.#timeline!, chainStart: segment.chain.start };
+    const path = `${this.#directory}/${segmentName(info)}${fileSuffix(options)}`;
+    this.#isBusy = true;
+    store.put(path, segment.content(info), (error) => {
+      if (error === null && !this.#isStopped) {
+        // The queue may have overflowed in the meantime.
+        if (this.#queue[0] === segment) this.queuedBytes -= this.#queue.shift()!.sizeBytes;
+        this.uploadedBytes.add(segment.sizeBytes);
+        this.#uploaded(info, path);
+      }
+      this.#finish(error);
+    });
+  }
+
+  #uploaded(info: SegmentInfo, path: string): void {
+    const previous = this.#lastUpload;
+    this.#lastUpload = { info, path };
+    if (info.toMs > 0 && this.#hasFullBackup(info)) this.#recoveryPoint = info;
+    const isSuperseded =
+      previous !== undefined &&
+      previous.info.fromIndex === previous.info.toIndex &&
+      previous.info.fromIndex === info.fromIndex &&
+      previous.info.fromMs === info.fromMs;
+    // If this fails, the empty segment is harmless and is pruned later.
+    if (isSuperseded) this.#deps.store.remove([previous.path], () => {});
+    if (info.toIndex >= (this.#truncation?.index ?? Infinity)) this.#allowTruncation();
+  }
+
+  #allowTruncation(): void {
+    const { timer, proceed } = this.#truncation!;
+    this.#truncation = undefined;
+    timer.cancel();
+    proceed();
+  }
+
+  /** Determines the timeline, and connects the new entries to the ones archived before startup. */
+  #resume(startup: StartupState): void {
+    const { store, log, maxQueueBytes } = this.#deps;
+    const { chain, firstIndex, entries, appliedIndex } = startup;
+    const timeline = this.#timeline;
+    this.#isBusy = true;
+    if (timeline === undefined) {
+      this.#startTimeline();
+      return;
+    }
+    findLastSegment(store, this.#directory, { timeline, minIndex: firstIndex - 1 }, (last) => {
+      if (last instanceof Error) {
+        this.#finish(last);
+        return;
+      }
+      if (last !== undefined) {
+        // An archived entry was durable, so it can be missing only from an old copy of the log.
+        if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {
+          log.warn("the data directory is older than its archive", { timeline });
+          this.#startTimeline();
+          return;
+        }
+        const missing = entries.slice(last.toIndex + 1 - firstIndex, appliedIndex + 1 - firstIndex);
+        if (payloadBytes(missing) <= maxQueueBytes) {
+          chain.start = last.chainStart;
+          if (missing.length > 0) {
+            this.#queue.unshift(recoveredSegment(chain, missing, startup));
+            this.queuedBytes += this.#queue[0]!.sizeBytes;
+          }
+        }
+      }
+      this.#resumed(timeline);
+    });
+  }
+
+  #startTimeline(): void {
+    const { disk, dataDir, awaitCaughtUp } = this.#deps;
+    const abandoned = this.#timeline;
+    this.#timeline = undefined;
+    // With a quorum, there are peers to ask.
+    awaitCaughtUp(() => {
+      chooseTimeline(this.#deps, abandoned, (timeline) => {
+        if (this.#isStopped) return;
+        const error = attempt(() => saveTimeline(disk, dataDir, timeline));
+        if (error === null) this.#resumed(timeline);
+        else this.#finish(error);
+      });
+    });
+  }
+
+  #resumed(timeline: string): void {
+    if (this.#isStopped) return;
+    this.#timeline = timeline;
+    this.#startup = undefined;
+    this.#deps.log.info("started continuous backup", { timeline });
+    this.#onResumed?.(timeline);
+    this.#finish(null);
+  }
+}

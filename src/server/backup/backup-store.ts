@@ -1,0 +1,79 @@
+// The destination of backups, as the member sees it. The server implements `BackupStore` on a
+// worker thread (daemon/backup/), so that S3, encryption and a hung mount cannot delay clients.
+
+import type { Disk, Done } from "../../io/io.ts";
+import type { BackupOptions } from "../options.ts";
+
+/** A store encrypts the files whose names end with this suffix. */
+export const ENCRYPTED_SUFFIX = ".age";
+
+export interface ListOptions {
+  /** Return only names that sort after this one. */
+  readonly after?: string;
+  readonly limit?: number;
+}
+
+/** Paths are relative to the destination. A file is either complete and durable, or absent. */
+export interface BackupStore {
+  /** Returns the sorted names in a directory ("" is the top level); none if it does not exist. */
+  list(directory: string, options: ListOptions, done: (names: string[] | Error) => void): void;
+  put(path: string, chunks: readonly Uint8Array[], done: Done): void;
+  /** Stores a synced local file. The store may move the file instead of copying it. */
+  putFile(path: string, localPath: string, done: Done): void;
+  remove(paths: readonly string[], done: Done): void;
+}
+
+/** The operations that full backups need. */
+export type FullBackupStore = Omit<BackupStore, "put">;
+
+export function isS3Location(location: string): boolean {
+  return location.startsWith("s3://");
+}
+
+/** Returns the suffix that the names of new files get. */
+export function fileSuffix({ ageRecipients = [] }: BackupOptions): string {
+  return ageRecipients.length > 0 ? ENCRYPTED_SUFFIX : "";
+}
+
+/**
+ * Reports whether full backups are written and verified in the data directory before they are
+ * stored. That is necessary for S3, and keeps plaintext away from an encrypted destination.
+ */
+export function needsStaging(options: BackupOptions): boolean {
+  return isS3Location(options.directory) || fileSuffix(options) !== "";
+}
+
+/** Returns the store for unencrypted full backups that are written in place. It is synchronous. */
+export function directoryStore(disk: Disk, root: string): FullBackupStore {
+  return {
+    list(directory, _options, done) {
+      let names: string[] = [];
+      const path = directory === "" ? root : `${root}/${directory}`;
+      const error = attempt(() => {
+        if (disk.exists(path)) names = disk.list(path);
+      });
+      done(error ?? names);
+    },
+    putFile(path, localPath, done) {
+      const error = attempt(() => {
+        disk.rename(localPath, `${root}/${path}`);
+        disk.syncDirectory(root);
+      });
+      done(error);
+    },
+    remove(paths, done) {
+      const errors = paths.map((path) => attempt(() => disk.remove(`${root}/${path}`)));
+      done(errors.find((error) => error !== null) ?? null);
+    },
+  };
+}
+
+/** Returns what `task` throws, or null. */
+export function attempt(task: () => void): Error | null {
+  try {
+    task();
+    return null;
+  } catch (error) {
+    return error as Error;
+  }
+}

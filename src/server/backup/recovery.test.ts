@@ -1,0 +1,234 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import {
+  ArchivedCluster,
+  CONTINUOUS_BACKUP,
+  keysOf,
+} from "../../../test/simulation/archived-cluster.ts";
+import { backupOf, force, restoreMember } from "../../../test/simulation/restoring.ts";
+import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
+import { recover, verifyTimeline } from "./recovery.ts";
+import { decodeSegment, SegmentWriter } from "./segment.ts";
+
+/** Overwrites one key five times and waits for the archive, so the key count triggers no backup. */
+function writeRound(cluster: ArchivedCluster, value = "value"): void {
+  for (let count = 0; count < 5; count++) cluster.put(cluster.leader!, "key", value);
+  assert.ok(cluster.awaitResponses());
+  cluster.awaitArchived();
+}
+
+/** Returns a cluster at revision 21, whose only full backups are at revision 1. */
+function archived(size: number): ArchivedCluster {
+  const cluster = new ArchivedCluster(1, size);
+  for (let round = 0; round < 4; round++) writeRound(cluster);
+  for (const path of cluster.bucket.files.keys()) {
+    if (path.includes("-k1-")) cluster.bucket.files.delete(path);
+  }
+  return cluster;
+}
+
+async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Segment> {
+  const [timeline] = await readCatalog(cluster.bucket);
+  return timeline!.segments.find((one) => one.revision === revision && one.toIndex > one.fromIndex)!;
+}
+
+async function verify(cluster: ArchivedCluster): Promise<string[]> {
+  cluster.badFiles.clear();
+  const [timeline] = await readCatalog(cluster.bucket);
+  return [...(await verifyTimeline(cluster.recoveryDeps(), timeline!)), ...cluster.badFiles];
+}
+
+test("a bad segment fails the restore and names the last recoverable point", async () => {
+  const cluster = archived(1);
+  const { files } = cluster.bucket;
+  const [segment, next] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
+  const { path } = segment;
+  const bytes = files.get(path)!;
+  // A well-formed segment of another history, in which the entries have another effect.
+  const foreign = new SegmentWriter();
+  for (const entry of decodeSegment(segment, bytes)) foreign.append(entry, 1, entry.checksum + 1);
+  assert.deepEqual(await verify(cluster), []);
+  for (const replacement of [
+    undefined,
+    new Uint8Array(0),
+    bytes.subarray(0, -1),
+    bytes.map((byte, at) => (at === 60 ? byte ^ 1 : byte)),
+    files.get(next.path),
+    Buffer.concat(foreign.finish()(segment)),
+  ]) {
+    if (replacement === undefined) files.delete(path);
+    else files.set(path, replacement);
+    for (const target of [undefined, { revision: 7 }, { unixMs: next.toMs }]) {
+      await assert.rejects(cluster.restore(target), /last recoverable point is revision 6 \(\d{4}-/);
+    }
+    await cluster.restore({ revision: 6 });
+    assert.match((await verify(cluster)).join(), /last recoverable point is revision 6 /);
+  }
+});
+
+test("another member's files replace bad ones, and verify still reports those", async () => {
+  const cluster = archived(3);
+  const { files } = cluster.bucket;
+  const { backups } = (await readCatalog(cluster.bucket))[0]!;
+  files.set(backups.at(-1)!.name, files.get(backups.at(-1)!.name)!.subarray(0, 8192 + 32));
+  const [corrupted, missing] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
+  files.set(corrupted.path, new Uint8Array(100));
+  files.delete(missing.path);
+  assert.equal(await cluster.restore(), 21);
+  assert.deepEqual([...cluster.badFiles], [backups.at(-1)!.name, corrupted.path]);
+  const [problem, ...badFiles] = await verify(cluster);
+  assert.match(problem!, /^a segment is missing between revision 11 and archive/);
+  assert.equal(badFiles.length, 2);
+});
+
+test("a full backup under another backup's name is rejected", async () => {
+  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, intervalMs: 3000 } });
+  for (let round = 0; round < 3; round++) writeRound(cluster);
+  const { backups } = (await readCatalog(cluster.bucket))[0]!;
+  const { files } = cluster.bucket;
+  for (const { name } of backups.slice(1)) files.set(name, files.get(backups[0]!.name)!);
+  assert.equal(await cluster.restore(), 16);
+  assert.ok(cluster.badFiles.has(backups.at(-1)!.name));
+});
+
+test("an idle cluster proves its recovery point without accumulating files", async () => {
+  const cluster = archived(1);
+  const member = cluster.member(1);
+  cluster.world.runFor(20_000);
+  const count = cluster.bucket.files.size;
+  cluster.world.runFor(60_000);
+  assert.ok(cluster.bucket.files.size <= count + 1);
+  assert.equal(await cluster.restore({ unixMs: member.clock.wallMs() - 5000 }), 21);
+  const future = { unixMs: member.clock.wallMs() + 1 };
+  await assert.rejects(cluster.restore(future), /last recoverable point before it is \d{4}-/);
+  await assert.rejects(cluster.restore({ revision: 22 }), /the archive ends before it/);
+});
+
+test("a restore to a time is exact, and ignores the late times of a partitioned member", async () => {
+  const cluster = new ArchivedCluster(1, 3);
+  const leader = cluster.leader!;
+  const follower = cluster.running.find((member) => member !== leader)!;
+  cluster.world.network.isolate(BigInt(cluster.numberOf(follower)));
+  const times = Array.from({ length: 30 }, (_, at) => {
+    cluster.put(leader, "key", `${at}`);
+    cluster.world.runFor(1000);
+    return Math.floor(leader.clock.wallMs()) - 500;
+  });
+  cluster.world.network.heal();
+  cluster.awaitArchived();
+  for (const at of [0, 1, 2, 20]) assert.equal(await cluster.restore({ unixMs: times[at]! }), at + 2);
+  for (const path of cluster.bucket.files.keys()) {
+    if (!path.includes(follower.id.toString(16))) cluster.bucket.files.delete(path);
+  }
+  await assert.rejects(cluster.restore({ unixMs: times[20]! }), /does not cover that time/);
+  await cluster.restore({ revision: 22 });
+});
+
+test("a member that is killed just after a WAL snapshot continues its chain", async () => {
+  const cluster = new ArchivedCluster(1, 1, { snapshotCount: 3 });
+  for (const delayMs of [20, 50, 100, 400]) {
+    cluster.putMany(cluster.leader!, 10);
+    assert.ok(cluster.awaitResponses());
+    cluster.world.runFor(delayMs);
+    cluster.kill(1);
+    cluster.start(1);
+    assert.ok(cluster.awaitReady());
+    cluster.awaitArchived();
+  }
+  const [timeline] = await readCatalog(cluster.bucket);
+  assert.equal(new Set(timeline!.segments.map(({ chainStart }) => chainStart)).size, 1);
+  assert.deepEqual(await verify(cluster), []);
+});
+
+test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {
+  const cluster = new ArchivedCluster(1, 1, { archiveQueueBytes: 2000, snapshotCount: 10 });
+  const member = cluster.member(1);
+  cluster.bucket.status = "hanging";
+  for (let round = 0; round < 40; round++) {
+    const startMs = cluster.world.nowMs;
+    for (let count = 0; count < 5; count++) cluster.put(member, "key", "value");
+    assert.ok(cluster.awaitResponses() && cluster.world.nowMs - startMs < 500);
+    cluster.world.runFor(1000);
+    assert.ok(member.archiver!.queuedBytes <= 4000);
+  }
+  assert.ok(cluster.snapshotsOf(member).at(-1)! > 150, "the WAL is still truncated");
+  const reports: string[] = [];
+  member.health.report("user", (report) => {
+    reports.push(report.problems.map(({ code }) => code).join());
+    assert.equal(report.members[0]!.report!.backup!.archive!.location, "");
+  });
+  assert.ok(cluster.until(() => reports.length > 0));
+  assert.match(reports[0]!, /continuous-backup-failing/);
+  cluster.bucket.status = "up";
+  cluster.awaitArchived();
+  assert.equal(member.archiver!.health().failing, false);
+  assert.equal(recoverableRanges((await readCatalog(cluster.bucket))[0]!).length, 2);
+  assert.equal(await cluster.restore(), 201);
+  await assert.rejects(cluster.restore({ revision: 100 }), /last recoverable point is revision \d\d? /);
+});
+
+test("retention deletes only segments that precede the oldest full backup", async () => {
+  const backup = { ...CONTINUOUS_BACKUP, intervalMs: 10_000, keepCount: 2 };
+  const cluster = new ArchivedCluster(1, 1, { backup });
+  for (let round = 0; round < 12; round++) writeRound(cluster);
+  const latest = cluster.member(1).backups!.latest;
+  assert.ok(cluster.until(() => cluster.member(1).backups!.latest !== latest));
+  cluster.world.runFor(5000);
+  const [timeline] = await readCatalog(cluster.bucket);
+  const [oldest, ...newer] = timeline!.backups;
+  assert.equal(newer.length, 1);
+  assert.ok(timeline!.segments.every(({ toIndex }) => toIndex >= oldest!.index));
+  assert.deepEqual(await verify(cluster), []);
+  await cluster.restore({ revision: oldest!.revision + 1 });
+  await assert.rejects(cluster.restore({ revision: 2 }), /the first recoverable point is revision/);
+});
+
+test("login tokens are not archived", () => {
+  const cluster = new ArchivedCluster(1, 1);
+  const body = encodeInternalAuthenticateRequest({ name: "root", simpleToken: "secret-token" });
+  const ignore = { settle() {}, fail() {} };
+  cluster.member(1).proposals.propose(RequestField.Authenticate, body, 0, body.length, ignore);
+  writeRound(cluster, "stored-value");
+  const content = Buffer.concat([...cluster.bucket.files.values()]);
+  assert.ok(content.includes("stored-value") && !content.includes("secret-token"));
+});
+
+const BRANCHES: Record<string, (cluster: ArchivedCluster) => Promise<void> | void> = {
+  "--force-new-cluster": (cluster) => force(cluster, 1),
+  "a restore": (cluster) => {
+    const machine = cluster.world.machine(1n);
+    machine.disk.remove("/data");
+    restoreMember(cluster.world, machine, backupOf(3), cluster.optionsOf(1));
+  },
+  "a rollback of the disk": (cluster) => {
+    const { disk } = cluster.world.machine(1n);
+    disk.remove("/data/member/wal");
+    disk.remove("/data/member/snap");
+  },
+};
+
+for (const [name, branch] of Object.entries(BRANCHES)) {
+  test(`${name} starts a new timeline under the same cluster ID`, async () => {
+    const cluster = new ArchivedCluster(1, 1);
+    writeRound(cluster, "old");
+    const oldKeys = cluster.keysAt(6);
+    cluster.kill(1);
+    await branch(cluster);
+    const member = cluster.start(1);
+    assert.ok(cluster.awaitReady());
+    cluster.awaitArchived();
+    writeRound(cluster, "new");
+    const timelines = await readCatalog(cluster.bucket);
+    assert.equal(new Set(timelines.map(({ clusterId }) => clusterId)).size, 1);
+    await assert.rejects(cluster.restore({ revision: 6 }), /several timelines match/);
+    const restored = [];
+    for (const timeline of timelines) {
+      const replayer = await recover(cluster.recoveryDeps(), timeline, undefined);
+      restored.push(keysOf(replayer.state));
+      await replayer.close();
+    }
+    assert.deepEqual(restored, [oldKeys, keysOf(member.state)]);
+  });
+}

@@ -1,0 +1,242 @@
+// Point-in-time recovery: restores a timeline to a revision or a time, and verifies archives.
+//
+// A restore either reaches its target exactly or fails with an error that names the last
+// recoverable point. If a file is unreadable, it continues with another member's files, or starts
+// from an older full backup.
+
+import { maxOf } from "../../base/lists.ts";
+import { isoTime } from "../../io/system-clock.ts";
+import {
+  type ArchiveSource,
+  type FullBackup,
+  pathFrom,
+  pointText,
+  type RestoreTarget,
+  recoverableRanges,
+  type Segment,
+  type Timeline,
+} from "./archive-catalog.ts";
+import { type ReplayDeps, Replayer } from "./replayer.ts";
+import { type ArchivedEntry, decodeSegment } from "./segment.ts";
+
+/** Segments that are downloaded concurrently. Most are small, so latency dominates. */
+const READ_AHEAD = 16;
+
+export interface RecoveryDeps extends ReplayDeps {
+  /** Called for each file that is unusable. The recovery may still succeed without it. */
+  readonly onBadFile: (path: string, error: Error) => void;
+}
+
+/** The replay stops as soon as the state has this index or this revision. */
+interface Goal {
+  readonly by: "index" | "revision";
+  readonly value: number;
+  /** For example "revision 21". */
+  readonly text: string;
+}
+
+/**
+ * Rebuilds the state at `target`, or the newest state of the timeline. The caller must close the
+ * result.
+ *
+ * @throws Error that names the last recoverable point
+ */
+export async function recover(
+  deps: RecoveryDeps,
+  timeline: Timeline,
+  target: RestoreTarget | undefined,
+): Promise<Replayer> {
+  const goal = await goalOf(deps, timeline, target);
+  const candidates = timeline.backups.filter((backup) => backup[goal.by] <= goal.value);
+  for (const backup of candidates.sort((a, b) => a[goal.by] - b[goal.by]).reverse()) {
+    const replayer = await openBackup(deps, backup);
+    if (replayer === undefined) continue;
+    try {
+      await replay(deps, replayer, timeline.segments, goal);
+      return replayer;
+    } catch (error) {
+      await replayer.close();
+      throw error;
+    }
+  }
+  const next = timeline.backups.find((backup) => backup[goal.by] > goal.value);
+  const advice =
+    next === undefined
+      ? "nothing in this timeline is recoverable"
+      : `the first recoverable point is ${pointText(next.revision, next.unixMs)}`;
+  throw new Error(`cannot restore ${goal.text}: no usable full backup precedes it; ${advice}`);
+}
+
+/**
+ * Reads every file of a timeline, and replays every recoverable range from its oldest full backup.
+ * Reports unusable files to `onBadFile`, and returns the other problems.
+ */
+export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Promise<string[]> {
+  const backups: FullBackup[] = [];
+  for (const backup of timeline.backups) {
+    const replayer = await openBackup(deps, backup);
+    if (replayer !== undefined) backups.push(backup);
+    await replayer?.close();
+  }
+  const segments: Segment[] = [];
+  let readCount = 0;
+  for await (const { segment, entries } of readAhead(deps.source, timeline.segments)) {
+    deps.onProgress?.(++readCount, timeline.segments.length, "checking segments");
+    if (entries instanceof Error) deps.onBadFile(segment.path, entries);
+    else segments.push(segment);
+  }
+  const problems = missingSegments(timeline);
+  const ranges = recoverableRanges({ ...timeline, backups, segments });
+  for (const { first, toIndex, toRevision } of ranges) {
+    if (toIndex === first.index) continue;
+    const goal = { by: "index", value: toIndex, text: `revision ${toRevision}` } as const;
+    const replayer = await Replayer.open(deps, first);
+    await replay(deps, replayer, segments, goal).catch((error) => problems.push(error.message));
+    await replayer.close();
+  }
+  const last = ranges.at(-1);
+  if (last === undefined) problems.push("the timeline has no usable full backup");
+  else if (last.toIndex < lastIndexOf(timeline)) {
+    const point = pointText(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
+    problems.push(`the newest changes cannot be restored; the last recoverable point is ${point}`);
+  }
+  return problems;
+}
+
+/** Finds the places where a member has uploaded segments that no longer exist. */
+function missingSegments({ backups, segments }: Timeline): string[] {
+  const problems: string[] = [];
+  const reached = new Map<string, { readonly index: number; readonly revision: number }>();
+  // Segments before a member's oldest full backup are deleted by its retention.
+  for (const backup of backups.toReversed()) reached.set(backup.memberId, backup);
+  for (const { memberId, fromIndex, toIndex, chainStart, revision, path } of segments) {
+    const previous = reached.get(memberId);
+    if (previous === undefined || toIndex <= previous.index) continue;
+    if (fromIndex > Math.max(previous.index, chainStart)) {
+      problems.push(`a segment is missing between revision ${previous.revision} and ${path}`);
+    }
+    reached.set(memberId, { index: toIndex, revision });
+  }
+  return problems;
+}
+
+function lastIndexOf({ backups, segments }: Timeline): number {
+  const indexes = segments.map(({ toIndex }) => toIndex);
+  return maxOf(indexes, backups.at(-1)?.index ?? 0);
+}
+
+async function goalOf(
+  deps: RecoveryDeps,
+  timeline: Timeline,
+  target: RestoreTarget | undefined,
+): Promise<Goal> {
+  if (target === undefined) {
+    const text = "the newest state";
+    return timeline.segments.length > 0
+      ? { by: "index", value: lastIndexOf(timeline), text }
+      : { by: "revision", value: timeline.backups.at(-1)!.revision, text };
+  }
+  if ("revision" in target) {
+    return { by: "revision", value: target.revision, text: `revision ${target.revision}` };
+  }
+  const { unixMs } = target;
+  const text = `the state at ${isoTime(unixMs)}`;
+  const covering = timeline.segments.filter(({ fromMs, toMs }) => {
+    return fromMs <= unixMs && unixMs <= toMs;
+  });
+  // A member applies an entry after its commit, so the member that is furthest ahead is closest.
+  let index = -1;
+  for await (const { segment, entries } of readAhead(deps.source, covering)) {
+    if (entries instanceof Error) deps.onBadFile(segment.path, entries);
+    else {
+      const last = entries.findLast((entry) => entry.unixMs <= unixMs);
+      index = Math.max(index, last?.index ?? segment.fromIndex);
+    }
+  }
+  if (index >= 0) return { by: "index", value: index, text };
+  const segments = timeline.segments.filter((segment) => !covering.includes(segment));
+  const advice = nearestTimesText({ ...timeline, segments }, unixMs);
+  throw new Error(`cannot restore ${text}: the archive does not cover that time; ${advice}`);
+}
+
+function nearestTimesText(timeline: Timeline, unixMs: number): string {
+  const periods = recoverableRanges(timeline).flatMap((range) => range.periods);
+  const before = periods.findLast(({ toMs }) => toMs < unixMs);
+  const after = periods.find(({ fromMs }) => fromMs > unixMs);
+  const points = [
+    ...(before ? [`the last recoverable point before it is ${isoTime(before.toMs)}`] : []),
+    ...(after ? [`the first recoverable point after it is ${isoTime(after.fromMs)}`] : []),
+  ];
+  return points.join(", and ") || "restore to a revision instead";
+}
+
+function openBackup(deps: RecoveryDeps, backup: FullBackup): Promise<Replayer | undefined> {
+  return Replayer.open(deps, backup).catch((error) => void deps.onBadFile(backup.name, error));
+}
+
+/** Applies segments until the state is exactly at the goal. @throws Error otherwise */
+async function replay(
+  deps: RecoveryDeps,
+  replayer: Replayer,
+  allSegments: readonly Segment[],
+  goal: Goal,
+): Promise<void> {
+  const isAtGoal = (): boolean => replayer[goal.by] === goal.value;
+  const start = replayer[goal.by];
+  let { revision, unixMs } = replayer;
+  const failure = (reason: string): Error => {
+    const point = pointText(revision, unixMs);
+    return new Error(
+      `cannot restore ${goal.text}: ${reason}; the last recoverable point is ${point}`,
+    );
+  };
+  let segments = allSegments;
+  while (!isAtGoal()) {
+    const path = pathFrom(segments, replayer.index);
+    if (path.length === 0) {
+      const hasMore = allSegments.some(({ toIndex }) => toIndex > replayer.index);
+      throw failure(hasMore ? "a segment is missing or unusable" : "the archive ends before it");
+    }
+    for await (const { segment, entries } of readAhead(deps.source, path)) {
+      if (entries instanceof Error) {
+        deps.onBadFile(segment.path, entries);
+        segments = segments.filter((other) => other !== segment);
+        break;
+      }
+      for (const entry of entries.slice(replayer.index - segment.fromIndex)) {
+        try {
+          await replayer.apply(entry);
+        } catch (error) {
+          throw failure(`${segment.path}: ${(error as Error).message}`);
+        }
+        if (isAtGoal()) return;
+        ({ revision, unixMs } = replayer);
+      }
+      deps.onProgress?.(replayer[goal.by] - start, goal.value - start, `at revision ${revision}`);
+    }
+  }
+}
+
+/** Yields the entries of each segment in order, or the reason why the segment is unusable. */
+async function* readAhead(
+  source: ArchiveSource,
+  segments: readonly Segment[],
+): AsyncGenerator<{ segment: Segment; entries: ArchivedEntry[] | Error }> {
+  const read = (segment: Segment) => readSegment(source, segment).catch((error: Error) => error);
+  const pending = segments.slice(0, READ_AHEAD).map(read);
+  for (const [at, segment] of segments.entries()) {
+    const entries = await pending.shift()!;
+    if (at + READ_AHEAD < segments.length) pending.push(read(segments[at + READ_AHEAD]!));
+    yield { segment, entries };
+  }
+}
+
+async function readSegment(source: ArchiveSource, segment: Segment): Promise<ArchivedEntry[]> {
+  // An empty segment has only its name to offer, and a running member may have replaced it.
+  if (segment.fromIndex === segment.toIndex) return [];
+  const chunks: Uint8Array[] = [];
+  for await (const chunk of source.read(segment.path)) chunks.push(chunk);
+  const bytes = Buffer.concat(chunks);
+  // The state machine expects `slice` to copy, which it does not do for a Buffer.
+  return decodeSegment(segment, new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.length));
+}

@@ -1,0 +1,186 @@
+// Rebuilds a past state in a scratch database: downloads a full backup, and applies archived
+// entries to it with the same code that a member uses. After each entry, the checksum of the keys
+// must equal the one that the member recorded, so entries of another history are rejected.
+
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { humanSize } from "../../base/human-size.ts";
+import { silentLogger } from "../../base/log.ts";
+import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
+import { drawHashKey } from "../../io/node-random.ts";
+import { EntryType } from "../../raft/ready.ts";
+import { apply, applySlice } from "../../state/apply.ts";
+import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
+import { State } from "../../state/state.ts";
+import { Backend } from "../../storage/backend.ts";
+import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
+import { changeOf } from "../conf-change.ts";
+import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
+import { writeSnapshot } from "./backups.ts";
+import type { ArchivedEntry } from "./segment.ts";
+
+/** The replay commits by size, so the limits of the backend are set out of reach. */
+const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
+const MAX_UNCOMMITTED_BYTES = 32 << 20;
+const COMPACTION_BATCH_LIMIT = 10_000;
+/** A restore replaces the membership, so Raft's view of it is not reconstructed. */
+const NO_CONF_STATE = { voters: [], learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false };
+
+export interface ReplayDeps {
+  readonly source: ArchiveSource;
+  readonly disk: Disk;
+  readonly clock: Clock;
+  readonly random: Random;
+  /** An existing private directory. It needs space for twice the size of the database. */
+  readonly scratchDir: string;
+  /** `total` is 0 if it is not known. */
+  readonly onProgress?: ((done: number, total: number, text: string) => void) | undefined;
+}
+
+export class Replayer {
+  readonly state: State;
+  /** When the last entry was applied by the cluster, or when the full backup was taken. */
+  unixMs: number;
+  readonly #disk: Disk;
+  readonly #path: string;
+  readonly #backend: Backend;
+  /** Rejects if a commit fails, whose callback is then never called. */
+  readonly #failure: Promise<never>;
+  #hasFailed = false;
+
+  /** @throws Error if the backup is unreadable, or is not the one that its name describes */
+  static async open(deps: ReplayDeps, backup: FullBackup): Promise<Replayer> {
+    const path = `${deps.scratchDir}/db`;
+    let replayer: Replayer | undefined;
+    try {
+      await download(deps, backup, path);
+      replayer = new Replayer(deps, path, backup.unixMs);
+      replayer.#checkIs(backup);
+      return replayer;
+    } catch (error) {
+      await replayer?.close();
+      removeQuietly(deps.disk, path);
+      throw error;
+    }
+  }
+
+  private constructor({ disk, clock, random }: ReplayDeps, path: string, unixMs: number) {
+    let reject: (error: Error) => void;
+    this.#failure = new Promise((_, onFailure) => (reject = onFailure));
+    this.#failure.catch(() => (this.#hasFailed = true));
+    this.#disk = disk;
+    this.#path = path;
+    this.unixMs = unixMs;
+    const log = silentLogger;
+    this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
+    // The limits of the member are not known. They only reject requests or apply again on load.
+    this.state = State.open({
+      records: this.#backend,
+      log,
+      quotaBytes: -1,
+      minLeaseTtl: 0,
+      maxLearners: Number.POSITIVE_INFINITY,
+      compactionBatchLimit: COMPACTION_BATCH_LIMIT,
+      serverVersion: ETCD_VERSION,
+      hashKey: drawHashKey(random),
+      isAwaited: () => false,
+      onChanges() {},
+    });
+  }
+
+  get index(): number {
+    return this.state.appliedIndex;
+  }
+
+  get revision(): number {
+    return this.state.mvcc.currentRevision;
+  }
+
+  /** @throws Error if the result differs from the member's; the state is then unusable */
+  async apply(entry: ArchivedEntry): Promise<void> {
+    const { state } = this;
+    const { index, term, checksum } = entry;
+    if (entry.type === EntryType.Normal) {
+      const outcome = apply(state, index, term, entry.data);
+      while (outcome.continuation !== null && !applySlice(state, outcome)) await this.#prefetch();
+    } else {
+      state.applyConfChange(index, term, changeOf(entry), () => NO_CONF_STATE);
+    }
+    if (checksum !== 0 && checksum !== state.mvcc.checksums.sum) {
+      throw new Error(`entry ${index} does not produce the data that the member had`);
+    }
+    this.unixMs = entry.unixMs;
+    // Without compaction, a day of history might not fit in memory or within the quota.
+    while (state.compaction.current !== undefined) {
+      state.compaction.step();
+      await this.#prefetch();
+      if (this.#backend.isOverloaded) await this.#commit();
+    }
+    if (this.#backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await this.#commit();
+  }
+
+  /** Writes the current state in the format of `etcdctl snapshot save`. The path must be new. */
+  save(path: string): Promise<void> {
+    return this.#wait((resolve, reject) => {
+      this.#backend.snapshot((snapshot) => {
+        writeSnapshot(this.#disk, snapshot, path, (result) => {
+          if (result instanceof Error) reject(result);
+          else resolve();
+        });
+      }, reject);
+    });
+  }
+
+  /** Closes and deletes the scratch database. */
+  async close(): Promise<void> {
+    if (!this.#hasFailed) await this.#wait((resolve) => this.#backend.close(resolve));
+    removeQuietly(this.#disk, this.#path);
+  }
+
+  #checkIs({ revision, keyCount, base }: FullBackup): void {
+    const found = summarize(this.state.mvcc);
+    const expected = summaryText({
+      revision,
+      keyCount,
+      checksum: base?.checksum ?? found.checksum,
+    });
+    if (summaryText(found) !== expected || this.index !== (base?.index ?? this.index)) {
+      throw new Error(`the file has ${summaryText(found)}, which does not match its name`);
+    }
+  }
+
+  #prefetch(): Promise<void> {
+    return new Promise((resolve) => this.#backend.afterPrefetch(resolve, true));
+  }
+
+  #commit(): Promise<void> {
+    return this.#wait((resolve) => this.#backend.commit(resolve));
+  }
+
+  #wait(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
+    return Promise.race([new Promise<void>(start), this.#failure]);
+  }
+}
+
+/** Fetches a full backup, checks its SHA-256, and leaves the database at `path`. */
+async function download(deps: ReplayDeps, { name }: FullBackup, path: string): Promise<void> {
+  const { source, disk, onProgress } = deps;
+  const file = disk.open(`${path}.download`, { mode: "create" });
+  try {
+    let sizeBytes = 0;
+    for await (const chunk of source.read(name)) {
+      file.writeNow(chunk, sizeBytes);
+      sizeBytes += chunk.length;
+      onProgress?.(sizeBytes, 0, `downloading the full backup: ${humanSize(sizeBytes)}`);
+    }
+    copyBackup(disk, file, path, {
+      skipHashCheck: false,
+      onCopied: (bytes, totalBytes) => onProgress?.(bytes, totalBytes, "checking the full backup"),
+    });
+  } catch (error) {
+    if (!(error instanceof BackupError)) throw error;
+    throw new Error("SHA-256 mismatch: the file is truncated or corrupted");
+  } finally {
+    file.close();
+    removeQuietly(disk, file.path);
+  }
+}

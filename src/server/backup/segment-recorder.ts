@@ -1,0 +1,181 @@
+// Collects a member's applied entries into segments, and decides for which periods their times can
+// be trusted.
+//
+// A member stamps an entry when it applies it. That is usually milliseconds after the commit, but
+// much later on a member that was down or partitioned. Silence is ambiguous too: the cluster may be
+// idle, or this member may be cut off. So the member regularly confirms with a ReadIndex request
+// that it is up to date, and a segment claims only the window in which those confirmations were at
+// most `MAX_CONFIRMATION_AGE_MS` apart. On an idle cluster, an empty segment carries the window.
+
+import type { Clock } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { type Entry, EntryType } from "../../raft/ready.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { Proposal, RequestField, readProposal } from "../../wire/internal-raft-request.ts";
+import { type SegmentInfo, SegmentWriter } from "./segment.ts";
+
+/** Bounds the error of a restore to a time. Long enough to span a leader election. */
+const MAX_CONFIRMATION_AGE_MS = 10_000;
+/** Handing a segment of this size to the worker thread takes about 2 ms. */
+const MAX_SEGMENT_BYTES = 4 << 20;
+
+/** An unbroken run of entries. `start` is the index before its first entry. */
+export interface Chain {
+  start: number;
+}
+
+export interface SealedSegment {
+  readonly chain: Chain;
+  readonly info: Omit<SegmentInfo, "timeline" | "chainStart">;
+  readonly sizeBytes: number;
+  readonly content: (info: SegmentInfo) => Uint8Array[];
+}
+
+export interface RecorderDeps {
+  readonly clock: Clock;
+  readonly raft: Pick<Raft, "entryAt">;
+  readonly backend: Pick<Backend, "appliedIndex" | "term">;
+  readonly mvcc: Mvcc;
+}
+
+export class SegmentRecorder {
+  chain: Chain = { start: 0 };
+  readonly #deps: RecorderDeps;
+  readonly #onSealed: (segment: SealedSegment) => void;
+  #writer = new SegmentWriter();
+  #fromIndex = 0;
+  /** The position after the last recorded entry. The state may be in the middle of a later one. */
+  #index = 0;
+  #term = 0;
+  #revision = 0;
+  #window: { fromMs: number; toMs: number; confirmedMs: number; sealedMs: number } | undefined;
+
+  constructor(deps: RecorderDeps, onSealed: (segment: SealedSegment) => void) {
+    this.#deps = deps;
+    this.#onSealed = onSealed;
+    this.restart();
+  }
+
+  /** Records the entry that has just been applied. */
+  onApplied(): void {
+    const { clock, raft, backend, mvcc } = this.#deps;
+    const index = backend.appliedIndex;
+    if (index === this.#index) return;
+    // Raft discards its log as soon as it accepts a snapshot, even if entries are not applied yet.
+    const entry = index === this.#index + 1 ? raft.entryAt(index) : undefined;
+    if (entry === undefined) {
+      this.restart();
+      return;
+    }
+    const nowMs = Math.floor(clock.wallMs());
+    this.#closeWindowIfStale(nowMs);
+    if (this.#window !== undefined) this.#window.toMs = nowMs;
+    const revision = mvcc.currentRevision;
+    // A login creates no revision, so most entries need not be parsed.
+    const archived = revision === this.#revision ? withoutToken(entry) : entry;
+    this.#writer.append(archived, nowMs, mvcc.checksums.sum);
+    this.#index = index;
+    this.#term = entry.term;
+    this.#revision = revision;
+    if (this.#writer.sizeBytes >= MAX_SEGMENT_BYTES) this.seal();
+  }
+
+  /** Records that the member has applied everything that was committed at `unixMs`. */
+  confirm(unixMs: number): void {
+    const nowMs = Math.floor(this.#deps.clock.wallMs());
+    this.#closeWindowIfStale(nowMs);
+    const window = this.#window;
+    if (window === undefined) {
+      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs: nowMs, sealedMs: 0 };
+    } else {
+      window.confirmedMs = Math.floor(unixMs);
+      window.toMs = Math.max(window.toMs, window.confirmedMs);
+    }
+  }
+
+  /** Ends the current segment, unless it has neither entries nor a longer window to report. */
+  seal(): void {
+    const window = this.#window;
+    const hasEntries = this.#index > this.#fromIndex;
+    if (!hasEntries && (window === undefined || window.toMs === window.sealedMs)) return;
+    const writer = this.#writer;
+    const info = {
+      fromIndex: this.#fromIndex,
+      toIndex: this.#index,
+      term: this.#term,
+      revision: this.#revision,
+      fromMs: window?.fromMs ?? 0,
+      toMs: window?.toMs ?? 0,
+    };
+    this.#writer = new SegmentWriter();
+    this.#fromIndex = this.#index;
+    if (window !== undefined) {
+      window.sealedMs = window.toMs;
+      // The next segment repeats the window of an empty one, which can then be deleted.
+      if (hasEntries) window.fromMs = window.toMs;
+    }
+    const { sizeBytes } = writer;
+    this.#onSealed({ chain: this.chain, info, sizeBytes, content: writer.finish() });
+  }
+
+  /** Starts a new chain at the current state, because entries were skipped. */
+  restart(): void {
+    const { backend, mvcc } = this.#deps;
+    this.seal();
+    this.#window = undefined;
+    this.#index = this.#fromIndex = backend.appliedIndex;
+    this.#term = backend.term;
+    this.#revision = mvcc.currentRevision;
+    this.chain = { start: this.#index };
+  }
+
+  #closeWindowIfStale(nowMs: number): void {
+    const window = this.#window;
+    if (window === undefined) return;
+    const hasClockJumpedBack = nowMs < window.toMs;
+    if (!hasClockJumpedBack && nowMs - window.confirmedMs <= MAX_CONFIRMATION_AGE_MS) return;
+    this.seal();
+    this.#window = undefined;
+  }
+}
+
+/**
+ * Returns a segment of entries that were applied before the last shutdown, whose times are not
+ * known. `end` describes the state after the last entry.
+ */
+export function recoveredSegment(
+  chain: Chain,
+  entries: readonly Entry[],
+  end: { readonly revision: number; readonly checksum: number },
+): SealedSegment {
+  const writer = new SegmentWriter();
+  const last = entries.at(-1)!;
+  for (const entry of entries) {
+    writer.append(withoutToken(entry), 0, entry === last ? end.checksum : 0);
+  }
+  const info = {
+    fromIndex: last.index - entries.length,
+    toIndex: last.index,
+    term: last.term,
+    revision: end.revision,
+    fromMs: 0,
+    toMs: 0,
+  };
+  return { chain, info, sizeBytes: writer.sizeBytes, content: writer.finish() };
+}
+
+const proposal = new Proposal();
+
+/** Empties a login entry. It contains a token that is still valid, and changes no stored state. */
+function withoutToken(entry: Entry): Entry {
+  if (entry.type !== EntryType.Normal) return entry;
+  try {
+    readProposal(entry.data, proposal);
+  } catch {
+    // The replay skips a malformed entry, as the member did.
+    return entry;
+  }
+  if (proposal.field !== RequestField.Authenticate) return entry;
+  return { index: entry.index, term: entry.term, type: entry.type, data: new Uint8Array(0) };
+}

@@ -1,0 +1,124 @@
+// Random histories with leader changes, kills, partitions and outages of the backup destination.
+// A restore to a random revision or time must equal the model. Select one history with -t "seed N$".
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { readCatalog, recoverableRanges } from "../../../src/server/backup/archive-catalog.ts";
+import type { State } from "../../../src/state/state.ts";
+import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
+import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
+import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { ArchivedCluster, CONTINUOUS_BACKUP } from "../../simulation/archived-cluster.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import { scaled } from "../../support/scale.ts";
+
+const STEPS = 120;
+const RESTORES = 5;
+/** The documented bound for a restore to a time. */
+const MAX_TIME_ERROR_MS = 10_000;
+
+/** A lease or role, which exists in every state from the entry that created it. */
+interface Creation {
+  readonly index: number;
+  readonly exists: (state: State) => boolean;
+}
+
+function write(cluster: ArchivedCluster, random: SimRandom, creations: Creation[]): void {
+  const member = cluster.running[random.below(cluster.running.length)];
+  if (member === undefined) return;
+  const propose = (field: number, body: Uint8Array, exists?: Creation["exists"]): void => {
+    member.proposals.propose(field, body, 0, body.length, {
+      settle: ({ index, error }) => void (exists && !error && creations.push({ index, exists })),
+      fail() {},
+    });
+  };
+  const key = `key${random.below(20)}`;
+  const id = BigInt(1 + random.below(2 ** 40));
+  const choice = random.below(20);
+  if (choice === 0) cluster.delete(member, key, `${key}5`);
+  else if (choice === 1) {
+    const revision = member.mvcc.currentRevision - random.below(10);
+    propose(RequestField.Compaction, encodeCompactionEntry({ revision }));
+  } else if (choice === 2) {
+    cluster.grant(member, id, 3);
+    cluster.put(member, key, "expires", undefined, id);
+  } else if (choice === 3) {
+    const request = encodeLeaseGrantRequest({ id, ttl: 100_000 });
+    propose(RequestField.LeaseGrant, request, ({ leases }) => leases.exists(id));
+  } else if (choice === 4) {
+    const request = encodeAuthRoleAddRequest({ name: `${id}` });
+    propose(RequestField.AuthRoleAdd, request, ({ authStore }) => !!authStore.role(`${id}`));
+  } else cluster.put(member, key, `${id}`.repeat(1 + random.below(10)));
+}
+
+async function checkHistory(seed: number): Promise<void> {
+  const random = new SimRandom(seed);
+  const size = seed % 5 === 0 ? 1 : 3;
+  const hasOutages = seed % 3 > 0;
+  const cluster = new ArchivedCluster(seed, size, {
+    backup: { ...CONTINUOUS_BACKUP, intervalMs: random.oneIn(2) ? 20_000 : 3_600_000 },
+    snapshotCount: 5 + random.below(100),
+    snapshotCatchupEntries: 5 + random.below(100),
+    archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,
+  });
+  const creations: Creation[] = [];
+  const stopped = new Set<number>();
+  const repair = (): void => {
+    cluster.world.network.heal();
+    for (const at of stopped) cluster.start(at);
+    stopped.clear();
+  };
+  for (let step = 0; step < STEPS; step++) {
+    for (let count = random.below(6); count > 0; count--) write(cluster, random, creations);
+    cluster.world.runFor(random.below(random.oneIn(20) ? 8000 : 600));
+    const { leader } = cluster;
+    const at = leader && random.oneIn(2) ? cluster.numberOf(leader) : 1 + random.below(size);
+    const fault = random.below(30);
+    if (fault < 2 && !stopped.has(at)) {
+      if (fault === 0) cluster.kill(at);
+      else cluster.crash(at);
+      stopped.add(at);
+    } else if (fault === 2) cluster.world.network.isolate(BigInt(at));
+    else if (fault < 7) repair();
+    else if (fault < 9 && hasOutages) {
+      cluster.bucket.status = (["up", "up", "down", "lossy", "hanging"] as const)[random.below(5)]!;
+    }
+  }
+  repair();
+  cluster.bucket.status = "up";
+  cluster.world.runFor(20_000);
+  cluster.awaitArchived();
+
+  const check = (state: State): void => {
+    for (const { index, exists } of creations) {
+      assert.equal(exists(state), index <= state.appliedIndex, `the creation at index ${index}`);
+    }
+  };
+  const lastRevision = cluster.member(1).mvcc.currentRevision;
+  assert.equal(await cluster.restore(undefined, check), lastRevision);
+  const timelines = await readCatalog(cluster.bucket);
+  assert.equal(timelines.length, 1);
+  const ranges = recoverableRanges(timelines[0]!);
+  if (!hasOutages) assert.equal(ranges.length, 1, "only an outage may cause a gap");
+  for (let count = 0; count < RESTORES; count++) {
+    const revision = 1 + random.below(lastRevision);
+    const restored = cluster.restore({ revision }, check);
+    if (ranges.some((one) => one.first.revision <= revision && revision <= one.toRevision)) {
+      await restored;
+    } else await assert.rejects(restored, /the last recoverable point is revision \d+/);
+  }
+  for (const { fromMs, toMs } of ranges.flatMap(({ periods }) => periods)) {
+    const unixMs = fromMs + random.below(toMs - fromMs + 1);
+    const revision = await cluster.restore({ unixMs }, check);
+    const timeOf = (at: number): number | undefined => cluster.history.get(at)?.unixMs;
+    // A watcher may get an event slightly after the entry was applied.
+    assert.ok((timeOf(revision) ?? 0) <= unixMs + 100, "the restore contains a later write");
+    assert.ok((timeOf(revision + 1) ?? Infinity) > unixMs - MAX_TIME_ERROR_MS, "it is too old");
+  }
+  assert.deepEqual([...cluster.badFiles], []);
+}
+
+for (let seed = 1; seed <= scaled(3, 200); seed++) {
+  test(`a restore equals the model, seed ${seed}`, () => checkHistory(seed));
+}

@@ -1,0 +1,206 @@
+// A simulated cluster with continuous backup to a shared destination, and a model of its history.
+// The model is built from watch events and responses, so it does not depend on the archive's code.
+
+import assert from "node:assert/strict";
+import type { Done, World } from "../../src/io/io.ts";
+import { MemoryDisk } from "../../src/io/memory-disk.ts";
+import { SystemClock } from "../../src/io/system-clock.ts";
+import {
+  type ArchiveSource,
+  type RestoreTarget,
+  readCatalog,
+  selectTimeline,
+} from "../../src/server/backup/archive-catalog.ts";
+import type { BackupStore } from "../../src/server/backup/backup-store.ts";
+import { type RecoveryDeps, recover } from "../../src/server/backup/recovery.ts";
+import type { Member } from "../../src/server/member/member.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
+import { RangeResult, range } from "../../src/state/range/range.ts";
+import type { State } from "../../src/state/state.ts";
+import { decodeKeyValue, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
+import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
+import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch.ts";
+import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { SimRandom } from "./sim-random.ts";
+import { SmallCluster } from "./small-cluster.ts";
+
+export const CONTINUOUS_BACKUP = {
+  directory: "s3://bucket",
+  intervalMs: 3_600_000,
+  keepCount: 0,
+  isContinuous: true,
+} as const;
+
+/** A bucket. While it is "lossy", requests take effect but report a failure. */
+export class SimBucket implements ArchiveSource {
+  readonly files: Map<string, Uint8Array> = new Map();
+  status: "up" | "down" | "lossy" | "hanging" = "up";
+
+  async list(directory: string): Promise<string[]> {
+    return this.#names(directory);
+  }
+
+  async *read(path: string): AsyncIterable<Uint8Array> {
+    yield this.files.get(path) ?? assert.fail("no such file");
+  }
+
+  storeFor({ clock, disk, random }: World): BackupStore {
+    const latency = random.fork("bucket");
+    const request = (effect: () => void, done: Done): void => {
+      clock.after(1 + latency.below(200), () => {
+        const { status } = this;
+        if (status === "hanging") return request(effect, done);
+        if (status !== "down") effect();
+        clock.after(latency.below(200), () => done(status === "up" ? null : new Error("outage")));
+      });
+    };
+    const put: BackupStore["put"] = (path, chunks, done) =>
+      request(() => this.files.set(path, Buffer.concat(chunks)), done);
+    return {
+      put,
+      putFile(path, localPath, done) {
+        const file = disk.open(localPath, { mode: "read" });
+        const bytes = new Uint8Array(file.sizeBytes());
+        file.read(bytes, 0);
+        file.close();
+        put(path, [bytes], done);
+      },
+      list: (directory, { after = "", limit }, done) => {
+        let names: string[];
+        request(
+          () => (names = this.#names(directory).filter((name) => name > after)),
+          (error) => done(error ?? names.slice(0, limit)),
+        );
+      },
+      remove: (paths, done) => {
+        request(() => {
+          for (const path of paths) this.files.delete(path);
+        }, done);
+      },
+    };
+  }
+
+  #names(directory: string): string[] {
+    const prefix = directory === "" ? "" : `${directory}/`;
+    const paths = [...this.files.keys()].filter((path) => path.startsWith(prefix));
+    return [...new Set(paths.map((path) => path.slice(prefix.length).split("/")[0]!))].sort();
+  }
+}
+
+interface Revision {
+  /** When the first member reported the revision. */
+  readonly unixMs: number;
+  /** By key; undefined for a deletion. */
+  readonly changes: Map<string, string | undefined>;
+}
+
+export class ArchivedCluster extends SmallCluster {
+  readonly bucket: SimBucket = new SimBucket();
+  readonly history: Map<number, Revision> = new Map();
+  /** The files that restores have reported as unusable. */
+  readonly badFiles: Set<string> = new Set();
+
+  constructor(seed: number, size: number, options: Partial<MemberOptions> = {}) {
+    super(seed, size, { backup: CONTINUOUS_BACKUP, ...options });
+    this.backupStore = (world) => this.bucket.storeFor(world);
+    this.startAll();
+    assert.ok(this.awaitReady());
+    this.awaitArchived();
+  }
+
+  override start(at: number, options: Partial<MemberOptions> = {}): Member {
+    const member = super.start(at, options);
+    const { history } = this;
+    const sink = {
+      buffer: new Uint8Array(0),
+      queuedBytes: 0,
+      reserve(sizeBytes: number): number {
+        this.buffer = new Uint8Array(sizeBytes);
+        return 0;
+      },
+      sendMessage(): void {
+        for (const { type, kv } of decodeWatchResponse(this.buffer).events) {
+          const unixMs = member.clock.wallMs();
+          const revision = history.get(kv!.modRevision) ?? { unixMs, changes: new Map() };
+          revision.changes.set(text(kv!.key), type === 0 ? describe(kv!) : undefined);
+          history.set(kv!.modRevision, revision);
+        }
+      },
+      whenDrained(): void {},
+    };
+    const all = { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 };
+    member.watch.create(
+      member.watch.openStream(sink, () => {}),
+      all,
+    );
+    return member;
+  }
+
+  /** Waits until the recovery point of every running member is later than the present. */
+  awaitArchived(): void {
+    const startMs = this.world.nowMs;
+    const isArchived = ({ archiver, mvcc }: Member): boolean => {
+      const { ageMs, revision } = archiver!.health();
+      return ageMs >= 0 && ageMs < this.world.nowMs - startMs && revision === mvcc.currentRevision;
+    };
+    do {
+      assert.ok(this.world.nowMs - startMs < 900_000, "the archive has not caught up");
+      this.world.runFor(500);
+    } while (!this.running.every(isArchived));
+  }
+
+  /** Returns the model's keys at a revision. */
+  keysAt(revision: number): Map<string, string> {
+    const keys = new Map<string, string>();
+    for (let at = 2; at <= revision; at++) {
+      const { changes } = this.history.get(at) ?? assert.fail(`no watcher saw revision ${at}`);
+      for (const [key, value] of changes) {
+        if (value === undefined) keys.delete(key);
+        else keys.set(key, value);
+      }
+    }
+    return keys;
+  }
+
+  recoveryDeps(): RecoveryDeps {
+    const disk = new MemoryDisk();
+    disk.makeDirectory("/scratch");
+    return {
+      source: this.bucket,
+      disk,
+      clock: new SystemClock(),
+      random: new SimRandom(1),
+      scratchDir: "/scratch",
+      onBadFile: (path) => void this.badFiles.add(path),
+    };
+  }
+
+  /** Restores a point, checks its keys against the model, and returns its revision. */
+  async restore(target?: RestoreTarget, check?: (state: State) => void): Promise<number> {
+    const timeline = selectTimeline(await readCatalog(this.bucket), undefined, target);
+    const replayer = await recover(this.recoveryDeps(), timeline, target);
+    const { revision, state } = replayer;
+    if (target !== undefined && "revision" in target) assert.equal(revision, target.revision);
+    assert.deepEqual(keysOf(state), this.keysAt(revision));
+    check?.(state);
+    await replayer.close();
+    return revision;
+  }
+}
+
+export function keysOf({ mvcc }: State): Map<string, string> {
+  const request = encodeRangeRequest({ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0) });
+  const [view, result] = [new RangeView(), new RangeResult()];
+  readRange(request, 0, request.length, view);
+  assert.equal(range(mvcc, request, view, result), null);
+  const kvs = result.kvs.views().map((bytes) => decodeKeyValue(bytes));
+  return new Map(kvs.map((kv) => [text(kv.key), describe(kv)]));
+}
+
+function describe({ value, createRevision, modRevision, version, lease }: KeyValue): string {
+  return `${text(value)} ${createRevision} ${modRevision} ${version} ${lease}`;
+}
+
+function text(bytes: Uint8Array): string {
+  return Buffer.from(bytes).toString();
+}
