@@ -111,7 +111,10 @@ async function destroyAndRestoreFromS3(): Promise<void> {
   const { client, acknowledged, stop } = startWriter(cluster.endpoints);
   // Enough data for a multipart upload of the next full backup.
   for (let count = 0; count < 10; count++) {
-    await client.kv.put({ key: Buffer.from(`/large/${count}`), value: Buffer.alloc(1 << 20, count) });
+    await client.kv.put({
+      key: Buffer.from(`/large/${count}`),
+      value: Buffer.alloc(1 << 20, count),
+    });
   }
   await untilStatus(endpoint, isArchiving(3));
   await run(stock.etcdctl, `--endpoints=${endpoint}`, "lease", "grant", "3600");
@@ -178,7 +181,8 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   await ctl("user", "grant-role", "root", "root");
   await ctl("auth", "enable");
   await ctl("--user=root:hunter2", "put", "/w/1", "value");
-  const isArchived = async () => /-2 /.test(await run(programPath("etcdutl"), "backup", "list", location));
+  const isArchived = async () =>
+    /-2 /.test(await run(programPath("etcdutl"), "backup", "list", location));
   await until(isArchived, { next: () => sleep(1000) });
   await cluster.close();
 

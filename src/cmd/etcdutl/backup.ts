@@ -31,7 +31,9 @@ function locationOf(args: readonly string[]): string {
   return args[0]!;
 }
 
-/** Defines the flags for reading files. Returns their timeline and a function to open an archive. */
+/**
+ * Defines the flags for reading files. Returns their timeline and a function to open an archive.
+ */
 function defineArchiveFlags(flags: FlagSet) {
   const identities = flags.strings("age-identity", [], "age identity file for encrypted backups");
   const timeline = flags.string("timeline", "", 'timeline to use, as shown by "backup list"');

@@ -31,7 +31,10 @@ test("an encrypted file is readable only intact and with its identity", async ()
   const location = join(root, "encrypted");
   const content = Buffer.from("secret".repeat(20_000));
   const recipients = [await identityToRecipient(identity)];
-  await (await openDestination({ location, recipients })).write("a/b.age", Readable.from([content]));
+  await (await openDestination({ location, recipients })).write(
+    "a/b.age",
+    Readable.from([content]),
+  );
   const read = async (...identityFiles: string[]) =>
     buffer(Readable.from((await openDestination({ location, identityFiles })).read("a/b.age")));
   const stored = readFileSync(join(location, "a/b.age"));

@@ -81,7 +81,8 @@ export class Archiver {
   #queue: SealedSegment[] = [];
   /** True while the resumption or an upload is in progress. */
   #isBusy = false;
-  #isConfirming = false;
+  /** "overdue" once the ReadIndex request of one tick is still pending at the next. */
+  #confirmation: "done" | "pending" | "overdue" = "done";
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
   /** The newest segment that is connected to a full backup and has a time window. */
   #recoveryPoint: SegmentInfo | undefined;
@@ -185,7 +186,7 @@ export class Archiver {
 
   #delayReason(): string {
     if (this.#timer === undefined || this.#isStopped) return "this member is out of service";
-    if (this.#isConfirming) return "this member has not caught up with a leader";
+    if (this.#confirmation === "overdue") return "this member has not caught up with a leader";
     if (this.needsFullBackup) return "waiting for a full backup";
     return "the destination is slow or is not responding";
   }
@@ -197,16 +198,17 @@ export class Archiver {
 
   #tick(): void {
     const { clock, awaitCaughtUp } = this.#deps;
-    if (this.#isConfirming) {
+    if (this.#confirmation !== "done") {
+      this.#confirmation = "overdue";
       // The cluster may have lost its quorum, which makes the last entries all the more important.
       this.#flush();
       return;
     }
-    this.#isConfirming = true;
+    this.#confirmation = "pending";
     const startedMs = clock.wallMs();
     awaitCaughtUp(() => {
       if (this.#isStopped) return;
-      this.#isConfirming = false;
+      this.#confirmation = "done";
       this.#recorder.confirm(startedMs);
       this.#flush();
     });

@@ -31,7 +31,9 @@ function archived(size: number): ArchivedCluster {
 
 async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Segment> {
   const [timeline] = await readCatalog(cluster.bucket);
-  return timeline!.segments.find((one) => one.revision === revision && one.toIndex > one.fromIndex)!;
+  return timeline!.segments.find(
+    (one) => one.revision === revision && one.toIndex > one.fromIndex,
+  )!;
 }
 
 async function verify(cluster: ArchivedCluster): Promise<string[]> {
@@ -61,7 +63,10 @@ test("a bad segment fails the restore and names the last recoverable point", asy
     if (replacement === undefined) files.delete(path);
     else files.set(path, replacement);
     for (const target of [undefined, { revision: 7 }, { unixMs: next.toMs }]) {
-      await assert.rejects(cluster.restore(target), /last recoverable point is revision 6 \(\d{4}-/);
+      await assert.rejects(
+        cluster.restore(target),
+        /last recoverable point is revision 6 \(\d{4}-/,
+      );
     }
     await cluster.restore({ revision: 6 });
     assert.match((await verify(cluster)).join(), /last recoverable point is revision 6 /);
@@ -118,7 +123,8 @@ test("a restore to a time is exact, and ignores the late times of a partitioned 
   });
   cluster.world.network.heal();
   cluster.awaitArchived();
-  for (const at of [0, 1, 2, 20]) assert.equal(await cluster.restore({ unixMs: times[at]! }), at + 2);
+  for (const at of [0, 1, 2, 20])
+    assert.equal(await cluster.restore({ unixMs: times[at]! }), at + 2);
   for (const path of cluster.bucket.files.keys()) {
     if (!path.includes(follower.id.toString(16))) cluster.bucket.files.delete(path);
   }
@@ -166,7 +172,10 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   assert.equal(member.archiver!.health().failing, false);
   assert.equal(recoverableRanges((await readCatalog(cluster.bucket))[0]!).length, 2);
   assert.equal(await cluster.restore(), 201);
-  await assert.rejects(cluster.restore({ revision: 100 }), /last recoverable point is revision \d\d? /);
+  await assert.rejects(
+    cluster.restore({ revision: 100 }),
+    /last recoverable point is revision \d\d? /,
+  );
 });
 
 test("retention deletes only segments that precede the oldest full backup", async () => {

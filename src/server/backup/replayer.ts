@@ -23,7 +23,13 @@ const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
 const COMPACTION_BATCH_LIMIT = 10_000;
 /** A restore replaces the membership, so Raft's view of it is not reconstructed. */
-const NO_CONF_STATE = { voters: [], learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false };
+const NO_CONF_STATE = {
+  voters: [],
+  learners: [],
+  votersOutgoing: [],
+  learnersNext: [],
+  autoLeave: false,
+};
 
 export interface ReplayDeps {
   readonly source: ArchiveSource;

@@ -60,7 +60,11 @@ for (const mode of ["basic", "extensive"]) {
 // etcd's own metric names predate Prometheus' conventions and must not change, so only ours are
 // linted.
 test("Quorate's own metrics pass `promtool check metrics`", { skip: noPromtool }, async () => {
-  const flags = [`--backup-dir=${join(root, "backups")}`, `--audit-log=${join(root, "audit.log")}`, "--backup-continuous"];
+  const flags = [
+    `--backup-dir=${join(root, "backups")}`,
+    `--audit-log=${join(root, "audit.log")}`,
+    "--backup-continuous",
+  ];
   const member = await MemberProcess.start(OUR_ETCD, join(root, "lint"), await freePorts(), flags);
   try {
     await exerciseMetrics(member);

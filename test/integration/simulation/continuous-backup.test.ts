@@ -1,12 +1,13 @@
 // Random histories with leader changes, kills, partitions and outages of the backup destination.
-// A restore to a random revision or time must equal the model. Select one history with -t "seed N$".
+// A restore to a random revision or time must equal the model. Select one history with -t "seed
+// N$".
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { readCatalog, recoverableRanges } from "../../../src/server/backup/archive-catalog.ts";
 import type { State } from "../../../src/state/state.ts";
-import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";
+import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ArchivedCluster, CONTINUOUS_BACKUP } from "../../simulation/archived-cluster.ts";
@@ -25,8 +26,9 @@ interface Creation {
 }
 
 function write(cluster: ArchivedCluster, random: SimRandom, creations: Creation[]): void {
-  const member = cluster.running[random.below(cluster.running.length)];
-  if (member === undefined) return;
+  const { running } = cluster;
+  if (running.length === 0) return;
+  const member = running[random.below(running.length)]!;
   const propose = (field: number, body: Uint8Array, exists?: Creation["exists"]): void => {
     member.proposals.propose(field, body, 0, body.length, {
       settle: ({ index, error }) => void (exists && !error && creations.push({ index, exists })),
