@@ -16,6 +16,7 @@ import {
   type Timeline,
 } from "../../server/backup/archive-catalog.ts";
 import { type RecoveryDeps, recover, verifyTimeline } from "../../server/backup/recovery.ts";
+import { isAbsentOrEmpty } from "../../storage/backup/restore.ts";
 import { badArguments, Exit, ExitCode } from "../common/exit.ts";
 import { tableView, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
@@ -187,6 +188,10 @@ ${LOCATION_HELP}`,
       const conflict = isFile && Object.values(dataDirFlags).find(({ changed }) => changed);
       if (conflict) throw badArguments(`--${conflict.name} cannot be used with --output`);
       if (isFile && disk.exists(output.value)) throw new Error(`${output.value} already exists`);
+      // Fail before the replay, which can take a long time.
+      if (!isFile && !isAbsentOrEmpty(disk, dataDirFlags.dataDir.value)) {
+        throw new Error(`data-dir "${dataDirFlags.dataDir.value}" not empty or could not be read`);
+      }
       const createDataDir = isFile ? undefined : await prepareRestore(session, dataDirFlags);
 
       const summary = await archive.open(session, location, async (timelines, deps) => {

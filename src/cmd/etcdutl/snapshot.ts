@@ -1,7 +1,7 @@
 import { humanSize } from "../../base/human-size.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import type { FlagSet } from "../../cli/flag-set.ts";
+import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import { ParseError } from "../../cli/go-text.ts";
 import {
   type ClusterUrls,
@@ -24,9 +24,13 @@ import type { UtlSession } from "./utl-session.ts";
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
 const PEER_URL = "http://localhost:2380";
 
-type RestoreFlags = ReturnType<typeof defineRestoreFlags>;
+type RestoreFlags = Record<
+  "dataDir" | "walDir" | "name" | "cluster" | "token" | "peerUrls",
+  Flag<string>
+> &
+  Record<"skipHashCheck" | "markCompacted", Flag<boolean>> & { bumpRevision: Flag<bigint> };
 
-export function defineRestoreFlags(flags: FlagSet) {
+export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
   const defined = {
     dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
     walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),

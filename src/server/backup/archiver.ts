@@ -334,9 +334,12 @@ export class Archiver {
     const { disk, dataDir, awaitCaughtUp } = this.#deps;
     const abandoned = this.#timeline;
     this.#timeline = undefined;
+    const requestPeerTimelines: TimelineDeps["requestPeerTimelines"] = (done) => {
+      if (!this.#isStopped) this.#deps.requestPeerTimelines(done);
+    };
     // With a quorum, there are peers to ask.
     awaitCaughtUp(() => {
-      chooseTimeline(this.#deps, abandoned, (timeline) => {
+      chooseTimeline({ ...this.#deps, requestPeerTimelines }, abandoned, (timeline) => {
         if (this.#isStopped) return;
         const error = attempt(() => saveTimeline(disk, dataDir, timeline));
         if (error === null) this.#resumed(timeline);

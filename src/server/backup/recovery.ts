@@ -62,9 +62,9 @@ export async function recover(
   const next = timeline.backups.find((backup) => backup[goal.by] > goal.value);
   const advice =
     next === undefined
-      ? "nothing in this timeline is recoverable"
-      : `the first recoverable point is ${pointText(next.revision, next.unixMs)}`;
-  throw new Error(`cannot restore ${goal.text}: no usable full backup precedes it; ${advice}`);
+      ? ""
+      : `; the first recoverable point is ${pointText(next.revision, next.unixMs)}`;
+  throw new Error(`cannot restore ${goal.text}: no usable full backup precedes it${advice}`);
 }
 
 /**

@@ -139,7 +139,7 @@ function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
 }
 
 /** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
-function isAbsentOrEmpty(disk: Disk, path: string): boolean {
+export function isAbsentOrEmpty(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   return disk.isDirectory(path) && filesIn(disk, path).length === 0;
 }
