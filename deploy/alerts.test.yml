@@ -312,7 +312,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n1, severity: warning }
             exp_annotations:
-              summary: The event loop of n1 is stalling for 500ms.
+              summary: The event loop of n1 is stalling for 500ms at a time.
               runbook_url: docs/runbooks/runaway-client.md
       - alertname: EtcdFrequentLeaderChanges
         eval_time: 20m
@@ -340,7 +340,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: Members have different data, and that has not been repaired automatically.
+              summary: Members have different data, and automatic repair has not resolved the mismatch.
               runbook_url: docs/runbooks/corrupted-member.md
       - alertname: EtcdMemberQuarantined
         eval_time: 1m

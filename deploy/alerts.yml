@@ -75,7 +75,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Members have different data, and that has not been repaired automatically.
+          summary: Members have different data, and automatic repair has not resolved the mismatch.
           runbook_url: docs/runbooks/corrupted-member.md
       - alert: EtcdMemberQuarantined
         expr: quorate_quarantined == 1
@@ -236,5 +236,5 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The event loop of {{ $labels.instance }} is stalling for {{ $value | humanizeDuration }}.
+          summary: The event loop of {{ $labels.instance }} is stalling for {{ $value | humanizeDuration }} at a time.
           runbook_url: docs/runbooks/runaway-client.md

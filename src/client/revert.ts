@@ -69,7 +69,7 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
   restore: ["Restore", "deleted since then"],
   overwrite: ["Overwrite", "changed since then"],
   delete: ["DELETE", "created since then"],
-  excluded: ["Keep", "whose action is not selected"],
+  excluded: ["Keep", "whose action you did not select"],
   leaseExpired: ["Skip", "whose lease has expired or was revoked"],
   conflict: ["Skipped", "that another client changed after the plan was made"],
   tooLarge: ["Skipped", "too large for a transaction"],
@@ -285,7 +285,7 @@ interface RevisionSamples {
 /** Explains how precisely `samples.revision` matches the requested time. */
 export function precisionText(samples: RevisionSamples): string {
   const { revision, sampleUnixMs, nextRevision, unixMs } = samples;
-  if (nextRevision === revision) return "No write was made close to that time.";
+  if (nextRevision === revision) return "The revision is exact, because no write was made close to that time.";
   const gap = durationText(Math.ceil((unixMs - sampleUnixMs) / 1000) * 1000);
   return (
     `The revision was sampled ${gap} before that time, so writes in that interval ` +

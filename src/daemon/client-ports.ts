@@ -139,7 +139,7 @@ export class ClientPorts {
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(
-        "client buffer limit reached by open streams, unread responses or partial requests; evicting the largest consumers",
+        "client buffer limit reached; evicting the clients that hold the most memory in open streams, unread responses or partial requests",
         { "remote-addr": network, "limit-bytes": this.bufferBudget.limitBytes },
       );
     };

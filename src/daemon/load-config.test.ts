@@ -568,6 +568,14 @@ test("startup logs the configuration with flag names as keys", async () => {
   assert.equal(Object.keys(fields).length, 58);
 });
 
+test("startup logs the local address that SetMemberLocalAddr selects", async () => {
+  const url = "http://192.0.2.1:21311";
+  const flags = ["--initial-cluster", `default=${url}`, "--initial-advertise-peer-urls", url];
+  assert.equal((await loggedStart(...flags))["local-address"], "");
+  const fields = await loggedStart(...flags, "--feature-gates=SetMemberLocalAddr=true");
+  assert.equal(fields["local-address"], "192.0.2.1");
+});
+
 test("startup logs the discovery settings and --force-new-cluster", async () => {
   assert.equal((await loggedStart("--force-new-cluster"))["force-new-cluster"], true);
   const fields = await loggedStart(

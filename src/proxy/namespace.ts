@@ -38,7 +38,7 @@ const PASS_THROUGH: ReadonlySet<string> = new Set(
 /** Returns the error for a method that would reach outside the namespace, else undefined. */
 export function rejectionOf(path: string, prefix: string): RpcError | undefined {
   if (prefix === "" || KEYED.has(path)) return undefined;
-  const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member`;
+  const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
   // Our tools treat `Unimplemented` as "this is etcd", and fall back to its API.
   return PASS_THROUGH.has(path) ? undefined : new RpcError(Code.Unimplemented, text);

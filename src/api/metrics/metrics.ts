@@ -51,7 +51,7 @@ function integrityMetrics(member: Member): Metric[] {
         () => Number(member.status.isQuarantined),
       ],
       quorate_diverged_members: [
-        "Members outside the majority in the last consistency check; all if there is no majority.",
+        "Number of members whose data differed from the majority's in the last consistency check. If no majority agrees, all members count.",
         () => member.members.all().filter(({ id }) => member.consistency.hasDiverged(id)).length,
       ],
       quorate_scrub_progress_ratio: [
@@ -576,7 +576,7 @@ function backupMetrics(backups: Backups): Metric[] {
         () => backups.latest?.keyCount ?? Number.NaN,
       ],
       quorate_backup_size_bytes: [
-        "Size of the newest verified backup; NaN until one is taken after startup.",
+        "Size of the newest verified backup; NaN if the member has taken no backup since it started.",
         () => backups.latestBytes,
       ],
     }),

@@ -495,7 +495,7 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
       report.note(
         wal,
         text,
-        "no action needed; it was never acknowledged and is truncated at startup",
+        "no action needed; the write was never acknowledged and is truncated at startup",
       );
     }
     if (commit > lastIndex) {

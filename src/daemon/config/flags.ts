@@ -475,13 +475,13 @@ const CLUSTER_FLAGS = {
     "auto-join",
     bool,
     false,
-    "Without data, bootstrap or join the cluster automatically, replacing this member's old ID.",
+    "If this member has no data, bootstrap a cluster or join the existing one under a new member ID.",
   ),
   autoJoinSecretFile: flag(
     "auto-join-secret-file",
     text,
     "",
-    "File with a secret that all members share. --auto-join requires it or peer certificates.",
+    "File with a secret that all members share. --auto-join needs either this file or peer certificates.",
   ),
   advertiseClientUrls: flag(
     "advertise-client-urls",
@@ -818,7 +818,7 @@ const SECURITY_FLAGS = {
     "connection-limits",
     checkedText(parseCallerLimits),
     "",
-    "Per-connection limits: requests=N and bytes=N in flight, and rate=N requests per second.",
+    "Per-connection limits: requests=N (concurrent requests), bytes=N (bytes in flight), rate=N (requests per second).",
     parseCallerLimits,
   ),
   userLimits: flag(
@@ -839,8 +839,8 @@ const SECURITY_FLAGS = {
     choice("off", "read", "write"),
     "read",
     "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, users have " +
-      "their usual permissions in both 'read' and 'write'. Without it, 'read' is read-only and " +
-      "'write' allows changes from localhost.",
+ "their usual permissions with 'read' and 'write'. Without authentication, 'read' is " +
+ "read-only and 'write' allows changes from localhost.",
   ),
 };
 

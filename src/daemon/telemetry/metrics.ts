@@ -200,7 +200,7 @@ export function eventLoopMetrics(meter: StallMeter): Metric[] {
     }),
     ...gauges({
       quorate_event_loop_longest_task_seconds: [
-        "Duration of the longest event loop task in the last one to two minutes.",
+        "Longest time that a single task blocked the event loop in the last one to two minutes.",
         () => meter.longestSeconds,
       ],
     }),
@@ -211,7 +211,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Unix time at which the first in-use certificate in each file expires; 0 if the file has no certificate.",
+        "Expiry of a certificate file as Unix time. If several of its certificates are in use, the earliest expiry; 0 if it has no certificate.",
         () => expiry.files().map(sampleOf),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { durationText, formatDuration } from "../../base/duration-text.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
-import type { Logger } from "../../base/log.ts";
+import { type Logger, silentLogger } from "../../base/log.ts";
 import { architectureName, runtimeName } from "../../cli/product-version.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
@@ -15,6 +15,7 @@ import { retentionNumber } from "../config/auto-compaction.ts";
 import { formatGates, gateEnabled } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";
 import type { ClusterUrls } from "../config/initial-cluster.ts";
+import { localAddress } from "../config/port-tls.ts";
 import { formatClusterUrls, urlTexts } from "../config/urls.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
@@ -78,7 +79,8 @@ export function logStart(
     "advertise-client-urls": urlTexts(config.advertiseClientUrls),
     "listen-client-urls": urlTexts(config.listenClientUrls),
     "listen-metrics-urls": urlTexts(config.listenMetricsUrls),
-    "local-address": "",
+    // The peer transport logs how it selects the address.
+    "local-address": localAddress(config, silentLogger) ?? "",
     cors: config.cors,
     "host-whitelist": config.hostWhitelist,
     "initial-cluster": formatClusterUrls(initialCluster),
@@ -170,7 +172,7 @@ function logSizeLimits(config: EtcdConfig, log: Logger): void {
 /** Returns a logger for event-loop stalls. It logs the client and method, never keys or values. */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {
-    log.warn("event loop stalled by a long step", {
+    log.warn("event loop stalled", {
       took: `${tookMs.toFixed(3)}ms`,
       method: operation === "" ? "unknown" : operation,
       "method-took": `${partMs.toFixed(3)}ms`,

@@ -102,7 +102,7 @@ export class WebRequests {
 
   #respond(request: HttpRequest, exchange: HttpExchange): void {
     const fail = (error: unknown): void => {
-      this.#options.log.warn("failed to answer HTTP request", { path: request.path, error });
+      this.#options.log.warn("failed to handle HTTP request", { path: request.path, error });
       if (exchange.hasBegun) exchange.abort();
       else sendPlainError(exchange, 500, "internal server error");
     };

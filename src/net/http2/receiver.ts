@@ -313,7 +313,7 @@ export class Http2Receiver {
     const increment = readUint32(bytes, start) & 0x7fff_ffff;
     if (increment < MIN_USEFUL_WINDOW_UPDATE_BYTES) this.#countControlFrame();
     if (streamId === 0) {
-      if (increment === 0) throw protocolError("WINDOW_UPDATE of nothing");
+      if (increment === 0) throw protocolError("WINDOW_UPDATE with an increment of 0");
       if (this.#sender.addWindow(increment)) return;
       throw new ConnectionError(ErrorCode.FlowControlError, "connection window too large");
     }
@@ -354,7 +354,7 @@ export class Http2Receiver {
     // arrives.
     sender.sendFrame(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
     if (sender.peerWindowBytes <= windowBytes) return;
-    if (!this.#flood.onWindowsGrown()) throw floodError("too many changes of the windows");
+    if (!this.#flood.onWindowsGrown()) throw floodError("too many window size changes");
     sender.onPeerWindowGrown();
   }
 
@@ -417,7 +417,7 @@ function protocolError(message: string): ConnectionError {
 }
 
 function sizeError(frame: string): ConnectionError {
-  return new ConnectionError(ErrorCode.FrameSizeError, `${frame} of a wrong size`);
+  return new ConnectionError(ErrorCode.FrameSizeError, `${frame} has an invalid size`);
 }
 
 function floodError(message: string): ConnectionError {
@@ -502,7 +502,7 @@ export class FloodGuard {
 /** @throws ConnectionError for a value that the protocol does not allow */
 function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, end: number): void {
   if ((end - start) % SETTING_BYTES !== 0) {
-    throw new ConnectionError(ErrorCode.FrameSizeError, "SETTINGS of a wrong size");
+    throw new ConnectionError(ErrorCode.FrameSizeError, "SETTINGS has an invalid size");
   }
   for (let at = start; at < end; at += SETTING_BYTES) {
     const id = (bytes[at]! << 8) | bytes[at + 1]!;
@@ -522,5 +522,5 @@ function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, en
 }
 
 function check(isLegal: boolean, name: string): void {
-  if (!isLegal) throw new ConnectionError(ErrorCode.ProtocolError, `wrong value of ${name}`);
+  if (!isLegal) throw new ConnectionError(ErrorCode.ProtocolError, `invalid value for ${name}`);
 }

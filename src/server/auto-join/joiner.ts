@@ -192,9 +192,9 @@ export class Joiner {
     const { world, options, mayBootstrap } = this.#deps;
     const coordinator = this.#founders[0]!.name;
     if (!mayBootstrap) {
-      this.#wait("all peers are empty, and --initial-cluster-state=existing forbids a bootstrap");
+      this.#wait("no peer has data, and --initial-cluster-state=existing forbids a bootstrap");
     } else if (coordinator !== options.name) {
-      this.#wait(`all peers are empty; ${coordinator} is expected to bootstrap the cluster`);
+      this.#wait(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
     } else if (world.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
       this.#wait("listening for members of an existing cluster before bootstrapping a new one");
     } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
@@ -217,7 +217,7 @@ export class Joiner {
       (results) => {
         const failures = results.filter((failure) => failure !== undefined);
         if (failures.length === 0) this.#decide(undefined);
-        else this.#wait(`not all founders are ready to bootstrap (${failures.join("; ")})`);
+        else this.#wait(`not all initial members are ready to bootstrap (${failures.join("; ")})`);
       },
     );
   }
@@ -236,7 +236,7 @@ export class Joiner {
   #decide(joined: JoinedCluster | undefined): void {
     const { log, onDecided } = this.#deps;
     this.#isDecided = true;
-    log.info(joined ? "admitted to an existing cluster" : "all founders agreed to bootstrap", {
+    log.info(joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap", {
       "local-member-id": idText(this.#identity.id),
       "cluster-id": idText(joined?.clusterId ?? this.#preparedId),
     });
@@ -246,7 +246,7 @@ export class Joiner {
   // --- Requests from peers
 
   #handle({ action, members, query }: Required<JoinRequest>): JoinResult {
-    if (action === "admit") return new Error("it is empty");
+    if (action === "admit") return new Error("it has no data");
     if (action === "announce") this.#addPeer(members[0]!);
     if (action === "prepare") {
       const obstacle = this.#checkPrepare(members, query);
@@ -271,7 +271,7 @@ export class Joiner {
       list.map((founder) => `${founder.name}=${founder.peerUrls}`).join();
     if (describe(founders) !== describe(this.#founders)) return "its --initial-cluster differs";
     if (!this.#deps.mayBootstrap) return "it has --initial-cluster-state=existing";
-    if (!this.#areAllEmpty) return "it has not found all of its peers empty";
+    if (!this.#areAllEmpty) return "it has not confirmed that none of its peers has data";
     const isCurrent =
       to === name &&
       replaces === idText(this.#preparedId) &&

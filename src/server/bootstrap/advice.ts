@@ -17,8 +17,7 @@ type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 /** The placeholder ID of a member whose record cannot be read. */
 const UNKNOWN_ID = 0n;
 const ONLY_MEMBER =
-  'restore the newest backup into a new data directory ("etcdutl snapshot restore"): this is the ' +
-  "only member";
+  'restore the newest backup into a new data directory ("etcdutl snapshot restore")';
 
 interface Options extends DataDirOptions {
   /** The member's name, and the members as configured, if known. */

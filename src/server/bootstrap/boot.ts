@@ -444,7 +444,7 @@ function* restoreWith(
   if (checkpoint === undefined) backend.checkRecordsSum(loader.recordsSum);
   const { recordCount, readBytes } = loader;
   const fields = { records: recordCount, checkpoint: checkpoint !== undefined };
-  log.info("read the records that the key index lacked", fields);
+  log.info("loaded the key index", fields);
   return { state: loader.state, readBytes };
 }
 

@@ -99,7 +99,7 @@ export function checkWalStart(
   const isRestored = appliedIndex === 0 && state.mvcc.currentRevision > 1;
   if (appliedIndex < snapshot.index && !isRestored) {
     throw new UnusableDataError(
-      `the database ${databasePath} has applied entries up to ${appliedIndex} only, but the log ` +
+      `the database ${databasePath} has applied entries only up to ${appliedIndex}, but the log ` +
         `in ${walDirectory} begins after entry ${snapshot.index}: the database is older than ` +
         `the log; ${ETCD_ERROR_MESSAGE}`,
       "restore the database that belongs to this log",

@@ -210,7 +210,7 @@ export class ConsistencyCheck {
       }
       const reached = results.filter(({ response }) => response !== "unreachable");
       if (reached.length + 1 < quorumOf(results.length + 1)) {
-        if (!this.#isWaiting) log.info("waiting for other members, to compare the restored data");
+        if (!this.#isWaiting) log.info("waiting to compare the restored data with other members");
         this.#isWaiting = true;
         this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareRestored(done));
         return;

@@ -160,7 +160,7 @@ function quorumProblems(cluster: Cluster): Problem[] {
         summary: `${reporter} has no leader`,
         details: [
           observed,
-          "An election normally takes a few seconds. If this persists, check the members' logs, because this report does not show the cause.",
+          "An election normally takes a few seconds. If there is still no leader after that, look for the cause in the members' logs.",
         ],
         checks,
         runbook: "no-leader",
@@ -205,8 +205,8 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
       memberId: id,
       summary: `${name} appears to have data from before the last restore`,
       details: [
-        `${reporter} rejects it, because it could overwrite newer writes.`,
-        "It can still serve stale serializable reads. Stop it, then replace it.",
+        `${reporter} rejects ${name}, because the old data could overwrite newer writes.`,
+        `${name} can still serve stale serializable reads. Stop it, then replace it.`,
       ],
       runbook: "member-down",
     });
@@ -215,26 +215,26 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     severity: "WARNING",
     memberId: id,
     summary: `${name} is unreachable`,
-    details: [`From ${reporter}: ${probeError || "no response"} (${contact}).`],
+    details: [`Error seen by ${reporter}: ${probeError || "no response"} (${contact}).`],
     runbook: "member-down",
   });
   if (probeError.includes("cluster ID mismatch")) {
     problem.summary = `${name}'s peer URL is served by a different cluster`;
-    problem.details.push("It may have been restored, forced or initialized separately.");
+    problem.details.push(`${name} may have been restored separately, started with --force-new-cluster, or bootstrapped as a new cluster.`);
     problem.checks.push("etcdctl status --cluster");
     problem.runbook = "split-brain";
     return problem;
   }
   problem.details.push(
     probeError.includes("connection refused")
-      ? "Its process is probably not running, unless a firewall is rejecting the connection."
-      : "The cause is not known: it may be down, overloaded or cut off by the network.",
+      ? `Either ${name} is not running, which is more likely, or a firewall is rejecting the connection.`
+      : `The cause is not known. ${name} may be down, overloaded or cut off by the network.`,
   );
   problem.checks = serviceCommand(cluster, member, "status");
   if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
     const urls = shellWord(peerUrls.join(","), "<url>");
     const learner = role === "learner" ? " --learner" : "";
-    problem.details.push("Replace it only if its host or its data is permanently lost.");
+    problem.details.push(`Replace ${name} only if its host or its data is permanently lost.`);
     problem.fixes.push(
       `etcdctl member remove ${idText(id)}`,
       `etcdctl member add ${shellWord(member.name, "<name>")} --peer-urls ${urls}${learner}`,
@@ -249,14 +249,14 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
   );
   const name = displayName(member);
   const details = [
-    `From ${reporter}: ${member.probeError}.`,
+    `Error seen by ${reporter}: ${member.probeError}.`,
     ...expired.map(
       (certificate) =>
         `${name} last reported the ${certificateName(certificate)} in ${certificate.source}, which expired ${spanText(unixMs - certificate.expiresUnixMs)} ago.`,
     ),
   ];
   if (member.raftConnected) {
-    details.push("Its existing Raft connection still works, but a new one would fail.");
+    details.push(`The existing Raft connection to ${name} still works, but a new connection would fail.`);
   }
   return newProblem("peer-tls", {
     severity: "WARNING",
@@ -273,8 +273,8 @@ function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
     memberId: member.id,
     summary: `member ${displayName(member)} was added but has not started`,
     details: [
-      `From ${cluster.reporter}: ${member.probeError || "no response"}.`,
-      'Start it with the settings that "etcdctl member add" printed.',
+      `Error seen by ${cluster.reporter}: ${member.probeError || "no response"}.`,
+      'Start the member with the settings that "etcdctl member add" printed.',
     ],
     checks: serviceCommand(cluster, member, "status"),
     runbook: "member-down",
@@ -315,7 +315,7 @@ function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] 
     newProblem("no-fault-tolerance", {
       severity: "WARNING",
       summary: "no fault tolerance",
-      details: ["The cluster has 2 voting members and needs both for quorum. Add a third."],
+      details: ["The cluster has 2 voting members and needs both for quorum. Add a third member."],
       fixes: [
         learner === undefined
           ? "etcdctl member add <name> --peer-urls <url> --learner"
@@ -338,7 +338,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       memberId: member.id,
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
-        "It rejects clients and cannot lead, but still votes.",
+        "It rejects client requests and cannot become the leader, but it still votes.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",
@@ -415,13 +415,13 @@ export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
   },
   memory: {
     impact:
-      "To avoid being OOM-killed, a member rejects new keys and leases before its RSS or its JavaScript heap reaches the limit.",
+      "A member rejects new keys and leases when its RSS or its JavaScript heap is close to the limit, so that it is not OOM-killed.",
     checks: ["etcdctl du"],
     runbook: "memory",
   },
   connections: {
     impact:
-      "At the limit, the member closes connections from the client address with the most open connections.",
+      "When the limit is reached, the member closes connections, starting with the client address that has the most connections.",
     checks: ["etcdctl writers"],
     runbook: "runaway-client",
   },
@@ -451,7 +451,9 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const { kind, scope, used, limit, exhaustedInMs } = resource;
   const advice = RESOURCE_ADVICE[kind];
   const subject = `${resourceName(resource)}${member ? ` on ${displayName(member)}` : ""}`;
-  let summary = `${subject} is at ${percentOf(used, limit)} of its limit`;
+  const percent = percentOf(used, limit);
+  const isFillable = kind === "disk" || kind.endsWith("-quota");
+  let summary = `${subject} is ${isFillable ? `${percent} full` : `at ${percent} of its limit`}`;
   if (exhaustedInMs > 0) summary += ` and is projected to run out in ${spanText(exhaustedInMs)}`;
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
     summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
@@ -502,7 +504,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
         summary: `${source} on ${displayName(member)} contains no certificate`,
         details: [
           ...(group.length > 1 ? [`Affected: ${listOf(places)}.`] : []),
-          "The previous certificate stays in use, but the member would fail to restart.",
+          "The member is still using the previous certificate, but would fail to start if it were restarted.",
         ],
       });
     }
@@ -514,7 +516,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
       details: [
         kind === "client"
           ? `The client is connected to ${listOf(places)}.`
-          : `It is in ${listOf(places)}. Replaced files are reloaded without a restart.`,
+          : `The certificate is in ${listOf(places)}. Members reload a replaced file without a restart.`,
         "Once the certificate has expired, new connections that depend on it fail.",
       ],
     });
@@ -575,7 +577,7 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
       summary: `a throttle is ${effect} writes from ${client}`,
       details: [
         ...(writesPerSecond === 0 ? [] : [rate]),
-        `It has rejected ${countOf(rejected, "write")} and ${expiry}. Remove it if it is no longer needed.`,
+        `The throttle has rejected ${countOf(rejected, "write")} and ${expiry}. Remove it if it is no longer needed.`,
       ],
       checks: ["etcdctl throttle list"],
       fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],
@@ -630,9 +632,9 @@ function latencyProblems(cluster: Cluster): Problem[] {
       problems.push(
         newProblem("event-loop-stalls", {
           ...common,
-          summary: `${name}'s event loop is stalling for ${longestStallMs} ms`,
+          summary: `${name}'s event loop is stalling for ${longestStallMs} ms at a time`,
           details: [
-            'All requests wait during a stall. Search the log for "long step" to find the cause.',
+            'All requests wait during a stall. To find the cause, search the log for "event loop stalled".',
           ],
           checks: [...serviceCommand(cluster, member, "logs"), "etcdctl writers"],
           runbook: "runaway-client",
@@ -646,7 +648,7 @@ function latencyProblems(cluster: Cluster): Problem[] {
         severity: "WARNING",
         summary: `the leader changed ${cluster.leaderChanges} times in the last ${THRESHOLDS.leaderChangesWindowMinutes} minutes`,
         details: [
-          "Unless members were restarted, suspect the network, a slow disk or CPU starvation.",
+          "If no members were restarted, the likely causes are network problems, a slow disk or CPU starvation.",
         ],
         runbook: "no-leader",
       }),

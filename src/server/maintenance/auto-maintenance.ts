@@ -280,7 +280,7 @@ export class AutoMaintenance {
       if (revision <= this.#deps.state.mvcc.compactRevision) {
         const reason =
           needed < target
-            ? `clients of another member need history from revision ${needed} on`
+            ? `clients of another member need the history since revision ${needed}`
             : `revision ${target} has already been compacted`;
         done(new Error(reason));
         return;

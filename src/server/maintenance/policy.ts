@@ -160,7 +160,7 @@ function decideDisarm(inputs: PolicyInputs): Decision {
   const { inUseBytes, isNoSpaceLocal } = inputs;
   const limit = DISARM_BELOW * quotaOf(inputs);
   if (!isNoSpaceLocal || inUseBytes >= limit) return NO_ACTION;
-  const reason = `less than ${percent(DISARM_BELOW)} of the quota is in use again`;
+  const reason = `usage has dropped below ${percent(DISARM_BELOW)} of the quota`;
   return { action: "disarm", reason };
 }
 

@@ -76,7 +76,7 @@ export class Applier {
     if (entry.type === EntryType.Normal) return this.#applyNormal(entry);
     if (entry.type === EntryType.ConfChange) this.#applyConfChange(entry);
     else {
-      const what = "several changes of the configuration at once";
+      const what = "several membership changes at once";
       this.#deps.fatal(new UnsupportedEntry(entry.index, what));
     }
     return true;

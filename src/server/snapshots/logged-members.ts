@@ -57,7 +57,7 @@ export function correctMembers({
   state.members.correct(corrections);
   for (const { id, description } of corrections) {
     const fields = { "member-id": idText(id), "according-to-the-log": description };
-    log.warn("corrected a member that an older etcd left wrong in the database", fields);
+    log.warn("corrected an outdated member record that an older etcd left in the database", fields);
   }
 }
 

@@ -115,7 +115,7 @@ export class UsageMonitor {
     const survey = new KeySurvey(this.#deps.state.mvcc);
     const { clock } = this.#deps;
     const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
-    clock.jobs.internal.run(job, { operation: "survey of all keys", peer: null }, () => {
+    clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
       const responses = Job.of(
@@ -123,7 +123,7 @@ export class UsageMonitor {
       );
       clock.jobs.internal.run(
         responses,
-        { operation: "key survey responses", peer: null },
+        { operation: "key usage responses", peer: null },
         () => {},
       );
     });

@@ -263,8 +263,8 @@ function rewrittenKeys(input: PatternInput): Finding[] {
         subject: key,
         text:
           `written ${formatCount(version)} times since revision ${createRevision}, ` +
-          `${percent(share)} of all revisions since; history is kept from revision ${oldestRevision}`,
-        advice: "write it less often, or let history be compacted (--auto-compaction-retention)",
+          `${percent(share)} of all revisions since then; history starts at revision ${oldestRevision}`,
+        advice: "write the key less often, or let history be compacted (--auto-compaction-retention)",
       };
     });
 }
@@ -294,7 +294,7 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
           `${formatCount(counterOf(Column.Creates))} keys were created, ${formatCount(counterOf(Column.Deletes))} deleted, ` +
           `${formatCount(counterOf(Column.Updates))} updated; ${formatCount(counterOf(Column.Keys))} remain ` +
           `and hold ${formatCount(counterOf(Column.LiveBytes))} bytes`,
-        advice: "put them with a lease, so that they expire, or delete old ones",
+        advice: "attach the keys to a lease so that they expire, or delete old keys",
       });
     }
     for (const child of tree.childrenOf(node)) visit(child);

@@ -106,8 +106,8 @@ test("with TLS and authentication, a leaderless member reports its status withou
   assert.match(await call("auth/authenticate", login), /"token"/);
 
   const flags = [`--cacert=${trustedFile}`, `--cert=${certFile}`, `--key=${keyFile}`];
-  const withAddress = /From m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
-  const redacted = /From m1: connection refused/;
+  const withAddress = /Error seen by m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
+  const redacted = /Error seen by m1: connection refused/;
   await other.stop("SIGKILL");
   assert.match(await untilCritical(last.endpoint, ...flags), withAddress);
   assert.match(

@@ -44,7 +44,7 @@ class Fixture {
 
   start(io: World = this.machine.start()): void {
     const info = (message: string, fields: Fields = {}): void => {
-      if (message.startsWith("read the records")) this.started = fields;
+      if (message === "loaded the key index") this.started = fields;
     };
     const warn = (message: string): number => this.warnings.push(message);
     const log = { ...silentLogger, info, warn };

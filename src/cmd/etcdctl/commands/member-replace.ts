@@ -17,8 +17,9 @@ import { addedView, peerUrls, promoteWhenReady } from "./member.ts";
 export const memberReplace: CommandBody<CtlSession> = {
   long: `Removes a member, adds it again as a learner with a new ID, and promotes it when it has caught up.
 
-The command prints its plan and asks first. It then prints the settings with which you must start
-the member on an empty data directory. Members that run with --auto-join do not need this command.`,
+The command shows its plan and asks for confirmation. It then prints the settings for the new member.
+Start the member with those settings and an empty data directory. Members that run with --auto-join
+do not need this command.`,
   prepare(flags) {
     const urls = flags.string("peer-urls", "", "comma-separated peer URLs, if they have changed");
     const autoPromote = flags.boolean("auto-promote", true, "wait for the learner and promote it");
@@ -48,7 +49,7 @@ the member on an empty data directory. Members that run with --auto-join do not 
           );
         });
       session.show(addedView(added, name));
-      session.console.err("The member needs these settings and an empty data directory.\n");
+      session.console.err("Start the member with these settings and an empty data directory.\n");
       if (autoPromote.value) await promoteWhenReady(session, added.member!.id);
     };
   },

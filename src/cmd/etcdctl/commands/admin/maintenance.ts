@@ -78,9 +78,9 @@ function actionsView(response: MaintenanceLogResponse): View {
 }
 
 export const autoMaintenanceCommand: CommandBody<CtlSession> = {
-  long: `Lists a member's recent auto-maintenance actions and their reasons. BEFORE and AFTER are the
-bytes in use for a compaction, and the file size otherwise. Each member keeps its own log; this
-command shows the log of the first endpoint that responds.`,
+  long: `Lists a member's recent auto-maintenance actions and their reasons. For a compaction, BEFORE and
+AFTER show the bytes in use. For other actions, they show the file size. Each member keeps its own
+log. This command shows the log of the first endpoint that responds.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(

@@ -96,7 +96,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
     return;
   session.console.err(
     `${keyText(prefix)} already has ${countOf(usage.keys, "key")} and ${humanSize(usage.liveBytes)}, ` +
-      "which exceeds this quota. Puts that make it grow will be rejected.\n",
+      "which exceeds this quota. Puts that increase its usage will be rejected.\n",
   );
   await confirm(session.console);
 }

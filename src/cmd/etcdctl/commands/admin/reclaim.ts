@@ -309,7 +309,7 @@ for confirmation before it starts, and never overwrites a file. It also works wi
     const snapshot = flags.string(
       "snapshot",
       "",
-      "new file for the snapshot, or '' to skip it (default reclaim-<time>-r<revision>.db)",
+      "file to create for the snapshot, or '' to save no snapshot (default reclaim-<time>-r<revision>.db)",
     );
     const keep = flags.unsigned("keep-revisions", 0n, "number of recent revisions to keep");
     return async (session, args) => {

@@ -198,9 +198,9 @@ asks for confirmation, and writes the old values back as new revisions. There ar
   overwrite   puts back the old value of a key that has changed since then
   delete      deletes a key that has been created since then
 
-A key that another client changes after the plan was made keeps that client's value. The command
-lists such keys and exits with status 1. A key is attached to its old lease if the lease still
-exists, and is skipped otherwise.
+If another client changes a key after the plan was made, the key keeps that client's value. The
+command lists such keys and exits with status 1. A key that had a lease is attached to that lease
+again. If the lease no longer exists, the key is skipped.
 
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,
@@ -228,7 +228,7 @@ It requires permission to read and write the prefix.`,
     const detach = flags.boolean(
       "detach-expired-leases",
       false,
-      "restore deleted keys whose lease has expired as keys that never expire",
+      "if a deleted key's lease has expired, restore the key without a lease",
     );
     const limit = flags.unsigned("limit", 20n, "number of keys to list per action; 0 lists all");
     const dryRun = flags.boolean("dry-run", false, "show the plan and exit");
@@ -243,7 +243,7 @@ It requires permission to read and write the prefix.`,
       }
       const actions = only.value.filter(isAction);
       if (actions.length === 0 || actions.length < only.value.length) {
-        throw badArguments(`--only must list some of ${REVERT_ACTIONS.join(", ")}`);
+        throw badArguments(`--only must list one or more of ${REVERT_ACTIONS.join(", ")}`);
       }
       // An empty name, as from an unset shell variable, must not select the whole cluster.
       if (namespace.changed && !/^[a-z0-9-]+$/.test(namespace.value)) {

@@ -178,7 +178,7 @@ function splitBrain(quorums: readonly HealthReport[]): Problem {
         (report, at) =>
           `${leaders[at]} leads ${membershipOf(report)}, at revision ${report.header?.revision}.`,
       ),
-      "This happens when a recovery is forced or a backup restored while the old members are running.",
+      "This happens if --force-new-cluster is used, or a backup is restored, while the old members are still running.",
       "Only one side's writes can be kept. Stop the clients, save a snapshot of each side, and do not reconnect the sides.",
     ],
     runbook: "split-brain",
@@ -191,7 +191,7 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
     summary: "the endpoints belong to different clusters",
     details: [
       ...reports.map((report) => `${reporterName(report)} is in ${membershipOf(report)}.`),
-      "Check --endpoints. If one was restored from the other, stop the old one.",
+      "Check --endpoints. If one cluster was restored from a backup of the other, stop the old cluster.",
     ],
     runbook: "split-brain",
   });
@@ -211,8 +211,8 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
     merged.problems = [...merged.problems, ...brokenLinks(merged, other)];
     return;
   }
-  const state = hasQuorum(other) ? "still has a quorum" : "cannot reach a quorum";
-  const isolated = partitionedProblem(merged, memberId, `responds to this client and ${state}`);
+  const state = hasQuorum(other) ? "and still has a quorum" : "but cannot reach a quorum";
+  const isolated = partitionedProblem(merged, memberId, `responds to this client ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     problem.code === "member-unreachable" && problem.memberId === memberId;
   // The member is unreachable for its peers, so only its own report covers local problems, such as
@@ -244,7 +244,7 @@ function partitionedProblem(report: HealthReport, memberId: bigint, evidence: st
     memberId,
     summary: `${name} is running but cannot be reached by ${observer}`,
     details: [
-      `From ${observer}: ${probeError || "no response"}.`,
+      `Error seen by ${observer}: ${probeError || "no response"}.`,
       `${name} ${evidence}.`,
       "Check the network and firewall between the peer URLs.",
     ],
@@ -260,7 +260,7 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
     details: [
       `${name} is in ${membershipOf(stale)}.`,
       `${reporterName(cluster)} is in ${membershipOf(cluster)}.`,
-      "If it was left behind by a removal, restore or forced recovery, stop it. It serves stale reads, and could form a second quorum with other old members.",
+      `If ${name} is left over from a member removal, a restore or a forced recovery, stop it. It serves stale reads, and could form a second quorum with other old members.`,
     ],
     runbook: "split-brain",
   });
@@ -280,7 +280,7 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
       memberId: other.reporterId,
       summary: `${name} cannot reach ${listOf(unreachable.map(displayName))}`,
       details: unreachable.map(
-        (item) => `From ${name} to ${displayName(item)}: ${item.probeError || "no response"}.`,
+        (item) => `Error seen by ${name} when it connects to ${displayName(item)}: ${item.probeError || "no response"}.`,
       ),
       runbook: unreachable.some(({ status }) => status === "TLS error")
         ? "certificates"
@@ -309,13 +309,13 @@ function refineNoQuorum(
     return {
       ...problem,
       summary: "quorum is lost: a majority is running, but its members cannot reach each other",
-      details: [...problem.details, "Restore the network between them. Do not force a recovery."],
+      details: [...problem.details, "Repair the network between the members. Do not force a recovery."],
       checks: [],
       runbook: "no-leader",
     };
   }
   if (votersWithoutReport.length === voters.length / 2) {
-    const detail = "Too few other voting members remain to form a quorum elsewhere.";
+    const detail = "The other voting members are too few to form a quorum of their own.";
     const summary = `quorum is lost: ${listOf(reports.map(reporterName))} cannot reach a majority`;
     return { ...problem, summary, details: [...problem.details, detail], checks: [] };
   }
@@ -408,7 +408,7 @@ function explain(failure: EndpointFailure): TlsExplanation {
       return {
         summary: "this client cannot reach",
         advice:
-          "The members may be down or still starting, or the endpoints or the network may be at fault. The cluster may still be serving other clients.",
+          "The members may be down or still starting, --endpoints may be wrong, or the network may have failed. The cluster may still be serving other clients.",
       };
   }
 }

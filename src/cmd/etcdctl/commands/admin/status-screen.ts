@@ -113,7 +113,7 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
-    ["Source:", `${nameIn(report, report.reporterId)}'s view of the cluster (${endpoints})`],
+    ["Report:", `the cluster as seen by ${nameIn(report, report.reporterId)} (${endpoints})`],
   ] as const;
   return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
 }

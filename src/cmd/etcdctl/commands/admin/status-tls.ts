@@ -58,7 +58,7 @@ export async function explainTlsFailure(
   }
   return {
     summary: `the server did not accept ${name}`,
-    advice: `${certFile} was issued by ${quoted(client.issuer)}. The server's log has the reason, under "rejected connection".`,
+    advice: `${certFile} was issued by ${quoted(client.issuer)}. To find the reason, search the server's log for "rejected connection".`,
   };
 }
 
@@ -68,7 +68,7 @@ function explainServerCertificate(
   caFile: string,
 ): TlsExplanation {
   if (server === undefined) {
-    const advice = "It could not be retrieved for inspection.";
+    const advice = "etcdctl could not retrieve the certificate to find out why.";
     return { summary: "the server certificate failed verification", advice };
   }
   const name = `the server certificate ${quoted(server.subject)}`;
@@ -91,7 +91,7 @@ function explainServerCertificate(
   if (isExpired(server)) {
     return {
       summary: `${name} has expired`,
-      advice: `It expired at ${expiryOf(server)}. Replace the server's --cert-file; it is reloaded without a restart.`,
+      advice: `It expired at ${expiryOf(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
     };
   }
   const ca = readCertificates(caFile).find(

@@ -23,7 +23,7 @@ import { warnIfNotEnforced } from "./maintenance.ts";
 const NS_PER_MS = 1e6;
 
 const SELECTOR_HELP = `A selector is user=NAME, cn=CERTIFICATE-NAME, address=IP or agent=USER-AGENT, with the value that
-"etcdctl writers" shows. If there are several, a client must match all of them.`;
+"etcdctl writers" shows. If you give several selectors, a client must match all of them.`;
 
 /** Parses arguments such as `user=shop address=10.0.0.7`. @throws Exit */
 function parseSelector(args: readonly string[]): ClientSelector {
@@ -58,13 +58,14 @@ function throttlesView(response: ThrottleResponse): View {
 
 export const throttleAdd: CommandBody<CtlSession> = {
   long: `Limits the write rate of a client on all members. Writes above the rate fail with "etcdserver: too
-many requests". The rate applies to each member separately. Adding the same selector again replaces
-the throttle. Prints the active throttles.
+many requests". The rate applies to each member separately. A new throttle replaces an existing
+throttle with the same selector. The command then prints the active throttles.
 
 ${SELECTOR_HELP}
 
-Puts, deletes, transactions that write, lease grants and revocations, locks, elections, compactions
-and changes to users and roles all count as writes. Reads, watches, logins and lease renewals do not.`,
+These requests count as writes: puts, deletes, transactions that write, lease grants and revocations,
+locks, elections, compactions, and changes to users and roles. Reads, watches, logins and lease
+renewals are not throttled.`,
   example: `  # 10 writes per second, for one hour
   etcdctl throttle add user=shop --rate 10
 
@@ -100,8 +101,8 @@ and changes to users and roles all count as writes. Reads, watches, logins and l
 };
 
 export const throttleRemove: CommandBody<CtlSession> = {
-  long: `Removes the throttle that has exactly the given selector, as "etcdctl throttle list" shows it, and
-fails if there is none. Prints the throttles that remain.`,
+  long: `Removes a throttle and prints the throttles that remain. Give the selector exactly as
+"etcdctl throttle list" shows it. The command fails if no throttle has that selector.`,
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
   prepare: () => async (session, args) => {
     const selector = parseSelector(args);
@@ -113,8 +114,8 @@ fails if there is none. Prints the throttles that remain.`,
 };
 
 export const throttleList: CommandBody<CtlSession> = {
-  long: `Lists the active throttles of the cluster. REJECTED is the number of writes that the members in
---endpoints have rejected.`,
+  long: `Lists the active throttles of the cluster. REJECTED is the number of writes that a throttle has
+rejected, summed over the members in --endpoints.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("throttle list command accepts no arguments");
     const clients = await endpointClients(session);

@@ -179,14 +179,14 @@ function frameView(before: Sample, after: Sample): View {
 }
 
 export const topCommand: CommandBody<CtlSession> = {
-  long: `Shows the prefixes and clients that are writing most, and refreshes until it is interrupted. If
-the output is not a terminal, it prints once. With -w json, each refresh is one line.`,
+  long: `Shows the prefixes and clients with the highest write rates, and refreshes until it is interrupted.
+If the output is not a terminal, it prints once. With -w json, each refresh is one line.`,
   prepare(flags) {
     const interval = flags.durationNs("interval", 2e9, "time between refreshes");
     const count = flags.unsigned(
       "count",
       0n,
-      "number of refreshes; 0 refreshes indefinitely on a terminal and prints once otherwise",
+      "exit after this many updates (default: no limit on a terminal, otherwise 1)",
     );
     return async (session, args) => {
       if (args.length > 1) throw badArguments("top command accepts at most one argument, a prefix");

@@ -119,7 +119,7 @@ export const writersCommand: CommandBody<CtlSession> = {
   long: `Lists the clients that have written most since the members started, and the busiest leases.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
-LEASES counts lease grants. REJECTED counts writes that a quota, a limit or a throttle rejected. Each
+LEASES counts lease grants. REJECTED counts writes rejected by a quota, a limit or a throttle. Each
 member counts the requests that it receives, so the command adds up the counts of all endpoints.
 
 To slow down a client, see "etcdctl throttle --help".`,
