@@ -211,7 +211,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Expiry of a certificate file as Unix time. If several of its certificates are in use, the earliest expiry; 0 if it has no certificate.",
+        "Unix time at which the certificate in a file expires. For a bundle, this is the earliest expiry among the certificates in use. 0 if the file has no certificate.",
         () => expiry.files().map(sampleOf),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [

@@ -517,7 +517,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
         kind === "client"
           ? `The client is connected to ${listOf(places)}.`
           : `The certificate is in ${listOf(places)}. Members reload a replaced file without a restart.`,
-        "Once the certificate has expired, new connections that depend on it fail.",
+        "New connections cannot be established with an expired certificate.",
       ],
     });
   });
