@@ -152,7 +152,7 @@ export function RevertForm(props: {
       <form onSubmit={showPlan}>
         <fieldset disabled={activity !== undefined} aria-label="Revert settings">
           <Choice
-            label="Kind of target"
+            label="Revert by time or revision"
             options={TARGET_KINDS}
             value={settings.kind}
             onChange={(kind) => update({ kind })}

@@ -176,7 +176,7 @@ export class JoinService {
     const { members, membership, options } = this.#deps;
     const { learners } = members.confState();
     if (learners.length >= options.maxLearners) {
-      done(new Error(`the cluster has reached --max-learners; the learners are [${learners.map(idText)}]`));
+      done(new Error(`--max-learners is reached; the learners are [${learners.map(idText)}]`));
       return;
     }
     membership.addMember({ id, peerUrls, isLearner: true, name: "", clientUrls: [] }, (result) => {

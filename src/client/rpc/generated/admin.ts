@@ -17,7 +17,7 @@ export class Admin {
   }
 
   /**
-   * Returns storage usage under a prefix, and any known anti-patterns that make the database grow.
+   * Returns storage usage under a prefix, and any write patterns that are making the database grow.
    * Fails with NotFound if the prefix is not tracked separately from its parent.
    */
   usage(request: UsageRequestInit, options?: CallOptions): Promise<UsageResponse> {
@@ -67,8 +67,8 @@ export class Admin {
   }
 
   /**
-   * Returns a member's key metrics over the last hour or day. Like Events and Activity, it fails
-   * with Unavailable if `member_id` names another member that cannot be queried.
+   * Returns a member's key metrics over the last hour or day. TimeSeries, Events and Activity
+   * fail with Unavailable if `member_id` names another member that cannot be queried.
    */
   timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
     const method = unaryMethod("/quoratepb.Admin/TimeSeries", "read", TimeSeriesRequest_DESCRIPTOR, TimeSeriesResponse_DESCRIPTOR);
@@ -104,7 +104,8 @@ export class Admin {
 
   /**
    * Limits the write rate of a client on all members, or replaces the throttle that has the same
-   * selector. A throttle is stored as a key, so this needs a quorum and fails under NOSPACE.
+   * selector. A throttle is stored as a key, so this method needs a quorum, and fails while the
+   * NOSPACE alarm is active.
    */
   throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
     const method = unaryMethod("/quoratepb.Admin/ThrottleAdd", "write", ThrottleAddRequest_DESCRIPTOR, ThrottleResponse_DESCRIPTOR);

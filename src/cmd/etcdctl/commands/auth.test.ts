@@ -43,7 +43,7 @@ test("auth can prints which role allows a request, or what is missing", async ()
   const responses = {
     "ann put a1": "0 yes: the role app may write [a, b)",
     "ann get b": "0 yes: the role app may read [b, c)",
-    "ann get a d": "0 yes: the roles of ann combined may read the range",
+    "ann get a d": "0 yes: the roles of ann together allow it to read the range",
     "ann del b": "1 no: ann has the roles app, more and may not write b",
     "ann watch a --from-key": "1 no: ann has the roles app, more and may not read [a, <open ended>",
     "ann put x": "0 yes: the role more may write x",
