@@ -634,7 +634,8 @@ function latencyProblems(cluster: Cluster): Problem[] {
           ...common,
           summary: `${name}'s event loop is stalling for ${longestStallMs} ms at a time`,
           details: [
-            'All requests wait during a stall. To find the cause, search the log for "event loop stalled".',
+            "All requests wait during a stall.",
+            'To find the cause, search the log for "event loop stalled".',
           ],
           checks: [...serviceCommand(cluster, member, "logs"), "etcdctl writers"],
           runbook: "runaway-client",

@@ -81,7 +81,7 @@ test("a leader is promoted by the first empty entry of its term, and by no other
 test("a configuration change V2, which etcd never proposes, is fatal", () => {
   const applier = new Fixture();
   applier.apply(1, EntryType.ConfChangeV2);
-  assert.match(applier.fatal.join(), /^log entry 1 .*several changes .* cannot apply/);
+  assert.match(applier.fatal.join(), /^log entry 1 .*several membership changes .* cannot apply/);
 });
 
 test("a request of a later version stops the member with a clear error and is not applied", () => {
