@@ -159,17 +159,18 @@ ${LOCATION_HELP}`,
 };
 
 export const restoreCommand: CommandBody<UtlSession> = {
-  long: `Rebuilds the state at a time or revision, by default the newest one, from a full backup and the
-archived changes. With --output, it writes a snapshot file that "snapshot restore" of Quorate or etcd
+  long: `Rebuilds the data as it was at a time or revision, from a full backup and the archived changes. The
+default is the newest recoverable point.
+
+With --output, the command writes a snapshot file that "snapshot restore" of Quorate or etcd
 accepts. With --data-dir, it creates one member's data directory. To restore several members, write
 one snapshot file and restore that file on every host, so that all members get identical data.
-
 ${LOCATION_HELP}`,
   example: `  etcdutl backup restore /var/backups/etcd --to-time 10m --output snapshot.db
   etcdutl backup restore s3://backups/prod --to-revision 4711 --data-dir /var/lib/etcd`,
   prepare(flags) {
     const archive = defineArchiveFlags(flags);
-    const toTime = flags.string("to-time", "", "RFC 3339 time, or a duration ago such as 10m");
+    const toTime = flags.string("to-time", "", "time to restore: an RFC 3339 timestamp, or a duration such as 10m for 10 minutes ago");
     const toRevision = flags.unsigned("to-revision", 0n, "revision to restore");
     const output = flags.string("output", "", "snapshot file to create");
     const dataDirFlags = defineRestoreFlags(flags);
