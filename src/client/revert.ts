@@ -285,7 +285,8 @@ interface RevisionSamples {
 /** Explains how precisely `samples.revision` matches the requested time. */
 export function precisionText(samples: RevisionSamples): string {
   const { revision, sampleUnixMs, nextRevision, unixMs } = samples;
-  if (nextRevision === revision) return "The revision is exact, because no write was made close to that time.";
+  if (nextRevision === revision)
+    return "The revision is exact, because no write was made close to that time.";
   const gap = durationText(Math.ceil((unixMs - sampleUnixMs) / 1000) * 1000);
   return (
     `The revision was sampled ${gap} before that time, so writes in that interval ` +

@@ -170,7 +170,11 @@ ${LOCATION_HELP}`,
   etcdutl backup restore s3://backups/prod --to-revision 4711 --data-dir /var/lib/etcd`,
   prepare(flags) {
     const archive = defineArchiveFlags(flags);
-    const toTime = flags.string("to-time", "", "time to restore: an RFC 3339 timestamp, or a duration such as 10m for 10 minutes ago");
+    const toTime = flags.string(
+      "to-time",
+      "",
+      "time to restore: an RFC 3339 timestamp, or a duration such as 10m for 10 minutes ago",
+    );
     const toRevision = flags.unsigned("to-revision", 0n, "revision to restore");
     const output = flags.string("output", "", "snapshot file to create");
     const dataDirFlags = defineRestoreFlags(flags);

@@ -839,8 +839,8 @@ const SECURITY_FLAGS = {
     choice("off", "read", "write"),
     "read",
     "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, users have " +
- "their usual permissions with 'read' and 'write'. Without authentication, 'read' is " +
- "read-only and 'write' allows changes from localhost.",
+      "their usual permissions with 'read' and 'write'. Without authentication, 'read' is " +
+      "read-only and 'write' allows changes from localhost.",
   ),
 };
 

@@ -236,10 +236,13 @@ export class Joiner {
   #decide(joined: JoinedCluster | undefined): void {
     const { log, onDecided } = this.#deps;
     this.#isDecided = true;
-    log.info(joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap", {
-      "local-member-id": idText(this.#identity.id),
-      "cluster-id": idText(joined?.clusterId ?? this.#preparedId),
-    });
+    log.info(
+      joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap",
+      {
+        "local-member-id": idText(this.#identity.id),
+        "cluster-id": idText(joined?.clusterId ?? this.#preparedId),
+      },
+    );
     onDecided(joined);
   }
 

@@ -220,7 +220,9 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   });
   if (probeError.includes("cluster ID mismatch")) {
     problem.summary = `${name}'s peer URL is served by a different cluster`;
-    problem.details.push(`${name} may have been restored separately, started with --force-new-cluster, or bootstrapped as a new cluster.`);
+    problem.details.push(
+      `${name} may have been restored separately, started with --force-new-cluster, or bootstrapped as a new cluster.`,
+    );
     problem.checks.push("etcdctl status --cluster");
     problem.runbook = "split-brain";
     return problem;
@@ -256,7 +258,9 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
     ),
   ];
   if (member.raftConnected) {
-    details.push(`The existing Raft connection to ${name} still works, but a new connection would fail.`);
+    details.push(
+      `The existing Raft connection to ${name} still works, but a new connection would fail.`,
+    );
   }
   return newProblem("peer-tls", {
     severity: "WARNING",

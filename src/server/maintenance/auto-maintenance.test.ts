@@ -189,7 +189,10 @@ test("history that another member's clients need is only compacted when it is ur
   held.applied.compact(60);
   held.needs = { ...NO_NEEDS, revision: 60, watched: 70 };
   held.auto.check();
-  assert.match(held.results()[0] ?? "", /clients of another member need the history since revision 60/);
+  assert.match(
+    held.results()[0] ?? "",
+    /clients of another member need the history since revision 60/,
+  );
   held.auto.check();
   assert.equal(held.results().length, 1, "not retried immediately");
   held.inputs = { inUseBytes: 97 * MB, compactRevision: 60 };

@@ -264,7 +264,8 @@ function rewrittenKeys(input: PatternInput): Finding[] {
         text:
           `written ${formatCount(version)} times since revision ${createRevision}, ` +
           `${percent(share)} of all revisions since then; history starts at revision ${oldestRevision}`,
-        advice: "write the key less often, or let history be compacted (--auto-compaction-retention)",
+        advice:
+          "write the key less often, or let history be compacted (--auto-compaction-retention)",
       };
     });
 }

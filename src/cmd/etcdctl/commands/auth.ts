@@ -156,7 +156,8 @@ async function evaluate(
     addPermission(ranges, permission);
     return covers(ranges, range);
   });
-  if (sufficient === undefined) return yes(`the roles of ${name} together allow it to ${access} the range`);
+  if (sufficient === undefined)
+    return yes(`the roles of ${name} together allow it to ${access} the range`);
   return yes(`the role ${sufficient.role} may ${access} `, ...rangeChunks(sufficient.permission));
 }
 

@@ -288,7 +288,11 @@ export function deleteRequest(
   const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
   const prevKv = flags.boolean("prev-kv", false, "also print the deleted key-value pairs");
   const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
-  const range = flags.boolean("range", false, "delete a range immediately, instead of printing a warning and waiting 2 seconds");
+  const range = flags.boolean(
+    "range",
+    false,
+    "delete a range immediately, instead of printing a warning and waiting 2 seconds",
+  );
   return async (deps, args) => {
     if (args.length === 0 || args.length > 2) {
       throw badArguments(

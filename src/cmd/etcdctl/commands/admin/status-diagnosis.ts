@@ -280,7 +280,8 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
       memberId: other.reporterId,
       summary: `${name} cannot reach ${listOf(unreachable.map(displayName))}`,
       details: unreachable.map(
-        (item) => `Error seen by ${name} when it connects to ${displayName(item)}: ${item.probeError || "no response"}.`,
+        (item) =>
+          `Error seen by ${name} when it connects to ${displayName(item)}: ${item.probeError || "no response"}.`,
       ),
       runbook: unreachable.some(({ status }) => status === "TLS error")
         ? "certificates"
@@ -309,7 +310,10 @@ function refineNoQuorum(
     return {
       ...problem,
       summary: "quorum is lost: a majority is running, but its members cannot reach each other",
-      details: [...problem.details, "Repair the network between the members. Do not force a recovery."],
+      details: [
+        ...problem.details,
+        "Repair the network between the members. Do not force a recovery.",
+      ],
       checks: [],
       runbook: "no-leader",
     };
