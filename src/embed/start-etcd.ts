@@ -21,7 +21,7 @@ import type { Fields } from "../base/log.ts";
 import { type ConfigDeps, loadConfig, StartupAborted } from "../daemon/load-config.ts";
 import type { Host } from "../daemon/process.ts";
 import { type RunningMember, start } from "../daemon/start.ts";
-import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
+import { LeveledLogger } from "../daemon/telemetry/logger.ts";
 import type { Disk } from "../io/io.ts";
 import { MemoryDisk } from "../io/memory-disk.ts";
 import { NodeDisk } from "../io/node-disk.ts";
@@ -252,18 +252,16 @@ class MemberFailure extends Error {
 function embeddedConfigDeps(
   args: readonly string[],
   disk: Disk,
-  log: ((line: LogLine) => void) | undefined,
+  log: (line: LogLine) => void,
 ): ConfigDeps {
-  const output: string[] = [];
   return {
     args,
     disk,
     environment: {},
-    stdout: (text) => output.push(text),
-    stderr: (text) => {
-      log?.({ level: "error", logger: "", message: text.trimEnd(), fields: {} });
-    },
-    makeLogger: () => new FunctionLogger(log ?? (() => {}), ""),
+    stdout() {},
+    stderr: (text) => log({ level: "error", logger: "", message: text.trimEnd(), fields: {} }),
+    makeLogger: () =>
+      new LeveledLogger({ write: (line) => log(line), flush() {}, exit: throwFailure }),
     resolve: lookupHost,
   };
 }
@@ -273,47 +271,9 @@ function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "failed
   return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
 }
 
-class FunctionLogger implements ProcessLogger {
-  readonly #log: (line: LogLine) => void;
-  readonly #name: string;
-
-  constructor(log: (line: LogLine) => void, name: string) {
-    this.#log = log;
-    this.#name = name;
-  }
-
-  debug(message: string, fields?: Fields): void {
-    this.#write("debug", message, fields);
-  }
-  info(message: string, fields?: Fields): void {
-    this.#write("info", message, fields);
-  }
-  warn(message: string, fields?: Fields): void {
-    this.#write("warn", message, fields);
-  }
-  error(message: string, fields?: Fields): void {
-    this.#write("error", message, fields);
-  }
-  panic(message: string, fields?: Fields): void {
-    this.#write("panic", message, fields);
-  }
-
-  fatal(message: string, fields: Fields = {}): never {
-    this.#write("fatal", message, fields);
-    const { stacktrace: _, ...reasons } = fields;
-    const details = Object.values(reasons).map(String).join(", ");
-    throw new MemberFailure(details === "" ? message : `${message}: ${details}`);
-  }
-
-  named(name: string): ProcessLogger {
-    return new FunctionLogger(this.#log, this.#name === "" ? name : `${this.#name}.${name}`);
-  }
-
-  flush(): void {}
-
-  #write(level: LogLine["level"], message: string, fields: Fields = {}): void {
-    this.#log({ level, logger: this.#name, message, fields });
-  }
+function throwFailure(message: string, { stacktrace: _, ...reasons }: Fields): never {
+  const details = Object.values(reasons).map(String).join(", ");
+  throw new MemberFailure(details === "" ? message : `${message}: ${details}`);
 }
 
 // Port reservations. Ports are bound before any member starts and then handed over, because a free

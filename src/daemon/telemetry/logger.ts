@@ -40,7 +40,29 @@ const ranks: Readonly<Record<Level, number>> = {
 export function createLogger(options: LoggerOptions): ProcessLogger {
   const rank = parseLevel(options.level);
   const encode = parseFormat(options.format);
-  return new ZapLogger({ rank, encode, sinks: openSinks(options), sampler: new Sampler() }, "");
+  const sinks = openSinks(options);
+  const sampler = new Sampler();
+  return new LeveledLogger({
+    minRank: rank,
+    write({ level, logger, message, fields }, logMethod) {
+      if (level !== "fatal" && !sampler.accepts(message)) return;
+      const stack = fields["stacktrace"];
+      const line = encode({
+        level,
+        wallMs: Date.now(),
+        logger,
+        caller: callerOf(logMethod),
+        message,
+        fields:
+          typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
+      });
+      for (const sink of sinks) sink.write(line);
+    },
+    flush() {
+      for (const sink of sinks) sink.flush();
+    },
+    exit: () => process.exit(1),
+  });
 }
 
 /** @throws ParseError */
@@ -101,11 +123,18 @@ function openJournal(): LogSink {
   }
 }
 
-interface Core {
-  readonly rank: number;
-  readonly encode: Encode;
-  readonly sinks: readonly LogSink[];
-  readonly sampler: Sampler;
+/** The destination of a `LeveledLogger`: the process's log, or an embedding application. */
+interface LogOutput {
+  /** Lines below this rank are dropped. The default keeps all lines. */
+  readonly minRank?: number;
+  /** `logMethod` is the method that the line's author called, for finding its source location. */
+  write(
+    line: { level: Level; logger: string; message: string; fields: Fields },
+    logMethod: LogMethod,
+  ): void;
+  flush(): void;
+  /** Called after a fatal line has been written and flushed. */
+  exit(message: string, fields: Fields): never;
 }
 
 /**
@@ -129,57 +158,52 @@ class Sampler {
   }
 }
 
-class ZapLogger implements ProcessLogger {
-  readonly #core: Core;
+export class LeveledLogger implements ProcessLogger {
+  readonly #output: LogOutput;
   readonly #name: string;
 
-  constructor(core: Core, name: string) {
-    this.#core = core;
+  constructor(output: LogOutput, name = "") {
+    this.#output = output;
     this.#name = name;
   }
 
   debug(message: string, fields?: Fields): void {
-    if (this.#core.rank <= ranks.debug) this.#write("debug", message, fields, this.debug);
-  }
-  info(message: string, fields?: Fields): void {
-    if (this.#core.rank <= ranks.info) this.#write("info", message, fields, this.info);
-  }
-  warn(message: string, fields?: Fields): void {
-    if (this.#core.rank <= ranks.warn) this.#write("warn", message, fields, this.warn);
-  }
-  error(message: string, fields?: Fields): void {
-    if (this.#core.rank <= ranks.error) this.#write("error", message, fields, this.error);
-  }
-  panic(message: string, fields?: Fields): void {
-    if (this.#core.rank <= ranks.panic) this.#write("panic", message, fields, this.panic);
+    this.#write("debug", message, fields);
   }
 
-  fatal(message: string, fields?: Fields): never {
-    this.#write("fatal", message, fields, this.fatal);
+  info(message: string, fields?: Fields): void {
+    this.#write("info", message, fields);
+  }
+
+  warn(message: string, fields?: Fields): void {
+    this.#write("warn", message, fields);
+  }
+
+  error(message: string, fields?: Fields): void {
+    this.#write("error", message, fields);
+  }
+
+  panic(message: string, fields?: Fields): void {
+    this.#write("panic", message, fields);
+  }
+
+  fatal(message: string, fields: Fields = {}): never {
+    this.#write("fatal", message, fields);
     this.flush();
-    process.exit(1);
+    return this.#output.exit(message, fields);
   }
 
   named(name: string): ProcessLogger {
-    return new ZapLogger(this.#core, this.#name === "" ? name : `${this.#name}.${name}`);
+    return new LeveledLogger(this.#output, this.#name === "" ? name : `${this.#name}.${name}`);
   }
 
   flush(): void {
-    for (const sink of this.#core.sinks) sink.flush();
+    this.#output.flush();
   }
 
-  #write(level: Level, message: string, fields: Fields | undefined, logMethod: LogMethod): void {
-    if (level !== "fatal" && !this.#core.sampler.accepts(message)) return;
-    const stack = fields?.["stacktrace"];
-    const line = this.#core.encode({
-      level,
-      wallMs: Date.now(),
-      logger: this.#name,
-      caller: callerOf(logMethod),
-      message,
-      fields: typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
-    });
-    for (const sink of this.#core.sinks) sink.write(line);
+  #write(level: Level, message: string, fields: Fields = {}): void {
+    if (ranks[level] < (this.#output.minRank ?? ranks.debug)) return;
+    this.#output.write({ level, logger: this.#name, message, fields }, this[level]);
   }
 }
 
