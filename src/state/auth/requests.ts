@@ -27,13 +27,6 @@ type AuthChange = (
   index: number,
 ) => RpcError | Job | null;
 
-const authEnable: AuthChange = (authStore) => authStore.enable();
-
-const authDisable: AuthChange = (authStore) => {
-  authStore.disable();
-  return null;
-};
-
 /**
  * Returns a simple token: the random letters that the proposing member chose, plus the previous
  * entry's index. All members derive the same token, and the index makes it unique.
@@ -41,45 +34,6 @@ const authDisable: AuthChange = (authStore) => {
 export function simpleTokenText(letters: string, entryIndex: number): string {
   return `${letters}.${entryIndex - 1}`;
 }
-
-/** Only simple tokens are replicated. Other token types leave `simpleToken` empty. */
-const authenticate: AuthChange = (authStore, bytes, start, end, index) => {
-  const { name, simpleToken } = decodeInternalAuthenticateRequest(bytes, start, end);
-  return authStore.logIn(name, simpleToken === "" ? "" : simpleTokenText(simpleToken, index));
-};
-
-const userAdd: AuthChange = (authStore, bytes, start, end) =>
-  authStore.addUser(decodeAuthUserAddRequest(bytes, start, end));
-
-const userDelete: AuthChange = (authStore, bytes, start, end) =>
-  authStore.deleteUser(decodeAuthUserDeleteRequest(bytes, start, end).name);
-
-const userChangePassword: AuthChange = (authStore, bytes, start, end) =>
-  authStore.changePassword(decodeAuthUserChangePasswordRequest(bytes, start, end));
-
-const userGrantRole: AuthChange = (authStore, bytes, start, end) => {
-  const { user, role } = decodeAuthUserGrantRoleRequest(bytes, start, end);
-  return authStore.grantRole(user, role);
-};
-
-const userRevokeRole: AuthChange = (authStore, bytes, start, end) => {
-  const { name, role } = decodeAuthUserRevokeRoleRequest(bytes, start, end);
-  return authStore.revokeRole(name, role);
-};
-
-const roleAdd: AuthChange = (authStore, bytes, start, end) =>
-  authStore.addRole(decodeAuthRoleAddRequest(bytes, start, end).name);
-
-const roleDelete: AuthChange = (authStore, bytes, start, end) =>
-  authStore.deleteRole(decodeAuthRoleDeleteRequest(bytes, start, end).role);
-
-const roleGrantPermission: AuthChange = (authStore, bytes, start, end) => {
-  const { name, perm } = decodeAuthRoleGrantPermissionRequest(bytes, start, end);
-  return authStore.grantPermission(name, perm);
-};
-
-const roleRevokePermission: AuthChange = (authStore, bytes, start, end) =>
-  authStore.revokePermission(decodeAuthRoleRevokePermissionRequest(bytes, start, end));
 
 export type AuthChangeKind =
   | "AuthEnable"
@@ -96,18 +50,40 @@ export type AuthChangeKind =
   | "AuthRoleRevokePermission";
 
 export const AUTH_CHANGES: Readonly<Record<AuthChangeKind, AuthChange>> = {
-  AuthEnable: authEnable,
-  AuthDisable: authDisable,
-  Authenticate: authenticate,
-  AuthUserAdd: userAdd,
-  AuthUserDelete: userDelete,
-  AuthUserChangePassword: userChangePassword,
-  AuthUserGrantRole: userGrantRole,
-  AuthUserRevokeRole: userRevokeRole,
-  AuthRoleAdd: roleAdd,
-  AuthRoleDelete: roleDelete,
-  AuthRoleGrantPermission: roleGrantPermission,
-  AuthRoleRevokePermission: roleRevokePermission,
+  AuthEnable: (authStore) => authStore.enable(),
+  AuthDisable: (authStore) => {
+    authStore.disable();
+    return null;
+  },
+  // Only simple tokens are replicated. Other token types leave `simpleToken` empty.
+  Authenticate: (authStore, bytes, start, end, index) => {
+    const { name, simpleToken } = decodeInternalAuthenticateRequest(bytes, start, end);
+    return authStore.logIn(name, simpleToken === "" ? "" : simpleTokenText(simpleToken, index));
+  },
+  AuthUserAdd: (authStore, bytes, start, end) =>
+    authStore.addUser(decodeAuthUserAddRequest(bytes, start, end)),
+  AuthUserDelete: (authStore, bytes, start, end) =>
+    authStore.deleteUser(decodeAuthUserDeleteRequest(bytes, start, end).name),
+  AuthUserChangePassword: (authStore, bytes, start, end) =>
+    authStore.changePassword(decodeAuthUserChangePasswordRequest(bytes, start, end)),
+  AuthUserGrantRole: (authStore, bytes, start, end) => {
+    const { user, role } = decodeAuthUserGrantRoleRequest(bytes, start, end);
+    return authStore.grantRole(user, role);
+  },
+  AuthUserRevokeRole: (authStore, bytes, start, end) => {
+    const { name, role } = decodeAuthUserRevokeRoleRequest(bytes, start, end);
+    return authStore.revokeRole(name, role);
+  },
+  AuthRoleAdd: (authStore, bytes, start, end) =>
+    authStore.addRole(decodeAuthRoleAddRequest(bytes, start, end).name),
+  AuthRoleDelete: (authStore, bytes, start, end) =>
+    authStore.deleteRole(decodeAuthRoleDeleteRequest(bytes, start, end).role),
+  AuthRoleGrantPermission: (authStore, bytes, start, end) => {
+    const { name, perm } = decodeAuthRoleGrantPermissionRequest(bytes, start, end);
+    return authStore.grantPermission(name, perm);
+  },
+  AuthRoleRevokePermission: (authStore, bytes, start, end) =>
+    authStore.revokePermission(decodeAuthRoleRevokePermissionRequest(bytes, start, end)),
 };
 
 /** Includes UserList and RoleList, because etcd also checks those at apply time. */
