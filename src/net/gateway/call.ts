@@ -214,7 +214,7 @@ const MAX_JSON_EXPANSION = 4;
 
 const EMPTY: Uint8Array = new Uint8Array(0);
 
-export interface RequestLimits {
+interface RequestLimits {
   readonly maxMessageBytes: number;
 }
 
