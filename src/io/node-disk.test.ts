@@ -113,3 +113,20 @@ test("spare descriptors let files be opened after descriptor exhaustion", (t) =>
   for (const file of files) file.close();
   open("f").close();
 });
+
+test("makeDirectory succeeds if another process creates the directory at the same time", (t) => {
+  const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
+  const { mkdirSync } = fs;
+  const mkdir = t.mock.method(fs, "mkdirSync", (path: string) => {
+    mkdirSync(path, { recursive: true });
+    mkdirSync(path);
+  });
+  syncBuiltinESMExports();
+  t.after(() => {
+    mkdir.mock.restore();
+    syncBuiltinESMExports();
+    fs.rmSync(folder, { recursive: true });
+  });
+  new NodeDisk().makeDirectory(join(folder, "cluster", "m1"));
+  assert.equal(mkdir.mock.callCount(), 2);
+});

@@ -115,8 +115,12 @@ export class NodeDisk implements Disk {
     // directory".
     const parent = dirname(path);
     if (parent !== path && !fs.existsSync(parent)) this.makeDirectory(parent);
-    if (this.isDirectory(path)) return;
-    withFileError("mkdir", path, () => fs.mkdirSync(path, PERMISSIONS_DIRECTORY));
+    try {
+      fs.mkdirSync(path, PERMISSIONS_DIRECTORY);
+    } catch (error) {
+      // Checking only beforehand would race with other members that create the same parent.
+      if (!this.isDirectory(path)) throw new FileError("mkdir", path, error);
+    }
   }
 
   rename(from: string, to: string): void {
