@@ -61,7 +61,7 @@ export async function measureIndexRebuild(bench: Bench): Promise<Row[]> {
   const start = (kind: ServerKind) =>
     startServer({ kind, binaries: bench.binaries, port: PORT[kind], dataDir });
   const writer = await start("quorate");
-  const data = [`--keys=${REBUILT_KEYS}`, "--val-size=64", "--clients=10"];
+  const data = [`--keys=${REBUILT_KEYS}`, "--val-size=64", "--scatter", "--clients=10"];
   await capture(bench.tools.load, ["fill", `--endpoint=${writer.endpoint}`, ...data]);
   await writer.stop();
   const workload = "Index rebuild, 1M keys of 64 B";

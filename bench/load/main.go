@@ -57,6 +57,7 @@ var (
 	key      = flag.String("key", "", "client key file")
 	user     = flag.String("user", "", "name:password")
 	lease    = flag.Int64("lease", 0, "fill: ID of the lease to attach the keys to")
+	scatter  = flag.Bool("scatter", false, "fill: write the keys in random order, in 50 directories")
 	pids     = flag.String("pids", "", "kube-*: comma-separated server processes whose CPU time is reported")
 )
 
@@ -137,7 +138,11 @@ func main() {
 			case "fill":
 				ops := make([]clientv3.Op, 0, 100)
 				for i := n * 100; i < n*100+100 && i < *keys**rounds; i++ {
-					ops = append(ops, clientv3.OpPut(fmt.Sprintf("/registry/fill/%010d", i%*keys), value, clientv3.WithLease(clientv3.LeaseID(*lease))))
+					key := fmt.Sprintf("/registry/fill/%010d", i%*keys)
+					if *scatter {
+						key = podKey(i % *keys)
+					}
+					ops = append(ops, clientv3.OpPut(key, value, clientv3.WithLease(clientv3.LeaseID(*lease))))
 				}
 				_, err = c.Txn(context.Background()).Then(ops...).Commit()
 			case "login":

@@ -79,6 +79,17 @@ export class KeyArena {
     return true;
   }
 
+  /** Returns the byte at `index` of the slot's key, or -1 after the end of the key. */
+  byteAt(slot: number, index: number): number {
+    const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    const length = lengths[at]!;
+    if (length === IS_LONG) return this.#long.get(slot)!.codePointAt(index) ?? -1;
+    const inSuffix = index - (starts[at]! & MAX_SHARED_BYTES);
+    if (inSuffix < 0) return bytes[1 + index]!;
+    return inSuffix < length ? bytes[(starts[at]! >>> SHARED_BITS) + inSuffix]! : -1;
+  }
+
   /** Hashes the slot's key with `table`'s hash function. */
   hashAt(slot: number, table: Hasher): number {
     const length = this.#join(slot);

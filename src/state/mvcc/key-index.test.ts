@@ -3,7 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
-import { KeyIndex, KeySort, KeyTable } from "./key-index.ts";
+import { KeyIndex, KeyTable } from "./key-index.ts";
 
 /** A KeyIndex paired with a reference model that maps each key to whether it is live. */
 class CheckedIndex {
@@ -246,29 +246,4 @@ test("the hash resists a seed-independent collision attack", () => {
     hashes.add(table.hash(bytes, 0, bytes.length));
   }
   assert.ok(hashes.size > 2 ** 14 - 20, `${hashes.size} hashes of ${2 ** 14} keys`);
-});
-
-function sortKeys(keys: readonly string[]): Uint32Array {
-  const job = new KeySort(keys);
-  Job.finish(job);
-  return job.order;
-}
-
-test("KeySort orders indexes by their keys", () => {
-  const key = fc.string({ maxLength: 3, unit: fc.constantFrom("\0", "a", "b", "\xff") });
-  fc.assert(
-    fc.property(fc.uniqueArray(key, { maxLength: 60 }), (keys) => {
-      const sorted = Array.from(sortKeys(keys), (number) => keys[number]!);
-      assert.deepEqual(sorted, [...keys].sort());
-    }),
-  );
-});
-
-test("KeySort handles ascending, descending and shuffled input", () => {
-  const ascending = Array.from({ length: 3001 }, (_, n) => `key-${String(n).padStart(5, "0")}`);
-  const mixed = ascending.map((_, n) => ascending[(n * 7919) % ascending.length]!);
-  for (const keys of [ascending, [...ascending].reverse(), mixed]) {
-    const sorted = Array.from(sortKeys(keys), (number) => keys[number]!);
-    assert.deepEqual(sorted, ascending);
-  }
 });

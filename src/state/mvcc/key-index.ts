@@ -17,9 +17,8 @@ import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
+import { sortSlots } from "./key-sort.ts";
 
-/** Slots collected per step of `finishRestore`: a few tenths of a millisecond. */
-const COLLECT_SLOTS_PER_STEP = 8192;
 /** Checkpointed keys added to the hash table per step: about 0.5 ms. */
 const HASH_SLOTS_PER_STEP = 2048;
 const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
@@ -46,7 +45,7 @@ export class KeyIndex {
 
   /**
    * With `savesMemory`, a restore inserts each key in order instead of sorting all keys at the end.
-   * That needs no memory beyond the index itself, but takes about 33% longer.
+   * That needs no memory beyond the index itself, but takes longer.
    */
   constructor(hashKey: HashKey, savesMemory = false) {
     this.#savesMemory = this.#isInOrder = savesMemory;
@@ -249,23 +248,16 @@ export class KeyIndex {
    */
   finishRestore(): Job {
     if (this.#isInOrder) return Job.of([]);
-    // Preallocate, because growing an array of a million elements blocks for 65 ms.
-    const keys = new Array<string>(this.#slotCount);
-    let collected = 0;
-    let sort: KeySort | undefined;
+    const sort = sortSlots(this.#arena, this.#slotCount);
+    let order: Uint32Array;
     let appended = 0;
     return Job.of([
       () => {
-        const end = Math.min(keys.length, collected + COLLECT_SLOTS_PER_STEP);
-        for (; collected < end; collected++) keys[collected] = this.keyOf(collected);
-        return end === keys.length;
+        const { done, value } = sort.next();
+        if (done === true) order = value;
+        return done === true;
       },
       () => {
-        sort ??= new KeySort(keys);
-        return sort.step();
-      },
-      () => {
-        const { order } = sort!;
         const end = Math.min(order.length, appended + APPEND_SLOTS_PER_STEP);
         this.#order.append(order.slice(appended, end));
         appended = end;
@@ -424,126 +416,4 @@ function insertCell(cells: Int32Array, hash: number, cell: number): void {
   while (cells[at] !== 0) at = (at + CELL) & mask;
   cells[at] = cell;
   cells[at + 1] = hash;
-}
-
-// Incremental argsort: orders the indexes 0 … n-1 by their keys. `Array.sort` would sort the keys
-// as fast, but looking up their indexes afterward takes three times as long as the sort.
-//
-// This is a bottom-up merge sort, with insertion sort for the initial runs. Runs that are already
-// in order are just copied. It duplicates `IncrementalSort` in base/ to avoid a function call per
-// comparison, which matters when sorting every key in the store.
-
-const RUN = 8;
-/** Moves per step: about 0.5 ms if every comparison misses the cache. */
-const STEP_MOVES = 4096;
-
-export class KeySort implements Job {
-  readonly #keys: readonly string[];
-  #from: Uint32Array;
-  #to: Uint32Array;
-  /** The length of the runs being merged, or 0 while the initial runs are built. */
-  #width = 0;
-  /** The current merge: the next index in each run, the end of each run, and the output index. */
-  #left = 0;
-  #right = 0;
-  #middle = 0;
-  #end = 0;
-  #at = 0;
-
-  constructor(keys: readonly string[]) {
-    this.#keys = keys;
-    this.#from = new Uint32Array(keys.length);
-    this.#to = new Uint32Array(keys.length);
-  }
-
-  /** The indexes in key order. Valid once `step` has returned true. */
-  get order(): Uint32Array {
-    assert(this.#width >= this.#keys.length, "the order is read before all keys are sorted");
-    return this.#from;
-  }
-
-  step(): boolean {
-    const count = this.#keys.length;
-    let left = STEP_MOVES;
-    for (; this.#width === 0 && left > 0; left -= 2 * RUN) this.#makeRun();
-    while (this.#width > 0 && this.#width < count && left > 0) left -= this.#merge(left);
-    return this.#width >= count && this.#width > 0;
-  }
-
-  #makeRun(): void {
-    const keys = this.#keys;
-    const order = this.#from;
-    const start = this.#at;
-    const end = Math.min(start + RUN, keys.length);
-    for (let i = start; i < end; i++) {
-      const key = keys[i]!;
-      let at = i;
-      while (at > start && keys[order[at - 1]!]! > key) {
-        order[at] = order[at - 1]!;
-        at--;
-      }
-      order[at] = i;
-    }
-    this.#at = end;
-    if (end < keys.length) return;
-    this.#width = RUN;
-    this.#beginPair(0);
-  }
-
-  #beginPair(start: number): void {
-    const count = this.#keys.length;
-    this.#left = this.#at = start;
-    this.#middle = this.#right = Math.min(start + this.#width, count);
-    this.#end = Math.min(start + 2 * this.#width, count);
-  }
-
-  /** Merges up to `maxMoves` elements of the current pair of runs. Returns the work done. */
-  #merge(maxMoves: number): number {
-    const keys = this.#keys;
-    const from = this.#from;
-    const to = this.#to;
-    const middle = this.#middle;
-    const end = this.#end;
-    const began = this.#at;
-    const until = Math.min(end, began + maxMoves);
-    let left = this.#left;
-    let right = this.#right;
-    let at = began;
-    const isSorted =
-      right === middle && right < end && keys[from[right - 1]!]! <= keys[from[right]!]!;
-    if (left < middle && right < end && !isSorted) {
-      let leftKey = keys[from[left]!]!;
-      let rightKey = keys[from[right]!]!;
-      while (at < until) {
-        if (leftKey <= rightKey) {
-          to[at++] = from[left++]!;
-          if (left === middle) break;
-          leftKey = keys[from[left]!]!;
-        } else {
-          to[at++] = from[right++]!;
-          if (right === end) break;
-          rightKey = keys[from[right]!]!;
-        }
-      }
-    }
-    if (left === middle || right === end || isSorted) {
-      while (at < until && left < middle) to[at++] = from[left++]!;
-      while (at < until && right < end) to[at++] = from[right++]!;
-    }
-    this.#left = left;
-    this.#right = right;
-    this.#at = at;
-    if (at === end) this.#endPair();
-    return at - began + 1;
-  }
-
-  #endPair(): void {
-    if (this.#end < this.#keys.length) {
-      this.#beginPair(this.#end);
-      return;
-    }
-    [this.#from, this.#to] = [this.#to, this.#from];
-    this.#width *= 2;
-    this.#beginPair(0);
-  }
 }

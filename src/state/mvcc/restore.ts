@@ -7,6 +7,7 @@
 // this database.
 
 import { Job } from "../../base/job.ts";
+import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import { ReusedMemory } from "../../storage/bolt/scan.ts";
 import { recordChecksum } from "../../storage/checksum.ts";
@@ -41,6 +42,7 @@ export class Restore {
   readonly #record = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
   /** Slot → lease, according to the newest record of each key. */
   readonly #leases = new LeaseIds();
+  readonly #directories = new DirectoryCache();
   #fromMain = 1;
   #fromSub = 0;
   recordCount = 0;
@@ -240,12 +242,50 @@ export class Restore {
       }
     }
     const slot = index.restore(bytes, view.keyStart, view.keyEnd, record);
-    if (slot >= space.slotCount) space.added(slot, index.keyOf(slot));
+    if (slot >= space.slotCount) {
+      const sibling = this.#directories.findOrAdd(slot, bytes, view.keyStart, view.keyEnd);
+      if (sibling === slot) space.added(slot, index.keyOf(slot));
+      else space.addedTo(slot, space.nodeOf(sibling));
+    }
     space.restored(slot, tombstone, end - start);
     const checksum = recordChecksum(main, sub, tombstone, bytes, start, end);
     checksums.set(slot, tombstone ? 0 : checksum);
     this.recordsSum = (this.recordsSum + checksum) | 0;
     this.#leases.set(slot, view.lease);
+  }
+}
+
+const DIRECTORY_BITS = 12;
+const SLASH = 0x2f;
+/** Longer directories are not cached, which limits the cache to about 1 MB. */
+const MAX_DIRECTORY_BYTES = 256;
+
+/**
+ * A direct-mapped cache from a directory (a key up to its last slash) to the slot of a key in that
+ * directory. Keys in one directory share a prefix tree node. Looking that node up by name would
+ * need a string for each key and each level, and took a sixth of the time of a restore.
+ */
+class DirectoryCache {
+  readonly #names = new Array<string | undefined>(1 << DIRECTORY_BITS).fill(undefined);
+  readonly #slots = new Uint32Array(1 << DIRECTORY_BITS);
+
+  /** Returns an earlier slot in the directory of the key `bytes[start, end)`, or else `slot`. */
+  findOrAdd(slot: number, bytes: Uint8Array, start: number, end: number): number {
+    let length = end - start;
+    while (length > 0 && bytes[start + length - 1] !== SLASH) length--;
+    if (length > MAX_DIRECTORY_BYTES) return slot;
+    // The hash needs no secret, because a collision only causes a cache miss.
+    let hash = 0;
+    for (let i = 0; i < length; i++) hash = (Math.imul(hash, 31) + bytes[start + i]!) | 0;
+    const cell = Math.imul(hash, 0x9e3779b1) >>> (32 - DIRECTORY_BITS);
+    const name = this.#names[cell];
+    let isMatch = name?.length === length;
+    for (let i = 0; isMatch && i < length; i++) isMatch = name!.charCodeAt(i) === bytes[start + i];
+    if (!isMatch) {
+      this.#names[cell] = latin1(bytes, start, start + length);
+      this.#slots[cell] = slot;
+    }
+    return this.#slots[cell]!;
   }
 }
 

@@ -66,6 +66,12 @@ export class SpaceUsage {
 
   /** Records that the index has a new key in this slot. */
   added(slot: number, key: string): void {
+    if (this.tree.isFull) this.#prune();
+    this.addedTo(slot, this.tree.findOrAdd(key));
+  }
+
+  /** Like `added`, for a caller that knows the node of the key's directory. */
+  addedTo(slot: number, node: number): void {
     if (slot >= this.slotCount) this.slotCount = slot + 1;
     while (slot >>> BLOCK_BITS >= this.#blocks.length) {
       this.#blocks.push({
@@ -75,8 +81,7 @@ export class SpaceUsage {
     }
     const block = this.#blocks[slot >>> BLOCK_BITS]!;
     block.sizes[slot & BLOCK_MASK] = 0;
-    if (this.tree.isFull) this.#prune();
-    block.nodes[slot & BLOCK_MASK] = this.tree.findOrAdd(key);
+    block.nodes[slot & BLOCK_MASK] = node;
   }
 
   /**

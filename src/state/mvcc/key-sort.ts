@@ -1,0 +1,82 @@
+// Sorts the slots of the key index by their keys, after a restore has added the keys in revision
+// order.
+//
+// This is a most-significant-digit radix sort that reads the keys from the arena one byte at a
+// time. A comparison sort would need every key as a string, which takes several times as much
+// memory and keeps the garbage collector busy. The radix sort needs 10 bytes per key, and it reads
+// each key only up to the byte that makes the key unique.
+
+import type { KeyArena } from "./key-arena.ts";
+
+/** A digit is a byte plus 1, or 0 after the end of the key, so that a prefix sorts first. */
+const DIGITS = 257;
+/** Slots visited per step: about 0.5 ms if most visits miss the cache. */
+const STEP_VISITS = 8192;
+
+/** Returns the slots 0 … `count` - 1 in the order of their keys. Each `yield` ends a step. */
+export function* sortSlots(
+  keys: Pick<KeyArena, "byteAt">,
+  count: number,
+): Generator<undefined, Uint32Array> {
+  const order = new Uint32Array(count);
+  const unsorted = new Uint32Array(count);
+  const digits = new Uint16Array(count);
+  /** First the size of each digit's bucket, then its next free position. Zero between ranges. */
+  const buckets = new Uint32Array(DIGITS);
+  /** The lowest and highest digit in the current range. */
+  let [lowest, highest] = [0, 0];
+
+  // The inner loops are separate functions, because V8 optimizes loops in a generator poorly.
+  const countDigits = (start: number, end: number, depth: number): void => {
+    for (let at = start; at < end; at++) {
+      const slot = (unsorted[at] = order[at]!);
+      const digit = (digits[at] = keys.byteAt(slot, depth) + 1);
+      buckets[digit]!++;
+      if (digit < lowest) lowest = digit;
+      if (digit > highest) highest = digit;
+    }
+  };
+  const distribute = (start: number, end: number): void => {
+    for (let at = start; at < end; at++) order[buckets[digits[at]!]!++] = unsorted[at]!;
+  };
+  let visits = 0;
+  const isStepOver = (visited: number): boolean => {
+    visits += visited;
+    if (visits < STEP_VISITS) return false;
+    visits = 0;
+    return true;
+  };
+
+  for (let slot = 0; slot < count; slot++) {
+    order[slot] = slot;
+    if (slot % (64 * STEP_VISITS) === 0) yield;
+  }
+  /** Triples of start, end and depth. The keys of `order[start, end)` share `depth` bytes. */
+  const ranges = count > 1 ? [0, count, 0] : [];
+  while (ranges.length > 0) {
+    const depth = ranges.pop()!;
+    const end = ranges.pop()!;
+    const start = ranges.pop()!;
+    lowest = DIGITS;
+    highest = 0;
+    for (let at = start; at < end; at += STEP_VISITS) {
+      const until = Math.min(end, at + STEP_VISITS);
+      countDigits(at, until, depth);
+      if (isStepOver(until - at)) yield;
+    }
+    for (let digit = lowest, at = start; digit <= highest; digit++) {
+      const size = buckets[digit]!;
+      if (size > 1 && digit > 0) ranges.push(at, at + size, depth + 1);
+      buckets[digit] = at;
+      at += size;
+    }
+    // Within a common prefix, there is only one bucket and nothing moves.
+    for (let at = start; at < end && lowest < highest; at += STEP_VISITS) {
+      const until = Math.min(end, at + STEP_VISITS);
+      distribute(at, until);
+      if (isStepOver(until - at)) yield;
+    }
+    for (let digit = lowest; digit <= highest; digit++) buckets[digit] = 0;
+  }
+  return order;
+}
