@@ -45,6 +45,7 @@ const COMMAND_LINE_TOOLS: EntryPoints = {
 
 const STANDALONE: EntryPoints = {
   etcd: "src/cmd/standalone/etcd.ts",
+  loader: "src/cmd/standalone/loader.ts",
   etcdctl: "src/cmd/standalone/etcdctl.ts",
   ...WORKERS,
 };

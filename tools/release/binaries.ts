@@ -133,17 +133,23 @@ function buildEtcdctl(arch: Architecture, bundleDir: string, outfile: string): v
 /** Builds the server as a Node.js single executable application (SEA). */
 function buildServer(arch: Architecture, bundleDir: string, outfile: string): void {
   const host = hostArchitecture();
+  // The loader calls this function. The prefix has no newline, so the line table stays valid.
+  const bundle = readFileSync(join(bundleDir, "etcd.cjs"), "utf8");
+  writeFileSync(join(bundleDir, "etcd.js"), `(function (require) {${bundle}\n})`);
+  // A code cache is valid only on the architecture that produced it.
+  if (arch === host) writeCodeCache(bundleDir);
+  else writeFileSync(join(bundleDir, "etcd.cache"), "");
   const config = {
-    main: "etcd.cjs",
+    main: "loader.cjs",
     output: "etcd.blob",
     disableExperimentalSEAWarning: true,
     // SIGUSR1 opens the debugger until our handler is installed, so give it an unbindable address.
     execArgv: ["--inspect-port=192.0.2.1:9229"],
     // Ignore NODE_OPTIONS, which is meant for other applications.
     execArgvExtension: "none",
-    // A code cache is valid only on the architecture that produced it.
-    useCodeCache: arch === host,
     assets: {
+      "etcd.js": "etcd.js",
+      "etcd.cache": "etcd.cache",
       "backup-worker.cjs": "backup-worker.cjs",
       "passwords.cjs": "passwords.cjs",
       "console.html": "console.html",
@@ -151,12 +157,19 @@ function buildServer(arch: Architecture, bundleDir: string, outfile: string): vo
     },
   };
   writeFileSync(join(bundleDir, "etcd.json"), JSON.stringify(config));
-  // --predictable makes the code cache reproducible.
-  const args = ["--predictable", "--experimental-sea-config", "etcd.json"];
-  run(runtimeFile(host, "node"), args, { cwd: bundleDir });
+  run(runtimeFile(host, "node"), ["--experimental-sea-config", "etcd.json"], { cwd: bundleDir });
   copyFileSync(runtimeFile(arch, "node"), outfile);
   const postject = join(installRuntimes(host), "postject/dist/cli.js");
   const blob = join(bundleDir, "etcd.blob");
   const fuse = "NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2";
   run(process.execPath, [postject, outfile, "NODE_SEA_BLOB", blob, "--sentinel-fuse", fuse]);
+}
+
+function writeCodeCache(bundleDir: string): void {
+  const node = runtimeFile(hostArchitecture(), "node");
+  const program = join(ROOT, "tools", "release", "code-cache.ts");
+  const files = ["etcd.js", "etcd.cache"];
+  // --predictable makes the code cache reproducible.
+  run(node, ["--predictable", program, "write", ...files], { cwd: bundleDir });
+  run(node, [program, "check", ...files], { cwd: bundleDir });
 }
