@@ -2,6 +2,7 @@
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { startGcTuning } from "../../daemon/heap-growth.ts";
+import { tuneJit } from "../../daemon/jit.ts";
 import {
   type LoadedConfig,
   loadConfig,
@@ -51,6 +52,7 @@ async function run(signals: StopSignals): Promise<void> {
     if (name !== "ExperimentalWarning") log.warn("Node.js warning", { name, message });
   });
   startGcTuning();
+  tuneJit();
   const host = {
     ...processHost(configDeps.disk, signals, log),
     // Never repeat --force-new-cluster, because members may have been added since startup.
