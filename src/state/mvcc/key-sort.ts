@@ -10,8 +10,8 @@ import type { KeyArena } from "./key-arena.ts";
 
 /** A digit is a byte plus 1, or 0 after the end of the key, so that a prefix sorts first. */
 const DIGITS = 257;
-/** Slots visited per step: about 0.5 ms if most visits miss the cache. */
-const STEP_VISITS = 8192;
+/** A step visits one to two times this many slots: about 0.5 ms if most visits miss the cache. */
+const STEP_VISITS = 4096;
 
 /** Returns the slots 0 … `count` - 1 in the order of their keys. Each `yield` ends a step. */
 export function* sortSlots(
