@@ -35,7 +35,10 @@ export class BufferPool {
     return allocUninitialized(minLength);
   }
 
-  /** Copies the first `count` bytes to a buffer of at least max(`minLength`, 2 × length) bytes. */
+  /**
+   * Copies the first `count` bytes of `bytes` to a new buffer that is at least twice as long and
+   * has at least `minLength` bytes.
+   */
   grow(bytes: Uint8Array, count: number, minLength: number): Uint8Array {
     const larger = this.acquire(Math.max(minLength, 2 * bytes.length));
     larger.set(bytes.subarray(0, count));

@@ -1,7 +1,7 @@
 /**
  * Thrown when stored data fails a structural check or a checksum. Unlike an `InvariantError`, it
- * blames the disk rather than the code, so a member reacts by quarantining itself instead of
- * exiting (server/health/quarantine.ts).
+ * indicates a disk problem rather than a bug, so the member does not exit. It quarantines itself
+ * instead (server/health/quarantine.ts).
  */
 export class CorruptionError extends Error {
   override name = "CorruptionError";

@@ -10,7 +10,7 @@ const HOUR_SECONDS = 3600;
 const DAY_SECONDS = 24 * HOUR_SECONDS;
 
 interface HealthThresholds {
-  /** Warning if a resource is at least this full, because a burst could exhaust it. */
+  /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
   readonly usageWarningRatio: number;
   /** Warning if exhaustion is projected within this time, which covers a long weekend. */
   readonly exhaustionWarningSeconds: number;
@@ -22,24 +22,31 @@ interface HealthThresholds {
    */
   readonly exhaustionCriticalMinRatio: number;
   /**
-   * Warning this long before expiry, because another team may have to issue the new certificate.
+   * The remaining certificate lifetime that triggers a warning. It is long because another team may
+   * have to issue the new certificate.
    */
   readonly certificateWarningSeconds: number;
-  /** Critical this long before expiry, because renewal cannot wait for the next working day. */
+  /** The remaining certificate lifetime at which renewal cannot wait for the next working day. */
   readonly certificateCriticalSeconds: number;
-  /** A follower that is further behind needs more than about a second to catch up. */
+  /** The follower lag that triggers a warning. Catching up on it takes about a second. */
   readonly raftLagWarningEntries: number;
-  /** Sustained p99 latency of WAL writes. This is etcd's default heartbeat interval. */
+  /**
+   * The sustained p99 WAL write latency that triggers a warning. It equals etcd's default heartbeat
+   * interval.
+   */
   readonly walFsyncWarningSeconds: number;
-  /** Warning if the longest event-loop stall stays this long. */
+  /** The duration of the longest event-loop stall that triggers a warning if it is sustained. */
   readonly stallWarningSeconds: number;
-  /** Warning above this many leader changes in the window. A rolling restart causes up to 3. */
+  /**
+   * The maximum number of leader changes in the window that does not trigger a warning. A rolling
+   * restart causes up to 3.
+   */
   readonly leaderChangesWarningCount: number;
   readonly leaderChangesWindowMinutes: number;
-  /** Share of reads, or of writes, that failed. */
+  /** Thresholds for the fraction of failed requests. Reads and writes are evaluated separately. */
   readonly failedRequestsWarningRatio: number;
   readonly failedRequestsCriticalRatio: number;
-  /** Fewer failures are ignored, because a ratio means little on an idle cluster. */
+  /** The minimum number of failures to report, because a ratio means little on an idle cluster. */
   readonly failedRequestsMinCount: number;
 }
 

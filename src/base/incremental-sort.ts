@@ -12,7 +12,7 @@ const INITIAL_RUN_LENGTH = 8;
 /** Comparisons and moves per step: about 0.5 ms if every access is a cache miss. */
 const MOVES_PER_STEP = 4096;
 
-/** The work remaining in the current step. Comparators may charge extra for long values. */
+/** The work remaining in the current step. A comparator may subtract more for long values. */
 export class StepBudget {
   remaining = 0;
 

@@ -53,8 +53,9 @@ export class IntervalTree<Value> {
     let node = this.#root;
     while (node !== null && (key < node.from || endsAtOrBefore(node.to, key))) {
       const { left } = node;
-      // If a range in the left subtree ends after the key, it either contains the key or starts
-      // after it. In the second case so do all ranges on the right, so searching left is enough.
+      // If a range in the left subtree ends after the key, that range either contains the key or
+      // starts after the key. In the second case, all ranges in the right subtree also start after
+      // the key, so searching the left subtree is enough.
       node = left !== null && !endsAtOrBefore(left.maxTo, key) ? left : node.right;
     }
     return node !== null;

@@ -35,7 +35,7 @@ export class Histogram {
     this.counts = new Float64Array(bounds.length + 1);
   }
 
-  /** Records the value `times` times. */
+  /** Records a value. `times` is the number of observations to count. */
   observe(value: number, times = 1): void {
     const bounds = this.bounds;
     let bucket = 0;

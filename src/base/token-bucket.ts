@@ -4,7 +4,9 @@ export class TokenBucket {
   #tokens: number;
   #refilledMs: number;
 
-  /** All times are in milliseconds on a monotonic clock. A rate of 0 never yields a token. */
+  /**
+   * `nowMs` is a monotonic time here and in all methods. With a rate of 0, the bucket stays empty.
+   */
   constructor(ratePerSecond: number, nowMs: number) {
     this.#ratePerSecond = ratePerSecond;
     this.#tokens = ratePerSecond;

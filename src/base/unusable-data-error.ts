@@ -14,7 +14,9 @@ export class UnusableDataError extends Error {
   readonly problem: string;
   readonly #preferredRemedy: string;
 
-  /** `preferredRemedy` is suggested before the generic advice, such as restoring a missing file. */
+  /**
+   * `preferredRemedy`, such as restoring a missing file, is suggested before the generic advice.
+   */
   constructor(problem: string, preferredRemedy?: string) {
     super();
     this.problem = problem;

@@ -26,8 +26,8 @@ export function embeddedFile(name: string): Uint8Array | undefined {
  * Loads an embedded native addon, which the dynamic linker can only read from a file.
  *
  * Packages and the container image install a copy in ../lib/quorate next to the binary, because a
- * hardened host may have no directory that is both writable and executable. A binary that was
- * copied on its own writes a temporary file, in `fallbackDir` as a last resort.
+ * hardened host may have no directory that is both writable and executable. If there is no such
+ * copy, this function writes the addon to a temporary file, using `fallbackDir` as a last resort.
  * @throws Error if the addon cannot be loaded from any of these locations
  */
 export function loadAddon(name: string, content: Uint8Array, fallbackDir?: string): unknown {

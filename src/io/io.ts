@@ -3,7 +3,7 @@ import type { JobQueues } from "./job-queue.ts";
 
 // The four interfaces to the environment. All nondeterminism (time, randomness, files, peers) goes
 // through them, so a whole cluster can be simulated in one process from one seed. `raft/`, `state/`
-// and `storage/bolt/` are pure and do not use even these.
+// and `storage/bolt/` are pure, so they do not use these interfaces either.
 //
 // Asynchronous operations take callbacks rather than returning promises. This saves a microtask on
 // the hot path and lets the simulator choose the order of completions.
@@ -16,7 +16,7 @@ export interface Clock {
   after(delayMs: number, task: () => void): Timer;
   /** Runs `task` once, after the event loop has handled pending I/O (setImmediate). */
   endOfTurn(task: () => void): void;
-  /** Schedules long-running work in slices. Everything that shares a clock shares these queues. */
+  /** The queues that run long jobs in time slices. All users of a clock share the same queues. */
   readonly jobs: JobQueues;
 }
 
@@ -185,8 +185,8 @@ export interface PeerHandlers {
   /** Receives a message for this member. The receiver owns its bytes. */
   message(message: Message): void;
   /**
-   * Called when a snapshot begins to arrive. The database after its MsgSnap is written to the
-   * returned sink.
+   * Called when a snapshot begins to arrive. The transport writes the database, which follows the
+   * MsgSnap, to the returned sink.
    */
   snapshot(message: Message): SnapshotSink;
   /** Called when a message to this peer was dropped or its connection broke. */
@@ -215,7 +215,7 @@ export interface SnapshotSource {
   close(): void;
 }
 
-/** Read-ahead size for streaming a snapshot. A disk reads this in a few milliseconds. */
+/** Read-ahead size for streaming a snapshot. One such read takes a few milliseconds. */
 export const PREFETCH_BYTES: number = 1 << 20;
 
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */

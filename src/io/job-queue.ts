@@ -19,23 +19,27 @@
 //   Reauthorizer                A watcher keeps receiving events until it is re-authorized.
 //
 // Components that must use less than a slice, or pause between slices, to leave time for requests:
-//   Compactor, Defragmentation, Scrubber, NextSegment, HandshakeQueue, and WatchScheduler for
-//   lagging watchers, pause on timers. ResponseScheduler stops after about 0.5 ms of work, so that
-//   a large range does not add 4 ms to every small request.
+//   Compactor, Defragmentation, Scrubber, SegmentPreallocator and HandshakeQueue pause on timers,
+//   as does WatchScheduler for lagging watchers. ResponseScheduler stops after about 0.5 ms of
+//   work, so that a large range does not add 4 ms to every small request.
 //
-// Startup (daemon/start.ts) has no clients to delay, so its long steps must not count as stalls.
+// Startup (daemon/start.ts) also bypasses the queues. It has no clients to delay, so its long steps
+// must not be reported as event-loop stalls.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
 import { type Peer, stallMeter } from "./stall-meter.ts";
 
-/** The maximum slice, and so the latency it adds to other requests. Heartbeats tolerate 100 ms. */
+/**
+ * The maximum length of a slice, which is also the latency that a slice adds to other requests.
+ * Heartbeats tolerate a delay of 100 ms.
+ */
 export const SLICE_MS = 4;
-/** The slice while connections are being accepted; see `shortenSlices`. */
+/** The slice length while connections are being accepted; see `shortenSlices`. */
 const SHORT_SLICE_MS = 0.5;
 /**
- * Also bounds a slice by its number of steps (about 0.5 ms each), because the simulated clock does
- * not advance during a slice.
+ * The maximum number of steps (about 0.5 ms each) per slice. A time limit alone is not enough,
+ * because the simulated clock does not advance during a slice.
  */
 export const SLICE_STEPS = 8;
 
@@ -83,9 +87,10 @@ export class JobQueue {
   }
 
   /**
-   * Uses short slices for the next two runs. Called when a connection is accepted: Node accepts
-   * only one connection per event-loop iteration, or 60 per second when four queues are busy, so a
-   * client connecting faster than that would lock out all others.
+   * Uses short slices for the next two runs of the queue. Called when a connection is accepted.
+   * Node accepts only one connection per event-loop iteration, which is 60 per second when four
+   * queues are busy. With full-length slices, a client that connects at a higher rate would lock
+   * out all other clients.
    */
   shortenSlices(): void {
     this.#shortSliceRuns = 2;
@@ -125,7 +130,8 @@ export class JobQueue {
 
   /**
    * Runs the job to completion and then calls `done`, synchronously if one slice is enough. If
-   * other work is queued, the job waits, except that `beginsNow` runs its first step immediately.
+   * other work is queued, the job waits for its turn. With `beginsNow`, its first step runs
+   * immediately even in that case.
    */
   run(job: Job, label: JobLabel, done: () => void, beginsNow = false): void {
     if (!this.isBusy) this.#runSlice(job, label, done, this.#clock.monotonicMs() + SLICE_MS);

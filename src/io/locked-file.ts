@@ -20,7 +20,8 @@ interface Mapping {
 }
 
 /**
- * mlock, with koffi's asynchronous variant, which is needed because locking reads the whole file.
+ * The mlock binding, including koffi's asynchronous variant. Locking reads the whole file, so it
+ * must not run on the main thread.
  */
 type Locker = LibcFunction & {
   async(address: number, size: number, done: (error: unknown, result: number) => void): void;

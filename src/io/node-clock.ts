@@ -1,7 +1,7 @@
 import { stallMeter } from "./stall-meter.ts";
 import { SystemClock } from "./system-clock.ts";
 
-/** A member's clock. It runs every task under `stallMeter`. */
+/** A member's clock. It times every task with `stallMeter` to detect event-loop stalls. */
 export class NodeClock extends SystemClock {
   constructor() {
     super(runStep);

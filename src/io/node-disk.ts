@@ -47,7 +47,10 @@ export class NodeDisk implements Disk {
     this.#spareCount = spareCount;
   }
 
-  /** Runs `body`, which opens a file. On descriptor exhaustion, releases a spare and retries. */
+  /**
+   * Runs `body`, which opens a file. If no descriptor is available, closes a spare descriptor and
+   * retries.
+   */
   #withSpareDescriptor<T>(operation: string, path: string, body: () => T): T {
     this.#refillSpares();
     return withFileError(operation, path, () => {
@@ -178,7 +181,7 @@ function toFileError(operation: string, path: string, error: Error | null): Erro
 
 /** Descriptors of unlinked files that have yet to be freed. The first is being truncated. */
 const unlinkedDescriptors: number[] = [];
-/** Bounds `unlinkedDescriptors`. Further files are freed in a single call. */
+/** The maximum length of `unlinkedDescriptors`. Further files are freed in a single call. */
 const MAX_REMOVED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
@@ -237,8 +240,8 @@ let fcntl: LibcFunction | null | undefined;
 function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
   if (process.platform !== "linux") return "unknown";
   if (fcntl === undefined) fcntl = libcFunction("int fcntl(int, int, int)") ?? null;
-  // Opening the file while we hold the lease sends us SIGIO, which would kill this process. SIGURG
-  // is ignored by default.
+  // If the file is opened while we hold the lease, the kernel sends us SIGIO, which would kill this
+  // process. Ask for SIGURG instead, which is ignored by default.
   if (fcntl?.(descriptor, F_SETSIG, constants.signals.SIGURG) !== 0) return "unknown";
   if (fcntl(descriptor, F_SETLEASE, F_WRLCK) !== 0) {
     return lastErrno() === constants.errno.EAGAIN ? "open" : "unknown";
@@ -281,11 +284,11 @@ let prefetchScratch: Uint8Array | undefined;
 const RWF_NOWAIT = 8;
 /** The struct iovec of a 64-bit system: address and length. */
 const iovec = new BigUint64Array(new ArrayBuffer(16));
-/** Without preadv2, a read slower than this is assumed to have missed the page cache. */
+/** Without preadv2, a read that exceeds this duration is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
 /**
- * After a slow read, `readCached` reports cache misses for this multiple of the read's duration,
- * which limits blocking reads to 10% of the time.
+ * After a slow read, `readCached` reports cache misses for a period of this factor times the read's
+ * duration. That limits blocking reads to 10% of the time.
  */
 const COLD_FACTOR = 9;
 

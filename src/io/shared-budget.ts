@@ -13,11 +13,11 @@
 //                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
 //
 // Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
-// instead of evicted. It does not replace the budget, to which the same bytes are also charged:
+// instead of evicted. It does not replace the budget: bytes under flow control are still charged.
 //
-//   RequestMemory  grants receive window to 64 MiB of large requests per connection at a time
+//   RequestMemory  limits the receive window for large requests to 64 MiB per connection
 //   SendQueue      refuses new streams while a connection has 64 MiB of responses queued
-//   WatchStream    stops sending to a stream that is not read; it catches up from history
+//   WatchStream    stops sending while the client is not reading, then catches up from history
 //
 // Internal queues, such as proposals and unapplied entries, have fixed limits (`scaleToMemory`).
 //
@@ -36,7 +36,10 @@
 import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";
 
-/** Added to an account's idle time, so that freshly charged bytes have a nonzero score. */
+/**
+ * Added to the time since an account last released memory, so that newly charged bytes have a
+ * nonzero score.
+ */
 const BASE_AGE_MS = 1000;
 /** Eviction frees this fraction of the limit (hysteresis), so that scoring all accounts is rare. */
 const EVICTED_FRACTION = 1 / 8;
@@ -102,7 +105,7 @@ export class SharedBudget {
     return new MemoryAccount(this, network, owner);
   }
 
-  /** Internal to `MemoryAccount`. */
+  /** Records a change of an account's balance. Only `MemoryAccount` may call this method. */
   change(account: MemoryAccount, bytes: number): void {
     this.usedBytes += bytes;
     if (account.heldBytes + account.longLivedBytes === 0) this.#accounts.delete(account);

@@ -12,13 +12,16 @@
 
 import { Histogram } from "../base/metrics.ts";
 
-/** Steps shorter than this, which is nearly all steps, are recorded only in the histogram. */
+/**
+ * The minimum duration of a step that is tracked individually. Nearly all steps are shorter, and
+ * are recorded only in the histogram.
+ */
 const TRACKED_MS = 1;
-/** Report steps longer than this: half of raft's default heartbeat interval. */
+/** The minimum duration of a step that is reported: half of raft's default heartbeat interval. */
 const REPORTED_MS = 50;
 /** Minimum interval between reports, because a CPU-starved host stalls constantly. */
 const REPORT_PAUSE_MS = 1000;
-/** `longestSeconds` covers the current period of this length and the one before. */
+/** The window length for `longestSeconds`, which covers the current and the previous window. */
 const SPAN_MS = 60_000;
 
 /** The client or peer on whose behalf the work runs. */

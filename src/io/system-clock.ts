@@ -1,7 +1,10 @@
 import type { Clock, Timer } from "./io.ts";
 import { createJobQueues, type JobQueues } from "./job-queue.ts";
 
-/** setTimeout overflows and fires immediately above this, so longer delays are split. */
+/**
+ * The longest delay that setTimeout supports. It would fire immediately for a longer delay, so
+ * longer delays are split.
+ */
 const MAX_TIMEOUT_MS = 0x7fff_ffff;
 
 /** Runs the task of a timer. */

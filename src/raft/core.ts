@@ -32,7 +32,7 @@ export interface CoreOptions {
    * with an active leader ignores vote requests.
    */
   readonly checkQuorum: boolean;
-  /** Limits the entries in one message, and the committed entries in one Ready. */
+  /** The maximum size of the entries in one message, and of the committed entries in one Ready. */
   readonly maxSizePerMessageBytes: number;
   readonly maxInflightCount: number;
   /** Limits the bytes in flight to one member; 0 means no limit. */
@@ -121,7 +121,10 @@ export class Core {
   selfVotes: Message[] = [];
   /** True if followers may need new entries or a new commit index. */
   appendsPending = false;
-  /** True while commit index updates may be deferred and piggybacked. See replication.ts. */
+  /**
+   * True while the leader may delay a commit index update and send it with the next entries. See
+   * replication.ts.
+   */
   defersCommits = false;
   heartbeatPending = false;
   /** The state reported in the last Ready. */

@@ -72,8 +72,8 @@ export function canPropose(core: Core): boolean {
 
 /**
  * Reports whether the cluster appears able to commit: this member has heard from the leader within
- * an election timeout, or is the leader and has heard from a quorum. This detects a failure sooner
- * than `lead`, which can take two election timeouts to be cleared.
+ * an election timeout, or is the leader and has heard from a quorum. This check detects a failure
+ * sooner than `core.lead` does, because clearing that field can take two election timeouts.
  */
 export function hasActiveLeader(core: Core): boolean {
   if (core.role !== "leader") return hasLeader(core);
@@ -81,8 +81,9 @@ export function hasActiveLeader(core: Core): boolean {
 }
 
 /**
- * Reports whether a follower can forward proposals. It stops after an election timeout without
- * leader contact, because the proposals would probably be lost silently.
+ * Reports whether this member is a follower that can forward proposals. A follower stops forwarding
+ * after an election timeout without leader contact, because the proposals would probably be lost
+ * silently.
  */
 function hasLeader({ role, lead, electionElapsed, options }: Core): boolean {
   return role === "follower" && lead !== 0n && electionElapsed < options.electionTicks;

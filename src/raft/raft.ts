@@ -217,8 +217,8 @@ export class Raft {
   }
 
   /**
-   * Set while more entries are expected soon. Commit index updates that no client is waiting for
-   * are then piggybacked on those entries.
+   * The server sets this flag while it expects more entries soon. Commit index updates that no
+   * client is waiting for are then piggybacked on those entries.
    */
   set defersCommits(value: boolean) {
     this.#core.defersCommits = value;
@@ -402,8 +402,8 @@ function isResponse(type: MessageType): boolean {
 export interface RestoredState {
   readonly hardState: HardState;
   /**
-   * The configuration of the state machine at `applied`. Earlier changes are not applied to raft
-   * again.
+   * The configuration of the state machine at `applied`. Conf changes up to that index are not
+   * applied to raft again.
    */
   readonly confState: ConfState;
   readonly snapshotIndex: number;
@@ -411,9 +411,9 @@ export interface RestoredState {
   /** The WAL entries after the snapshot. */
   readonly entries: readonly Entry[];
   /**
-   * Committed entries after this index are returned for applying. It may exceed the restored commit
-   * index, which is not synced. The entries in between are returned again once they are known to be
-   * committed.
+   * The applied index. Committed entries after it are returned for applying. It may exceed the
+   * restored commit index, because the commit index is not synced to disk. The entries between the
+   * two indexes are returned again once they are known to be committed.
    */
   readonly applied: number;
 }

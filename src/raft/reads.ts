@@ -2,17 +2,18 @@
 // index, it must confirm that it is still the leader: a quorum has to acknowledge a heartbeat that
 // was sent after the request arrived.
 //
-// Requests are numbered by position. Each heartbeat carries the position of the newest waiting
-// request (8 bytes, little-endian), and followers echo it. When a quorum has echoed a position, all
-// requests up to it are confirmed. One round is in flight at a time, and requests that arrive
-// meanwhile are batched into the next. Periodic heartbeats retransmit a lost round. A leader that
-// steps down drops its requests silently, and the requesters retry.
+// The leader gives each request a sequence number, called its position. Each heartbeat carries the
+// position of the newest waiting request (8 bytes, little-endian), and followers echo it. When a
+// quorum has echoed a position, all requests up to that position are confirmed. One round of
+// heartbeats is in flight at a time, and requests that arrive meanwhile are batched into the next
+// round. Periodic heartbeats retransmit a lost round. A leader that steps down drops its requests
+// silently, and the requesters retry.
 //
-// As an optimization, a follower's request counts as that follower's acknowledgment. When it sent
-// the request at time t, neither it nor the leader had voted in a later term. If the two
-// form a quorum (two of three voters), no leader of a later term existed before t, so this leader's
-// commit index covers everything committed before t and no heartbeat is needed. This does not
-// confirm the leader's own reads, which may have started after t.
+// As an optimization, a follower's request counts as that follower's acknowledgment. When the
+// follower sent the request at time t, neither the follower nor the leader had voted in a later
+// term. If the two form a quorum (two of three voters), no leader of a later term existed before t.
+// This leader's commit index then covers everything committed before t, and no heartbeat is needed.
+// The request does not confirm the leader's own reads, which may have started after t.
 
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import { type Core, messageTo, type ReadRequest } from "./core.ts";
@@ -20,7 +21,7 @@ import { type Entry, EntryType } from "./ready.ts";
 
 /**
  * Maximum number of waiting requests. Each member has one request in flight and retries twice a
- * second, so this is reached only without a quorum. Further requests are dropped silently.
+ * second, so the limit is reached only without a quorum. Further requests are dropped silently.
  */
 const MAX_WAITING_READS = 4096;
 
@@ -102,7 +103,8 @@ function respond(core: Core, request: ReadRequest): void {
     core.readStates.push({ index, context });
     return;
   }
-  // The read blocks until the follower has applied this index, so do not defer sending it.
+  // The read blocks until the follower has applied this index, so send the commit index without
+  // delay.
   const requester = core.tracker.get(from);
   if (requester !== undefined && index > requester.sentCommit) {
     requester.awaitCommit(index);
@@ -134,7 +136,8 @@ export function flushHeartbeat(core: Core): void {
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     const message: Message = messageTo(member.id, MessageType.MsgHeartbeat);
-    // Cap it at the match index, because etcd followers panic on a commit index beyond their log.
+    // Cap the commit index at the match index, because etcd followers panic on a commit index
+    // beyond their log.
     message.commit = Math.min(member.match, core.log.commit);
     if (context !== undefined) message.context = context;
     core.send(message);

@@ -90,8 +90,8 @@ export function advance(core: Core, outstanding: OutstandingReady): void {
     if (self?.acknowledge(lastIndex) === true) advanceCommit(core);
   }
   for (const vote of outstanding.selfVotes) step(core, vote);
-  // After a term change, the tail may have been replaced and then restored (an ABA problem), so
-  // leave it to the next Ready to mark it stable.
+  // After a term change, the end of the log may have been replaced and then restored (an ABA
+  // problem), so let the next Ready mark those entries as stable.
   if (core.term === term) core.log.stableTo(lastTerm, lastIndex);
   const last = ready.committed.at(-1);
   if (last !== undefined) {

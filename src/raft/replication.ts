@@ -6,9 +6,9 @@
 // determines which entries are sent and how many messages may be in flight.
 //
 // Commit index updates are piggybacked. An empty append costs the follower one Ready cycle, and its
-// response costs the leader another. So while the server expects more entries (`defersCommits`),
-// followers without a waiting client receive the commit index with those entries. The server bounds
-// the delay by calling `flushDeferredCommits`.
+// response costs the leader another cycle. While the server expects more entries (`defersCommits`),
+// a follower therefore receives the commit index together with those entries, unless one of its
+// clients is waiting for the commit. The server bounds the delay by calling `flushDeferredCommits`.
 
 import { assert } from "../base/assert.ts";
 import { MessageType } from "../wire/generated/messages/raft.ts";
@@ -19,8 +19,8 @@ import type { Progress } from "./progress.ts";
 import { releasePendingReads } from "./reads.ts";
 
 /**
- * After this many election timeouts without a response (30 s by default), a member is presumed dead
- * and no longer holds back log compaction.
+ * The number of election timeouts without a response (30 s by default) after which a member is
+ * presumed dead and no longer holds back log compaction.
  */
 const MAX_INACTIVE_CHECKS = 30;
 
@@ -70,7 +70,10 @@ export function maxCompactIndex(core: Core): number {
   return lowest;
 }
 
-/** Sends at most one message, which may be empty only if `sendIfEmpty`. Returns whether it did. */
+/**
+ * Sends at most one message, which may be empty only if `sendIfEmpty` is true. Returns true if a
+ * message was sent.
+ */
 export function sendAppend(core: Core, member: Progress, sendIfEmpty: boolean): boolean {
   if (member.isPaused()) return false;
   const log = core.log;

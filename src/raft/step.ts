@@ -234,10 +234,11 @@ export function tickElection(core: Core): void {
 }
 
 /**
- * Fast failover. If the leader has exited (its connections are refused) or was removed, its lease
- * is void and followers need not wait for the election timeout. Voters campaign in ID order to
- * avoid a split vote. The first voter waits one tick to let the others detect the failure too. Any
- * message from the leader cancels the campaign, and PreVote makes a false positive harmless.
+ * Implements fast failover. If the leader has exited (its connections are refused) or was removed,
+ * its lease is void and followers need not wait for the election timeout. Voters campaign in ID
+ * order to avoid a split vote. The first voter waits one tick to let the others detect the failure
+ * too. Any message from the leader cancels the campaign, and PreVote makes a false positive
+ * harmless.
  */
 export function handleLeaderGone(core: Core): void {
   const { electionTicks, preVote } = core.options;

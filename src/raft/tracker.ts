@@ -61,7 +61,8 @@ export class Tracker {
     const { maxInflightCount, maxInflightBytes } = this.#limits;
     const inflights = new Inflights(maxInflightCount, maxInflightBytes);
     const progress = new Progress(id, Math.max(next, 1), inflights, isLearner);
-    // Otherwise a leader that checks its quorum right after adding members would step down.
+    // Mark the new member as active. Otherwise a leader that checks its quorum right after adding
+    // members would step down.
     progress.recentActive = true;
     return progress;
   }

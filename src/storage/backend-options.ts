@@ -12,8 +12,9 @@ export interface BackendOptions {
   /** The commit interval: the time from a batch's first change until it is committed. */
   readonly batchIntervalMs: number;
   /**
-   * A longer commit interval for small batches. Deferring them is safe because the WAL has the
-   * changes, and worthwhile because a commit costs as much as 20 puts. Default: `batchIntervalMs`.
+   * A longer commit interval for small batches. Deferring their commit is safe because the WAL has
+   * the changes. It is worthwhile because a commit costs as much as 20 puts. Default:
+   * `batchIntervalMs`.
    */
   readonly smallBatchIntervalMs?: number | undefined;
   /** The number of changes that triggers a commit immediately. */
@@ -23,8 +24,8 @@ export interface BackendOptions {
   /** See `StoreOptions`. */
   readonly backgroundScanMinBytes?: number | undefined;
   /**
-   * How long opening waits for the freelist scan if the file does not record its free page count.
-   * After that, the scan continues in the background. Default: no limit.
+   * The maximum time that `Backend.open` waits for the freelist scan if the file does not record
+   * its free page count. After that, the scan continues in the background. Default: no limit.
    */
   readonly freelistScanWaitMs?: number | undefined;
   /**

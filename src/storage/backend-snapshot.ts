@@ -1,6 +1,6 @@
 // A byte-for-byte view of the database as of one commit, for a backup or a lagging member. As in
-// etcd's snapshots, both meta pages describe the same state and the second has the previous txid,
-// so either is usable if the other is corrupted.
+// etcd's snapshots, both meta pages describe the same state, and the second page has the previous
+// transaction ID. Either page is therefore usable if the other is corrupted.
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
@@ -56,8 +56,8 @@ export class BackendSnapshot {
     if (metaLength === length) return length;
     const rest = target.subarray(metaLength, length);
     const count = this.#store.file.read(rest, position + metaLength);
-    // The file may have been truncated, because trailing pages that are free in this state are not
-    // pinned.
+    // The file may have been truncated since the snapshot was taken. Only trailing pages that are
+    // free in this state can be missing, so zeros can stand in for them.
     const isTruncated = position + metaLength + count >= this.#store.fileSizeBytes;
     if (!isTruncated) return metaLength + count;
     rest.fill(0, count);

@@ -11,8 +11,10 @@
 // One commit runs at a time, while the next batch accumulates. If the disk falls behind,
 // `isOverloaded` signals backpressure.
 //
-// A "record" is an entry of the `key` bucket: one revision (main, sub) of one key. Records have a
-// dedicated zero-copy API. All other buckets use `get`, `put`, `delete` and `forEach`.
+// A "record" is an entry of the `key` bucket: one revision of one key. As in etcd, a revision has a
+// `main` part, which identifies the transaction, and a `sub` part, which numbers its changes.
+// Records have a dedicated zero-copy API. All other buckets use `get`, `put`, `delete` and
+// `forEach`.
 
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -261,8 +263,9 @@ export class Backend {
   }
 
   /**
-   * The ID of the saved key index that is valid for this database, or 0. It stays valid as long as
-   * only Quorate adds records. Compactions do not invalidate it.
+   * The ID of the key index that was saved to disk and is valid for this database, or 0 if there is
+   * none. The saved index stays valid as long as only Quorate adds records. Compactions do not
+   * invalidate it.
    */
   get savedIndex(): number {
     return this.#queue.savedIndex;
@@ -292,9 +295,9 @@ export class Backend {
   }
 
   /**
-   * Calls `task` once the backend is no longer overloaded. In the middle of an entry it is called
-   * immediately, because no commit can start until the entry ends. Only one task may wait at a
-   * time.
+   * Calls `task` once the backend is no longer overloaded. While a raft entry is partially applied,
+   * `task` is called immediately, because no commit can start until the entry is complete. Only one
+   * task may wait at a time.
    */
   afterOverload(task: () => void): void {
     this.#queue.afterOverload(task);
@@ -339,10 +342,10 @@ export class Backend {
   }
 
   /**
-   * Commits, pins the resulting state and verifies it, so that a snapshot never spreads corruption.
-   * Calls `ready` on success, or `failed` with a CorruptionError or an I/O error. Neither is called
-   * if the backend is frozen before the commit, or once `isCanceled` returns true, which also ends
-   * the verification.
+   * Commits, then pins the resulting state and verifies it, so that a snapshot never spreads
+   * corruption. Calls `ready` on success, or `failed` with a CorruptionError or an I/O error.
+   * Neither callback is called if `freeze` is called before the commit, or once `isCanceled`
+   * returns true. Canceling also ends the verification.
    */
   snapshot(
     ready: (snapshot: BackendSnapshot) => void,
@@ -403,7 +406,8 @@ export class Backend {
 
   /**
    * Compares `computed`, the sum of `recordChecksum` over all records, with the stored sum. If no
-   * sum is stored, adopts `computed`. Call this method before any record is changed.
+   * sum is stored yet, `computed` becomes the stored sum. Call this method before any record is
+   * changed.
    * @throws CorruptionError
    */
   checkRecordsSum(computed: number): void {
@@ -441,7 +445,8 @@ export class Backend {
 
   /**
    * Shrinks the file online, without blocking reads or writes. `done` receives an error only if the
-   * backend is closed first. A call during a defragmentation extends it to cover newly freed pages.
+   * backend is closed first. If a defragmentation is already running, it is extended to cover newly
+   * freed pages.
    */
   defragment(done: (error: Error | null) => void): void {
     this.#queue.defragmentation.start(done);
@@ -490,7 +495,7 @@ export class Backend {
 
 /** Entries hashed per step, which takes about 0.5 ms. */
 const STEP_ENTRIES = 700;
-/** To keep steps short, a large value counts as one extra entry (0.7 µs) per this many bytes. */
+/** A large value counts as one extra entry (0.7 µs) per `ENTRY_BYTES`, to keep steps short. */
 const ENTRY_BYTES = 1024;
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(

@@ -14,18 +14,24 @@ import {
   writeRevision,
 } from "./schema.ts";
 
-/** A batch is cut at this size. Committing it takes 10 ms of main-thread time, in several steps. */
+/**
+ * The size at which a batch is closed and committed. The commit takes 10 ms of main-thread time, in
+ * several steps.
+ */
 const MAX_BATCH_BYTES = 8 << 20;
 /** The size that the open batch may reach during a slow commit before backpressure starts. */
 export const OVERLOAD_BYTES: number = 64 << 20;
-/** Backpressure also starts when the open batch has this many times `batchLimit` changes. */
+/**
+ * Backpressure also starts when the number of changes in the open batch exceeds `batchLimit` times
+ * this factor.
+ */
 const OVERLOAD_BATCHES = 10;
 /** The limits for a small batch, whose commit may be deferred. */
 const SMALL_BYTES = 2 << 20;
 const SMALL_COUNT = 4096;
 /**
- * A batch whose changes are larger than this on average is not deferred, because the quota counts
- * changes only once they are in the file.
+ * The maximum average size of a change in a small batch. Larger changes are committed without
+ * deferral, because the backend quota counts changes only once they are in the file.
  */
 const SMALL_CHANGE_BYTES = 32 << 10;
 
@@ -152,7 +158,7 @@ class DeletedRecords {
 // Chunks are never moved or reused, so views into them stay valid, and a commit can fill each leaf
 // page with a single copy.
 
-/** Chunk size: a view of one small record keeps this much memory alive. */
+/** The chunk size. A view of even one small record keeps its whole chunk alive. */
 const CHUNK_BYTES = 256 << 10;
 /** V8 allocates typed arrays of up to 64 bytes on its heap, which is cheap for small batches. */
 const MIN_CAPACITY = 8;
@@ -276,7 +282,10 @@ export class RecordBatch {
     return this.#blocks[index >>> BLOCK_BITS]!.subRevisions[index & BLOCK_MASK]!;
   }
 
-  /** Returns 17, 18 for a tombstone, or 0 for a deleted record. */
+  /**
+   * Returns the key size in bytes: 17 for a normal record, 18 for a tombstone, or 0 if the record
+   * was deleted.
+   */
   keySizeAt(index: number): number {
     return this.#blocks[index >>> BLOCK_BITS]!.keySizes[index & BLOCK_MASK]!;
   }

@@ -48,7 +48,7 @@ export function recordChecksum(
   start: number,
   end: number,
 ): number {
-  // Odd factors, so that a change of any one input changes the seed.
+  // The factors are odd, so that changing any one input changes the seed.
   const seed =
     Math.imul(main, 0x9e3779b1) +
     Math.imul(main / 2 ** 32, 0x85ebca6b) +
@@ -113,8 +113,9 @@ export function hasChecksums({ meta }: View): boolean {
 }
 
 /**
- * Returns the second meta page of a copy, which describes the same state under the previous
- * transaction ID. Its sequence number must preserve whether the sums are valid.
+ * Returns the second meta page for a copy of the database. The page describes the same state under
+ * the previous transaction ID. Its sequence number is adjusted so that `hasChecksums` gives the
+ * same result for both pages.
  */
 export function fallbackMeta(view: View): Meta {
   const txid = view.meta.txid - 1;

@@ -26,8 +26,9 @@ import { contentsOf, encodeCommitHint, type Store } from "./store.ts";
 const READERS_RETRY_MS = 5;
 
 /**
- * Commits are not deferred until the database has this many revisions. Tests and tools write a few
- * keys to a new member, kill it, and expect to find them in its database, as they do with etcd.
+ * The revision that the database must reach before the commits of small batches are deferred. Tests
+ * and tools write a few keys to a new member, kill it, and expect to find the keys in its database,
+ * as they do with etcd.
  */
 const DEFERRAL_MIN_REVISION = 100;
 
@@ -159,7 +160,9 @@ export class CommitQueue {
     this.#cut();
   }
 
-  /** Returns the open batch for a change, and schedules its commit. */
+  /**
+   * Returns the open batch so that the caller can add a change, and schedules the batch's commit.
+   */
   change(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
     if (this.#isDeferred && !this.#open.isSmall) this.#stopTimer();
@@ -199,7 +202,7 @@ export class CommitQueue {
   /** See `Backend.setSavedIndex`. */
   setSavedIndex(number: number): void {
     this.savedIndex = number;
-    // Clearing the ID does not need its own commit.
+    // Resetting the ID to 0 does not need its own commit.
     if (number !== 0) this.change().mustCommit = true;
   }
 
@@ -282,7 +285,9 @@ export class CommitQueue {
     this.#isDeferred = false;
   }
 
-  /** Starts committing the open batch, or schedules that for when commits are unblocked. */
+  /**
+   * Starts committing the open batch. If commits are blocked, the commit starts once they resume.
+   */
   #cut(): void {
     if (this.#isBusy || this.#replacement !== undefined || this.#hasPartialEntry) {
       this.#isCutPending = true;
@@ -444,7 +449,10 @@ const COST_CHANGE = 1.5;
 const COST_NODE = 5;
 /** Cost of checksumming one byte of a record and copying it into a page: 2 GB per second. */
 const COST_BYTE = 0.0005;
-/** Full leaves are flushed after this many appended records, or after `FLUSH_COST`. */
+/**
+ * Full leaves are flushed after `FLUSH_RECORDS` appended records, or once their cost reaches
+ * `FLUSH_COST`.
+ */
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
 /** Two concurrent writes keep a disk busy, and leave thread pool capacity for the WAL. */

@@ -1,7 +1,7 @@
 // The data directory of a member, with etcd's layout:
 //
 //   <data-dir>/member/snap/db                      the database
-//                         /db.corrupted            the most recently quarantined database
+//                         /db.corrupted            the last database that was found to be corrupted
 //                         /<term>-<index>.snap     log snapshots
 //                         /<index>.snap.db         databases received from a leader
 //                    /wal/<seq>-<index>.wal        the write-ahead log, or in --wal-dir

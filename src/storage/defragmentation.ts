@@ -34,15 +34,20 @@ import { createStore, type Store } from "./store.ts";
  */
 const BUSY_NODES_PER_COMMIT = 256;
 const IDLE_NODES_PER_COMMIT = 2048;
-/** The member counts as idle after this long without changes. */
+/** The time without changes after which the member counts as idle. */
 const IDLE_AFTER_MS = 1000;
-/** Below this much free disk space, pacing is disabled, because a full disk is fatal. */
+/**
+ * The free disk space below which defragmentation runs at full speed, because a full disk is fatal.
+ */
 const LOW_DISK_BYTES = 4 * WAL_RESERVE_BYTES;
 /** Limits the pause between two commits that only move pages. */
 const MAX_PAUSE_MS = 50;
 /** How often to check whether another process still has the file open. */
 const POSTPONE_POLL_MS = 500;
-/** A process that keeps the file open for longer than this is assumed not to be copying it. */
+/**
+ * The maximum time to postpone shrinking. A process that keeps the file open for longer is assumed
+ * not to be copying it.
+ */
 const MAX_POSTPONE_MS = 3600_000;
 
 /** Reported if the database is closed during defragmentation. This does not indicate a problem. */
@@ -76,7 +81,10 @@ export class Defragmentation {
   #isTailUnreferenced = false;
   #startedMs = 0;
   #initialSizes = { sizeBytes: 0, freeBytes: 0 };
-  /** When a client last wrote. Initially the start time, so that a defragmentation starts paced. */
+  /**
+   * The time of the last client write. It is initialized to the start time, so that a
+   * defragmentation begins at the throttled rate.
+   */
   #lastChangeMs = 0;
   #lastIndex = 0;
   #commitStartedMs = 0;
@@ -121,7 +129,7 @@ export class Defragmentation {
     }
     this.#requests = [...this.#requests, ...this.#pendingRequests];
     this.#pendingRequests = [];
-    // Restart the sweep, because more pages may have been freed.
+    // Restart the shrinker, because more pages may have been freed.
     this.#store = undefined;
     this.#isTailUnreferenced = false;
     commit();
@@ -187,7 +195,8 @@ export class Defragmentation {
     const nowMs = clock.monotonicMs();
     if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
     this.#lastIndex = batch.appliedIndex;
-    // A commit for client writes may have run while a paced commit was already scheduled.
+    // A commit for client writes may have run while the next defragmentation commit was already
+    // scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
     const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
     this.#pauseTimer = clock.after(pauseMs, () => {

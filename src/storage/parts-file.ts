@@ -1,4 +1,5 @@
-// A file of length-prefixed parts with a chained CRC:
+// A file of length-prefixed byte arrays (parts). Each part's CRC continues from the previous
+// part's:
 //
 //   length u32 │ crc32 u32 │ bytes     little-endian, repeated
 //

@@ -23,7 +23,10 @@ const MAX_QUEUE_LENGTH = 10_000;
  * size.
  */
 const MIN_FETCH_BYTES = 32 << 10;
-/** Limits the set of recent fetches, to several times what one attempt can need. */
+/**
+ * The maximum size of `#fetched`. It is several times the number of fetches that one attempt can
+ * need.
+ */
 const MAX_RECENT_FETCHES = 4096;
 
 /** Thrown to abort an attempt. It is preallocated, because a stack trace costs more than a read. */
@@ -37,7 +40,7 @@ interface Fetch {
 export class Prefetcher implements PageSource {
   readonly #file: File;
   readonly #prefetch: File["prefetch"];
-  /** Queued fetches, interleaved with tasks that wait for all earlier fetches. */
+  /** Queued fetches and tasks. Each task runs once all fetches ahead of it have completed. */
   readonly #waiting = new Fifo<Fetch | (() => void)>();
   /** Like `#waiting`, but served first. */
   readonly #urgent = new Fifo<Fetch | (() => void)>();

@@ -28,9 +28,15 @@ import { Bucket, REVISION_BYTES } from "./schema.ts";
 
 /** The maximum read size. It fits in the CPU cache, and larger reads are no faster. */
 const MAX_READ_BYTES = 256 << 10;
-/** Reading this many unneeded pages costs less than another system call. */
+/**
+ * The largest gap of unneeded pages to read through, because reading them costs less than another
+ * system call.
+ */
 const GAP_PAGES = 3;
-/** Limits the fetches that one call starts, because each miss costs a system call. */
+/**
+ * The maximum number of page cache misses per call. Each miss starts a fetch and costs a system
+ * call.
+ */
 const MAX_MISSES = 32;
 /** The maximum number of records per call. */
 export const MAX_COPIES = 1024;

@@ -1,6 +1,6 @@
 // The hottest read path: looking up a record in the `key` bucket by revision. The 17-byte keys are
-// compared as 32-bit words instead of bytes, and the main revision almost always decides. Every
-// search visits the branch pages, so their main revisions are extracted into an array.
+// compared as 32-bit words instead of bytes, and the main revision almost always determines the
+// order. Every search visits the branch pages, so their main revisions are extracted into an array.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
@@ -105,7 +105,10 @@ export function indexOfRevision(leaf: Page, main: number, sub: number): number {
   return index === leaf.count || compareAt(leaf, index, high, low, sub) !== 0 ? -1 : index;
 }
 
-/** Returns the index of the child that may contain the revision: the last with a key ≤ it, or 0. */
+/**
+ * Returns the index of the child that may contain the revision. That is the last child whose key is
+ * at most the revision, or 0 if there is none.
+ */
 function childIndex(branch: Page, main: number, high: number, low: number, sub: number): number {
   const index = floorIndex(branch.searchIndex ?? buildSearchIndex(branch), main);
   if (index < 0) return 0;

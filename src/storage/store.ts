@@ -16,7 +16,10 @@ import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
 import { verifySteps } from "./verify.ts";
 
-/** The growth increment (bbolt's AllocSize). A smaller file doubles instead. */
+/**
+ * The amount by which the file grows (bbolt's AllocSize). A file smaller than this doubles in size
+ * instead.
+ */
 const GROWTH_BYTES = 16 << 20;
 const MIN_FILE_BYTES = 32 << 10;
 /** Bytes truncated per step. This is bounded because the next commit waits for the truncation. */
@@ -41,9 +44,9 @@ interface StoreOptions {
   readonly disk: Disk;
   readonly path: string;
   /**
-   * Files of at least this size may be opened before their freelist is rebuilt, because with large
-   * values the scan reads the whole file. The caller must then run
-   * `Store.scanFreelistInBackground`.
+   * The minimum size of a file that may be opened before its freelist is rebuilt. Waiting for the
+   * rebuild can be slow, because with large values it reads the whole file. The caller must then
+   * run `Store.scanFreelistInBackground`.
    */
   readonly backgroundScanMinBytes?: number | undefined;
   /**
@@ -337,7 +340,9 @@ function withCorruptionContext<Result>(file: File, read: () => Result): Result {
 // A summary of a database's contents, read when it is opened.
 
 interface StoreContents {
-  /** Empty for a database that a member has written. A bare bolt file lacks some buckets. */
+  /**
+   * Empty for a database that a member has written. A newly created bbolt file lacks these buckets.
+   */
   readonly missingBuckets: readonly string[];
   /** The index and term of the last applied entry, or 0 if they are not recorded. */
   readonly appliedIndex: number;

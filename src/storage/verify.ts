@@ -1,6 +1,6 @@
 // Verifies one committed state of a database: the page structure (bolt/check.ts) and the content
-// checksums (checksum.ts), in a single pass. The scrubber, both ends of a snapshot transfer,
-// backups and the offline tools all use this.
+// checksums (checksum.ts), in a single pass. The background corruption scan, both ends of a
+// snapshot transfer, backups and the offline tools all use this module.
 
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Job } from "../base/job.ts";

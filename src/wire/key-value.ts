@@ -192,7 +192,8 @@ export class KeyValueChunks {
     let to = from;
     const end = Math.min(count, from + MAX_CHUNK_KEYS);
     for (let bytes = 0; to < end && bytes < CHUNK_BYTES; to++) bytes += ends[to]! - starts[to]!;
-    // Bypass Buffer's pool, because a long-lived chunk would pin it. Every byte is overwritten.
+    // Bypass Buffer's pool, because a long-lived chunk would keep the pool's memory alive. The
+    // chunk need not be zeroed, because every byte is overwritten.
     const chunk = Buffer.allocUnsafeSlow(sizeKeyValues(kvs, from, to));
     writeKeyValues(chunk, 0, kvs, from, to, this.#tag);
     this.chunks.push(chunk);

@@ -4,7 +4,8 @@
 //   1 id   2 "PUT"   3 "/0/members/8e9e05c52164694d/attributes" or "/0/version"   4 value   5 …
 //
 // The v2 store is gone, so these entries are not applied. Members republish the cluster metadata at
-// startup, and server/bootstrap/v2-data.ts keeps application keys from being dropped unnoticed.
+// startup, and server/bootstrap/v2-data.ts ensures that an application's v2 keys are not dropped
+// silently.
 
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 

@@ -1,8 +1,8 @@
 // etcd's lock and election recipe, which its client libraries and its Lock and Election services
-// share. The keys under `<name>/`, ordered by create revision, form a queue, and the first key
-// holds the lock or leads. Each key is `<name>/<lease in hex>` and expires with its lease, so a
-// dead session cannot block the queue. Each session watches only its predecessor, which avoids a
-// thundering herd on release.
+// share. The keys under `<name>/`, ordered by create revision, form a queue. The session that owns
+// the first key holds the lock or is the leader. Each key is `<name>/<lease in hex>` and expires
+// with its lease, so a dead session cannot block the queue. Each session watches only its
+// predecessor, which avoids a thundering herd on release.
 //
 //   name/1f  created 12   holder
 //   name/2a  created 15   waits for the deletion of name/1f
@@ -26,7 +26,10 @@ export const SESSION_EXPIRED: RpcError = new RpcError(Code.Unknown, "mutex: sess
 export const NOT_LEADER: RpcError = new RpcError(Code.Unknown, "election: not leader");
 export const NO_LEADER: RpcError = new RpcError(Code.Unknown, "election: no leader");
 
-/** Returns a comparison that holds if the key was created at `revision`, or is absent for 0. */
+/**
+ * Returns a comparison that succeeds if the key was created at `revision`. If `revision` is 0, it
+ * succeeds if the key does not exist.
+ */
 export function createdAt(key: Uint8Array, revision: number, rangeEnd?: Uint8Array): CompareInit {
   const { CREATE: target } = CompareTarget;
   return { target, result: CompareResult.EQUAL, key, rangeEnd, createRevision: revision };
@@ -65,7 +68,10 @@ export function leaveQueue(key: Uint8Array, revision: number): TxnRequestInit {
   return { compare: [createdAt(key, revision)], success: [{ requestDeleteRange: { key } }] };
 }
 
-/** Returns a request for the head of the queue, or for the predecessor of revision `before`. */
+/**
+ * Returns a request for the first key in the queue or, if `before` is given, for the last key
+ * created before that revision.
+ */
 export function queueRangeRequest(prefix: Uint8Array, before?: number): RangeRequestInit {
   const order =
     before === undefined

@@ -26,7 +26,7 @@ export class ClientInfo {
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** The per-client usage statistics cache their entry for this client here. */
+  /** A cache slot in which the usage statistics store their entry for this client. */
   memo: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
@@ -197,8 +197,8 @@ export type HttpHandler = (
 ) => HttpResponse | Promise<HttpResponse> | undefined;
 
 /**
- * The PING payload with which `etcdctl status` opens a connection. A member that is still waiting
- * for a quorum serves such connections, but makes other gRPC clients wait. Other servers just echo
- * the PING.
+ * The HTTP/2 PING payload with which `etcdctl status` opens a connection. A member that is still
+ * waiting for a quorum serves such connections, but makes other gRPC clients wait. Other servers
+ * just echo the PING.
  */
 export const STATUS_GREETING = "q-status";

@@ -29,11 +29,12 @@ import { ReusedMemory } from "./scan.ts";
 export interface CheckOptions {
   /** The pages that are free or pending. Without them, leaked pages are not detected. */
   readonly free?: readonly Span[] | undefined;
-  /** Stops reading pages after this many problems. Default: no limit. */
+  /** The number of problems after which the check stops reading pages. Default: no limit. */
   readonly maxProblems?: number;
   /**
-   * Called for each key-value pair; the value directly follows the key, and `bytes` is reused
-   * afterwards. A CorruptionError that it throws is reported as a problem of the page.
+   * Called for each key-value pair. The value directly follows the key, and `bytes` is reused
+   * afterward. If the callback throws a CorruptionError, the check reports it as a problem in the
+   * current page.
    */
   readonly visit?: (
     bucket: string,

@@ -95,8 +95,9 @@ export class Db {
 
   /**
    * Loads the freelist from the file, or rebuilds it by scanning the tree. Transactions may run
-   * concurrently if the scanned state is pinned, and they grow the file until free pages are found.
-   * Yields the pages it will read next, so that the caller can prefetch them.
+   * concurrently if the scanned state is pinned. Until the scan finds free pages, those
+   * transactions grow the file. The generator yields the pages that it will read next, so that the
+   * caller can prefetch them.
    * @throws BoltError if a page is corrupted or referenced twice
    */
   *loadFreelist(): Generator<Span, void> {
@@ -125,7 +126,10 @@ export class Db {
     return (isWriting ? this.#unusedBefore : this.freelist.unusedPageCount) * this.pageSize;
   }
 
-  /** The number of pages that either meta page may refer to. The file can be truncated to this. */
+  /**
+   * The number of pages that either meta page may refer to. The file can be truncated to that
+   * length.
+   */
   get neededPageCount(): number {
     return Math.max(this.#view.meta.pageCount, this.#previousPageCount);
   }
@@ -143,7 +147,10 @@ export class Db {
     return this.#tx;
   }
 
-  /** Publishes a durable transaction as the latest state. This invalidates its `Run` buffers. */
+  /**
+   * Publishes a durable transaction as the latest state. The page buffers that the transaction
+   * returned for writing (`Run`) become invalid.
+   */
   committed(tx: Tx): void {
     assert(tx === this.#tx, "committed transaction is not the active transaction");
     this.#tx = undefined;
@@ -200,7 +207,7 @@ export function emptyFile(pageSize: number = DEFAULT_PAGE_SIZE): Uint8Array {
 
 const MAX_READ_BYTES = 1 << 20;
 /**
- * Pages at most this far apart are read together, including any pages in between, because one
+ * The maximum distance between two pages that are read together with the pages in between. One
  * sequential read is faster than several small reads.
  */
 const MAX_STRIDE_PAGES = 16;

@@ -80,7 +80,7 @@ export class FreePages {
   add(spans: readonly Span[]): void {
     const last = spans.reduce((end, { start, count }) => Math.max(end, start + count), 0);
     if (last > this.#words.length * WORD_PAGES) this.#grow(last);
-    // For many spans, one pass over the whole tree is faster than a path for each.
+    // For many spans, one pass over the whole tree is faster than updating one path per span.
     const isBulk = spans.length > this.#words.length / 8;
     for (const { start, count } of spans) {
       this.#set(start, start + count, true);
@@ -233,7 +233,7 @@ function bitCount(bits: number): number {
   return Math.imul((fours + (fours >>> 4)) & 0x0f0f0f0f, 0x01010101) >>> 24;
 }
 
-/** A set of page ids: one bit each, 256 KiB for the two million pages of an 8 GiB file. */
+/** A bitmap of page IDs. It takes 256 KiB for the two million pages of an 8 GiB file. */
 export class PageSet {
   #words: Uint32Array;
 

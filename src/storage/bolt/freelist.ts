@@ -32,12 +32,13 @@ export class Freelist {
   /** The number of pages in `#pending` and `#pinnedRuns`. */
   #pendingPages = 0;
   /**
-   * While the file is being shrunk, `allocateUpTo` prefers short runs below this page to long runs
-   * beyond it.
+   * A page ID that is set while the file is being shrunk. `allocateUpTo` prefers a short run of
+   * pages below this ID to a long run beyond it.
    */
   contiguousBelow: number = Infinity;
   /**
-   * The region being evacuated to form one free run. Its free pages are withheld until `unreserve`.
+   * The region that defragmentation is emptying in order to create one long run of free pages. Its
+   * free pages cannot be allocated until `unreserve` is called.
    */
   #reserved: Span = { start: 0, count: 0 };
   #withheld: Span[] = [];
@@ -225,9 +226,9 @@ function isNeeded(run: FreedRun, readers: readonly number[]): boolean {
   return low < readers.length && readers[low]! < run.freedBy;
 }
 
-// The on-disk freelist: the IDs of all free pages in ascending order. We read it but, like etcd,
-// never write it. It has no checksum, and a single wrong ID would make a commit overwrite live
-// data.
+// The on-disk freelist: the IDs of all free pages in ascending order. We can read such a list, but
+// like etcd, we never write one. The list has no checksum, and a single wrong ID would make a
+// commit overwrite live data.
 
 /** This header count means that the actual count is stored in the first element. */
 const COUNT_OVERFLOW = 0xffff;

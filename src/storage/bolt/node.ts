@@ -107,8 +107,9 @@ export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.l
 const MIN_BRANCH_KEYS = 2;
 
 /**
- * Two large values share a leaf only up to this many pages. Above it, sharing saves less than 3%,
- * which does not justify reading and rewriting both values whenever one of them is needed.
+ * The maximum size, in pages, of a leaf that two large values share. In a larger leaf, sharing
+ * saves less than 3% of the space, which does not justify reading and rewriting both values
+ * whenever one of them is needed.
  */
 const MAX_SHARED_PAGES = 32;
 

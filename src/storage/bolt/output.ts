@@ -25,8 +25,9 @@ export interface Run {
 }
 
 /**
- * Nodes are often spilled one at a time. Reserving an extent of at least this many pages keeps them
- * contiguous, so that they share one write.
+ * The minimum size of an extent, which is a range of pages reserved for upcoming nodes. Nodes are
+ * often written one at a time, and an extent keeps them contiguous, so that they share one write
+ * call.
  */
 const MIN_EXTENT_PAGES = 64;
 

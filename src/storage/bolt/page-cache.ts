@@ -5,8 +5,8 @@
 // are for branch pages and recent keys, so branch pages have their own queue.
 //
 // Evicted slabs are expensive garbage: a few dozen megabytes trigger a full garbage collection,
-// which causes a long pause when the key index is large. So a leaf is admitted only on its second
-// read. The first read goes through a scratch buffer (`transientPage`).
+// which causes a long pause when the key index is large. A leaf is therefore cached only on its
+// second read. The first read goes through a scratch buffer (`transientPage`).
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import {
@@ -31,14 +31,20 @@ const OVERFLOW_CACHE_BYTES = 4 << 20;
 /** Capacity for branch pages, which is enough for a 2 GiB file. */
 const BRANCH_CACHE_BYTES = 8 << 20;
 const SLAB_BYTES = 64 << 10;
-/** Larger leaves are cached on their first read. A leaf with 10 KB records takes 20 to 40 KB. */
+/**
+ * The size of the scratch buffer. Leaves that do not fit are cached on their first read. A leaf
+ * with 10 KB records takes 20 to 40 KB.
+ */
 const SCRATCH_BYTES = 256 << 10;
 /**
  * Slots in the admission filter, which remembers the leaves that were read once. It has about as
  * many slots as the cache has pages.
  */
 const SEEN_COUNT = 8192;
-/** Slots for leaves with overflow pages. A prime, because such leaves are often evenly spaced. */
+/**
+ * Additional filter slots for leaves with overflow pages. The count is prime, because such leaves
+ * are often evenly spaced.
+ */
 const SEEN_OVERFLOW_COUNT = 127;
 
 interface Slab {

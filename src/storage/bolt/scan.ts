@@ -19,7 +19,7 @@ import type { PageCache } from "./page-cache.ts";
 /** The maximum read size. Larger reads are no faster. */
 const MAX_EXTENT_BYTES = 256 << 10;
 
-/** Leaves at most this many pages apart are read together. */
+/** The maximum distance, in pages, between two leaves that are read together. */
 const MAX_STRIDE_PAGES = 8;
 
 /** Provides the memory that a scan reads into. */

@@ -1,5 +1,6 @@
 // Incremental, in-place file shrinking. Each transaction relocates some nodes from the end of the
-// file to lower free pages. Once the end is unused, the high-water mark drops.
+// file to lower free pages. Once the end is unused, the high-water mark drops. A sweep is one pass
+// over all buckets, and may span many transactions.
 //
 //   ■■□■□□■■□□■□│■□□■□■      ■ used, □ free, │ target size
 //   ■■■■■□■■■□■■│□□□□□□      after one sweep over the tree
@@ -21,7 +22,7 @@ const STEP_WORK = 32;
 /** Free pages to leave below the target size, because a transaction allocates before it frees. */
 const RESERVE_PAGES = 16;
 const RESERVE_RATIO = 1 / 32;
-/** A sweep that would reclaim less than this is not worthwhile. */
+/** The minimum gain, in pages and as a fraction of the file, that makes a sweep worthwhile. */
 const MIN_RECLAIM_PAGES = 16;
 const MIN_RECLAIM_RATIO = 1 / 32;
 

@@ -36,9 +36,15 @@ export interface Relocation {
   /** Nodes that start within pages [from, to) are moved. */
   readonly from: number;
   readonly to: number;
-  /** A node moves only if there is a free run below this page or below the node's current page. */
+  /**
+   * A page ID. A node moves only if there is a run of free pages below this ID or below the node's
+   * current page.
+   */
   readonly below: number;
-  /** The total and the largest page count of the nodes that found no free run. */
+  /**
+   * The combined and the largest size, in pages, of the nodes that could not move because no run of
+   * free pages was long enough.
+   */
   stuckPages: number;
   largestStuck: number;
 }
@@ -406,7 +412,7 @@ function hasNoModifiedChild(node: Node): boolean {
 
 class Merger {
   readonly #store: TreeStore;
-  /** A node of at most this size is merged with a sibling. */
+  /** The maximum size of a node that is merged with a sibling. */
   readonly #mergeBytes: number;
 
   constructor(store: TreeStore, mergeBytes: number) {
@@ -498,7 +504,8 @@ class Merger {
 const MAX_EXPECTED_PAGES = 256;
 
 /**
- * One unit of work: copying this many bytes costs about as much as the fixed overhead of a node.
+ * The number of bytes that count as one unit of work. Copying them costs about as much as the fixed
+ * overhead of a node.
  */
 const BYTES_PER_WORK = 16 * 1024;
 

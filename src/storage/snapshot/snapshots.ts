@@ -97,8 +97,8 @@ export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
 }
 
 /**
- * Validates all `.snap` files. An invalid file that the WAL has no record of may come from an
- * interrupted write, and is renamed to `.broken`.
+ * Validates all `.snap` files. If an invalid file has no snapshot record in the WAL, it may come
+ * from an interrupted write, so it is renamed to `.broken`.
  * @throws SnapError if the file of a recorded snapshot is corrupted
  */
 export function checkSnapshots(
@@ -150,7 +150,8 @@ export function removeDatabasesBefore(
 
 /**
  * Returns a job that deletes all but the newest `maxCount` `.snap` files and received databases. It
- * deletes one file per step, because with `--snapshot-count=50` a thousand may be due together.
+ * deletes one file per step, because with `--snapshot-count=50` there may be a thousand files to
+ * delete.
  */
 export function purgeSnapshots(disk: Disk, log: Logger, directory: string, maxCount: number): Job {
   const names = disk.list(directory);

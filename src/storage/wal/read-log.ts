@@ -33,7 +33,10 @@ export interface WalContents {
   readonly base: { readonly index: number; readonly term: number };
   /** The contiguous entries after `base`. They own their data. */
   readonly entries: WalEntry[];
-  /** The small entries among those omitted before `entries`, if `includeSmall` was set. */
+  /**
+   * The small entries that precede `entries` and were left out of it. Empty unless `includeSmall`
+   * was set.
+   */
   readonly omitted: readonly WalEntry[];
   /** The index of the last entry, or of the snapshot if none follow it. */
   readonly lastIndex: number;
@@ -58,7 +61,7 @@ export interface WalReadOptions {
   readonly appliedIndex: number;
   /** How many bytes of the newest applied entries to return anyway, for lagging followers. */
   readonly retainBytes?: number | undefined;
-  /** Return small omitted entries in `omitted`. */
+  /** If true, small applied entries that are left out of `entries` are returned in `omitted`. */
   readonly includeSmall?: boolean;
 }
 
@@ -82,7 +85,8 @@ const STEP_BYTES = 4 * 1024 * 1024;
 export const NO_SNAPSHOT: WalSnapshot = { index: 0, term: 0, confState: undefined };
 
 /**
- * Reads the entries after `from`, which must have a snapshot record in the WAL. Takes no lock.
+ * Reads the entries after `from`, which must have a snapshot record in the WAL. Does not lock the
+ * WAL.
  * @throws WalError if the WAL is corrupted. A torn final write does not count as corruption.
  */
 export function readLog(
@@ -154,7 +158,7 @@ function sizeOf(disk: Disk, path: string): number {
 
 /**
  * Returns the committed snapshots, oldest first. A member starts from the last one. The result is
- * empty only if even the initial snapshot record is gone. It is sorted because early Quorate
+ * empty only if even the initial snapshot record is gone. Sorting is needed because early Quorate
  * versions could write an older record after the record of a leader's snapshot.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
@@ -453,8 +457,8 @@ class ReplayCollector {
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
     if (at < 0) {
-      // The entry is at or before the base, but it still truncates everything after it. (etcd's
-      // replay keeps the truncated entries, so an etcd member can vote as if its log were older
+      // The entry is at or before the base, but it still overwrites all later entries. (etcd's
+      // replay keeps those overwritten entries, so an etcd member can vote as if its log were older
       // than the log that it has acknowledged.)
       this.#truncate(0);
       while ((this.#omitted.at(-1)?.index ?? 0) >= index) this.#omitted.pop();

@@ -42,7 +42,7 @@ export interface WalEntry {
 export const FRAME_BYTES = 8;
 const PADDED = 0x80;
 const MAX_CRC_BYTES = 5;
-/** CRCs from this value upward (15 in 16) need a full five-byte varint. */
+/** The smallest CRC that needs a full five-byte varint. That applies to 15 of every 16 CRCs. */
 const MIN_FIVE_BYTE_CRC = 0x1000_0000;
 /** An upper bound on a record's size, excluding its payload. */
 const MAX_OVERHEAD_BYTES = 80;

@@ -12,14 +12,21 @@ import type { WalTail } from "./read-log.ts";
 import { listSegments, SEGMENT_BYTES, type SegmentName, segmentName } from "./segment.ts";
 import type { WalOptions } from "./wal.ts";
 
-/** Preallocation starts when the active segment is this full. */
+/**
+ * The fraction of the active segment that is written before preallocation of the next segment
+ * starts.
+ */
 const PREPARE_AT = 1 / 4;
-/** Preallocation must progress this much faster than the rest of the active segment fills. */
+/**
+ * The required speed of preallocation, relative to the speed at which the rest of the active
+ * segment fills.
+ */
 const AHEAD_FACTOR = 1.5;
 /**
- * Writing to a sparse segment forces a file system journal commit, which also flushes database
- * pages and doubles the latency and CPU cost. Once this much has been written to a sparse segment,
- * preallocation starts, and the WAL rotates as soon as it completes.
+ * The number of bytes written to a sparse (not preallocated) segment before preallocation starts.
+ * The WAL then rotates as soon as the next segment is ready. Writing to a sparse segment forces a
+ * file system journal commit, which also flushes database pages and doubles the latency and CPU
+ * cost.
  */
 const SPARSE_BYTES = 1024 * 1024;
 
@@ -45,7 +52,7 @@ export class SegmentFiles {
   /** The next segment is prepared when the offset reaches this value. */
   #prepareAt: number;
   #next: SegmentPreallocator | undefined;
-  /** Segments before the segment that contains this index can be purged. */
+  /** A log index. Segments that contain only earlier entries can be purged. */
   #releasedIndex = 0;
   /** The number of segments that `purge` retains. */
   #maxSegments = Number.POSITIVE_INFINITY;

@@ -125,8 +125,8 @@ export class Wal {
           `write-ahead log ${directory}: locked by another process; stop that process first`,
         );
       }
-      // A killed process may have renamed files without syncing. Make that durable before relying
-      // on it.
+      // A killed process may have renamed files without syncing the directory. Make those renames
+      // durable before relying on them.
       disk.syncDirectory(directory);
       disk.syncDirectory(dirname(directory));
       const { contents, tail } = yield* readLogSteps(disk, directory, from, readOptions);
@@ -459,11 +459,11 @@ function copyFile(disk: Disk, source: File, path: string): void {
   }
 }
 
-// The queue of snapshot records. A member starts from the newest record, so an older record must
-// never follow a newer record. The entries after the older snapshot are gone, so the member could
-// not restart from it. That race occurs when a member takes a local snapshot while it installs a
-// snapshot from the leader. A queued record that has been superseded completes without being
-// written.
+// The queue of snapshot records. A member starts from the last snapshot record, so a record for an
+// older snapshot must never follow a record for a newer snapshot. The member could not restart from
+// the older snapshot, because the entries after it are gone. Records can arrive in that order when
+// a member takes a local snapshot while it installs a snapshot from the leader. A queued record
+// that has been superseded completes without being written.
 
 /** The position of a snapshot. `autoLeave` is encoded only if it is set in `confState`. */
 interface SnapshotRecord {

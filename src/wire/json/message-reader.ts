@@ -446,7 +446,9 @@ function trimTrailingZeros(digits: string): string {
 // once per nesting level would cost O(depth × size), so the prefixes of large messages are instead
 // inserted in one final pass.
 
-/** Messages up to this size are shifted immediately, which takes about a microsecond. */
+/**
+ * The maximum size of a message that is shifted immediately. The shift takes about a microsecond.
+ */
 const MAX_SHIFT_BYTES: number = 16 * 1024;
 const INITIAL_BYTES = 256;
 const RESERVED_PREFIX_BYTES = 1;
@@ -456,7 +458,10 @@ const MAX_RETAINED_BYTES: number = 64 * 1024;
 class NestedOutput {
   bytes: Uint8Array = Buffer.allocUnsafeSlow(INITIAL_BYTES);
   length = 0;
-  /** Ascending offsets of the unwritten length prefixes, for open and for large messages. */
+  /**
+   * The ascending offsets of the length prefixes that are not written yet, because their messages
+   * are unfinished or large.
+   */
   readonly #prefixOffsets: number[] = [];
   /** The lengths of large messages, parallel to `#prefixOffsets`. */
   readonly #lengths: number[] = [];

@@ -100,7 +100,7 @@ export class JsonScanner implements Token {
   hasHighByte = false;
   line = 1;
   column = 1;
-  /** The start of a token that spans packets. */
+  /** The buffered beginning of a token that spans several input chunks (packets). */
   #partial: Buffer = EMPTY;
   #partialLength = 0;
 

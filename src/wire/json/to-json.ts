@@ -125,7 +125,8 @@ function wordsOf({ low, high }: Reader): bigint {
 
 /** Returns a string as JSON. */
 export function quoteJson(text: string, style: JsonStyle): string {
-  // The gateway passes chunks through encoding/json again, which escapes HTML characters.
+  // For streamed responses, etcd's gateway passes each message through Go's encoding/json again,
+  // which escapes HTML characters.
   return style === "spaced" ? JSON.stringify(text) : goJson(text);
 }
 
@@ -177,7 +178,10 @@ function isWireTypeOf(field: FieldDescriptor, wireType: number): boolean {
 // Call `push` with chunks, split at any offset, until `isDone`. The concatenated results equal the
 // output of `toJson`.
 
-/** Embedded messages up to this size are buffered whole. Larger messages are streamed by field. */
+/**
+ * The maximum size of an embedded message that is buffered whole. Larger messages are streamed
+ * field by field.
+ */
 const MAX_BUFFERED_MESSAGE_BYTES: number = 32 * 1024;
 /** Upper bound on a tag plus a varint value or length. */
 const MAX_FIELD_HEADER_BYTES = 20;
@@ -199,7 +203,9 @@ export class JsonMessagePrinter {
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
   /** Offset of the reader's first byte in the message. */
   #offset = 0;
-  /** Input that is not printed yet, and how many bytes are needed to continue. */
+  /**
+   * The input that is not printed yet. `#neededBytes` is the size that it must reach to continue.
+   */
   #rest: Uint8Array[] = [];
   #restBytes = 0;
   #neededBytes = 0;
