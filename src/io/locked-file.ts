@@ -11,7 +11,7 @@ const PROT_READ = 1;
 const MAP_SHARED = 1;
 
 /** How often to check whether the file has grown or been replaced. */
-const CHECK_MS = 5000;
+const CHECK_INTERVAL_MS = 5000;
 
 interface Mapping {
   readonly address: number;
@@ -50,7 +50,7 @@ export class LockedFile {
   /** Locks the file, calls `done`, and relocks it every few seconds as it changes. */
   lock(done: () => void = () => {}): void {
     const onLocked = (): void => {
-      this.#timer = this.#clock.after(CHECK_MS, () => this.lock());
+      this.#timer = this.#clock.after(CHECK_INTERVAL_MS, () => this.lock());
       done();
     };
     try {

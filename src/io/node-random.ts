@@ -28,8 +28,8 @@ export class NodeRandom implements Random {
     // Rejection sampling avoids modulo bias.
     const limit = RANGE - (RANGE % bound);
     for (;;) {
-      const draw = this.#draw48();
-      if (draw < limit) return draw % bound;
+      const value = this.#nextUint48();
+      if (value < limit) return value % bound;
     }
   }
 
@@ -42,18 +42,18 @@ export class NodeRandom implements Random {
     return this;
   }
 
-  #draw48(): number {
+  #nextUint48(): number {
     if (this.#used + 6 > POOL_BYTES) {
       randomFill(this.#pool);
       this.#used = 0;
     }
-    const draw = this.#pool.readUIntLE(this.#used, 6);
+    const value = this.#pool.readUIntLE(this.#used, 6);
     this.#used += 6;
-    return draw;
+    return value;
   }
 }
 
 /** Generates the secret key for a hash table with client-chosen keys, to prevent hash flooding. */
-export function drawHashKey(random: Random): HashKey {
+export function randomHashKey(random: Random): HashKey {
   return { low: random.below(2 ** 32), high: random.fork("hash key").below(2 ** 32) };
 }

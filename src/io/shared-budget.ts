@@ -50,7 +50,7 @@ const MIN_LIMIT_FRACTION = 1 / 8;
 const LONG_LIVED_FACTOR = 4;
 
 /** Minimum interval between `onFull` calls. */
-const REPORT_MS = 60_000;
+const MIN_REPORT_INTERVAL_MS = 60_000;
 
 export interface Evictable {
   /**
@@ -143,7 +143,7 @@ export class SharedBudget {
       if (networkScore.sum > highestSum) worstNetwork = account.network;
       highestSum = Math.max(highestSum, networkScore.sum);
     }
-    if (nowMs - this.#reportedMs >= REPORT_MS) {
+    if (nowMs - this.#reportedMs >= MIN_REPORT_INTERVAL_MS) {
       this.#reportedMs = nowMs;
       this.onFull(worstNetwork);
     }

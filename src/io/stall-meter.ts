@@ -16,13 +16,13 @@ import { Histogram } from "../base/metrics.ts";
  * The minimum duration of a step that is tracked individually. Nearly all steps are shorter, and
  * are recorded only in the histogram.
  */
-const TRACKED_MS = 1;
+const MIN_TRACKED_STEP_MS = 1;
 /** The minimum duration of a step that is reported: half of raft's default heartbeat interval. */
-const REPORTED_MS = 50;
+const MIN_REPORTED_STEP_MS = 50;
 /** Minimum interval between reports, because a CPU-starved host stalls constantly. */
-const REPORT_PAUSE_MS = 1000;
+const MIN_REPORT_INTERVAL_MS = 1000;
 /** The window length for `longestSeconds`, which covers the current and the previous window. */
-const SPAN_MS = 60_000;
+const WINDOW_MS = 60_000;
 
 /** The client or peer on whose behalf the work runs. */
 export interface Peer {
@@ -57,9 +57,9 @@ export class StallMeter {
   #longestPeer: Peer | null = null;
   #longest = NO_STALL;
   #reportedMs = Number.NEGATIVE_INFINITY;
-  #spanBeganMs = 0;
-  #spanMaxMs = 0;
-  #previousSpanMaxMs = 0;
+  #windowStartMs = 0;
+  #windowMaxMs = 0;
+  #previousWindowMaxMs = 0;
 
   constructor(nowMs: () => number) {
     this.#nowMs = nowMs;
@@ -104,8 +104,8 @@ export class StallMeter {
 
   /** Returns the duration of the longest step in the last one to two minutes. */
   get longestSeconds(): number {
-    this.#rotateSpan(this.#nowMs());
-    return Math.max(this.#spanMaxMs, this.#previousSpanMaxMs) / 1000;
+    this.#rotateWindow(this.#nowMs());
+    return Math.max(this.#windowMaxMs, this.#previousWindowMaxMs) / 1000;
   }
 
   #endPart(nowMs: number): void {
@@ -120,11 +120,11 @@ export class StallMeter {
     this.#endPart(nowMs);
     const tookMs = nowMs - this.#beganMs;
     this.seconds.observe(tookMs / 1000);
-    if (tookMs < TRACKED_MS) return;
-    this.#rotateSpan(nowMs);
-    if (tookMs > this.#spanMaxMs) this.#spanMaxMs = tookMs;
+    if (tookMs < MIN_TRACKED_STEP_MS) return;
+    this.#rotateWindow(nowMs);
+    if (tookMs > this.#windowMaxMs) this.#windowMaxMs = tookMs;
     if (tookMs > this.#longest.tookMs) this.#longest = this.#stall(tookMs);
-    if (tookMs < REPORTED_MS || nowMs - this.#reportedMs < REPORT_PAUSE_MS) return;
+    if (tookMs < MIN_REPORTED_STEP_MS || nowMs - this.#reportedMs < MIN_REPORT_INTERVAL_MS) return;
     this.#reportedMs = nowMs;
     this.onStall?.(this.#stall(tookMs));
   }
@@ -139,12 +139,12 @@ export class StallMeter {
     };
   }
 
-  #rotateSpan(nowMs: number): void {
-    const sinceMs = nowMs - this.#spanBeganMs;
-    if (sinceMs < SPAN_MS) return;
-    this.#previousSpanMaxMs = sinceMs < 2 * SPAN_MS ? this.#spanMaxMs : 0;
-    this.#spanMaxMs = 0;
-    this.#spanBeganMs = nowMs;
+  #rotateWindow(nowMs: number): void {
+    const sinceMs = nowMs - this.#windowStartMs;
+    if (sinceMs < WINDOW_MS) return;
+    this.#previousWindowMaxMs = sinceMs < 2 * WINDOW_MS ? this.#windowMaxMs : 0;
+    this.#windowMaxMs = 0;
+    this.#windowStartMs = nowMs;
   }
 }
 

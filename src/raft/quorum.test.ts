@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 import fc from "fast-check";
 import { configurationOf } from "./confchange.ts";
-import { jointVote, majorityReached, majorityVote, quorumOf, type VoteResult } from "./quorum.ts";
+import { jointVote, majorityValue, majorityVote, quorumOf, type VoteResult } from "./quorum.ts";
 import { Tracker } from "./tracker.ts";
 
 const limits = { maxInflightCount: 4, maxInflightBytes: 0 };
@@ -35,7 +35,7 @@ test("a quorum is more than half", () => {
 test("the majority index matches the reference implementation", () => {
   fc.assert(
     fc.property(fc.array(fc.nat(12), { maxLength: 9 }), (values) => {
-      assert.equal(majorityReached([...values]), referenceMajority(values));
+      assert.equal(majorityValue([...values]), referenceMajority(values));
     }),
   );
 });

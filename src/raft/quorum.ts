@@ -11,7 +11,7 @@ export function quorumOf(voterCount: number): number {
  * Returns the highest value that a majority has reached: the largest v such that a quorum of
  * `values` is ≥ v, or Infinity when there are no values. Reorders `values`.
  */
-export function majorityReached(values: number[]): number {
+export function majorityValue(values: number[]): number {
   const count = values.length;
   if (count === 0) return Number.POSITIVE_INFINITY;
   if (count === 1) return values[0]!;

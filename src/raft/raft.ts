@@ -39,7 +39,7 @@ import {
   type RaftStatus,
   type Ready,
   type Role,
-  statusOf,
+  raftStatus,
 } from "./ready.ts";
 import {
   advance,
@@ -361,7 +361,7 @@ export class Raft {
   }
 
   status(): RaftStatus {
-    return statusOf(this.#core);
+    return raftStatus(this.#core);
   }
 }
 

@@ -71,7 +71,7 @@ function enqueue(core: Core, request: ReadRequest): void {
   const reads = core.reads;
   if (reads.waiting.length >= MAX_WAITING_READS) return;
   reads.waiting.push(request);
-  reads.acknowledged.set(core.id, issuedPosition(core));
+  reads.acknowledged.set(core.id, newestPosition(core));
   startRound(core);
 }
 
@@ -85,7 +85,7 @@ function startRound(core: Core): void {
 export function confirmReads(core: Core, from: bigint, context: Uint8Array): void {
   const position = decodePosition(context);
   // This leader never sent that position, so the response confirms nothing.
-  if (position <= 0 || position > issuedPosition(core)) return;
+  if (position <= 0 || position > newestPosition(core)) return;
   const reads = core.reads;
   if (position <= (reads.acknowledged.get(from) ?? 0)) return;
   reads.acknowledged.set(from, position);
@@ -131,7 +131,7 @@ function hasCommittedInTerm(core: Core): boolean {
  */
 export function flushHeartbeat(core: Core): void {
   core.heartbeatPending = false;
-  core.reads.lastSent = issuedPosition(core);
+  core.reads.lastSent = newestPosition(core);
   const context = core.reads.waiting.length > 0 ? encodePosition(core.reads.lastSent) : undefined;
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
@@ -144,7 +144,7 @@ export function flushHeartbeat(core: Core): void {
   }
 }
 
-function issuedPosition(core: Core): number {
+function newestPosition(core: Core): number {
   return core.reads.confirmed + core.reads.waiting.length;
 }
 

@@ -110,7 +110,7 @@ export interface RaftStatus {
   readonly progress: ReadonlyMap<bigint, ProgressStatus>;
 }
 
-export function statusOf(core: Core): RaftStatus {
+export function raftStatus(core: Core): RaftStatus {
   const { id, term, vote, lead, role, leadTransferee, log, tracker } = core;
   const progress = new Map<bigint, ProgressStatus>();
   for (const member of role === "leader" ? tracker.members : []) {

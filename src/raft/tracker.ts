@@ -3,7 +3,7 @@
 
 import { ascending, type Configuration, confStateOf } from "./confchange.ts";
 import { Inflights, Progress } from "./progress.ts";
-import { jointVote, majorityReached, majorityVote, type VoteResult } from "./quorum.ts";
+import { jointVote, majorityValue, majorityVote, type VoteResult } from "./quorum.ts";
 import type { ConfState } from "./ready.ts";
 
 interface InflightLimits {
@@ -102,15 +102,15 @@ export class Tracker {
     const matches = this.#matches;
     matches.length = voters.length;
     for (let i = 0; i < voters.length; i++) matches[i] = voters[i]!.match;
-    return majorityReached(matches);
+    return majorityValue(matches);
   }
 
   /** Like `committed`, but for arbitrary acknowledged positions, such as ReadIndex positions. */
   quorumPosition(positions: ReadonlyMap<bigint, number>): number {
     const position = ({ id }: Progress) => positions.get(id) ?? 0;
     return Math.min(
-      majorityReached(this.incoming.map(position)),
-      majorityReached(this.outgoing.map(position)),
+      majorityValue(this.incoming.map(position)),
+      majorityValue(this.outgoing.map(position)),
     );
   }
 

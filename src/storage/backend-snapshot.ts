@@ -8,7 +8,7 @@ import type { BackendMetrics } from "./backend-options.ts";
 import type { View } from "./bolt/db.ts";
 import { encodeMetaPage } from "./bolt/meta.ts";
 import { fallbackMeta } from "./checksum.ts";
-import { contentsOf, type Store } from "./store.ts";
+import { readStoreSummary, type Store } from "./store.ts";
 
 export class BackendSnapshot {
   /** The size up to the high-water mark; the rest of the file is not part of the snapshot. */
@@ -38,7 +38,7 @@ export class BackendSnapshot {
       savedIndex: this.savedIndex,
       appliedIndex: this.appliedIndex,
       term: this.term,
-    } = contentsOf(store));
+    } = readStoreSummary(store));
     const { meta } = this.#view;
     this.txid = meta.txid;
     this.sizeBytes = meta.pageCount * meta.pageSize;

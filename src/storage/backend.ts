@@ -44,7 +44,7 @@ import { Bucket, MetaKey } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
 import { Verification } from "./verify.ts";
 
-const PROGRESS_MS = 1000;
+const PROGRESS_LOG_INTERVAL_MS = 1000;
 
 /**
  * Returns a `StoreOptions.shouldWaitForScan` callback that also logs the estimated time remaining.
@@ -59,7 +59,7 @@ function scanWaitPolicy(options: BackendOptions): (progress: number) => boolean 
       log.info("continuing the freelist scan in the background");
       return false;
     }
-    if (tookMs - loggedMs < PROGRESS_MS || progress === 0) return true;
+    if (tookMs - loggedMs < PROGRESS_LOG_INTERVAL_MS || progress === 0) return true;
     loggedMs = tookMs;
     const leftSeconds = Math.ceil((tookMs * (1 / progress - 1)) / 1000);
     log.info("scanning for free pages", { remaining: durationText(1000 * leftSeconds) });
@@ -325,8 +325,8 @@ export class Backend {
    * The size of the pages that are unused but cannot be reused yet, because a reader of an older
    * state (such as a snapshot transfer) has them pinned.
    */
-  get heldBytes(): number {
-    return this.#queue.store.db.heldBytes;
+  get pinnedBytes(): number {
+    return this.#queue.store.db.pinnedBytes;
   }
 
   /** The size of the changes that are not in the file yet. */
@@ -503,7 +503,7 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
     MetaKey.consistentIndex,
     MetaKey.term,
     MetaKey.storageVersion,
-    MetaKey.ownIndex,
+    MetaKey.quorateIndex,
     MetaKey.leaseEpoch,
     MetaKey.savedIndex,
     MetaKey.checksums,

@@ -27,8 +27,8 @@ export const OVERLOAD_BYTES: number = 64 << 20;
  */
 const OVERLOAD_BATCHES = 10;
 /** The limits for a small batch, whose commit may be deferred. */
-const SMALL_BYTES = 2 << 20;
-const SMALL_COUNT = 4096;
+const MAX_SMALL_BATCH_BYTES = 2 << 20;
+const MAX_SMALL_BATCH_CHANGES = 4096;
 /**
  * The maximum average size of a change in a small batch. Larger changes are committed without
  * deferral, because the backend quota counts changes only once they are in the file.
@@ -77,8 +77,8 @@ export class Batch {
   /** Reports whether the batch has only a few small changes. */
   get isSmall(): boolean {
     const count = this.records.count + this.changeCount;
-    const maxBytes = Math.min(SMALL_BYTES, (count + 1) * SMALL_CHANGE_BYTES);
-    return count < SMALL_COUNT && this.sizeBytes < maxBytes;
+    const maxBytes = Math.min(MAX_SMALL_BATCH_BYTES, (count + 1) * SMALL_CHANGE_BYTES);
+    return count < MAX_SMALL_BATCH_CHANGES && this.sizeBytes < maxBytes;
   }
 
   /** Reports whether this batch has grown enough during a slow commit to require backpressure. */
@@ -105,7 +105,7 @@ export class Batch {
   seal(): void {
     const meta = (key: Uint8Array, value: Uint8Array) => this.change(Bucket.meta, key, value);
     if (this.appliedIndex > 0) meta(MetaKey.consistentIndex, uint64Bytes(this.appliedIndex));
-    if (this.hasApplied) meta(MetaKey.ownIndex, uint64Bytes(this.appliedIndex));
+    if (this.hasApplied) meta(MetaKey.quorateIndex, uint64Bytes(this.appliedIndex));
     if (this.term > 0) meta(MetaKey.term, uint64Bytes(this.term));
     if (this.#confState !== undefined) meta(MetaKey.confState, this.#confState);
   }
@@ -218,8 +218,8 @@ export class RecordBatch {
     assert(sub <= MAX_SUB_REVISION, "transaction has too many changes", sub);
     if (index > 0) {
       const last = this.mainAt(index - 1);
-      const grows = main > last || (main === last && sub > this.subAt(index - 1));
-      assert(grows, "record revision is not increasing (main, previous main)", main, last);
+      const isIncreasing = main > last || (main === last && sub > this.subAt(index - 1));
+      assert(isIncreasing, "record revision is not increasing (main, previous main)", main, last);
     }
     const keySize = tombstone ? TOMBSTONE_BYTES : REVISION_BYTES;
     const start = this.#chunks.reserve(keySize + valueBytes);

@@ -20,7 +20,7 @@ import type { Commit, Tx } from "./bolt/tx.ts";
 import { addEntry, type Checksums, RunningChecksums } from "./checksum.ts";
 import { Defragmentation } from "./defragmentation.ts";
 import { Bucket, MetaKey } from "./schema.ts";
-import { contentsOf, encodeCommitHint, type Store } from "./store.ts";
+import { encodeCommitHint, readStoreSummary, type Store } from "./store.ts";
 
 /** The polling interval while a replacement waits for readers to finish. */
 const READERS_RETRY_MS = 5;
@@ -92,7 +92,7 @@ export class CommitQueue {
 
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
-    const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = contentsOf(store);
+    const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = readStoreSummary(store);
     this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;

@@ -186,7 +186,7 @@ export class Defragmentation {
     const shrinker = this.#shrinker!;
     this.#isTailUnreferenced = shrinker.isDone;
     if (!shrinker.isDone)
-      yield* shrinker.step(tx, this.#isPaced ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
+      yield* shrinker.step(tx, this.#isThrottled ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
   }
 
   /** Schedules the next commit. */
@@ -198,7 +198,7 @@ export class Defragmentation {
     // A commit for client writes may have run while the next defragmentation commit was already
     // scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
-    const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
+    const pauseMs = this.#isThrottled ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
     this.#pauseTimer = clock.after(pauseMs, () => {
       this.#pauseTimer = undefined;
       if (this.needsCommit) this.#deps.commit();
@@ -220,7 +220,7 @@ export class Defragmentation {
     });
   }
 
-  get #isPaced(): boolean {
+  get #isThrottled(): boolean {
     const idleMs = this.#deps.options.clock.monotonicMs() - this.#lastChangeMs;
     return !this.#isUrgent && idleMs <= IDLE_AFTER_MS;
   }

@@ -55,8 +55,8 @@ export const MetaKey: {
     | "storageVersion"
     | "scheduledCompactRev"
     | "finishedCompactRev"
-    | "askedCompactRev"
-    | "ownIndex"
+    | "clientCompactRev"
+    | "quorateIndex"
     | "leaseEpoch"
     | "checksums"
     | "savedIndex"]: Uint8Array;
@@ -67,8 +67,8 @@ export const MetaKey: {
   storageVersion: latin1Bytes("storageVersion"),
   scheduledCompactRev: latin1Bytes("scheduledCompactRev"),
   finishedCompactRev: latin1Bytes("finishedCompactRev"),
-  askedCompactRev: latin1Bytes("quorateClientCompactRev"),
-  ownIndex: latin1Bytes("quorateIndex"),
+  clientCompactRev: latin1Bytes("quorateClientCompactRev"),
+  quorateIndex: latin1Bytes("quorateIndex"),
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
   checksums: latin1Bytes("quorateChecksums"),
   savedIndex: latin1Bytes("quorateSavedIndex"),
@@ -93,7 +93,7 @@ export const MEMBER_REMOVED: Uint8Array = latin1Bytes("removed");
 export function wasLastAppliedByQuorate(records: {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
 }): boolean {
-  const [theirs, ours] = [MetaKey.consistentIndex, MetaKey.ownIndex].map((key) => {
+  const [theirs, ours] = [MetaKey.consistentIndex, MetaKey.quorateIndex].map((key) => {
     const bytes = records.get(Bucket.meta, key);
     return bytes === undefined ? 0 : readUint64(bytes);
   });

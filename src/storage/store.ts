@@ -128,7 +128,7 @@ export class Store {
   growTo(pageCount: number): void {
     const neededBytes = (pageCount + 1) * this.db.pageSize;
     if (neededBytes <= this.#fileSizeBytes) return;
-    this.#fileSizeBytes = lengthFor(neededBytes);
+    this.#fileSizeBytes = fileLengthFor(neededBytes);
     this.file.truncate(this.#fileSizeBytes);
   }
 
@@ -138,7 +138,7 @@ export class Store {
    * progress.
    */
   truncateStep(isAllowed: () => boolean, done: () => void): boolean {
-    const lengthBytes = lengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
+    const lengthBytes = fileLengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Hysteresis: keep one growth increment, or the file would soon grow again.
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
@@ -189,7 +189,7 @@ export class Store {
 }
 
 /** Returns the file length to allocate for `neededBytes` of pages. */
-function lengthFor(neededBytes: number): number {
+function fileLengthFor(neededBytes: number): number {
   if (neededBytes >= GROWTH_BYTES) return neededBytes + GROWTH_BYTES;
   let lengthBytes = MIN_FILE_BYTES;
   while (lengthBytes < neededBytes) lengthBytes *= 2;
@@ -339,7 +339,7 @@ function withCorruptionContext<Result>(file: File, read: () => Result): Result {
 
 // A summary of a database's contents, read when it is opened.
 
-interface StoreContents {
+interface StoreSummary {
   /**
    * Empty for a database that a member has written. A newly created bbolt file lacks these buckets.
    */
@@ -353,7 +353,7 @@ interface StoreContents {
   readonly savedIndex: number;
 }
 
-export function contentsOf(store: Store): StoreContents {
+export function readStoreSummary(store: Store): StoreSummary {
   const { view } = store.db;
   const meta = view.bucket(Bucket.meta);
   const numberAt = (key: Uint8Array) => readUint64(meta?.get(key) ?? new Uint8Array(8));
@@ -361,7 +361,7 @@ export function contentsOf(store: Store): StoreContents {
     missingBuckets: ALL_BUCKETS.filter((name) => view.bucket(name) === undefined),
     appliedIndex: numberAt(MetaKey.consistentIndex),
     term: numberAt(MetaKey.term),
-    lastMain: lastMainOf(store),
+    lastMain: readLastMainRevision(store),
     savedIndex: readCommitHint(store.db)?.savedIndex ?? 0,
   };
 }
@@ -370,16 +370,16 @@ export function contentsOf(store: Store): StoreContents {
  * Returns the database's consistent index, or 0 if it is not recorded.
  * @throws DatabaseCorruptedError, DatabaseLockedError
  */
-export function appliedIndexOf(options: StoreOptions): number {
+export function readAppliedIndex(options: StoreOptions): number {
   const store = openWithoutFreelist(options);
   try {
-    return contentsOf(store).appliedIndex;
+    return readStoreSummary(store).appliedIndex;
   } finally {
     store.closeWhenUnused();
   }
 }
 
-function lastMainOf(store: Store): number {
+function readLastMainRevision(store: Store): number {
   let page = store.db.view.bucket(Bucket.key)?.rootPage();
   for (let depth = 0; page !== undefined && !page.isLeaf; depth = descend(depth)) {
     page = store.db.cache.page(page.child(page.count - 1));

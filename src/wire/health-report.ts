@@ -72,7 +72,7 @@ export function displayName({ id, name }: Pick<MemberHealth, "id" | "name">): st
 }
 
 /** Returns the display name of the member with this ID, which need not be in the report. */
-export function nameIn(
+export function memberNameById(
   { members }: { readonly members: readonly MemberHealth[] },
   id: bigint,
 ): string {

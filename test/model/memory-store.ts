@@ -47,7 +47,7 @@ export class MemoryStore implements RecordStore {
     copy.#records = this.#records.slice();
     for (const [name, bucket] of this.#buckets) copy.#buckets.set(name, new Map(bucket));
     copy.put(Bucket.meta, MetaKey.term, uint64Bytes(this.term));
-    for (const key of [MetaKey.consistentIndex, MetaKey.ownIndex]) {
+    for (const key of [MetaKey.consistentIndex, MetaKey.quorateIndex]) {
       copy.put(Bucket.meta, key, uint64Bytes(this.appliedIndex));
     }
     return copy;

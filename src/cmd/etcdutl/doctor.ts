@@ -15,7 +15,7 @@ import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
-import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
+import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { adviceFor } from "../../server/bootstrap/advice.ts";
 import { type BootOptions, boot } from "../../server/bootstrap/boot.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
@@ -287,7 +287,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   let content: ContentSummary | undefined;
   if (problems.length === 0) {
     new FileRecords(store).scanRecords(1, 0, scan.visit);
-    const { mvcc } = loadFile(store, drawHashKey(new NodeRandom()));
+    const { mvcc } = loadFile(store, randomHashKey(new NodeRandom()));
     checkAccounting(mvcc, path, scan, report);
     content = summarize(mvcc);
   }

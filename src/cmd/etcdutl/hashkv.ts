@@ -2,7 +2,7 @@
 // modifying the file. As on a server, an interrupted compaction is treated as complete.
 
 import type { CommandBody } from "../../cli/command.ts";
-import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
+import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
 import { loadFile } from "../../state/mvcc/content-summary.ts";
 import {
@@ -23,7 +23,7 @@ const HASH_BATCH = 10_000;
 const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
-  const { mvcc, unfinished } = loadFile(store, drawHashKey(new NodeRandom()));
+  const { mvcc, unfinished } = loadFile(store, randomHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
   for (const progress of unfinished) {
     if (progress.revision > 0) compaction.resume(progress);

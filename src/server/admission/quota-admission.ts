@@ -68,7 +68,7 @@ export class QuotaAdmission {
     const historyBytes = mvcc.space.total(Column.HistoryBytes);
     return (
       historyBytes >= MIN_EXCESS_HISTORY * quotaBytes &&
-      neededBytes + this.#backend.heldBytes < EXCESS_FACTOR * quotaBytes
+      neededBytes + this.#backend.pinnedBytes < EXCESS_FACTOR * quotaBytes
     );
   }
 }

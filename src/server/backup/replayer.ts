@@ -6,7 +6,7 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { silentLogger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
-import { drawHashKey } from "../../io/node-random.ts";
+import { randomHashKey } from "../../io/node-random.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { apply, applySlice } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
@@ -87,7 +87,7 @@ export class Replayer {
       maxLearners: Number.POSITIVE_INFINITY,
       compactionBatchLimit: COMPACTION_BATCH_LIMIT,
       serverVersion: ETCD_VERSION,
-      hashKey: drawHashKey(random),
+      hashKey: randomHashKey(random),
       isAwaited: () => false,
       onChanges() {},
     });

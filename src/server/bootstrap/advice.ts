@@ -9,7 +9,7 @@ import { openDatabase } from "../../storage/backup/backup.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
 import { listSnapshots, readSnapshot } from "../../storage/snapshot/snapshots.ts";
-import { metadataOf } from "../../storage/wal/read-log.ts";
+import { readWalMetadata } from "../../storage/wal/read-log.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 
 type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
@@ -38,7 +38,7 @@ export function adviceFor(
     membersInSnapshot(disk, options),
 ): string {
   if (members.length === 1) return ONLY_MEMBER;
-  const metadata = attempt(() => metadataOf(disk, memberPaths(options).wal));
+  const metadata = attempt(() => readWalMetadata(disk, memberPaths(options).wal));
   const id = metadata === undefined ? undefined : decodeMetadata(metadata).nodeID;
   const local =
     members.find((member) => member.id === id) ?? members.find(({ name }) => name === options.name);

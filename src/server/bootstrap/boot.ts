@@ -22,7 +22,7 @@ import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
-import { drawHashKey } from "../../io/node-random.ts";
+import { randomHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
@@ -355,7 +355,7 @@ function stateOptionsOf(
     maxLearners: options.maxLearners,
     compactionBatchLimit: options.compactionBatchLimit,
     serverVersion: ETCD_VERSION,
-    hashKey: drawHashKey(world.random),
+    hashKey: randomHashKey(world.random),
     savesMemory: memory !== undefined && isMemoryTight(memory, backend),
     isAwaited: (high, low) => hooks.isAwaited(high, low),
     sliceKeys: options.sliceKeys,

@@ -15,7 +15,7 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { appliedIndexOf } from "../../storage/store.ts";
+import { readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -37,7 +37,7 @@ export function installReceivedDatabase(
   const index = recorded.at(-1)?.index ?? 0;
   if (index === 0 || !disk.exists(dataDir.receivedDatabasePath(index))) return false;
   const path = dataDir.databasePath;
-  const appliedIndex = dataDir.hadDatabase ? appliedIndexOf({ disk, path }) : 0;
+  const appliedIndex = dataDir.hadDatabase ? readAppliedIndex({ disk, path }) : 0;
   if (appliedIndex >= index) return false;
   log.info("Recovering from snapshot backend", { path: dataDir.receivedDatabasePath(index) });
   return dataDir.useReceivedDatabase(index);

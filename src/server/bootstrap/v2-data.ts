@@ -4,7 +4,7 @@
 // etcd 3.6, it refuses to start instead. The keys are not in the database, only in the newest
 // `.snap` file and in the log entries after it.
 
-import { v2KeysOf } from "../../storage/snapshot/v2-store.ts";
+import { listV2Keys } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
@@ -38,7 +38,7 @@ export class V2DataError extends Error {
  * it. Conditions and TTLs are not evaluated, so the result can include keys that no longer exist.
  */
 export function findV2Keys(dump: Uint8Array | undefined, entries: readonly WalEntry[]): string[] {
-  const paths = new Set(dump === undefined ? [] : v2KeysOf(dump));
+  const paths = new Set(dump === undefined ? [] : listV2Keys(dump));
   for (const { type, data } of entries) {
     const request = type === EntryType.EntryNormal ? decodeLegacyRequest(data) : undefined;
     if (request === undefined) continue;

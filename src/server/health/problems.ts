@@ -28,7 +28,7 @@ import {
   archiveText,
   backupText,
   displayName,
-  nameIn,
+  memberNameById,
   newProblem,
   type Runbook,
   requestTotals,
@@ -110,7 +110,7 @@ export function evaluateCluster(
     members,
     voters,
     hasQuorum,
-    reporter: nameIn({ members }, reporterId),
+    reporter: memberNameById({ members }, reporterId),
     reporting: members.filter(
       (candidate): candidate is ReportingMember =>
         candidate.reachable && candidate.report !== undefined,
@@ -378,7 +378,7 @@ function divergenceProblems({ members, alarms }: Cluster): Problem[] {
 function noSpaceProblems({ members, alarms }: Cluster): Problem[] {
   const raisedBy = alarms
     .filter(({ alarm }) => alarm === AlarmType.NOSPACE)
-    .map(({ memberID }) => nameIn({ members }, memberID));
+    .map(({ memberID }) => memberNameById({ members }, memberID));
   if (raisedBy.length === 0) return [];
   return [
     newProblem("no-space", {

@@ -28,7 +28,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { PartsReader } from "../../storage/parts-file.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
-import { contentsOf, openStoreSteps, type Store } from "../../storage/store.ts";
+import { openStoreSteps, readStoreSummary, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
@@ -251,7 +251,7 @@ export class SnapshotInstaller {
 
   #incomingIndexOf(store: Store): IncomingIndex {
     const { state, disk, dataDir } = this.#deps;
-    const { savedIndex } = contentsOf(store);
+    const { savedIndex } = readStoreSummary(store);
     const checkpoint = openCheckpoint(disk, dataDir, savedIndex);
     const isLoaded = checkpoint !== undefined && this.#preloaded?.savedIndex === savedIndex;
     if (!isLoaded) return new IncomingIndex(state, savedIndex, checkpoint);

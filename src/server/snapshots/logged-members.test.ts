@@ -37,7 +37,7 @@ function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecor
   for (const member of members) {
     backend.put(Bucket.members, Buffer.from(member.id.toString(16)), encodeMember(member));
   }
-  backend.delete(Bucket.meta, MetaKey.ownIndex);
+  backend.delete(Bucket.meta, MetaKey.quorateIndex);
   let isClosed = false;
   backend.close(() => {
     isClosed = true;

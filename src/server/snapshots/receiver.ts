@@ -13,7 +13,7 @@ import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { contentsOf, openWithoutFreelist, type Store } from "../../storage/store.ts";
+import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage/store.ts";
 import { Verification } from "../../storage/verify.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -311,7 +311,7 @@ class FileSink implements SnapshotSink {
 
   #indexError(store: Store): Error | null {
     try {
-      const { appliedIndex } = contentsOf(store);
+      const { appliedIndex } = readStoreSummary(store);
       if (appliedIndex >= this.#index) return null;
       return new Error(`the database of snapshot ${this.#index} ends with entry ${appliedIndex}`);
     } catch (error) {

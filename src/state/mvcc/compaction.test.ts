@@ -76,7 +76,7 @@ test("a client's first compaction succeeds even if auto-maintenance got there fi
   assert.equal(restarted.compact(6).error, Errors.Compacted);
   assert.equal(restarted.compact(8).error, null, "the requested revision must survive a restart");
   assert.equal(restarted.compact(8).error, Errors.Compacted);
-  assert.equal(restarted.store.get(Bucket.meta, MetaKey.askedCompactRev), undefined);
+  assert.equal(restarted.store.get(Bucket.meta, MetaKey.clientCompactRev), undefined);
   assert.equal(restarted.compact(10).error, null);
   assert.equal(restarted.compact(11).error, Errors.FutureRev);
 });

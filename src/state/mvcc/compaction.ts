@@ -205,13 +205,13 @@ export class Compaction {
   /** The highest compact revision that a client has requested, or -1. */
   get #requestedRevision(): number {
     const { records, compactRevision } = this.#mvcc;
-    const requested = records.get(Bucket.meta, MetaKey.askedCompactRev);
+    const requested = records.get(Bucket.meta, MetaKey.clientCompactRev);
     return requested === undefined ? compactRevision : readRevision(requested).main;
   }
 
   #setRequested(revision: number): void {
     const { records, compactRevision } = this.#mvcc;
-    const key = MetaKey.askedCompactRev;
+    const key = MetaKey.clientCompactRev;
     if (revision < compactRevision) records.put(Bucket.meta, key, revisionBytes(revision, 0));
     else if (records.get(Bucket.meta, key) !== undefined) records.delete(Bucket.meta, key);
   }

@@ -205,7 +205,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   backend.reserveRecord(revision, 0, false, 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
-  backend.delete(Bucket.meta, MetaKey.askedCompactRev);
+  backend.delete(Bucket.meta, MetaKey.clientCompactRev);
 }
 
 /** Returns the steps that write the WAL and the `.snap` file. */

@@ -135,7 +135,7 @@ export class Db {
   }
 
   /** The size of the unused pages that readers of older states may need. */
-  get heldBytes(): number {
+  get pinnedBytes(): number {
     return this.freelist.pinnedPageCount * this.pageSize;
   }
 

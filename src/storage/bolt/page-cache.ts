@@ -40,12 +40,12 @@ const SCRATCH_BYTES = 256 << 10;
  * Slots in the admission filter, which remembers the leaves that were read once. It has about as
  * many slots as the cache has pages.
  */
-const SEEN_COUNT = 8192;
+const FILTER_SLOTS = 8192;
 /**
  * Additional filter slots for leaves with overflow pages. The count is prime, because such leaves
  * are often evenly spaced.
  */
-const SEEN_OVERFLOW_COUNT = 127;
+const OVERFLOW_FILTER_SLOTS = 127;
 
 interface Slab {
   readonly bytes: Uint8Array;
@@ -68,7 +68,7 @@ export class PageCache {
   /** The leaf in the scratch buffer. The next record requested is usually on the same leaf. */
   #transient: Page | undefined;
   /** The admission filter: a direct-mapped table of page IDs. */
-  readonly #seen = new Float64Array(SEEN_COUNT + SEEN_OVERFLOW_COUNT);
+  readonly #admissionFilter = new Float64Array(FILTER_SLOTS + OVERFLOW_FILTER_SLOTS);
 
   constructor(source: PageSource, pageSize: number) {
     this.source = source;
@@ -135,7 +135,11 @@ export class PageCache {
     // Overflow pages are read directly, so reading ahead would read them twice.
     if (header.overflow > 0) this.#readAhead.endSequence();
     const fits = !isBranch && length <= this.#scratch.length;
-    if (allowTransient && fits && (this.#readAhead.isSequential || !this.#isSeen(header))) {
+    if (
+      allowTransient &&
+      fits &&
+      (this.#readAhead.isSequential || !this.#wasReadRecently(header))
+    ) {
       if (length > pageSize) this.#read(this.#scratch.subarray(pageSize, length), id + 1, id);
       this.#transient = this.#newPage(this.#scratch, this.#scratchView, 0, header);
       return this.#transient;
@@ -169,10 +173,10 @@ export class PageCache {
   }
 
   /** Reports whether the leaf was read recently, and records this read. */
-  #isSeen({ id, overflow }: PageHeader): boolean {
-    const at = overflow === 0 ? id % SEEN_COUNT : SEEN_COUNT + (id % SEEN_OVERFLOW_COUNT);
-    if (this.#seen[at] === id) return true;
-    this.#seen[at] = id;
+  #wasReadRecently({ id, overflow }: PageHeader): boolean {
+    const at = overflow === 0 ? id % FILTER_SLOTS : FILTER_SLOTS + (id % OVERFLOW_FILTER_SLOTS);
+    if (this.#admissionFilter[at] === id) return true;
+    this.#admissionFilter[at] = id;
     return false;
   }
 

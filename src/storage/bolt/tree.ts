@@ -192,7 +192,7 @@ export class Tree {
         this.root = undefined;
         return;
       }
-      top = childOf(this.#store, top, 0);
+      top = loadChild(this.#store, top, 0);
     }
     if (top.inodes.length === 0 && !top.isLeaf) {
       freePage(this.#store, top);
@@ -239,7 +239,7 @@ export class Tree {
     for (let depth = 0; !node.isLeaf; depth = descend(depth)) {
       const index = childIndex(node, bytes, at, keySize);
       this.#fingerEnd = node.inodes[index + 1] ?? this.#fingerEnd;
-      node = childOf(this.#store, node, index);
+      node = loadChild(this.#store, node, index);
       this.#fingerPath.push(node);
     }
     this.#finger = node;
@@ -252,7 +252,7 @@ export class Tree {
     this.#lastParent = undefined;
     for (let depth = 0; !node.isLeaf; depth = descend(depth)) {
       this.#lastParent = node;
-      node = childOf(this.#store, node, node.inodes.length - 1);
+      node = loadChild(this.#store, node, node.inodes.length - 1);
     }
     this.#lastLeaf = node;
     this.#lastLeafBytes = sizeOf(node.inodes);
@@ -317,7 +317,7 @@ export class Tree {
       const read = (): void => {
         below ??=
           levels === 1
-            ? childOf(store, node, i)
+            ? loadChild(store, node, i)
             : this.#branchToMove(node, i, levels - 1, relocation);
       };
       if (store.work >= workEnd || !store.attempt(read)) return bytes.slice(at, at + keySize);
@@ -344,7 +344,7 @@ export class Tree {
     const inode = parent.inodes[index]!;
     const { page } = inode;
     const store = this.#store;
-    const leaf = childOf(store, parent, index);
+    const leaf = loadChild(store, parent, index);
     if (!store.output.canAllocateBelow(Math.max(page, relocation.below), leaf.pageCount)) {
       relocation.stuckPages += leaf.pageCount;
       relocation.largestStuck = Math.max(relocation.largestStuck, leaf.pageCount);
@@ -370,7 +370,7 @@ export class Tree {
     const isWithin = (id: number): boolean => id >= relocation.from && id < relocation.to;
     let isNeeded = levels > 1 || isWithin(page.id);
     for (let i = 0; i < page.count && !isNeeded; i++) isNeeded = isWithin(page.child(i));
-    return isNeeded ? childOf(this.#store, parent, index) : undefined;
+    return isNeeded ? loadChild(this.#store, parent, index) : undefined;
   }
 
   /** Returns the height of a branch whose leaves have all been written. */
@@ -489,7 +489,7 @@ class Merger {
     const { child, page } = parent.inodes[index]!;
     if (child !== undefined) return child;
     if (this.#store.isFresh(page) || this.#store.readPage(page).overflow > 0) return undefined;
-    return childOf(this.#store, parent, index);
+    return loadChild(this.#store, parent, index);
   }
 
   #mayMerge(a: Node, b: Node): boolean {
@@ -598,7 +598,7 @@ function readNode(store: TreeStore, page: number): Node {
 }
 
 /** Returns a branch's child as a node, reading its page if necessary. */
-function childOf(store: TreeStore, branch: Node, index: number): Node {
+function loadChild(store: TreeStore, branch: Node, index: number): Node {
   const inode = branch.inodes[index]!;
   inode.child ??= readNode(store, inode.page);
   return inode.child;

@@ -107,7 +107,7 @@ export function decodeV2Store(bytes: Uint8Array): DumpedMembership {
 }
 
 /** Returns the paths of all leaves in a dump, or none if the bytes are not a dump. */
-export function v2KeysOf(bytes: Uint8Array): string[] {
+export function listV2Keys(bytes: Uint8Array): string[] {
   const leavesOf = ({ Path = "", Children }: DumpedNode): string[] =>
     Children ? Object.values(Children).flatMap(leavesOf) : [Path];
   try {

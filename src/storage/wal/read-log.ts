@@ -135,7 +135,7 @@ function skippableSegments(
   let count = 0;
   let sizeBytes = 0;
   if (includeSmall) return { count, sizeBytes };
-  const sizes = segments.map(({ name }) => sizeOf(disk, `${directory}/${name}`));
+  const sizes = segments.map(({ name }) => fileSizeBytes(disk, `${directory}/${name}`));
   const last = segments.findLastIndex(({ firstIndex }) => firstIndex <= appliedIndex);
   let remainingBytes = 0;
   for (let at = 0; at < last; at++) remainingBytes += sizes[at]!;
@@ -147,7 +147,7 @@ function skippableSegments(
   return { count, sizeBytes };
 }
 
-function sizeOf(disk: Disk, path: string): number {
+function fileSizeBytes(disk: Disk, path: string): number {
   const file = disk.open(path, { mode: "read" });
   try {
     return file.sizeBytes();
@@ -227,7 +227,7 @@ function* scanSnapshotRecords(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
-  hasEnd: boolean,
+  includesLastSegment: boolean,
 ): Generator<undefined, RecordedSnapshots> {
   const snapshots: WalSnapshot[] = [];
   let commit = 0;
@@ -236,12 +236,12 @@ function* scanSnapshotRecords(
     if (type === RecordType.Snapshot) snapshots.push(decodeSnapshot(bytes, dataStart, dataEnd));
     if (type === RecordType.State) commit = decodeState(reader).commit;
   };
-  yield* readSegments(disk, directory, segments, false, visit, hasEnd);
+  yield* readSegments(disk, directory, segments, false, visit, includesLastSegment);
   return { snapshots, commit };
 }
 
 /** Returns the WAL's metadata, even if the WAL is corrupted elsewhere. */
-export function metadataOf(disk: Disk, directory: string): Uint8Array | undefined {
+export function readWalMetadata(disk: Disk, directory: string): Uint8Array | undefined {
   let metadata: Uint8Array | undefined;
   for (const segment of listSegments(disk, directory)) {
     const reading = readSegments(disk, directory, [segment], false, (reader) => {
@@ -268,21 +268,21 @@ function lastContiguousRun(segments: readonly SegmentName[]): readonly SegmentNa
   return segments.slice(Math.max(0, start));
 }
 
-/** `hasEnd` is true if `segments` includes the WAL's final segment. */
+/** `includesLastSegment` is true if `segments` includes the WAL's final segment. */
 function* readSegments(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
   verifyEntries: boolean,
   visit: (reader: SegmentReader) => void,
-  hasEnd = true,
+  includesLastSegment = true,
 ): Generator<undefined, WalTail> {
   let crc = 0;
   let tail: WalTail | undefined;
   for (const [at, segment] of segments.entries()) {
     const file = disk.open(`${directory}/${segment.name}`, { mode: "read" });
     try {
-      const isLast = hasEnd && at === segments.length - 1;
+      const isLast = includesLastSegment && at === segments.length - 1;
       const reader = new SegmentReader({ file, isLast, crc, verifyEntries });
       let reading = reader.next();
       let pauseAt = STEP_BYTES;

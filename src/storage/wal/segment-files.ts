@@ -16,19 +16,19 @@ import type { WalOptions } from "./wal.ts";
  * The fraction of the active segment that is written before preallocation of the next segment
  * starts.
  */
-const PREPARE_AT = 1 / 4;
+const PREALLOCATE_AT_FRACTION = 1 / 4;
 /**
  * The required speed of preallocation, relative to the speed at which the rest of the active
  * segment fills.
  */
-const AHEAD_FACTOR = 1.5;
+const PREALLOCATION_SPEED_FACTOR = 1.5;
 /**
  * The number of bytes written to a sparse (not preallocated) segment before preallocation starts.
  * The WAL then rotates as soon as the next segment is ready. Writing to a sparse segment forces a
  * file system journal commit, which also flushes database pages and doubles the latency and CPU
  * cost.
  */
-const SPARSE_BYTES = 1024 * 1024;
+const MAX_SPARSE_WRITE_BYTES = 1024 * 1024;
 
 /**
  * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, because etcd would
@@ -69,7 +69,10 @@ export class SegmentFiles {
     this.#durable = options.durable ?? true;
     this.#segments = listSegments(options.disk, options.directory);
     this.#offset = tail.offset;
-    this.#prepareAt = Math.min(this.#segmentBytes * PREPARE_AT, tail.offset + SPARSE_BYTES);
+    this.#prepareAt = Math.min(
+      this.#segmentBytes * PREALLOCATE_AT_FRACTION,
+      tail.offset + MAX_SPARSE_WRITE_BYTES,
+    );
     this.#file = this.#openTail(tail);
   }
 
@@ -91,7 +94,7 @@ export class SegmentFiles {
     }
     if (this.#next !== undefined) {
       const progress = (this.#offset - this.#prepareAt) / (this.#segmentBytes - this.#prepareAt);
-      this.#next.targetProgress = AHEAD_FACTOR * progress;
+      this.#next.targetProgress = PREALLOCATION_SPEED_FACTOR * progress;
     }
     return false;
   }
@@ -233,8 +236,8 @@ export class SegmentFiles {
     const sequence = this.#segments.at(-1)!.sequence + 1;
     const name = segmentName(sequence, firstIndex);
     this.#file = file;
-    const prepareAt = this.#segmentBytes * PREPARE_AT;
-    this.#prepareAt = this.#isSparse ? Math.min(prepareAt, SPARSE_BYTES) : prepareAt;
+    const prepareAt = this.#segmentBytes * PREALLOCATE_AT_FRACTION;
+    this.#prepareAt = this.#isSparse ? Math.min(prepareAt, MAX_SPARSE_WRITE_BYTES) : prepareAt;
     this.#segments.push({ name, sequence, firstIndex });
     const endOffset = this.#offset;
     this.#offset = headerBytes;

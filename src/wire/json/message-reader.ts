@@ -488,10 +488,10 @@ class NestedOutput {
 
   end({ prefixIndex, extraBytes }: Nesting): void {
     const at = this.#prefixOffsets[prefixIndex]!;
-    const heldBytes = this.length - at - RESERVED_PREFIX_BYTES;
-    const length = heldBytes + this.#extraBytes - extraBytes;
+    const bufferedBytes = this.length - at - RESERVED_PREFIX_BYTES;
+    const length = bufferedBytes + this.#extraBytes - extraBytes;
     const moreBytes = sizeUint32(length) - RESERVED_PREFIX_BYTES;
-    if (heldBytes > MAX_SHIFT_BYTES) {
+    if (bufferedBytes > MAX_SHIFT_BYTES) {
       this.#lengths[prefixIndex] = length;
       this.#extraBytes += moreBytes;
       return;

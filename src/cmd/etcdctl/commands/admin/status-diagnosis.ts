@@ -12,7 +12,12 @@ import {
   newHealthReport,
   type Problem,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { displayName, nameIn, newProblem, summarize } from "../../../../wire/health-report.ts";
+import {
+  displayName,
+  memberNameById,
+  newProblem,
+  summarize,
+} from "../../../../wire/health-report.ts";
 import type { TlsExplanation } from "./status-tls.ts";
 
 export type EndpointFailure =
@@ -86,7 +91,7 @@ function rank(report: HealthReport): number {
 }
 
 function reporterName(report: HealthReport): string {
-  return nameIn(report, report.reporterId);
+  return memberNameById(report, report.reporterId);
 }
 
 export function isSameEndpoint(a: string, b: string): boolean {
@@ -107,7 +112,7 @@ function endpointStatus(result: EndpointResult, reports: readonly HealthReport[]
     const name = member === undefined ? "" : displayName(member);
     return { endpoint, member: name, leader: "", hasQuorum: false, error: failure.message };
   }
-  const leader = report.leaderId === 0n ? "" : nameIn(report, report.leaderId);
+  const leader = report.leaderId === 0n ? "" : memberNameById(report, report.leaderId);
   return {
     endpoint,
     member: reporterName(report),
@@ -169,7 +174,7 @@ function membershipOf(report: HealthReport): string {
 }
 
 function splitBrain(quorums: readonly HealthReport[]): Problem {
-  const leaders = quorums.map((report) => nameIn(report, report.leaderId));
+  const leaders = quorums.map((report) => memberNameById(report, report.leaderId));
   return newProblem("split-brain", {
     severity: "CRITICAL",
     summary: `split brain: ${listOf(leaders)} are both leaders and both accept writes`,
@@ -236,7 +241,7 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
  * guess that the member may be down, and any advice to replace the member.
  */
 function partitionedProblem(report: HealthReport, memberId: bigint, evidence: string): Problem {
-  const name = nameIn(report, memberId);
+  const name = memberNameById(report, memberId);
   const observer = reporterName(report);
   const { probeError } = report.members.find(({ id }) => id === memberId)!;
   return newProblem("member-partitioned", {

@@ -15,7 +15,7 @@ import {
   archiveText,
   backupText,
   displayName,
-  nameIn,
+  memberNameById,
   requestTotals,
   resourceName,
   usageText,
@@ -113,7 +113,10 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
-    ["Report:", `the cluster as seen by ${nameIn(report, report.reporterId)} (${endpoints})`],
+    [
+      "Report:",
+      `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`,
+    ],
   ] as const;
   return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
 }
