@@ -7,11 +7,11 @@ import { BufferPool as IdleClearedPool } from "../base/buffer-pool.ts";
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
 /**
- * Fits a chunk of a streamed range, or a full watch response, with its frame headers. Each write
- * wakes the client, so bulk data is sent in fewer, larger writes.
+ * Fits one chunk of a streamed Range response, or a full watch response, together with its frame
+ * headers. Each write wakes the client, so bulk data is sent in fewer, larger writes.
  */
 export const BULK_BUFFER_BYTES: number = 320 * 1024;
-/** Caps the pool at 4 MiB. It is rare for more connections to have unsent output at once. */
+/** Caps the pool at 4 MiB. More than 64 connections rarely have unsent output at the same time. */
 const MAX_POOLED_BUFFERS = 64;
 
 const bulkBuffers = new IdleClearedPool();

@@ -14,8 +14,8 @@ export interface Limits {
   /** --grpc-keepalive-timeout: how long to wait after that ping before closing the connection. */
   readonly keepaliveTimeoutMs: number;
   /**
-   * Maximum open connections. Above it, the client network (see `networkOf`) with the most
-   * connections has its newest connection closed.
+   * Maximum open connections. Above this limit, the server closes the newest connection of the
+   * client network (IPv4 address or IPv6 /64 prefix) that has the most connections.
    */
   readonly maxConnections: number;
   /** The size of the `SharedBudget` for partial requests and unread responses of all clients. */
@@ -24,7 +24,7 @@ export interface Limits {
 
 const MIB = 1024 * 1024;
 
-/** Memory per open TLS connection. A plaintext connection needs a fifth of this. */
+/** Memory per open TLS connection. A plaintext connection needs 20% of that. */
 const TLS_CONNECTION_BYTES = 64 * 1024;
 
 export const defaultLimits: Limits = {
@@ -37,15 +37,22 @@ export const defaultLimits: Limits = {
   maxHeldBytes: Math.min(1024 * MIB, memoryLimitBytes() / 4),
 };
 
-/** etcd's default is unlimited. This is far more than a legitimate client opens. */
+/**
+ * Maximum open streams per connection. etcd's default is unlimited, but a legitimate client opens
+ * far fewer.
+ */
 export const MAX_CONNECTION_STREAMS = 65_536;
 /** Heap held by an open stream with typical headers. Opening one costs a client about 10 bytes. */
 export const STREAM_BYTES = 4096;
-/** The part of `STREAM_BYTES` that covers headers. Anything above it is charged separately. */
+/**
+ * The part of `STREAM_BYTES` that covers headers. The excess of larger headers is charged to the
+ * memory budget separately.
+ */
 export const STREAM_HEADER_BYTES = 2048;
 /**
- * Heap held by a decoded header in addition to its text: string headers, the field object and a
- * property table entry. header-memory.test.ts compares these estimates with measurements.
+ * Heap held by a decoded HTTP header in addition to its text: V8's string overhead, the field
+ * object and a property table entry. header-memory.test.ts compares these estimates with
+ * measurements.
  */
 export const HEADER_OVERHEAD_BYTES = 160;
 /** A connection remembers its user agent for as long as it is open, so the text is truncated. */
@@ -85,7 +92,7 @@ export const MAX_WINDOW_GROWTHS_PER_SECOND = 20;
 /** A smaller WINDOW_UPDATE counts toward the control frame limit, like a PING. */
 export const MIN_USEFUL_WINDOW_UPDATE_BYTES = 1024;
 
-/** New streams are refused while a connection has more response bytes queued than this. */
+/** New streams are refused while a connection's queued response bytes exceed this limit. */
 export const QUEUED_BYTES_SOFT_LIMIT: number = 64 * MIB;
 /** Estimated memory overhead of a queued response. */
 export const QUEUED_OVERHEAD_BYTES = 256;
@@ -97,22 +104,23 @@ export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
 /** A socket gets no more chunks while its backlog exceeds this. Enough to saturate a fast link. */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
- * With more streamed responses than this, chunks are a quarter of the size and a socket gets one at
- * a time. Reading ahead takes up to 512 KiB per response, so it costs at most 32 MiB in total.
+ * While the number of streamed responses exceeds this limit, chunks shrink to 25% of their size and
+ * each socket gets one chunk at a time. Reading ahead takes up to 512 KiB per response, so it costs
+ * at most 32 MiB in total.
  */
 export const MAX_READ_AHEAD_RESPONSES = 64;
-/** Abort a response after the client has read nothing for this long. */
+/** A streamed response is aborted if the client reads nothing within this timeout. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 
 /** Limits the total size of the large requests that one connection receives concurrently. */
 export const MAX_LARGE_REQUEST_BYTES: number = 64 * MIB;
-/** Abort a request message after receiving none of it for this long. */
+/** A partially received request is aborted if no more of it arrives within this timeout. */
 export const REQUEST_STALL_MS = 60_000;
 
 /** Limits connections held until the server is ready. Matches the kernel's accept backlog. */
 export const MAX_WAITING_CONNECTIONS = 4096;
 
-/** Limits the time until the client's first bytes, and then until its SETTINGS. */
+/** Timeout for a client's first bytes, and then again for its SETTINGS frame. */
 export const PREFACE_TIMEOUT_MS = 20_000;
 export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 /**
@@ -122,23 +130,26 @@ export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
 export const MAX_WAITING_HANDSHAKES = 1024;
 /**
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds 50
- * KiB, and OpenSSL runs as soon as the client replies, so simultaneous replies from all of them
- * stall the thread for about 50 ms. When a flood evicts the oldest handshakes, clients still have
- * 100 ms to reply.
+ * KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these clients
+ * stall the thread for about 50 ms. Even during a flood, which evicts the oldest handshakes, a
+ * client has 100 ms to reply.
  */
 export const MAX_ACTIVE_HANDSHAKES = 128;
 /**
- * While requests are being served, handshakes get at most 1/N of the thread, so a connection flood
- * costs at most 25%.
+ * While requests are being served, TLS handshakes get at most 1/4 of the main thread's time, so a
+ * connection flood costs at most 25%.
  */
 export const HANDSHAKE_CPU_DIVISOR = 4;
-/** Limits the time until our SETTINGS are acknowledged; generous, as nothing depends on it. */
+/**
+ * Timeout for the client to acknowledge our SETTINGS. It is generous, because nothing depends on
+ * the acknowledgment.
+ */
 export const SETTINGS_ACK_TIMEOUT_MS = 60_000;
-/** Close a connection when the kernel has accepted none of its output for this long. */
+/** A connection is closed if the kernel accepts none of its output within this timeout. */
 export const WRITE_STALL_MS = 60_000;
 /**
- * After a GOAWAY with an error, discard input for this long, so that a TCP reset does not destroy
- * the GOAWAY before the client reads it.
+ * How long a connection stays open and discards input after sending a GOAWAY with an error, so that
+ * a TCP reset does not destroy the GOAWAY before the client reads it.
  */
 export const LINGER_MS = 1000;
 /** Time between the two GOAWAYs of a graceful shutdown if the client ignores our PING. */

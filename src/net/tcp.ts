@@ -16,7 +16,7 @@ const lookup: LookupFunction = (host, { all, family }, done) => {
   lookupHost(host).then(
     (addresses) => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
-      // Node asks for a single address when it binds a local one, whose family must match.
+      // When a local address is set, Node asks for a single remote address of the same IP family.
       const first = found.find((candidate) => candidate.family === family) ?? found[0]!;
       if (all === true) done(null, found);
       else done(null, first.address, first.family);

@@ -113,7 +113,8 @@ function clientTls(
 }
 
 /**
- * Rejects a certificate with a CN, because members would authenticate every client as that user.
+ * Rejects a certificate that has a common name, because members would authenticate all of the
+ * proxy's clients as that user.
  */
 function rejectCommonName(certFile: string): void {
   const name = commonNameOf(new (nodeCrypto().X509Certificate)(readCredentials(certFile)));

@@ -91,8 +91,8 @@ export class Gateway {
       return;
     }
     const others = untried.filter((candidate) => candidate !== target);
-    // Keep dialing if the client gives up, so that a dead host is detected even with short
-    // timeouts.
+    // Keep dialing even if the client disconnects, so that a dead host is detected even when
+    // clients have short timeouts.
     const member = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);

@@ -1,5 +1,6 @@
-// A layer 7 proxy for etcd's gRPC API. It forwards messages with the client's token, decoding them
-// only when a feature requires it, over upstream connections that all clients share.
+// A layer 7 proxy for etcd's gRPC API. It forwards each message with its client's auth token, over
+// upstream connections that all clients share. Messages are decoded only when a feature requires
+// it.
 //
 //   client ─► ClientServer ─► GrpcProxy ─► CallEngine ─► member
 //
@@ -96,7 +97,7 @@ const CLOSE_TIMEOUT_MS = 5000;
 const REVOKE_TIMEOUT_MS = 2000;
 /** How often to scan for requests that their clients have canceled. */
 const SWEEP_INTERVAL_MS = 500;
-/** Attempts per member to get a read that satisfies the ordering guarantee. */
+/** Attempts per member to get a read whose revision is not older than any earlier read's. */
 const ORDERED_ATTEMPTS = 5;
 const NO_NEWER_STATE = new RpcError(
   Code.Unknown,

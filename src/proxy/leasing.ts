@@ -2,9 +2,9 @@
 // `client/v3/leasing` package. Each key has a leasing key under the leasing prefix, which acts as
 // an ownership marker. A proxy may cache a key only while it owns that key's leasing key:
 //
-//   read     no leasing key exists ─► create it in the transaction that reads the key
-//   write    another proxy owns it ─► set it to "REVOKE" and wait until it is deleted
-//   revoked  ours is set to "REVOKE" ─► evict the cached value, then delete the leasing key
+//   read     if no leasing key exists ─► create it in the transaction that reads the key
+//   write    if another proxy owns the leasing key ─► set it to "REVOKE" and wait for its deletion
+//   revoked  if our leasing key is set to "REVOKE" ─► evict the value, then delete the leasing key
 //
 // Every write is wrapped in a transaction that fails while another proxy owns an affected leasing
 // key. While one of this proxy's writes is in flight, reads of the same keys bypass the cache. If
@@ -171,7 +171,8 @@ export class Leasing {
     try {
       const read = await this.#acquire(key, session.lease, options);
       created = read.created;
-      // If a write or revocation has replaced the entry meanwhile, this updates an orphaned object.
+      // If a write or revocation has replaced the entry in the meantime, the assignments below do
+      // not affect the cache.
       entry.created = created;
       entry.response = read.response;
       return read.response;
@@ -189,8 +190,8 @@ export class Leasing {
   }
 
   /**
-   * Reads the key and creates its leasing key if none exists. `created` is the leasing key's create
-   * revision if this proxy owns it, and 0 otherwise.
+   * Reads the key and creates its leasing key if none exists. `createRevision` is the leasing key's
+   * create revision if this proxy owns it, and 0 otherwise.
    */
   async #acquire(
     key: Uint8Array,

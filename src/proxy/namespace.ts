@@ -14,8 +14,8 @@ export interface Translation {
 }
 
 /**
- * The methods whose messages contain keys. Locks and elections are stored under their names, so
- * unlike etcd's proxy we prefix those too.
+ * The methods whose messages contain keys. The name of a lock or election is also a key, so this
+ * proxy adds the prefix to those names too. etcd's proxy does not.
  */
 const KEYED: ReadonlySet<string> = new Set([
   ...Object.values(Paths.KV),
@@ -40,7 +40,8 @@ export function rejectionOf(path: string, prefix: string): RpcError | undefined 
   if (prefix === "" || KEYED.has(path)) return undefined;
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
-  // Our tools treat `Unimplemented` as "this is etcd", and fall back to its API.
+  // Quorate's tools take `Unimplemented` to mean that the server is etcd, and fall back to etcd's
+  // API.
   return PASS_THROUGH.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
 }
 

@@ -36,15 +36,19 @@ const WATCH_ID_TAG = 2 << 3;
 const NO_WATCHER = -1;
 const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
 /**
- * Limits the requests queued behind a create on one stream. It is high because clients create or
- * cancel all their watchers in one burst. The memory budget limits their total size.
+ * Limits the requests that wait on one stream while a watcher is being created. The limit is high
+ * because clients create or cancel all their watchers in one burst. The memory budget limits the
+ * total size of these requests.
  */
 const MAX_QUEUED_REQUESTS = 100_000;
 /** The memory charged per queued request, in addition to its size. */
 const REQUEST_OVERHEAD_BYTES = 1024;
 /** How often to poll a lagging watch with a progress request. */
 const PROGRESS_POLL_MS = 500;
-/** Backpressure threshold. A client with more unsent bytes gets no messages until they drain. */
+/**
+ * Backpressure threshold. A client whose unsent bytes exceed it gets no more messages until they
+ * drain.
+ */
 export const MAX_QUEUED_BYTES: number = 1 << 20;
 
 export class WatchCoalescer {
@@ -54,7 +58,7 @@ export class WatchCoalescer {
   readonly upstream: CallEngine;
   /** Strips the namespace prefix from events. */
   readonly translate: (response: WatchResponse) => void;
-  /** The upstream watch to merge into, by request and token. */
+  /** The shared upstream watches that other watchers can merge into, by request and token. */
   readonly #coalesced = new Map<string, UpstreamWatch>();
 
   constructor(upstream: CallEngine, translate: (response: WatchResponse) => void) {
@@ -227,7 +231,8 @@ class UpstreamWatch {
   }
 
   /**
-   * Applies backpressure: pauses a slow client's dedicated watch, or detaches it from a shared one.
+   * Applies backpressure to slow clients. A dedicated watch is paused. A client that shares a watch
+   * is detached from it, and gets a dedicated watch once its send queue has drained.
    */
   async #applyBackpressure(): Promise<void> {
     for (const client of [...this.clients]) {
@@ -329,7 +334,10 @@ class ClientStream implements StreamHandler {
   #drained: Promise<void> | undefined;
   /** The header of the latest response. */
   header: WatchResponse["header"];
-  /** For a pending progress request: the watchers yet to report, and the lowest revision so far. */
+  /**
+   * For a pending progress request: the watchers that have not reported yet, and the lowest
+   * revision reported so far.
+   */
   #unreported = new Set<ClientWatcher>();
   #reportedRevision = 0;
 
@@ -423,7 +431,8 @@ class ClientStream implements StreamHandler {
   }
 
   /**
-   * Sends a shared, pre-encoded response. Protobuf allows any field order, so the ID is appended.
+   * Sends a shared, pre-encoded response to one watcher. Protobuf allows any field order, so the
+   * watch ID is appended.
    */
   sendEncoded(id: number, message: Uint8Array): void {
     const offset = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));

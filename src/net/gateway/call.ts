@@ -33,7 +33,7 @@ import {
 
 export interface GatewayPeer {
   readonly origin: ClientInfo;
-  /** See `networkOf`. */
+  /** The client's IPv4 address or IPv6 /64 prefix, which groups clients for fair sharing. */
   readonly network: string;
   metadata(name: string): string | undefined;
 }
@@ -56,8 +56,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   #largeResponse: LargeMessage | null = null;
 
   /**
-   * `onDone` is called once, with true if the method ended the call and false if the method still
-   * has to be notified.
+   * `onDone` is called once. Its argument is true if the RPC handler ended the call, and false if
+   * the call ended for another reason and the handler must still be canceled.
    */
   constructor(options: {
     count: CallCount;
@@ -230,7 +230,7 @@ export class GatewayRequest {
   #handler: { onCancel(): void } | null = null;
   /** The single message or its parse error, held until the body ends. */
   #result: Uint8Array | JsonError | undefined;
-  /** Bytes of the body since the last message. */
+  /** Body bytes received since the last complete message. */
   #textBytes = 0;
   #heldBytes = 0;
   #ignoresInput = false;

@@ -31,7 +31,10 @@ import {
 import type { GatewayResponses } from "./messages.ts";
 import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
 
-/** etcd's gateway is a gRPC client of its own server, so it reports a shutdown with this error. */
+/**
+ * The error for calls that are open at shutdown. etcd's gateway returns the same error, because it
+ * is a gRPC client of its own server and loses that connection.
+ */
 const serverStopping: RpcError = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
 interface JsonGatewayOptions {
@@ -192,7 +195,10 @@ function gatewayPath(url: string): string | undefined {
   }
 }
 
-/** Keeps the certificate name for throttles and logs. Authentication ignores it, as in etcd. */
+/**
+ * Returns the client's identity. The certificate's common name is kept for throttling and logging,
+ * but authentication ignores it, as in etcd.
+ */
 function originOf({ origin, headers }: HttpExchange): ClientInfo {
   const info = new ClientInfo(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
   info.connection = origin;

@@ -12,7 +12,10 @@ import type { RpcError } from "../../wire/status.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
-/** The largest message converted in one step, which takes 5 ms if its fields are small. */
+/**
+ * Maximum size of a message that is converted to JSON in one step. At this size, a message with
+ * many small fields takes 5 ms.
+ */
 export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 
 export class GatewayMessages {
@@ -20,7 +23,7 @@ export class GatewayMessages {
   readonly #account: MemoryAccount;
   readonly #output: GatewayOutput;
   readonly #descriptor: MessageDescriptor;
-  /** Queued messages, and tasks to run when the messages before them were sent. */
+  /** Queued messages and tasks, in order. A task runs once all earlier messages have been sent. */
   readonly #waiting: (Uint8Array | (() => void))[] = [];
   #waitingBytes = 0;
   #largeMessage: LargeMessage | null = null;
@@ -119,6 +122,7 @@ interface CallInProgress {
   abort(error: RpcError): void;
 }
 
+/** State shared by all gateway calls of a server. */
 export interface GatewayResponses {
   readonly clock: Clock;
   readonly log: Logger;
@@ -192,7 +196,8 @@ export class LargeMessage implements ResponseStream {
   };
 
   /**
-   * Returns undefined on failure, such as a 400 MB value that exceeds the maximum string length.
+   * Converts one chunk to JSON. Returns undefined on failure, for example if a 400 MB value exceeds
+   * the maximum string length.
    */
   #toJson(chunk: Uint8Array): string | undefined {
     try {

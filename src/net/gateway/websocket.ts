@@ -19,7 +19,10 @@ import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./htt
 const MAX_MESSAGE_BYTES: number = 8 * 1024 * 1024;
 /** Limits a message's fragments, because each has a fixed memory overhead. */
 const MAX_FRAGMENTS = 4096;
-/** Limits the socket reads per frame, for the same reason. 2 MiB is about 1,500 typical packets. */
+/**
+ * Limits how many socket reads one frame may span, because each buffered read has a fixed memory
+ * overhead. A 2 MiB frame arrives in about 1,500 typical packets.
+ */
 const MAX_PACKETS = 4096;
 
 /** Bytes parsed per step, because one message may contain millions of JSON values. */

@@ -66,7 +66,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   #reservedBytes = 0;
   /** Total decompressed size of the messages completed by the current frame. */
   #inflatedBytes = 0;
-  /** Set only when call durations are measured. */
+  /** When the call started. Set only if call durations are measured. */
   #beganMs = 0;
 
   constructor(

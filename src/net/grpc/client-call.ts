@@ -47,10 +47,13 @@ export interface ClientStream {
   next(): Promise<Uint8Array | undefined>;
 }
 
-/** Backpressure: the stream is paused while this many messages are unread. */
+/** Backpressure: the stream is paused while the number of unread messages is at this limit. */
 const MAX_QUEUED_MESSAGES = 64;
 
-/** The server enforces the deadline too, and may reset the stream up to this many ms early. */
+/**
+ * The server also enforces the deadline, and may reset the stream just before the client's timer
+ * fires. A reset within this margin is reported as a timeout.
+ */
 const DEADLINE_MARGIN_MS = 20;
 
 const codeOfHttpStatus: Readonly<Record<number, Code>> = {
@@ -179,7 +182,10 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   #hasResponse = false;
   #settled = false;
   #failure: RpcError | Unprocessed | undefined;
-  /** Called when a message arrives or the call settles. Unary calls wait only for the latter. */
+  /**
+   * Called when a message arrives or the call settles. For a unary call, it is called only when the
+   * call settles.
+   */
   #waiting: (() => void) | undefined;
   #isUnary = false;
   #timer: NodeJS.Timeout | undefined;

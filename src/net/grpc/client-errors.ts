@@ -2,7 +2,7 @@
 
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** Thrown in place of an RpcError when the server has not acted on the call. */
+/** Wraps an RpcError to signal that the server has not acted on the call, so a retry is safe. */
 export class Unprocessed {
   readonly error: RpcError;
   constructor(error: RpcError) {

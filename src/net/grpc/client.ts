@@ -6,11 +6,12 @@
 //    │ close()      fails │    │ exponential backoff      │ lost, or GOAWAY
 //    └── closed           └────┴──────────────────────────┘
 //
-// When a connection cannot take new streams (see `ClientSession`), the channel opens a replacement
-// and lets the open calls finish on the old connection.
+// When a connection cannot take new streams (for example, because it has run out of stream IDs),
+// the channel opens a replacement and lets the open calls finish on the old connection.
 //
-// A connection becomes ready only once the server has spoken HTTP/2, so a plaintext connection to a
-// TLS port, or the reverse, is never used. `onChange` listeners run after every state change.
+// A connection becomes ready only once the server has sent its first HTTP/2 frame. The channel
+// therefore never uses a plaintext connection to a TLS port, or a TLS connection to a plaintext
+// port. `onChange` listeners run after every state change.
 
 import { connect as connectSocket, type Socket } from "node:net";
 import { systemErrorText } from "../../base/file-error.ts";
@@ -54,19 +55,22 @@ export interface Connection {
   readonly state: ChannelState;
   /** Why the last attempt failed, or "". */
   readonly lastError: string;
-  /** Undefined unless ready. */
+  /** The connection's addresses, or undefined unless the state is "ready". */
   readonly peer: Peer | undefined;
   /** Increases while data is being transferred; see `ClientSession.progress`. */
   readonly progress?: number;
   connect(): void;
   onChange(listener: () => void): void;
-  /** While `isWaiting`, reconnect attempts keep the process alive. */
+  /** While `isWaiting` is true, the reconnect timer keeps the process from exiting. */
   keepProcessAlive?(isWaiting: boolean): void;
   /**
    * Replaces the connection because its member is unhealthy. Open calls get `graceMs` to finish.
    */
   renew?(reason: string, graceMs: number): void;
-  /** Aborts the calls on the connection that `renew` replaced, unless it has answered a ping. */
+  /**
+   * Closes the old connection that `renew` replaced, which aborts its calls. Does nothing if that
+   * connection has since acknowledged a ping.
+   */
   endRenewed?(): void;
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array>;
   stream(path: string, options: CallOptions): ClientStream;

@@ -31,7 +31,7 @@ export class GrpcMetrics {
   readonly handled: Float64Array;
   readonly messagesReceived: Float64Array;
   readonly messagesSent: Float64Array;
-  /** etcd_network_client_grpc_received_bytes_total and …_sent_…: messages without framing. */
+  /** Message bytes, without framing, for etcd_network_client_grpc_{received,sent}_bytes_total. */
   readonly receivedBytes: Counter = new Counter();
   readonly sentBytes: Counter = new Counter();
   /** Durations of calls; null when they are not measured. */

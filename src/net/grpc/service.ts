@@ -41,7 +41,9 @@ export class GrpcService {
     this.#context = { metrics, maxMessageBytes };
   }
 
-  /** Reports whether the request is gRPC. A truncated header list is assumed to be. */
+  /**
+   * Reports whether the request is gRPC. A request whose header list was truncated counts as gRPC.
+   */
   isGrpc(head: RequestHead): boolean {
     const contentType = head.contentType;
     if (head.isTooLarge || contentType === null) return head.isTooLarge;
@@ -123,7 +125,10 @@ function respondWithError(stream: Http2Stream, httpStatus: number, error: RpcErr
   return discardSink;
 }
 
-/** Returns a truncated copy. A substring would keep the whole value alive. */
+/**
+ * Returns a truncated copy of the user agent, because a substring would keep the whole value in
+ * memory.
+ */
 function agentOf({ value }: HeaderField): string {
   return Buffer.from(value, "latin1").toString("latin1", 0, MAX_USER_AGENT_BYTES);
 }

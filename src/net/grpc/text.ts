@@ -40,8 +40,8 @@ export function isGrpcContentType(value: string): boolean {
 }
 
 /**
- * Encodes a "grpc-message": characters that are not printable ASCII, and "%", become %XX of their
- * UTF-8.
+ * Encodes a "grpc-message" value. The UTF-8 bytes of "%" and of every character that is not
+ * printable ASCII are written as %XX.
  */
 export function percentEncode(message: string): string {
   const text =

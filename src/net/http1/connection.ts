@@ -33,7 +33,10 @@ import {
 
 /** Bytes parsed per step, because one socket read may contain thousands of JSON values. */
 const CHUNK_BYTES = 4 * 1024;
-/** Smaller socket reads are not charged to the budget until the next sweep, which saves work. */
+/**
+ * Socket reads below this size are not charged to the memory budget until the next periodic
+ * `sweep`, which saves work.
+ */
 const LARGE_READ_BYTES = 1024;
 /** Limits buffered pipelined requests. */
 const MAX_PIPELINED_BYTES = 64 * 1024;
@@ -87,7 +90,10 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   /** Set once the socket has been handed to another protocol. */
   #isHijacked = false;
   #droppedBytes = 0;
-  /** Total bytes written, total bytes accepted by the kernel, and when it last accepted any. */
+  /**
+   * Bytes written to the socket, bytes that the kernel has accepted, and the last time that it
+   * accepted any.
+   */
   #writtenBytes = 0;
   #drainedBytes = 0;
   #lastProgressMs: number;
@@ -273,7 +279,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#updateFlow();
   }
 
-  /** Charges unsent output, unparsed input and the current request's headers. */
+  /**
+   * Charges unsent output, unparsed input and the current request's headers to the memory budget.
+   */
   #updateCharge(): void {
     if (this.#isHijacked) return;
     // Headers count as long-lived memory, because a watch holds them for as long as it runs.

@@ -27,7 +27,7 @@ export interface HttpExchange {
   readonly isSecure: boolean;
   /** The client's address and, with TLS, the name in its certificate. */
   readonly origin: ClientInfo;
-  /** See `networkOf`. */
+  /** The client's IPv4 address or IPv6 /64 prefix, which groups clients for fair sharing. */
   readonly network: string;
 
   body: BodySink;
@@ -101,7 +101,7 @@ export class DrainWatcher {
 
   whenDrained(belowBytes: number, task: () => void): void {
     if (this.queuedBytes <= belowBytes) {
-      // Defer the task, or a producer would recurse.
+      // Defer the task, because a producer that waits again from its task would otherwise recurse.
       process.nextTick(task);
     } else {
       this.#waiting.push({ belowBytes, task });

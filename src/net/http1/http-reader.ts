@@ -11,7 +11,9 @@
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
-/** Limits the head: large enough for many tokens and cookies. */
+/**
+ * Limits the head (the first line and the headers). This leaves room for many tokens and cookies.
+ */
 const MAX_HEAD_BYTES = 64 * 1024;
 /** Limits the number of headers, because each has a fixed memory overhead. */
 const MAX_HEADERS = 256;
@@ -33,14 +35,15 @@ export class HttpParseError extends Error {
 }
 
 /**
- * What follows a head that declares no length: no body, a body until EOF, or another head (1xx).
+ * What follows a head that declares no body length: no body, a body that lasts until EOF, or
+ * another head (after a 1xx response).
  */
 export type BodyFraming = "nothing" | "to-end" | "another-head";
 
 export interface HttpReaderHooks {
   /** Called before the body. @throws HttpParseError */
   onHead(firstLine: string, headers: HttpHeaders): BodyFraming;
-  /** The bytes do not change later. */
+  /** The bytes remain valid after the call. */
   onBody(bytes: Uint8Array): void;
   onEnd(): void;
 }

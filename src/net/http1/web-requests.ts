@@ -150,7 +150,7 @@ function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
 // cannot modify:
 //
 //   Origin           the page's scheme, host and port; in all requests but simple GETs
-//   Sec-Fetch-Site   how the page's site is related to ours; only over TLS or to localhost
+//   Sec-Fetch-Site   how the page's site relates to this server; sent only over TLS or to localhost
 //
 // Non-browser clients pass these checks. They send neither header, except for WebSocket libraries,
 // which make up an Origin (see `pageOriginOf`).
@@ -161,12 +161,16 @@ export interface AccessRules {
    * and localhost pages. null sends no CORS headers, so no other page can read responses.
    */
   readonly cors: readonly string[] | null;
-  /** --host-whitelist: the allowed Host names of plain HTTP; empty or "*" allows all. */
+  /**
+   * --host-whitelist: the Host names allowed for requests without TLS. An empty list or "*" allows
+   * all.
+   */
   readonly hostWhitelist: readonly string[];
   /** Host names under which clients reach this member. Its own pages may be served from them. */
   readonly ownNames?: readonly string[] | undefined;
   /**
-   * Reports whether certificate common names identify users, which the gateway does not support.
+   * Reports whether clients are authenticated by the common name in their certificate. The gateway
+   * does not support that.
    */
   readonly namesAreUsers?: (() => boolean) | undefined;
 }
@@ -174,8 +178,9 @@ export interface AccessRules {
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 
 /**
- * The gateway does not authenticate by client certificate, so such a call would be anonymous. Like
- * etcd, it returns this error instead. The console is exempt, because it logs in with a password.
+ * The gateway does not authenticate by client certificate, so a call that relies on its certificate
+ * would be anonymous. Like etcd, the gateway returns this error instead. The web console is exempt,
+ * because it logs in with a password.
  */
 const COMMON_NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -219,7 +224,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
  * Returns the origin of the web page that sent a request, or undefined if no page did.
  *
  * WebSocket libraries such as Python's websocket-client send an Origin too. A page cannot add or
- * remove handshake headers, so headers that every browser sends tell a page from such a library.
+ * remove handshake headers, so a handshake that lacks the usual browser headers is from a library.
  */
 function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
   const isHandshake = method === "GET" && headers["sec-websocket-key"] !== undefined;

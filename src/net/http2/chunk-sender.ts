@@ -1,5 +1,6 @@
-// Sends a connection's streamed responses chunk by chunk, whenever response-scheduler.ts schedules
-// them and the flow-control windows and the socket have capacity.
+// Sends a connection's streamed responses, which are too large to encode in one step. A chunk is
+// sent when response-scheduler.ts schedules it and both the flow-control windows and the socket
+// have capacity.
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";

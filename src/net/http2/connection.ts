@@ -43,9 +43,9 @@ import type { Http2Stream } from "./stream.ts";
 type Phase = "open" | "draining" | "drained" | "lingering" | "closed";
 
 /**
- * If stream memory grows by more than this, it is charged immediately instead of at the next tick.
- * HPACK expands one byte into a whole header, so a connection could otherwise allocate tens of
- * megabytes between ticks.
+ * Stream memory is normally charged to the memory budget once per timer tick. Growth above this
+ * limit is charged immediately, because HPACK expands one byte into a whole header, so a connection
+ * could otherwise allocate tens of megabytes between ticks.
  */
 const MAX_UNCHARGED_BYTES = 1024 * 1024;
 
@@ -75,7 +75,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   #unread: Uint8Array | null = null;
   /** The deadline of the current input slice. */
   #sliceEndMs = 0;
-  /** The socket's write backlog at the last sweep, which is charged to the account. */
+  /**
+   * The socket's write backlog at the last `#sweep`. This amount is charged to the memory account.
+   */
   #pendingBytes = 0;
   /** Total output accepted by the kernel, and when that total last changed. */
   #drainedBytes = 0;
@@ -265,8 +267,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   /**
-   * Charges the open streams and unfinished frames. This is done in bulk because most of them live
-   * for less than a tick.
+   * Charges the open streams and unfinished frames to the memory account. They are charged in bulk
+   * because most of them live for less than a tick.
    */
   #chargeStreams(): void {
     const bufferedBytes = this.#reader.bufferedBytes + this.#receiver.bufferedBytes;

@@ -4,7 +4,10 @@
 
 import { ConnectionError, ErrorCode, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
 
-/** Input handled between `shouldPause` checks: at least one frame, and up to 20 requests. */
+/**
+ * Input bytes between two `shouldPause` checks. This covers up to 20 requests. At least one frame
+ * is always handled between checks.
+ */
 const PAUSE_CHECK_BYTES = 1024;
 
 interface FrameHandler {

@@ -1,6 +1,6 @@
-// Writes frames to a connection's output buffer and debits DATA from both send windows. Output is
-// flushed after the input that produced it, with the next response, or at the end of the event-loop
-// iteration (`Outbox`).
+// Writes frames to a connection's output buffer, and debits DATA frames from the send windows of
+// the stream and the connection. Output is flushed after the input that produced it has been
+// handled, with the next response, or at the end of the event-loop iteration (see `Outbox`).
 
 import { writeUint32 } from "../../base/big-endian.ts";
 import { BULK_BUFFER_BYTES } from "../buffer-pool.ts";
@@ -206,13 +206,13 @@ export class FrameWriter implements Flushable {
 // client's reads, and 7% of their combined CPU.
 
 /**
- * Acknowledge immediately if this much was sent since the last ping: a quarter of the default
- * window.
+ * A ping is acknowledged immediately if the bytes sent since the last ping reach this size, which
+ * is a quarter of the default window.
  */
 const SMALL_TRANSFER_BYTES = 16 * 1024;
 /**
- * A BDP estimator has one ping outstanding at a time. If this many acknowledgments are already
- * held, the next ping is acknowledged immediately.
+ * Maximum number of delayed acknowledgments. At the limit, the next ping is acknowledged
+ * immediately. A BDP estimator has only one ping outstanding at a time.
  */
 const MAX_HELD_ACKS = 4;
 
@@ -270,7 +270,8 @@ class PingAcks implements HeldAcks {
   }
 
   /**
-   * Writes the held acknowledgments in order, for example so that the client enlarges its windows.
+   * Writes the delayed acknowledgments now, in order. This is needed, for example, when data is
+   * blocked, because the client enlarges its windows only after an acknowledgment.
    */
   release(): void {
     if (this.#held.length === 0) return;

@@ -2,7 +2,7 @@
 // even for a refused request, or the dynamic table would diverge from the client's.
 //
 //   1xxxxxxx  indexed field                01xxxxxx  literal, added to the table
-//   001xxxxx  table size update            000xxxxx  literal, not added (0001: never to be)
+//   001xxxxx  table size update            000xxxxx  literal, not added (0001: never indexed)
 
 import { ConnectionError, ErrorCode } from "./frames.ts";
 import { HeaderField } from "./headers.ts";
@@ -24,7 +24,9 @@ let scratch = Buffer.alloc(0);
 
 export class HpackDecoder {
   readonly #table = new HpackTable();
-  /** Above this decoded size (RFC 9113, 6.5.2) fields are no longer passed on. */
+  /**
+   * Once the decoded header list (RFC 9113, 6.5.2) exceeds this size, further fields are dropped.
+   */
   readonly #maxListBytes: number;
   #bytes: Uint8Array = scratch;
   #at = 0;

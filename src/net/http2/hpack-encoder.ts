@@ -13,7 +13,10 @@ const STATUS_200 = 0x80 | STATUS_NAME_INDEX;
 const CONTENT_TYPE_INDEX = 31;
 const GRPC_CONTENT_TYPE = "application/grpc";
 const GRPC_STATUS = "grpc-status";
-/** Size of the two entries with HPACK's overhead; a smaller table is useless. */
+/**
+ * The table size that the two entries need, including HPACK's overhead. A smaller table is not
+ * used.
+ */
 const TABLE_BYTES_NEEDED =
   "content-type".length + GRPC_CONTENT_TYPE.length + 32 + GRPC_STATUS.length + 1 + 32;
 

@@ -7,7 +7,10 @@ import { HeaderField } from "./headers.ts";
  * SETTINGS_HEADER_TABLE_SIZE in both directions: the protocol's default, which is enough for gRPC.
  */
 export const MAX_TABLE_BYTES = 4096;
-/** A power of two. The table never has more entries, because each counts as at least 32 bytes. */
+/**
+ * Must be a power of two. The table never has more than 128 entries, because each entry counts as
+ * at least 32 bytes.
+ */
 const RING_SIZE = 128;
 export const STATIC_ENTRIES = 61;
 

@@ -23,7 +23,7 @@ export class OpenStreams implements StreamOwner {
   readonly table: StreamTable<Http2Stream> = new StreamTable();
   readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory = new RequestMemory();
-  /** Streams that the client has half-closed and whose response is incomplete. */
+  /** The number of streams whose request is complete but whose response is not. */
   awaitedCount = 0;
   readonly #owner: StreamsOwner;
   readonly #clock: Clock;
@@ -126,7 +126,7 @@ export class OpenStreams implements StreamOwner {
     this.#earliestDeadlineMs = earliestMs;
     this.#forEach(expired, (stream) => {
       stream.sink.onDeadline();
-      // Flow control may block the error response. If so, the second deadline resets the stream.
+      // Flow control may block the error response, so set a second deadline that resets the stream.
       if (!stream.isClosed) this.setDeadline(stream, nowMs + LINGER_MS);
     });
   }

@@ -1,5 +1,5 @@
-// Write coalescing for responses that complete after their request's input was handled. The server
-// loop flushes once per apply batch, with the end of the event-loop iteration as a fallback.
+// Write coalescing for asynchronous responses, such as the response to a put. The server flushes
+// once after each batch of applied entries, with the end of the event-loop iteration as a fallback.
 //
 // A batch's responses are in request order, so one connection's responses are usually adjacent.
 // When a response for another connection arrives, the previous connection is flushed, which lets
@@ -13,19 +13,28 @@ import { SLICE_MS } from "../../io/job-queue.ts";
 /**
  * How long a PING acknowledgment may wait to share a write with a response. Clients send one ping
  * per response, and separate acknowledgments were a quarter of all writes with 100 clients doing
- * puts. Coalescing gains 7% with 100 clients and 15% with one.
+ * puts. Coalescing gains 7% with 100 clients and 15% with a single client.
  */
 const DELAY_MS = 5;
-/** How long the acknowledgment of a BDP probe may be held; see `PingAcks`. */
+/**
+ * How long to withhold the acknowledgment of a ping that a client sent to estimate the
+ * bandwidth-delay product (BDP). See `PingAcks`.
+ */
 export const ACK_HOLD_MS = 20;
 
-/** Held acknowledgments, which are released in a batch after at most `ACK_HOLD_MS`. */
+/**
+ * A connection's withheld PING acknowledgments, which are released together after at most
+ * `ACK_HOLD_MS`.
+ */
 export interface HeldAcks {
   onHoldExpired(): void;
 }
 
 export interface Flushable {
-  /** True while the connection is in the outbox's list; only the outbox changes it. */
+  /**
+   * True while the connection is in the outbox's list of connections to flush. Only the outbox
+   * changes this field.
+   */
   isListed: boolean;
   /** True while the connection is waiting for a delayed flush. */
   isDelayed: boolean;

@@ -495,9 +495,10 @@ export class FloodGuard {
 }
 
 // Applies the peer's SETTINGS (RFC 9113, 6.5). A new initial window size shifts the windows of all
-// open streams, possibly below zero. One frame can contain 2,730 such changes for 65,536 streams,
-// so the streams are not visited. As a result, a stream window may exceed 2^31-1, which the RFC
-// forbids but which only permits us to send more.
+// open streams, possibly below zero. One frame can contain 2,730 such changes, and each can affect
+// 65,536 streams, so this code does not visit the streams to check their windows. A stream's window
+// may therefore exceed 2^31-1. The RFC forbids that, but the only effect is that the server may
+// send more.
 
 /** @throws ConnectionError for a value that the protocol does not allow */
 function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, end: number): void {

@@ -6,7 +6,10 @@ import { HeaderKind, kindOf, PSEUDO_KINDS } from "./header-kind.ts";
 import type { HeaderField } from "./headers.ts";
 import type { FieldSink } from "./hpack-decoder.ts";
 
-/** This bit and all higher bits are regular fields, which no pseudo-header may follow. */
+/**
+ * `#seenKinds` has one bit per `HeaderKind`. This bit and all higher bits stand for regular fields,
+ * which must come after all pseudo-headers.
+ */
 const FIRST_REGULAR_BIT = 1 << PSEUDO_KINDS;
 const REQUIRED_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Scheme) | (1 << HeaderKind.Path);
 const CONNECT_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Authority);

@@ -1,6 +1,7 @@
 // Admission control for partially received requests. A message that fits in the initial stream
-// window needs no admission. Larger messages are granted window in FIFO order, up to a limit per
-// connection, so that 1,000 puts of 1 MiB are not all buffered half-complete at the same time.
+// window needs no admission. Larger messages are admitted (granted enough flow-control window) in
+// FIFO order, up to a limit per connection, so that 1,000 puts of 1 MiB are not all buffered
+// half-complete at the same time.
 //
 // A message that stops making progress is aborted, so that it does not block the queue.
 

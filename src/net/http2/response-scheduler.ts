@@ -7,10 +7,10 @@
 //        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
 // While many responses are in progress, each gets one small chunk at a time, so that slow readers
-// hold little memory and none blocks another. The connection charges its socket's backlog to the
-// `SharedBudget`, like all other output. A client that does not read costs almost nothing, because
-// no chunk is encoded while its window is closed. Its stream is reset after a minute, because the
-// response pins the revision being read.
+// hold little memory and do not block each other. The connection charges its socket's backlog to
+// the server's memory budget, like all other output. A client that does not read costs almost
+// nothing, because no chunk is encoded while its window is closed. Its stream is reset after a
+// minute, because an unfinished response keeps its revision from being compacted.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";

@@ -214,7 +214,10 @@ export class Backlog extends ListNode {
   first: QueuedData | null = null;
   last: QueuedData | null = null;
   sizeBytes = 0;
-  /** The stream was parked on its own window. May be stale after a SETTINGS change. */
+  /**
+   * True if the stream was blocked by its own flow-control window. May be stale after a SETTINGS
+   * change.
+   */
   isBlocked = false;
   drainedBelowBytes = 0;
   drainedTask: (() => void) | null = null;

@@ -169,9 +169,9 @@ export class Http2Sender {
   }
 
   /**
-   * Ends the stream after its queued data. While input is being handled, this is deferred, because
-   * clients that make one request per stream send END_STREAM and RST_STREAM together and then need
-   * no trailers.
+   * Ends the stream after its queued data. While input is being handled, ending is deferred,
+   * because clients that make one request per stream send END_STREAM and RST_STREAM together. Such
+   * a stream needs no trailers.
    */
   end(stream: Http2Stream, ending: Ending): void {
     if (stream.isQueued) {

@@ -13,7 +13,7 @@ export const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
 
 /** The version that etcd assumes when a peer sends none. */
 const VERSION_BEFORE_HEADERS = "2.0.0";
-/** The first version that can send streams. */
+/** The first etcd version that supports rafthttp's streams. */
 const FIRST_WITH_STREAMS = "2.1.0";
 
 interface Version {
@@ -52,8 +52,8 @@ export function ownHeaders(self: PeerHandlers): Record<string, string> {
 
 /**
  * Encodes text as UTF-8 in a form that Node accepts as a header value. Peer URLs come from the
- * membership, where etcd allows almost any character. If Node rejected one, this member could not
- * open any peer connection.
+ * membership, where etcd allows almost any character. If Node rejected a character in the header,
+ * this member could not open any peer connection.
  */
 function headerText(text: string): string {
   return Buffer.from(text)

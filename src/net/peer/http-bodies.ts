@@ -82,9 +82,9 @@ export const TO_MISMATCH = "to field mismatch";
 /**
  * Returns the error response for a message that this member must reject, or null.
  *
- * etcd takes every 403 to mean that it was removed from the cluster, and shuts down permanently. A
- * message addressed to another member therefore gets 412, as a misaddressed stream does. An etcd
- * receiver responds with 403 in that case, which shuts down the sender.
+ * etcd takes every 403 to mean that it was removed from the cluster, and shuts down permanently. We
+ * therefore respond with 412 to a message that is addressed to another member, as we do for a
+ * misaddressed stream. (etcd responds with 403 in that case, which shuts down the sender.)
  */
 export function messageRejection(self: PeerHandlers, message: Message): PeerResponse | null {
   if (self.isRemoved(message.from)) {
@@ -100,7 +100,7 @@ export function messageRejection(self: PeerHandlers, message: Message): PeerResp
   return { status: 412, headers, body: Buffer.from(`${TO_MISMATCH}\n`) };
 }
 
-/** Writes "x-etcd-cluster-id" as Go does: X-Etcd-Cluster-Id. */
+/** Capitalizes a header name as Go does, so "x-etcd-cluster-id" becomes "X-Etcd-Cluster-Id". */
 function canonicalHeaderName(name: string): string {
   return name.replace(/(^|-)[a-z]/g, (start) => start.toUpperCase());
 }

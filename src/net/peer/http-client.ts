@@ -84,8 +84,8 @@ export class HttpClient implements DialOptions {
         process.nextTick(finish, error);
       }
     };
-    // If a pooled connection is reset, only a GET is retried, once, because the peer may have
-    // processed a POST, and a proposal would then be applied twice.
+    // If a pooled connection is reset, a GET is retried once. A POST is never retried, because the
+    // peer may have processed it, and a proposal would then be applied twice.
     send(call.method === "GET");
     return cancel;
   }

@@ -14,6 +14,7 @@ export interface PeerTimeouts {
   readonly writeMs: number;
   /** Time between two attempts to open a stream. */
   readonly redialMs: number;
+  /** Time between two health probes. */
   readonly probeMs: number;
 }
 
@@ -32,6 +33,7 @@ export interface PeerContext {
   readonly timeouts: PeerTimeouts;
   readonly pool: BufferPool;
   readonly client: HttpClient;
+  /** The local member's identity, and its handlers for incoming traffic. */
   readonly self: PeerHandlers;
   /** This member's ID in hex. */
   readonly localId: string;

@@ -1,7 +1,7 @@
-// The peer port: HTTP/1.1 from other members. It handles streams and snapshots itself and passes
-// raft messages and all other requests to the server.
+// The peer port, which serves HTTP/1.1 to other members. This module handles streams and snapshots
+// itself, and passes raft messages and all other requests to the member's `PeerHandlers`.
 //
-//   GET  /raft/stream/{msgapp,message}/<id>   the peer opens a stream of our messages to it
+//   GET  /raft/stream/{msgapp,message}/<id>   opens a stream on which we send messages to the peer
 //   POST /raft                                one message
 //   POST /raft/snapshot                       a message and a database
 //   GET  /raft/probing                        health and current time
@@ -35,7 +35,10 @@ export interface PeerDirectory {
   /** Returns false if no peer with this ID is known. */
   hasPeer(id: bigint): boolean;
   attach(id: bigint, kind: StreamKind, socket: Socket): void;
-  /** Exempts the connection from this remote address from eviction. */
+  /**
+   * Exempts the connection with this remote address from being closed when there are too many
+   * incoming connections.
+   */
   exemptFromEviction(address: string): void;
   addRemote(id: bigint, urls: readonly string[]): void;
 }
@@ -56,7 +59,7 @@ export class PeerServer {
   readonly #directory: PeerDirectory;
   readonly #bodies: RequestBodies;
   readonly #server: Http1Server;
-  /** "" until `serveMember`. */
+  /** The cluster ID in hex, or "" until `serveMember` is called. */
   #clusterId = "";
 
   constructor(clock: Clock, directory: PeerDirectory) {

@@ -1,10 +1,10 @@
 // All connections between this member and one peer.
 //
-//   StreamReader msgapp, message ◄── its messages to us (we dial)
-//   StreamWriter msgapp, message ──► our messages to it (it dials)
-//   Pipeline                     ──► our messages while it has no stream open
-//   SnapshotUpload …             ──► databases
-//   Prober ×2                    ──► health and round trip
+//   StreamReader msgapp, message ◄── the peer's messages to us (we dial)
+//   StreamWriter msgapp, message ──► our messages to the peer (the peer dials)
+//   Pipeline                     ──► our messages by POST, while the peer has no stream open
+//   SnapshotUpload …             ──► database snapshots
+//   Prober ×2                    ──► probes for health and round-trip time
 
 import type { Socket } from "node:net";
 import type { SnapshotSource } from "../../io/io.ts";

@@ -1,5 +1,5 @@
-// Sends raft messages with one POST /raft each. Used while a peer has no stream attached, and for
-// remotes that are not in the membership yet.
+// Sends each raft message in its own POST /raft request. This is used while a peer has no stream
+// attached, and for replies to senders that are not in the known membership yet.
 
 import type { PeerResponse } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
@@ -11,7 +11,10 @@ import type { PeerStatus } from "./peer-status.ts";
 import { encodeRaftMessage } from "./raft-message.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
-/** etcd's limit, enough to ride out a one-second network outage. */
+/**
+ * Maximum number of queued messages. etcd uses the same limit, which covers a one-second network
+ * outage.
+ */
 const MAX_QUEUED_MESSAGES = 64;
 const MAX_REQUESTS = 4;
 

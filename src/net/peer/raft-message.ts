@@ -1,5 +1,6 @@
-// Encodes raftpb.Message as raft 3.7 does: zero fields are omitted. (The generated codec writes
-// every field of a decoded message, like etcd up to 3.6; every member reads both forms.)
+// Encodes raftpb.Message as etcd-io/raft 3.7 does, which omits fields whose value is zero. (The
+// generated codec writes every field of a decoded message, like etcd up to 3.6. Every member can
+// read both forms.)
 
 import {
   type Entry,
@@ -135,7 +136,10 @@ function sizeField(value: number): number {
   return value === 0 ? 0 : 1 + sizeNumber(value);
 }
 
-/** Writes a field with a number up to 15, whose tag takes one byte. */
+/**
+ * Writes a varint field unless its value is 0. The tag must fit in one byte (field numbers up to
+ * 15).
+ */
 function writeField(target: Uint8Array, at: number, tag: number, value: number): number {
   if (value === 0) return at;
   target[at] = tag;

@@ -27,12 +27,15 @@ const SEND_BYTES = 128 * 1024;
 /** Time between two log lines about a transfer. */
 const PROGRESS_LOG_MS = 5000;
 /**
- * Abort if the peer reads nothing for this long, or takes this long to respond after the last byte
- * while it syncs its disk.
+ * An upload is aborted if the peer reads nothing within this timeout. The timeout also applies
+ * after the last byte, while the peer syncs its disk before responding.
  */
 const STALL_TIMEOUT_MS = 60_000;
 
-/** The slowest expected rate at which the peer verifies the database, for the response timeout. */
+/**
+ * The slowest rate at which the peer is expected to verify the database. The timeout for its
+ * response is extended accordingly.
+ */
 const MIN_VERIFIED_BYTES_PER_MS = 10_000;
 
 const PATH = "/raft/snapshot";

@@ -326,7 +326,7 @@ function lastIndexOf(message: Message): number {
 export class FrameError extends Error {}
 
 class FrameInput extends UnreadBytes {
-  /** Reads a length of 8 bytes. @throws FrameError above `max` */
+  /** Reads a big-endian 8-byte length. @throws FrameError if it exceeds `max` */
   length(at: number, max: number): number {
     const bytes = this.bytes;
     const high = readUint32(bytes, at);
@@ -336,7 +336,7 @@ class FrameInput extends UnreadBytes {
   }
 }
 
-/** 8 bytes, big-endian. */
+/** Writes a big-endian 8-byte length and returns the offset after it. */
 export function writeLength(target: Uint8Array, at: number, value: number): number {
   writeUint32(target, at, Math.floor(value / 0x1_0000_0000));
   writeUint32(target, at + 4, value >>> 0);

@@ -4,7 +4,8 @@
 //     ▲                                          └ error or EOF: log, try the next URL
 //     └──────────── at most 10 times a second ◄──┘
 //
-// An idle sender sends link heartbeats, so a read timeout means that the connection is dead.
+// An idle sender sends periodic keepalive messages ("link heartbeats"), so a read timeout means
+// that the connection is dead.
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
@@ -101,7 +102,7 @@ export class StreamReader {
       const fields = { ...this.#fields, error };
       context.log.warn("lost TCP streaming connection with remote peer", fields);
     }
-    // The peer ended this stream in order to replace it, so it is still reachable.
+    // A graceful end means that the peer is replacing this stream, so the peer is still reachable.
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.ended(failure.url, failure.isRefused);
     if (failure.isRefused && picker.isRefusedEverywhere) context.self.refused(peerId);

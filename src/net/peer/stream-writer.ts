@@ -23,7 +23,10 @@ import {
 const MAX_QUEUED_MESSAGES = 4096;
 /** Keeps a stalled follower from exhausting the leader's memory. Raft resends dropped messages. */
 const MAX_QUEUED_BYTES = 64 * 1024 * 1024;
-/** Link heartbeats per read timeout, so that two can be late without a timeout. */
+/**
+ * Keepalive messages ("link heartbeats") sent per read timeout. With three, two can be late without
+ * causing a timeout.
+ */
 export const HEARTBEATS_PER_TIMEOUT = 3;
 
 interface StreamWriterDeps {

@@ -4,7 +4,8 @@
 //   PeerServer ◄── other members dial us: streams that we write, POSTs, requests
 //   Peer …     ──► we dial them: streams that we read, POSTs, snapshots, probes
 //
-// `send` costs one write per stream, because raft passes all messages of a Ready in one call.
+// `send` costs one socket write per stream, because raft passes all messages of a Ready batch in
+// one call.
 
 import type { Socket } from "node:net";
 import { assert } from "../../base/assert.ts";
@@ -38,17 +39,17 @@ import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 /** Default timeout for a request to a peer. */
 const REQUEST_TIMEOUT_MS = 5000;
 /**
- * Limits remotes, which are senders known only from their own request headers, because anyone who
- * can reach the port can invent them. A cluster that is adding a member has one remote. Above the
- * limit, the oldest remote is dropped.
+ * Limits the number of "remotes", which are senders that are not in the membership and are known
+ * only from their request headers. Anyone who can reach the port can invent such senders. A cluster
+ * that is adding a member has one remote. Above the limit, the oldest remote is dropped.
  */
 const MAX_REMOTES = 64;
 
 /**
  * Limits incoming connections other than streams and snapshots, to leave file descriptors for the
- * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the address with the
- * most connections has its oldest closed. This evicts idle connections rather than a member that is
- * just connecting.
+ * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the transport closes
+ * the oldest connection of the address that has the most connections. This evicts idle connections
+ * rather than a member that is just connecting.
  */
 const MAX_INCOMING_CONNECTIONS = 64;
 

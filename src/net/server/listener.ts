@@ -1,7 +1,7 @@
 // Binds one listen address, and reports errors such as "address already in use" in Go's wording.
 //
 // Binding and serving are separate steps, so that a server can claim its ports before it does
-// anything else. Clients that connect in between wait.
+// anything else. Clients that connect between the two steps wait until serving begins.
 
 import { unlinkSync } from "node:fs";
 import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
@@ -171,7 +171,7 @@ const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
 /** Errors from binding an IPv6 address on a kernel without IPv6. */
 const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
 
-/** A socket file outlives its process; etcd removes it too. */
+/** Removes a socket file left behind by an earlier process, as etcd does. */
 function removeStaleSocket(path: string): void {
   try {
     unlinkSync(path);

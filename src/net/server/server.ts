@@ -62,7 +62,7 @@ export interface ClientServerOptions {
   /** Shared by all ports of a process. */
   readonly handshakes?: HandshakeQueue | undefined;
   readonly access?: AccessRules | undefined;
-  /** The counters of `methods`. The gateway may count its calls there as well. */
+  /** The call metrics for `methods`. The gateway may record its calls in the same metrics. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that is rejected during the TLS handshake. */
   readonly onRejected?: ((rejected: RejectedConnection) => void) | undefined;
@@ -70,7 +70,10 @@ export interface ClientServerOptions {
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** With --listen-client-http-urls, those listeners serve "http" and the others serve "grpc". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
-  /** Until `admitAll`, connections wait unless their first bytes match this. */
+  /**
+   * Until `admitAll` is called, only connections whose first bytes match this pattern are served.
+   * The others wait.
+   */
   readonly admitsOnly?: RegExp | undefined;
 }
 
@@ -307,7 +310,10 @@ export class ClientServer {
     }
   }
 
-  /** A field, because a closure in `#serve` would pin the connection's first socket read. */
+  /**
+   * This is a field because a closure created in `#serve` would keep the connection's first socket
+   * read in memory.
+   */
   readonly #onHttp2Closed = (connection: Http2Connection): void => {
     this.#connections.delete(connection);
   };

@@ -150,8 +150,8 @@ export class TlsAcceptor {
     const socket = new (nodeTls().TLSSocket)(raw, {
       isServer: true,
       secureContext: this.#context.current(),
-      // Peers speak HTTP/1.1. etcd also advertises h2 on this port, which leaves curl without a
-      // response.
+      // Peers speak only HTTP/1.1. etcd also advertises h2 on the peer port, with the result that
+      // curl gets no response.
       ALPNProtocols:
         endpoint === "peer"
           ? ["http/1.1"]

@@ -39,7 +39,8 @@ function shortAddress(address: string): string {
 
 /** Returns the common name of the subject, or "". */
 export function commonNameOf(certificate: X509Certificate): string {
-  // Load node:tls first. If the next line triggers the load, Node 20 leaves it half initialized.
+  // Load node:tls first. If `toLegacyObject` triggers the load, Node 20 leaves the module half
+  // initialized.
   nodeTls();
   return commonNameIn(certificate.toLegacyObject().subject);
 }
@@ -134,7 +135,8 @@ const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
 
 /** Reports whether the extended key usages of a certificate, if it has any, include clientAuth. */
 export function allowsClientAuth(certificate: X509Certificate): boolean {
-  // Node's name for the extended usages; undefined if the certificate has no such extension.
+  // Despite its name, Node's `keyUsage` lists the extended key usages. It is undefined if the
+  // certificate has no such extension.
   const extended = certificate.keyUsage as readonly string[] | undefined;
   return extended === undefined || extended.includes(CLIENT_AUTH);
 }

@@ -13,8 +13,8 @@ const PEM_END = /-----END [A-Z0-9 ]+-----/;
 type Version = "TLSv1.2" | "TLSv1.3";
 
 /**
- * OpenSSL requires this to resume sessions with client certificates, and any value works. Sessions
- * never resume across contexts, because each context has its own ticket keys.
+ * OpenSSL requires a session ID context to resume sessions with client certificates, and any value
+ * works. Sessions never resume across TLS contexts, because each has its own ticket keys.
  */
 const SESSION_ID_CONTEXT = "quorate";
 
@@ -198,8 +198,8 @@ const openSslNames: Readonly<Record<string, string>> = {
 };
 
 /**
- * The suites of TLS 1.3, whose names are the same. Go always offers all three, even if the flag
- * lists others.
+ * The TLS 1.3 suites, which have the same names in Go and OpenSSL. Go always offers all three, even
+ * if --cipher-suites lists others.
  */
 const tls13Names = [
   "TLS_AES_128_GCM_SHA256",

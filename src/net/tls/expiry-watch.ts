@@ -2,10 +2,10 @@
 // trusted CAs that are in use, and the certificates of connected clients. The result feeds the
 // health report, the metrics and a daily log warning.
 //
-// During a CA rotation the trusted bundle holds both the old and the new CA. Neither the earliest
-// nor the latest expiry in the bundle is right: the old CA matters exactly as long as a certificate
-// that it signed is in use. So a CA counts if it signed one of the member's own certificates or a
-// connected client's.
+// During a CA rotation the trusted bundle holds both the old and the new CA. Reporting the bundle's
+// earliest or latest expiry would be misleading, because the old CA matters exactly as long as a
+// certificate that it signed is in use. A CA therefore counts as in use if it signed one of the
+// member's own certificates or the certificate of a connected client.
 
 import { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
@@ -55,9 +55,15 @@ export class ExpiryWatch {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #ports = new Map<string, PortFiles>();
-  /** By fingerprint. Entries are removed on disconnect, so the connection limit bounds the size. */
+  /**
+   * Connected clients by certificate fingerprint. Entries are removed on disconnect, so the
+   * connection limit bounds the size.
+   */
   readonly #clients = new Map<string, ConnectedClient>();
-  /** Avoids verifying a signature again until the bundle or the certificate is reloaded. */
+  /**
+   * Caches the issuing CA by bundle and certificate, so that a signature is verified again only
+   * after either is reloaded.
+   */
   readonly #issuers = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
   #timer: Timer | null = null;
 

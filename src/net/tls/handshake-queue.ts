@@ -125,7 +125,8 @@ export class HandshakeQueue {
     const pauseFactor = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
     handshake.steps.begin();
-    // OpenSSL works after this callback has returned and before the microtask runs.
+    // OpenSSL runs the handshake after this callback returns and before the microtask below, so the
+    // microtask can measure how long it took.
     queueMicrotask(() => {
       const nowMs = this.#clock.monotonicMs();
       this.#last = { atMs: nowMs, workedSeconds: this.#workedSeconds() };

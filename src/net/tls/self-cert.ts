@@ -1,8 +1,9 @@
 // Generates X.509 v3 certificates with ECDSA P-256 keys (RFC 5280): self-signed for --auto-tls, and
 // CA-signed for tests. node:crypto can parse certificates but cannot create them.
 //
-// This uses the schema packages underneath @peculiar/x509 rather than that package, because it
-// requires a global Reflect polyfill, which an embedded member must not install in its host.
+// This module uses the ASN.1 schema packages that @peculiar/x509 is built on. @peculiar/x509 itself
+// requires a global Reflect polyfill, which an embedded member must not install in its host
+// application.
 
 import { generateKeyPairSync, randomBytes, sign, X509Certificate } from "node:crypto";
 import { isIPv4, isIPv6 } from "node:net";

@@ -64,7 +64,7 @@ function stampOf(file: string): string {
 //
 // OpenSSL takes 100 ms to parse the system's 150 CAs, and each context needs its own copy. A port
 // without --trusted-ca-file therefore builds the new context in time slices, and keeps using the
-// old context until then.
+// old context until the new one is complete.
 
 /** The native part of a context, which Node's types do not describe. */
 interface Native {
@@ -84,7 +84,7 @@ export class WatchedContext {
   #complete: SecureContext;
 
   /**
-   * If `verifies` is true, the remote side must present a certificate.
+   * If `verifiesRemote` is true, the remote side must present a certificate.
    * @throws Error if a file is missing, or does not contain a certificate or key
    */
   constructor(tls: TlsOptions, verifies: boolean, clock: Clock, log: Logger) {

@@ -41,21 +41,22 @@ const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 
 /**
- * The connection is exhausted (new streams need a new connection) if requests are queued or refused
- * and no response arrives for this long. Waiting longer may not help, because long-lived streams
- * may never free a slot. This is shorter than the timeout of a health check.
+ * If requests are queued or refused and no response arrives within this timeout, the connection
+ * counts as exhausted, which means that new streams need a new connection. Waiting longer may not
+ * help, because long-lived streams may never free a slot. This is shorter than the timeout of a
+ * health check.
  */
 const ADMISSION_TIMEOUT_MS = 500;
 /**
- * Limit on open streams plus streams canceled before their response began. At the limit, the
- * connection is exhausted. Servers close a connection that cancels too many (`MAX_RESET_BURST`),
- * which would fail all other calls.
+ * Limits the sum of open streams and streams that were canceled before their response began. At the
+ * limit, new streams need a new connection. A server closes a connection that cancels too many
+ * streams (`MAX_RESET_BURST`), which would fail all other calls.
  */
 const MAX_CANCELABLE_STREAMS = 50_000;
 /**
- * An empty SETTINGS frame is sent each time this many request bytes have been written. Kernel
- * buffers hide whether a slow link is making progress, and the server's acknowledgments reveal it.
- * PING frames would work too, but gRPC servers respond to frequent pings with GOAWAY.
+ * Request bytes between two probes, which are empty SETTINGS frames. Kernel buffers hide whether a
+ * slow link is making progress, but the server's acknowledgments of the probes reveal it. PING
+ * frames would work too, but gRPC servers respond to frequent pings with GOAWAY.
  */
 const PROBE_INTERVAL_BYTES = 32 * 1024;
 
@@ -143,8 +144,9 @@ export class ClientSession {
   }
 
   /**
-   * Increases while bulk data moves in either direction, which explains a delayed ping or health
-   * check. A trickle of small messages does not count, because it delays nothing.
+   * A counter that increases while bulk data moves in either direction. Callers use it to recognize
+   * that a ping or health check is only queued behind data. A trickle of small messages does not
+   * count, because it delays nothing.
    */
   get progress(): number {
     const frames = Math.floor(this.#receivedBytes / FRAME_PAYLOAD_BYTES);
@@ -504,7 +506,8 @@ export class ClientSession {
       this.#scheduleFlush();
       return;
     }
-    // RFC 9113, 6.10. Copy the block, because the frames overwrite it.
+    // Split the block into CONTINUATION frames (RFC 9113, 6.10). Copy it first, because the frames
+    // overwrite it.
     const block = Uint8Array.from(bytes.subarray(end - length, end));
     for (let from = 0; from < length; from += FRAME_PAYLOAD_BYTES) {
       const to = from + FRAME_PAYLOAD_BYTES;

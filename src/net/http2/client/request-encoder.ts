@@ -24,10 +24,10 @@ export interface CommonFields {
   readonly authority: string;
 }
 
-/** HPACK indices of whole fields of the static table. */
+/** HPACK encodings of fields whose name and value are both in the static table. */
 const METHOD_POST = 0x83;
 const SCHEME: Readonly<Record<CommonFields["scheme"], number>> = { http: 0x86, https: 0x87 };
-/** HPACK indices of names of the static table. */
+/** Indices of header names in HPACK's static table. */
 const NAMES: Readonly<Record<string, number>> = {
   ":authority": 1,
   ":path": 4,
@@ -64,7 +64,7 @@ export class RequestEncoder {
   #insertedCount = 0;
   #limitBytes = MAX_TABLE_BYTES;
   #hasNewLimit = false;
-  /** The last block of each method, without its timeout. */
+  /** The most recent header block of each method, without the timeout field. */
   readonly #blocks = new Map<string, Block>();
 
   constructor(common: CommonFields) {
@@ -171,7 +171,9 @@ export class RequestEncoder {
   }
 }
 
-/** Returns the size of an entry whose name and value are joined by a character. */
+/**
+ * Returns the HPACK size of a table entry. `key` is its name and value, joined by one character.
+ */
 function entryBytes(key: string): number {
   return key.length - 1 + ENTRY_OVERHEAD_BYTES;
 }
