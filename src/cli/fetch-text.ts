@@ -1,7 +1,7 @@
 // A minimal HTTP GET that uses the client's TLS options.
 
 import type { IncomingMessage } from "node:http";
-import { type ClientTls, contextOf } from "../net/grpc/client-tls.ts";
+import { type ClientTls, cachedSecureContext } from "../net/grpc/client-tls.ts";
 
 const TIMEOUT_MS = 5_000;
 
@@ -19,7 +19,7 @@ export async function fetchText(
   const options = {
     timeout: TIMEOUT_MS,
     rejectUnauthorized: tls?.rejectUnauthorized !== false,
-    ...(url.protocol === "https:" ? { secureContext: contextOf(tls ?? {}) } : {}),
+    ...(url.protocol === "https:" ? { secureContext: cachedSecureContext(tls ?? {}) } : {}),
   };
   return new Promise((resolve) => {
     const request = get(url, options, (response: IncomingMessage) => {

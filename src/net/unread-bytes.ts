@@ -3,12 +3,12 @@
 // that grows geometrically, so the cost stays linear however small the packets are.
 
 /** Extra capacity, because the last read of a large frame may include the start of the next. */
-const READ_BYTES = 64 * 1024;
+const EXTRA_CAPACITY_BYTES = 64 * 1024;
 
-const nothing = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 
 export class UnreadBytes {
-  bytes: Uint8Array = nothing;
+  bytes: Uint8Array = EMPTY;
   /** Start offset of the unread bytes. */
   at = 0;
   /** End offset of the unread bytes, exclusive. */
@@ -43,12 +43,12 @@ export class UnreadBytes {
 
   /** Drops the buffer if it has been fully consumed. */
   release(): void {
-    if (this.at === this.end) this.append(nothing);
+    if (this.at === this.end) this.append(EMPTY);
   }
 
   #grow(bytes: number): void {
     const rest = this.end - this.at;
-    const wanted = this.wantedBytes > 0 ? this.wantedBytes + READ_BYTES : 0;
+    const wanted = this.wantedBytes > 0 ? this.wantedBytes + EXTRA_CAPACITY_BYTES : 0;
     const grown = Buffer.allocUnsafeSlow(Math.max(2 * (rest + bytes), wanted));
     grown.set(this.bytes.subarray(this.at, this.end));
     this.bytes = grown;

@@ -8,7 +8,7 @@ import { checkTls } from "../daemon/config/check-config.ts";
 import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
 import { processInfo } from "../daemon/telemetry/process-info.ts";
 import { SystemClock } from "../io/system-clock.ts";
-import { type ClientTls, contextOf } from "../net/grpc/client-tls.ts";
+import { type ClientTls, cachedSecureContext } from "../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../net/lazy-node.ts";
 import { discoverEndpoints } from "../net/srv-endpoints.ts";
 import { selfCertFiles } from "../net/tls/auto-tls.ts";
@@ -16,8 +16,8 @@ import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readCredentials } from "../net/tls/read-credentials.ts";
 
-const LISTEN = "127.0.0.1:23790";
-const MEMBER = "127.0.0.1:2379";
+const DEFAULT_LISTEN_ADDRESS = "127.0.0.1:23790";
+const DEFAULT_ENDPOINT = "127.0.0.1:2379";
 const SECOND_NS = 1e9;
 /** The wording matches etcd's warning. */
 const SKIP_VERIFY_WARNING =
@@ -33,7 +33,11 @@ interface ProxyDeps {
 
 /** Defines the endpoint and discovery flags. Returns a function that resolves the endpoints. */
 function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
-  const endpoints = flags.strings("endpoints", [MEMBER], "comma-separated cluster endpoints");
+  const endpoints = flags.strings(
+    "endpoints",
+    [DEFAULT_ENDPOINT],
+    "comma-separated cluster endpoints",
+  );
   const domain = flags.string("discovery-srv", "", "DNS domain whose SRV records list the members");
   const service = flags.string("discovery-srv-name", "", "suffix of the SRV service name");
   const insecure = flags.boolean(
@@ -52,7 +56,11 @@ const gatewayStart: CommandBody<ProxyDeps> = {
   long: "Forwards TCP connections to the members of a cluster without inspecting the traffic.",
   prepare(flags) {
     const findMembers = memberFlags(flags);
-    const address = flags.string("listen-addr", LISTEN, "address to listen on for clients");
+    const address = flags.string(
+      "listen-addr",
+      DEFAULT_LISTEN_ADDRESS,
+      "address to listen on for clients",
+    );
     const delay = flags.durationNs(
       "retry-delay",
       60 * SECOND_NS,
@@ -102,7 +110,7 @@ function clientTls(
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
     const tls = { ...files, rejectUnauthorized: !skipVerify.value };
     // Fail at startup on unusable files, rather than on every later connection.
-    contextOf(tls);
+    cachedSecureContext(tls);
     if (skipVerify.value) log.warn(SKIP_VERIFY_WARNING);
     const plaintext = endpoints.filter((endpoint) => endpoint.startsWith("http://"));
     if (plaintext.length > 0) {
@@ -303,11 +311,15 @@ With --namespace, clients are transparently confined to the keys under a prefix.
     const resolver = resolverFlags(flags);
     const service = serviceFlags(flags);
     const connections = connectionFlags(flags);
-    const address = flags.string("listen-addr", LISTEN, "address to listen on for clients");
+    const address = flags.string(
+      "listen-addr",
+      DEFAULT_LISTEN_ADDRESS,
+      "address to listen on for clients",
+    );
     const metrics = flags.string("metrics-addr", "", "additional URL for /metrics and /health");
     const advertised = flags.string(
       "advertise-client-url",
-      LISTEN,
+      DEFAULT_LISTEN_ADDRESS,
       "address to report to clients in the member list",
     );
     const isDebug = flags.boolean("debug", false, "enable debug logging");

@@ -31,14 +31,14 @@ export class Gateway {
   readonly #targets: Target[];
   #listener: Listener | undefined;
   readonly #sockets = new Set<Socket>();
-  readonly #retry: NodeJS.Timeout;
+  readonly #retryTimer: NodeJS.Timeout;
   #next = 0;
 
   constructor(options: GatewayOptions) {
     this.#options = options;
-    this.#targets = options.endpoints.map(targetOf);
+    this.#targets = options.endpoints.map(parseTarget);
     if (this.#targets.length === 0) throw new Error("no endpoints found");
-    this.#retry = setInterval(() => this.#retryAll(), options.retryDelayMs);
+    this.#retryTimer = setInterval(() => this.#retryAll(), options.retryDelayMs);
   }
 
   /**
@@ -47,12 +47,12 @@ export class Gateway {
    * would create a forwarding loop
    */
   async listen(address: string): Promise<number> {
-    const { host, port } = targetOf(address);
+    const { host, port } = parseTarget(address);
     for (const target of this.#targets) {
       if (target.port !== port) continue;
       const [listenAddresses, targetAddresses] = await Promise.all([
-        addressesOf(host),
-        addressesOf(target.host),
+        resolveAddresses(host),
+        resolveAddresses(target.host),
       ]);
       if (!targetAddresses.some((candidate) => listenAddresses.includes(candidate))) continue;
       const what = `SRV or endpoint (${target.address}) should not resolve to`;
@@ -65,11 +65,11 @@ export class Gateway {
       onSocket: (client) => this.#accept(client),
       onAcceptError: (error) => this.#options.log.warn("failed to accept a connection", { error }),
     });
-    return targetOf(listener.address).port;
+    return parseTarget(listener.address).port;
   }
 
   close(): void {
-    clearInterval(this.#retry);
+    clearInterval(this.#retryTimer);
     this.#listener?.close();
     for (const socket of this.#sockets) socket.destroy();
   }
@@ -152,12 +152,12 @@ export class Gateway {
 }
 
 /** Returns no addresses for a name that does not resolve yet. */
-function addressesOf(host: string): Promise<readonly string[]> {
+function resolveAddresses(host: string): Promise<readonly string[]> {
   return lookupHost(host || "0.0.0.0").catch(() => []);
 }
 
 /** Splits `host:port` or a URL. @throws Error without a port */
-function targetOf(text: string): Target {
+function parseTarget(text: string): Target {
   const address = text.replace(/^\w+:\/\//, "").replace(/\/.*$/, "");
   const colon = address.lastIndexOf(":");
   if (!/^:\d+$/.test(address.slice(colon))) throw new Error(`error parsing endpoint "${text}"`);

@@ -52,7 +52,7 @@ import {
 import { Code, RpcError } from "../wire/status.ts";
 import { KeepAliveCoalescer } from "./keep-alives.ts";
 import { Leasing } from "./leasing.ts";
-import { prefixStripper, rejectionOf, type Translation, translationOf } from "./namespace.ts";
+import { namespaceError, prefixStripper, type Translation, translationOf } from "./namespace.ts";
 import { Registration } from "./registration.ts";
 import { MAX_QUEUED_BYTES, WatchCoalescer } from "./watches.ts";
 
@@ -99,7 +99,7 @@ const REVOKE_TIMEOUT_MS = 2000;
 const SWEEP_INTERVAL_MS = 500;
 /** Attempts per member to get a read whose revision is not older than any earlier read's. */
 const ORDERED_ATTEMPTS = 5;
-const NO_NEWER_STATE = new RpcError(
+const NO_UP_TO_DATE_MEMBER = new RpcError(
   Code.Unknown,
   "etcdclient: no cluster members have a revision higher than the previously received revision",
 );
@@ -123,7 +123,7 @@ export class GrpcProxy {
   /** The highest revision returned to any client. */
   #revision = 0;
   /** In-flight unary requests. */
-  readonly #inFlight = new Set<{ readonly call: Caller; readonly ended: AbortController }>();
+  readonly #inFlight = new Set<{ readonly call: Caller; readonly controller: AbortController }>();
   readonly #servers: ClientServer[] = [];
   readonly #timers: NodeJS.Timeout[] = [];
 
@@ -158,7 +158,7 @@ export class GrpcProxy {
   /** Starts serving. `metricsUrl` is an extra metrics listener, or "". @throws Error (rejects) */
   async serve(address: string, metricsUrl: string): Promise<void> {
     const methods: MethodTable = new Map(
-      [...METHODS.values()].map((item) => [item.path, this.#methodOf(item)]),
+      [...METHODS.values()].map((item) => [item.path, this.#proxyMethod(item)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
     const pages = this.#httpRoutes([
@@ -197,7 +197,7 @@ export class GrpcProxy {
     this.#upstream.close();
   }
 
-  #methodOf({ path, kind }: ServiceMethod): Method {
+  #proxyMethod({ path, kind }: ServiceMethod): Method {
     if (kind === "unary") return this.#unary(path);
     const open = (call: StreamCall): StreamHandler => this.#openLoggedStream(path, call);
     if (kind === "bidi-stream") return { kind, open };
@@ -216,11 +216,11 @@ export class GrpcProxy {
     return unary((call, bytes, start, end) => {
       const request = bytes.slice(start, end);
       this.#logMessage(path, call, "request", request);
-      const open = { call, ended: new AbortController() };
+      const open = { call, controller: new AbortController() };
       this.#inFlight.add(open);
       const result = async (): Promise<void> => {
         try {
-          const response = await this.#handleUnary(path, request, call, open.ended.signal);
+          const response = await this.#handleUnary(path, request, call, open.controller.signal);
           if (call.isCanceled) return;
           this.#logMessage(path, call, "response", response);
           sendBytes(call, response);
@@ -242,7 +242,7 @@ export class GrpcProxy {
     if (path === Paths.Cluster.MemberList && this.#options.advertisedUrl !== "") {
       return this.#memberList();
     }
-    const rejection = rejectionOf(path, this.#options.namespace);
+    const rejection = namespaceError(path, this.#options.namespace);
     if (rejection !== undefined) throw rejection;
     const { request, response } = translationOf(path, this.#options.namespace);
     const translated = request(bytes);
@@ -254,7 +254,7 @@ export class GrpcProxy {
     }
     const { effect } = METHODS.get(path)!;
     if (effect === "write") this.#cache.clear();
-    const options = { ...optionsOf(call), signal };
+    const options = { ...upstreamOptions(call), signal };
     const method = { path, effect, encode: identity, decode: copy } as const;
     const forward = async (): Promise<Uint8Array> =>
       (await this.#leasing?.handle(path, translated, options)) ??
@@ -274,7 +274,7 @@ export class GrpcProxy {
       this.#revision = Math.max(this.#revision, revision);
       if (revision >= seen) return result;
     }
-    throw NO_NEWER_STATE;
+    throw NO_UP_TO_DATE_MEMBER;
   }
 
   /**
@@ -296,7 +296,7 @@ export class GrpcProxy {
 
   /** Aborts the upstream calls for requests that their clients have canceled. */
   #sweep(): void {
-    for (const { call, ended } of this.#inFlight) if (call.isCanceled) ended.abort();
+    for (const { call, controller } of this.#inFlight) if (call.isCanceled) controller.abort();
   }
 
   /** Opens a stream, and logs its messages if message logging is enabled. */
@@ -319,7 +319,7 @@ export class GrpcProxy {
   }
 
   #stream(path: string, call: StreamCall): StreamHandler {
-    const options = optionsOf(call);
+    const options = upstreamOptions(call);
     const translation = translationOf(path, this.#options.namespace);
     if (path === Paths.Watch.Watch) return this.#watches.open(call, options, translation.request);
     if (path === Paths.Lease.LeaseKeepAlive) return this.#keepAlives.open(call, options);
@@ -333,9 +333,9 @@ export class GrpcProxy {
     callOptions: CallOptions,
     { request, response }: Translation,
   ): StreamHandler {
-    const ended = new AbortController();
-    const options = { ...callOptions, signal: ended.signal };
-    const rejection = rejectionOf(path, this.#options.namespace);
+    const controller = new AbortController();
+    const options = { ...callOptions, signal: controller.signal };
+    const rejection = namespaceError(path, this.#options.namespace);
     const stream =
       rejection === undefined
         ? this.#upstream.stream({ path, encode: identity, decode: copy }, options)
@@ -343,7 +343,7 @@ export class GrpcProxy {
     const forwardResponses = async (): Promise<void> => {
       const member = await stream;
       for (let item = await member.next(); item !== undefined; item = await member.next()) {
-        if (ended.signal.aborted) return;
+        if (controller.signal.aborted) return;
         const message = response(item);
         const offset = call.reserve(message.length);
         call.buffer.set(message, offset);
@@ -354,7 +354,7 @@ export class GrpcProxy {
       call.end();
     };
     forwardResponses().catch((error: unknown) => {
-      if (!ended.signal.aborted) failWith(this.#options, path, call, error);
+      if (!controller.signal.aborted) failWith(this.#options, path, call, error);
     });
     const withUpstream = (act: (member: Awaited<typeof stream>) => void): void => {
       stream.then(act).catch(() => {});
@@ -365,7 +365,7 @@ export class GrpcProxy {
         withUpstream((member) => member.send(message));
       },
       onEnd: () => withUpstream((member) => member.end()),
-      onCancel: () => ended.abort(),
+      onCancel: () => controller.abort(),
     };
   }
 
@@ -488,7 +488,7 @@ export class GrpcProxy {
   }
 }
 
-function optionsOf(call: Caller): CallOptions {
+function upstreamOptions(call: Caller): CallOptions {
   return {
     token: call.metadata("token") ?? "",
     requireLeader: call.metadata("hasleader") === "true",

@@ -44,14 +44,14 @@ export class KeepAliveCoalescer {
     const key = `${options.token} ${options.requireLeader}`;
     const stream = this.#streams.get(key) ?? new UpstreamKeepAlive(this.#upstream, options);
     this.#streams.set(key, stream);
-    stream.clients++;
+    stream.clientCount++;
     let last: Promise<unknown> = Promise.resolve();
     let isOpen = true;
     let pendingCount = 0;
     const leave = (): void => {
       if (!isOpen) return;
       isOpen = false;
-      if (--stream.clients > 0) return;
+      if (--stream.clientCount > 0) return;
       this.#streams.delete(key);
       stream.close();
     };
@@ -89,7 +89,7 @@ export class KeepAliveCoalescer {
 
 /** The upstream stream for all clients that have the same token. */
 class UpstreamKeepAlive {
-  clients = 0;
+  clientCount = 0;
   readonly #upstream: CallEngine;
   readonly #options: CallOptions;
   /** Pending keep-alives by lease ID. */

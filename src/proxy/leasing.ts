@@ -59,7 +59,7 @@ interface WriteRange {
 /** A key whose leasing key this proxy owns or is acquiring. */
 interface CacheEntry {
   /** The leasing key's create revision, or 0 if it is not known yet. */
-  created: number;
+  createRevision: number;
   /** Undefined while the value is not known. */
   response: RangeResponse | undefined;
   isReading: boolean;
@@ -140,7 +140,7 @@ export class Leasing {
       }
       case Paths.KV.Txn: {
         const requestTxn = decodeTxnRequest(request);
-        if (writtenBy({ requestTxn }).length === 0) return undefined;
+        if (writeRanges({ requestTxn }).length === 0) return undefined;
         const { header, responses } = await this.#write({ requestTxn }, options);
         return encodeTxnResponse({ ...responses[0]!.responseTxn!, header });
       }
@@ -165,20 +165,20 @@ export class Leasing {
     const cached = this.#cache.get(name);
     if (cached?.response !== undefined) return cached.response;
     if (cached?.isReading || !this.#canCache(name)) return undefined;
-    const entry: CacheEntry = { created: 0, response: undefined, isReading: true };
+    const entry: CacheEntry = { createRevision: 0, response: undefined, isReading: true };
     this.#cache.set(name, entry);
-    let created = 0;
+    let createRevision = 0;
     try {
       const read = await this.#acquire(key, session.lease, options);
-      created = read.created;
+      createRevision = read.createRevision;
       // If a write or revocation has replaced the entry in the meantime, the assignments below do
       // not affect the cache.
-      entry.created = created;
+      entry.createRevision = createRevision;
       entry.response = read.response;
       return read.response;
     } finally {
       entry.isReading = false;
-      if (created === 0 && this.#cache.get(name) === entry) this.#cache.delete(name);
+      if (createRevision === 0 && this.#cache.get(name) === entry) this.#cache.delete(name);
     }
   }
 
@@ -197,7 +197,7 @@ export class Leasing {
     key: Uint8Array,
     lease: bigint,
     options: CallOptions,
-  ): Promise<{ created: number; response: RangeResponse }> {
+  ): Promise<{ createRevision: number; response: RangeResponse }> {
     const leasingKey = this.#leasingKeyOf(latin1(key));
     const { EQUAL } = CompareResult;
     const read = { requestRange: { key } };
@@ -214,23 +214,23 @@ export class Leasing {
       options,
     );
     const response = { ...responses[0]!.responseRange!, header };
-    if (succeeded) return { created: header!.revision, response };
+    if (succeeded) return { createRevision: header!.revision, response };
     const owner = responses[1]!.responseRange!.kvs[0];
     const isOurs = owner?.lease === lease && owner.value.length === 0;
-    return { created: isOurs ? owner.createRevision : 0, response };
+    return { createRevision: isOurs ? owner.createRevision : 0, response };
   }
 
   /** Executes the write once no other proxy owns a leasing key that it affects. */
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
-    const written = writtenBy(request);
+    const written = writeRanges(request);
     this.#writes.add(written);
-    let created = written.map((item) => this.#evict(item));
+    let createRevisions = written.map((item) => this.#evict(item));
     try {
       for (;;) {
         const changed = this.#changed;
         const response = await this.#kv.txn(
           {
-            compare: written.map((item, index) => this.#compare(item, created[index]! + 1)),
+            compare: written.map((item, index) => this.#compare(item, createRevisions[index]! + 1)),
             success: [request],
             failure: written.map((item) => ({ requestRange: this.#leasingKeysOf(item) })),
           },
@@ -238,7 +238,7 @@ export class Leasing {
         );
         if (response.succeeded) return response;
         const found = response.responses.map(({ responseRange }) => responseRange!.kvs);
-        created = found.map((kvs) =>
+        createRevisions = found.map((kvs) =>
           maxOf(
             kvs.map((kv) => kv.createRevision),
             0,
@@ -246,7 +246,7 @@ export class Leasing {
         );
         const others = found.flat().filter(({ lease }) => lease !== this.#session?.lease);
         if (others.length === 0) continue;
-        created.fill(0);
+        createRevisions.fill(0);
         for (const item of others) await this.#revoke(item, options);
         await Promise.race([changed, this.#pause(RECHECK_MS)]);
       }
@@ -261,10 +261,10 @@ export class Leasing {
   #evict(written: WriteRange): number {
     if (written.rangeEnd.length === 0) {
       const name = latin1(written.key);
-      const created = this.#cache.get(name)?.created ?? 0;
-      if (created === 0) this.#cache.delete(name);
-      else this.#cache.set(name, { created, response: undefined, isReading: false });
-      return created;
+      const createRevision = this.#cache.get(name)?.createRevision ?? 0;
+      if (createRevision === 0) this.#cache.delete(name);
+      else this.#cache.set(name, { createRevision, response: undefined, isReading: false });
+      return createRevision;
     }
     for (const name of this.#cache.keys()) if (isInRange(name, written)) this.#cache.delete(name);
     return 0;
@@ -277,7 +277,7 @@ export class Leasing {
   }
 
   async #revoke(leasingKey: KeyValue, options: CallOptions): Promise<void> {
-    if (textOf(leasingKey.value) === REVOKE) return;
+    if (utf8(leasingKey.value) === REVOKE) return;
     const { key, createRevision } = leasingKey;
     const { EQUAL } = CompareResult;
     const put = { key, value: Buffer.from(REVOKE), ignoreLease: true };
@@ -296,7 +296,7 @@ export class Leasing {
     for await (const { events } of watcher) {
       for (const { type, kv } of events) {
         const name = this.#namespace + latin1(kv!.key, key.length, kv!.key.length);
-        const isRevoked = textOf(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
+        const isRevoked = utf8(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
         if (isRevoked || type === EventType.DELETE) this.#cache.delete(name);
         if (!isRevoked) continue;
         this.#revokedMs.set(name, this.#upstream.clock.monotonicMs());
@@ -317,7 +317,7 @@ export class Leasing {
         await this.#kv.txn({ compare, success }, { idempotent: true });
         return;
       } catch (error) {
-        this.#log.warn("failed to release a leasing key", { key: textOf(key), error });
+        this.#log.warn("failed to release a leasing key", { key: utf8(key), error });
         await this.#pause(RETRY_MS);
       }
     }
@@ -351,7 +351,7 @@ export class Leasing {
   }
 }
 
-function textOf(bytes: Uint8Array): string {
+function utf8(bytes: Uint8Array): string {
   return Buffer.from(bytes).toString();
 }
 
@@ -363,12 +363,12 @@ function isInRange(name: string, { key, rangeEnd }: WriteRange): boolean {
 }
 
 /** Returns the keys that an operation writes, in any of its branches. */
-function writtenBy({
+function writeRanges({
   requestPut,
   requestDeleteRange,
   requestTxn,
 }: Partial<RequestOp>): WriteRange[] {
   if (requestPut !== undefined) return [{ key: requestPut.key, rangeEnd: EMPTY_BYTES }];
   if (requestDeleteRange !== undefined) return [requestDeleteRange];
-  return [...(requestTxn?.success ?? []), ...(requestTxn?.failure ?? [])].flatMap(writtenBy);
+  return [...(requestTxn?.success ?? []), ...(requestTxn?.failure ?? [])].flatMap(writeRanges);
 }

@@ -17,7 +17,7 @@ export interface Translation {
  * The methods whose messages contain keys. The name of a lock or election is also a key, so this
  * proxy adds the prefix to those names too. etcd's proxy does not.
  */
-const KEYED: ReadonlySet<string> = new Set([
+const METHODS_WITH_KEYS: ReadonlySet<string> = new Set([
   ...Object.values(Paths.KV),
   ...Object.values(Paths.Lock),
   ...Object.values(Paths.Election),
@@ -36,8 +36,8 @@ const PASS_THROUGH: ReadonlySet<string> = new Set(
 );
 
 /** Returns the error for a method that would reach outside the namespace, else undefined. */
-export function rejectionOf(path: string, prefix: string): RpcError | undefined {
-  if (prefix === "" || KEYED.has(path)) return undefined;
+export function namespaceError(path: string, prefix: string): RpcError | undefined {
+  if (prefix === "" || METHODS_WITH_KEYS.has(path)) return undefined;
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
   // Quorate's tools take `Unimplemented` to mean that the server is etcd, and fall back to etcd's
@@ -50,7 +50,7 @@ const UNCHANGED: Translation = { request: identity, response: identity };
 
 /** Returns the translation for the method `path` under `prefix`. */
 export function translationOf(path: string, prefix: string): Translation {
-  if (prefix === "" || !KEYED.has(path)) return UNCHANGED;
+  if (prefix === "" || !METHODS_WITH_KEYS.has(path)) return UNCHANGED;
   const prefixBytes = Buffer.from(prefix);
   const { request, response } = METHODS.get(path)!;
   return {

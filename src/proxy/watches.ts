@@ -260,8 +260,8 @@ class ClientWatcher {
   /** Watchers with the same key can be coalesced. */
   readonly key: string;
   /** Resolves when the client has been sent the response to its create request. */
-  readonly responded: Promise<void>;
-  onResponded: () => void = () => {};
+  readonly createResponseSent: Promise<void>;
+  onCreateResponseSent: () => void = () => {};
   #isCreated = false;
   id: number;
   /** The client has received all events before this revision. 0 means the current revision. */
@@ -277,8 +277,8 @@ class ClientWatcher {
     const { token = "", requireLeader = false } = stream.options;
     const bytes = encodeWatchCreateRequest(this.create);
     this.key = `${token} ${requireLeader} ${latin1(bytes)}`;
-    this.responded = new Promise((resolve) => {
-      this.onResponded = resolve;
+    this.createResponseSent = new Promise((resolve) => {
+      this.onCreateResponseSent = resolve;
     });
   }
 
@@ -290,7 +290,7 @@ class ClientWatcher {
     this.stream.header = header;
     this.stream.register(this);
     this.stream.send({ header, watchId: this.id, created: true });
-    this.onResponded();
+    this.onCreateResponseSent();
   }
 
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
@@ -308,7 +308,7 @@ class ClientWatcher {
       this.stream.send({ header, watchId, created, canceled: true, ...rest });
       this.stream.unregister(this);
     }
-    this.onResponded();
+    this.onCreateResponseSent();
   }
 
   /** Sends only the events that the client did not receive before it was coalesced. */
@@ -326,10 +326,10 @@ class ClientStream implements StreamHandler {
   readonly #translateRequest: (bytes: Uint8Array) => Uint8Array;
   readonly #watchers = new Map<number, ClientWatcher>();
   #nextId = 0;
-  #last: Promise<void> = Promise.resolve();
+  #lastRequest: Promise<void> = Promise.resolve();
   #queuedRequests = 0;
   /** The watcher that is being created. */
-  #pending: ClientWatcher | undefined;
+  #pendingWatcher: ClientWatcher | undefined;
   #isClosed = false;
   #drained: Promise<void> | undefined;
   /** The header of the latest response. */
@@ -359,7 +359,7 @@ class ClientStream implements StreamHandler {
     if (++this.#queuedRequests > MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
     const sizeBytes = end - start + REQUEST_OVERHEAD_BYTES;
     this.call.charge?.(sizeBytes);
-    this.#last = this.#last.then(async () => {
+    this.#lastRequest = this.#lastRequest.then(async () => {
       if (!this.#isClosed) await this.#handle(request);
       this.#queuedRequests--;
       this.call.charge?.(-sizeBytes);
@@ -371,8 +371,8 @@ class ClientStream implements StreamHandler {
 
   onCancel(): void {
     this.#isClosed = true;
-    this.#pending?.watch?.remove(this.#pending);
-    this.#pending?.onResponded();
+    this.#pendingWatcher?.watch?.remove(this.#pendingWatcher);
+    this.#pendingWatcher?.onCreateResponseSent();
     for (const watcher of this.#watchers.values()) watcher.watch?.remove(watcher);
     this.#watchers.clear();
   }
@@ -465,10 +465,10 @@ class ClientStream implements StreamHandler {
       this.send({ header: this.header, watchId: NO_WATCHER, ...rejection });
       return;
     }
-    this.#pending = new ClientWatcher(this, request);
-    this.#coalescer.start(this.#pending);
-    await this.#pending.responded;
-    this.#pending = undefined;
+    this.#pendingWatcher = new ClientWatcher(this, request);
+    this.#coalescer.start(this.#pendingWatcher);
+    await this.#pendingWatcher.createResponseSent;
+    this.#pendingWatcher = undefined;
   }
 
   #cancel(id: number): void {

@@ -25,8 +25,8 @@ import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts
 import type { GatewayOutput } from "./http-output.ts";
 import {
   BufferedResponse,
+  type GatewayContext,
   GatewayMessages,
-  type GatewayResponses,
   LargeMessage,
   MAX_UNCHUNKED_BYTES,
 } from "./messages.ts";
@@ -44,7 +44,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly account: MemoryAccount;
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
-  readonly #responses: GatewayResponses;
+  readonly #context: GatewayContext;
   readonly #response: MessageDescriptor;
   readonly #isUnary: boolean;
   readonly #onDone: (endedByMethod: boolean) => void;
@@ -63,7 +63,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     count: CallCount;
     peer: GatewayPeer;
     output: GatewayOutput;
-    responses: GatewayResponses;
+    context: GatewayContext;
     response: MessageDescriptor;
     isUnary: boolean;
     onDone: (endedByMethod: boolean) => void;
@@ -71,11 +71,11 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.count = options.count;
     this.#peer = options.peer;
     this.#output = options.output;
-    this.#responses = options.responses;
+    this.#context = options.context;
     this.#response = options.response;
     this.#isUnary = options.isUnary;
     this.#onDone = options.onDone;
-    this.account = options.responses.budget.open(options.peer.network, this);
+    this.account = options.context.budget.open(options.peer.network, this);
     this.#messages = new GatewayMessages({ ...options, account: this.account });
   }
 
@@ -134,7 +134,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.count.sent(sizeBytes);
     this.#finish(true, Code.OK);
     this.#largeResponse = new LargeMessage({
-      responses: this.#responses,
+      context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#response, sizeBytes, "spaced"),
       source,
@@ -231,8 +231,8 @@ export class GatewayRequest {
   /** The single message or its parse error, held until the body ends. */
   #result: Uint8Array | JsonError | undefined;
   /** Body bytes received since the last complete message. */
-  #textBytes = 0;
-  #heldBytes = 0;
+  #bytesSinceMessage = 0;
+  #chargedBytes = 0;
   #ignoresInput = false;
 
   /** `isEager` delivers the first value without waiting for the body to end. */
@@ -256,9 +256,9 @@ export class GatewayRequest {
   push(bytes: Uint8Array): void {
     if (this.#ignoresInput) return;
     const max = this.#limits.maxMessageBytes * MAX_JSON_EXPANSION;
-    this.#textBytes += bytes.length;
-    if (this.#textBytes > max) {
-      this.#call.abort(messageTooLarge(this.#textBytes, max));
+    this.#bytesSinceMessage += bytes.length;
+    if (this.#bytesSinceMessage > max) {
+      this.#call.abort(messageTooLarge(this.#bytesSinceMessage, max));
       return;
     }
     this.#readValues(bytes);
@@ -298,7 +298,7 @@ export class GatewayRequest {
         this.#onParseError(error);
       }
     }
-    if (this.#isEager && this.#reader.isIdle) this.#textBytes = 0;
+    if (this.#isEager && this.#reader.isIdle) this.#bytesSinceMessage = 0;
   }
 
   /** Some values, such as a number, are complete only at the end of the input. */
@@ -369,8 +369,8 @@ export class GatewayRequest {
   }
 
   #charge(bytes: number): void {
-    this.#call.account.charge(bytes - this.#heldBytes);
-    this.#heldBytes = bytes;
+    this.#call.account.charge(bytes - this.#chargedBytes);
+    this.#chargedBytes = bytes;
   }
 
   #stopReadingInput(): void {

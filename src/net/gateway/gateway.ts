@@ -28,8 +28,8 @@ import {
   notFound,
   parseGatewayTimeout,
 } from "./http-output.ts";
-import type { GatewayResponses } from "./messages.ts";
-import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
+import type { GatewayContext } from "./messages.ts";
+import { acceptWebSocket, bearerAuthorization, type WebSocketOutput } from "./websocket.ts";
 
 /**
  * The error for calls that are open at shutdown. etcd's gateway returns the same error, because it
@@ -50,12 +50,12 @@ interface JsonGatewayOptions {
 export class JsonGateway {
   readonly #options: JsonGatewayOptions;
   readonly #services: ReadonlySet<string>;
-  readonly #responses: GatewayResponses;
+  readonly #context: GatewayContext;
 
   constructor(options: JsonGatewayOptions) {
     const { clock, log, budget, methods } = options;
     this.#options = options;
-    this.#responses = { clock, log, budget, calls: new Set() };
+    this.#context = { clock, log, budget, calls: new Set() };
     this.#services = new Set([...methods.keys()].map((path) => path.split("/")[1]!));
   }
 
@@ -91,7 +91,7 @@ export class JsonGateway {
 
   /** Fails all open calls during shutdown. */
   abortAll(): void {
-    for (const call of this.#responses.calls) call.abort(serverStopping);
+    for (const call of this.#context.calls) call.abort(serverStopping);
   }
 
   acceptsWebSocket({ url }: HttpExchange): boolean {
@@ -112,7 +112,7 @@ export class JsonGateway {
       webSocket.fail(notFound);
       return;
     }
-    const bearer = bearerOf(headers["sec-websocket-protocol"]);
+    const bearer = bearerAuthorization(headers["sec-websocket-protocol"]);
     const peer: GatewayPeer = {
       origin: originOf(exchange),
       network: exchange.network,
@@ -143,11 +143,11 @@ export class JsonGateway {
       count: new CallCount(metrics, route.path, () => clock.monotonicMs()),
       peer,
       output,
-      responses: this.#responses,
+      context: this.#context,
       response: route.response,
       isUnary: route.kind === "unary",
       onDone: (endedByMethod) => {
-        this.#responses.calls.delete(call);
+        this.#context.calls.delete(call);
         timer?.cancel();
         incoming?.onDone(endedByMethod);
       },
@@ -171,7 +171,7 @@ export class JsonGateway {
       timer = clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
     }
     if (!call.isCanceled) {
-      this.#responses.calls.add(call);
+      this.#context.calls.add(call);
       // A call's JSON reader and printer use about as much memory as an HTTP/2 stream.
       call.account.setLongLived(STREAM_BYTES);
     }

@@ -17,7 +17,7 @@ import { CallCount, GrpcMetrics } from "../grpc/metrics.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import { GatewayCall } from "./call.ts";
 import type { GatewayOutput } from "./http-output.ts";
-import type { GatewayResponses } from "./messages.ts";
+import type { GatewayContext } from "./messages.ts";
 
 /** Records what is written; the test sets how much the client has read. */
 class FakeOutput implements GatewayOutput {
@@ -82,7 +82,7 @@ const MAX_HELD_BYTES = 10_000_000;
 class Harness {
   readonly clock = new SteppedClock();
   readonly budget = new SharedBudget(this.clock, MAX_HELD_BYTES);
-  readonly responses: GatewayResponses = {
+  readonly context: GatewayContext = {
     clock: this.clock,
     log: silentLogger,
     budget: this.budget,
@@ -94,7 +94,7 @@ class Harness {
       count: new CallCount(new GrpcMetrics(new Map()), "", () => 0),
       peer: { origin: undefined as never, network: "", metadata: () => undefined },
       output,
-      responses: this.responses,
+      context: this.context,
       response: RangeResponse_DESCRIPTOR,
       isUnary,
       onDone: () => {},

@@ -19,7 +19,7 @@ import type { GatewayOutput } from "./http-output.ts";
 export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 
 export class GatewayMessages {
-  readonly #responses: GatewayResponses;
+  readonly #context: GatewayContext;
   readonly #account: MemoryAccount;
   readonly #output: GatewayOutput;
   readonly #descriptor: MessageDescriptor;
@@ -29,12 +29,12 @@ export class GatewayMessages {
   #largeMessage: LargeMessage | null = null;
 
   constructor(options: {
-    responses: GatewayResponses;
+    context: GatewayContext;
     account: MemoryAccount;
     output: GatewayOutput;
     response: MessageDescriptor;
   }) {
-    this.#responses = options.responses;
+    this.#context = options.context;
     this.#account = options.account;
     this.#output = options.output;
     this.#descriptor = options.response;
@@ -87,7 +87,7 @@ export class GatewayMessages {
       this.#next();
     });
     this.#largeMessage = new LargeMessage({
-      responses: this.#responses,
+      context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
       source,
@@ -123,7 +123,7 @@ interface CallInProgress {
 }
 
 /** State shared by all gateway calls of a server. */
-export interface GatewayResponses {
+export interface GatewayContext {
   readonly clock: Clock;
   readonly log: Logger;
   /** The budget for memory held on behalf of clients. */
@@ -135,27 +135,27 @@ export interface GatewayResponses {
 type ChunkWriter = (text: string, isLast: boolean) => void;
 
 export class LargeMessage implements ResponseStream {
-  readonly #responses: GatewayResponses;
+  readonly #context: GatewayContext;
   readonly #output: GatewayOutput;
   readonly #printer: JsonMessagePrinter;
   readonly #source: ResponseSource;
   readonly #write: ChunkWriter;
-  #printedMs: number;
+  #lastChunkMs: number;
   #isClosed = false;
 
   constructor(options: {
-    responses: GatewayResponses;
+    context: GatewayContext;
     output: GatewayOutput;
     printer: JsonMessagePrinter;
     source: ResponseSource;
     write: ChunkWriter;
   }) {
-    this.#responses = options.responses;
+    this.#context = options.context;
     this.#output = options.output;
     this.#printer = options.printer;
     this.#source = options.source;
     this.#write = options.write;
-    this.#printedMs = this.#responses.clock.monotonicMs();
+    this.#lastChunkMs = this.#context.clock.monotonicMs();
     this.#schedule();
     this.#watchForStall();
   }
@@ -176,7 +176,7 @@ export class LargeMessage implements ResponseStream {
 
   readonly #print = (): void => {
     if (this.#isClosed) return;
-    this.#printedMs = this.#responses.clock.monotonicMs();
+    this.#lastChunkMs = this.#context.clock.monotonicMs();
     const chunk = this.#source.next(CHUNK_BYTES);
     // The source failed, and the response was abandoned.
     if (this.#isClosed) return;
@@ -205,22 +205,22 @@ export class LargeMessage implements ResponseStream {
     } catch (error) {
       const { message, stack } = error as Error;
       const fields = { error: message, stacktrace: stack };
-      this.#responses.log.error("failed to encode response as JSON", fields);
+      this.#context.log.error("failed to encode response as JSON", fields);
       return undefined;
     }
   }
 
-  readonly #schedule = (): void => this.#responses.clock.jobs.clients.enqueue(this.#print);
+  readonly #schedule = (): void => this.#context.clock.jobs.clients.enqueue(this.#print);
 
   /**
    * Aborts the response if the client stops reading, because an unfinished response keeps its
    * revision from being compacted.
    */
   #watchForStall(): void {
-    const { clock } = this.#responses;
+    const { clock } = this.#context;
     clock.after(LARGE_RESPONSE_STALL_MS, () => {
       if (this.#isClosed) return;
-      if (clock.monotonicMs() - this.#printedMs >= LARGE_RESPONSE_STALL_MS) this.abort();
+      if (clock.monotonicMs() - this.#lastChunkMs >= LARGE_RESPONSE_STALL_MS) this.abort();
       else this.#watchForStall();
     });
   }

@@ -23,7 +23,7 @@ const MAX_FRAGMENTS = 4096;
  * Limits how many socket reads one frame may span, because each buffered read has a fixed memory
  * overhead. A 2 MiB frame arrives in about 1,500 typical packets.
  */
-const MAX_PACKETS = 4096;
+const MAX_READS_PER_FRAME = 4096;
 
 /** Bytes parsed per step, because one message may contain millions of JSON values. */
 const CHUNK_BYTES = 16 * 1024;
@@ -50,7 +50,7 @@ async function load(): Promise<WebSocketServer> {
     allowSynchronousEvents: false,
     maxPayload: MAX_MESSAGE_BYTES,
     maxFragments: MAX_FRAGMENTS,
-    maxBufferedChunks: MAX_PACKETS,
+    maxBufferedChunks: MAX_READS_PER_FRAME,
     handleProtocols: (protocols) => (protocols.has("Bearer") ? "Bearer" : false),
   });
 }
@@ -59,7 +59,7 @@ async function load(): Promise<WebSocketServer> {
 export function acceptWebSocket(
   exchange: Http1Exchange,
   queue: JobQueue,
-  accepted: (webSocket: WebSocketOutput) => void,
+  onAccepted: (webSocket: WebSocketOutput) => void,
 ): void {
   const { socket, head } = exchange.hijack();
   serverPromise ??= load();
@@ -72,7 +72,7 @@ export function acceptWebSocket(
       socket.setTimeout(WRITE_STALL_MS, () => {
         if (webSocket.bufferedAmount > 0) webSocket.terminate();
       });
-      accepted(new WebSocketOutput(webSocket, socket));
+      onAccepted(new WebSocketOutput(webSocket, socket));
       socket.resume();
     });
   };
@@ -92,7 +92,7 @@ export function acceptWebSocket(
 }
 
 /** Converts "Sec-WebSocket-Protocol: Bearer, <token>" to an Authorization header value. */
-export function bearerOf(protocol: string | undefined): string | undefined {
+export function bearerAuthorization(protocol: string | undefined): string | undefined {
   const prefix = "Bearer,";
   if (protocol?.startsWith(prefix) !== true) return undefined;
   return `Bearer ${protocol.slice(prefix.length).trim()}`;

@@ -145,7 +145,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   sendChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    const message = [prefixOf(sizeBytes), ...chunks];
+    const message = [messagePrefix(sizeBytes), ...chunks];
     this.#stream.sender.sendChunks(this.#stream, message, grpcOk);
     this.#countResponse(sizeBytes);
   }
@@ -162,7 +162,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       return { abort: abandon };
     }
     this.#isDone = true;
-    const prefix = prefixOf(sizeBytes);
+    const prefix = messagePrefix(sizeBytes);
     this.#stream.sender.sendFrom(this.#stream, prefix, sizeBytes, source, grpcOk);
     this.#countResponse(sizeBytes);
     return { abort: abandon };
@@ -176,7 +176,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
 
   sendMessageChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
-    const message = [prefixOf(sizeBytes), ...chunks];
+    const message = [messagePrefix(sizeBytes), ...chunks];
     this.#stream.sender.sendChunks(this.#stream, message, null);
     this.#countMessage(sizeBytes);
   }
@@ -348,7 +348,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
 }
 
 /** Returns the prefix of an uncompressed message. */
-function prefixOf(sizeBytes: number): Uint8Array {
+function messagePrefix(sizeBytes: number): Uint8Array {
   const prefix = new Uint8Array(MESSAGE_PREFIX_BYTES);
   writeUint32(prefix, 1, sizeBytes);
   return prefix;
@@ -370,7 +370,7 @@ interface MessageSink {
 
 const EMPTY = new Uint8Array(0);
 /** The buffer grows to this multiple of the bytes received, to keep recopying cheap. */
-const GROWTH = 4;
+const GROWTH_FACTOR = 4;
 const MIN_BUFFER_BYTES = 1024;
 
 class MessageReader implements PartialMessage {
@@ -457,7 +457,7 @@ class MessageReader implements PartialMessage {
     const count = Math.min(end - start, this.wantedBytes - this.receivedBytes);
     const receivedBytes = this.receivedBytes + count;
     if (receivedBytes > this.#body.length) {
-      const capacityBytes = Math.max(receivedBytes * GROWTH, MIN_BUFFER_BYTES);
+      const capacityBytes = Math.max(receivedBytes * GROWTH_FACTOR, MIN_BUFFER_BYTES);
       const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.wantedBytes));
       body.set(this.#body.subarray(0, this.receivedBytes));
       this.#setBody(body);

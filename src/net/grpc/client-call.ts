@@ -180,13 +180,13 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   readonly #queue: Uint8Array[] = [];
   #status: RpcError | undefined;
   #hasResponse = false;
-  #settled = false;
+  #isSettled = false;
   #failure: RpcError | Unprocessed | undefined;
   /**
    * Called when a message arrives or the call settles. For a unary call, it is called only when the
    * call settles.
    */
-  #waiting: (() => void) | undefined;
+  #wakeReader: (() => void) | undefined;
   #isUnary = false;
   #timer: NodeJS.Timeout | undefined;
   #deadlineMs = Number.POSITIVE_INFINITY;
@@ -222,20 +222,20 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   }
 
   send(message: Uint8Array): void {
-    if (this.#settled) return;
-    const error = tooLarge(message, this.#limits);
+    if (this.#isSettled) return;
+    const error = sendLimitError(message, this.#limits);
     if (error === undefined) this.#session.send(this.#stream, message, false);
     else this.abort(error);
   }
 
   end(): void {
-    if (!this.#settled) this.#session.end(this.#stream);
+    if (!this.#isSettled) this.#session.end(this.#stream);
   }
 
   /** Sends the only message and returns the only response. @throws RpcError | Unprocessed */
   async exchange(message: Uint8Array): Promise<Uint8Array> {
     this.#isUnary = true;
-    if (!this.#settled) {
+    if (!this.#isSettled) {
       this.#session.send(this.#stream, message, true);
       await this.#wait();
     }
@@ -260,7 +260,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
         }
         return message;
       }
-      if (this.#settled) {
+      if (this.#isSettled) {
         if (this.#failure !== undefined) throw this.#failure;
         return undefined;
       }
@@ -290,7 +290,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   }
 
   onData(bytes: Uint8Array): void {
-    if (this.#settled) return;
+    if (this.#isSettled) return;
     try {
       this.#deframer.push(bytes, this.#onMessage);
     } catch (error) {
@@ -322,14 +322,14 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   }
 
   abort(error: RpcError): void {
-    if (this.#settled) return;
+    if (this.#isSettled) return;
     this.#settle(error);
     this.#session.cancel(this.#stream);
   }
 
   #settle(failure: RpcError | Unprocessed | undefined): void {
-    if (this.#settled) return;
-    this.#settled = true;
+    if (this.#isSettled) return;
+    this.#isSettled = true;
     this.#failure = failure;
     clearTimeout(this.#timer);
     this.#openCalls?.delete(this);
@@ -339,13 +339,13 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
 
   #wait(): Promise<void> {
     return new Promise((resolve) => {
-      this.#waiting = resolve;
+      this.#wakeReader = resolve;
     });
   }
 
   #wake(): void {
-    const waiting = this.#waiting;
-    this.#waiting = undefined;
+    const waiting = this.#wakeReader;
+    this.#wakeReader = undefined;
     waiting?.();
   }
 }
@@ -357,7 +357,7 @@ const TOO_MANY_RESPONSES = new RpcError(
 );
 
 /** Returns an error if the message exceeds the send limit. */
-export function tooLarge(
+export function sendLimitError(
   { length }: Uint8Array,
   { maxSendBytes = MAX_SEND_BYTES }: CallLimits,
 ): RpcError | undefined {

@@ -9,7 +9,7 @@ import { createServer, type TLSSocket } from "node:tls";
 import { Authority } from "../../../test/support/net/authority.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import { dialErrorText } from "./client.ts";
-import { contextOf, TlsDialer } from "./client-tls.ts";
+import { cachedSecureContext, TlsDialer } from "./client-tls.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-client-tls-"));
 after(() => rmSync(root, { recursive: true }));
@@ -26,12 +26,12 @@ test("certificates given as functions are read for each connection, and parsed o
       return ca;
     },
   };
-  const first = contextOf(tls);
-  assert.equal(contextOf(tls), first);
+  const first = cachedSecureContext(tls);
+  assert.equal(cachedSecureContext(tls), first);
   ca = next.cert;
-  assert.notEqual(contextOf(tls), first);
+  assert.notEqual(cachedSecureContext(tls), first);
   assert.equal(reads, 3);
-  assert.throws(() => contextOf({ cert: "nothing" }));
+  assert.throws(() => cachedSecureContext({ cert: "nothing" }));
 });
 
 test("a reconnect resumes the session, and another server's certificate is rejected", async (t) => {

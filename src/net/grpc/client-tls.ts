@@ -54,7 +54,7 @@ export class TlsDialer {
   connect(target: Target): Socket {
     const { servername, rejectUnauthorized = true } = this.#tls;
     const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
-    const secureContext = contextOf(this.#tls);
+    const secureContext = cachedSecureContext(this.#tls);
     if (this.#last?.context !== secureContext) {
       this.#last = { context: secureContext, session: undefined, notAfter: "" };
     }
@@ -112,7 +112,7 @@ const contextCache = new WeakMap<ClientTls, CachedContext>();
  * Returns a cached context, which is rebuilt when the CA, certificate or key changes.
  * @throws Error if a file is unreadable or contains no certificate
  */
-export function contextOf(tls: ClientTls): SecureContext {
+export function cachedSecureContext(tls: ClientTls): SecureContext {
   const texts = [tls.ca, tls.cert, tls.key].map(read);
   const last = contextCache.get(tls);
   if (last?.texts.every((text, at) => isEqual(text, texts[at])) === true) return last.context;

@@ -24,8 +24,8 @@ import {
   type CallOptions,
   type ClientStream,
   Http2Call,
+  sendLimitError,
   timeoutHeader,
-  tooLarge,
 } from "./client-call.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
 import { type ClientTls, TlsDialer } from "./client-tls.ts";
@@ -94,7 +94,7 @@ const RECONNECT_FACTOR = 1.6;
 const MAX_RECONNECT_MS = 1_000;
 
 /** Go's prefix for errors between the handshake and the server's first frame. */
-const NO_PREFACE = "error reading server preface: ";
+const PREFACE_ERROR_PREFIX = "error reading server preface: ";
 
 export class Channel implements Connection {
   readonly #options: ChannelOptions;
@@ -105,14 +105,14 @@ export class Channel implements Connection {
   /** Connections that accept no new calls but still have calls in flight. */
   readonly #draining = new Set<ClientSession>();
   /** The connection most recently replaced by `renew`, until it acknowledges a ping. */
-  #renewed: ClientSession | undefined;
+  #replacedSession: ClientSession | undefined;
   #socket: Socket | undefined;
   #lastError = "";
   #backoffMs = RECONNECT_FIRST_MS;
   #backoffTimer: NodeJS.Timeout | undefined;
   /** Times out the current connection attempt. */
-  #deadline: NodeJS.Timeout | undefined;
-  #keepalive: NodeJS.Timeout | undefined;
+  #connectTimer: NodeJS.Timeout | undefined;
+  #keepaliveTimer: NodeJS.Timeout | undefined;
   #keepsProcessAlive = false;
 
   constructor(options: ChannelOptions) {
@@ -153,7 +153,7 @@ export class Channel implements Connection {
 
   /** @throws RpcError | Unprocessed */
   async unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array> {
-    const error = tooLarge(message, this.#options);
+    const error = sendLimitError(message, this.#options);
     if (error !== undefined) throw error;
     return this.stream(path, options).exchange(message);
   }
@@ -180,24 +180,24 @@ export class Channel implements Connection {
   renew(reason: string, graceMs: number): void {
     const session = this.#session;
     if (session === undefined || this.#state !== "ready") return;
-    this.#renewed = session;
+    this.#replacedSession = session;
     session.ping(() => {
-      if (this.#renewed === session) this.#renewed = undefined;
+      if (this.#replacedSession === session) this.#replacedSession = undefined;
     });
     this.#onFailure(session, reason, true);
     setTimeout(() => session.destroy(), graceMs).unref();
   }
 
   endRenewed(): void {
-    this.#renewed?.destroy();
-    this.#renewed = undefined;
+    this.#replacedSession?.destroy();
+    this.#replacedSession = undefined;
   }
 
   close(): void {
     if (this.#state === "closed") return;
     clearTimeout(this.#backoffTimer);
-    clearTimeout(this.#deadline);
-    clearTimeout(this.#keepalive);
+    clearTimeout(this.#connectTimer);
+    clearTimeout(this.#keepaliveTimer);
     this.#lastError = "the client was closed";
     const session = this.#session;
     this.#session = undefined;
@@ -238,13 +238,19 @@ export class Channel implements Connection {
         onGoaway: () => this.#onFailure(session, "the server is going away", true),
         onExhausted: () => this.#replace(session),
         onProtocolError: (reason) =>
-          this.#onFailure(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
+          this.#onFailure(
+            session,
+            this.#state === "ready" ? reason : PREFACE_ERROR_PREFIX + reason,
+          ),
       },
     );
     if (greeting) session.ping(() => {}, greeting);
     this.#session = session;
     this.#socket = socket;
-    this.#deadline = setTimeout(() => this.#onFailure(session, "i/o timeout"), CONNECT_TIMEOUT_MS);
+    this.#connectTimer = setTimeout(
+      () => this.#onFailure(session, "i/o timeout"),
+      CONNECT_TIMEOUT_MS,
+    );
     this.#watchErrors(session, socket, address);
   }
 
@@ -258,7 +264,7 @@ export class Channel implements Connection {
 
   #onReady(session: ClientSession): void {
     if (this.#session !== session) return;
-    clearTimeout(this.#deadline);
+    clearTimeout(this.#connectTimer);
     this.#backoffMs = RECONNECT_FIRST_MS;
     this.#lastError = "";
     this.#setState("ready");
@@ -269,7 +275,7 @@ export class Channel implements Connection {
     // certificate only after the client considers the handshake complete.
     let errorPrefix = "";
     socket.once(this.#dialer ? "secureConnect" : "connect", () => {
-      errorPrefix = NO_PREFACE;
+      errorPrefix = PREFACE_ERROR_PREFIX;
     });
     const fail = (text: string): void =>
       this.#onFailure(session, this.#state === "ready" ? text : errorPrefix + text);
@@ -293,7 +299,7 @@ export class Channel implements Connection {
 
   #onFailure(session: ClientSession | undefined, reason: string, isGraceful = false): void {
     if (this.#session !== session || this.#state === "closed" || this.#state === "failed") return;
-    clearTimeout(this.#deadline);
+    clearTimeout(this.#connectTimer);
     this.#lastError = reason;
     this.#session = undefined;
     if (isGraceful && session !== undefined) {
@@ -312,15 +318,15 @@ export class Channel implements Connection {
   /** Sends pings while calls are open, so that a dead server is noticed. */
   #scheduleKeepalive(): void {
     const { keepaliveTimeMs = KEEPALIVE_TIME_MS } = this.#options;
-    if (this.#keepalive !== undefined || keepaliveTimeMs <= 0) return;
+    if (this.#keepaliveTimer !== undefined || keepaliveTimeMs <= 0) return;
     const everyMs = Math.max(MIN_KEEPALIVE_TIME_MS, keepaliveTimeMs);
-    this.#keepalive = setTimeout(() => {
-      this.#keepalive = undefined;
+    this.#keepaliveTimer = setTimeout(() => {
+      this.#keepaliveTimer = undefined;
       for (const session of [this.#session, ...this.#draining]) {
         if (session?.hasStreams) this.#ping(session);
       }
     }, everyMs);
-    this.#keepalive.unref();
+    this.#keepaliveTimer.unref();
   }
 
   #ping(session: ClientSession): void {

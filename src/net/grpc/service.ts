@@ -74,7 +74,7 @@ export class GrpcService {
       const text = "received header list size exceeds limit";
       return respondWithError(stream, 431, new RpcError(Code.ResourceExhausted, text));
     }
-    const timeoutMs = head.grpcTimeout === null ? -1 : timeoutOf(head.grpcTimeout);
+    const timeoutMs = head.grpcTimeout === null ? -1 : cachedTimeoutMs(head.grpcTimeout);
     if (head.grpcTimeout !== null && timeoutMs === MALFORMED) {
       return respondWithError(stream, 400, malformedTimeout(head.grpcTimeout.value));
     }
@@ -88,13 +88,15 @@ export class GrpcService {
     if (route === undefined) {
       return respondWithError(stream, 200, unknownMethod(head.path!.value, this.#services));
     }
-    const encoding = head.grpcEncoding === null ? Encoding.Identity : encodingOf(head.grpcEncoding);
+    const encoding =
+      head.grpcEncoding === null ? Encoding.Identity : cachedEncoding(head.grpcEncoding);
     if (encoding === Encoding.Unknown) {
       return respondWithError(stream, 200, unknownEncoding(head.grpcEncoding!.value));
     }
     if (timeoutMs > 0) stream.owner.setDeadline(stream, stream.owner.nowMs() + timeoutMs);
     const { origin } = stream.owner;
-    if (origin.agent === "" && head.userAgent !== null) origin.agent = agentOf(head.userAgent);
+    if (origin.agent === "" && head.userAgent !== null)
+      origin.agent = truncatedUserAgent(head.userAgent);
     const metadata = head.metadataCount === 0 ? noMetadata : metadataOf(head);
     const isGzip = encoding === Encoding.Gzip;
     const call = new GrpcCall(stream, route, this.#context, metadata, head.authority, isGzip);
@@ -129,16 +131,16 @@ function respondWithError(stream: Http2Stream, httpStatus: number, error: RpcErr
  * Returns a truncated copy of the user agent, because a substring would keep the whole value in
  * memory.
  */
-function agentOf({ value }: HeaderField): string {
+function truncatedUserAgent({ value }: HeaderField): string {
   return Buffer.from(value, "latin1").toString("latin1", 0, MAX_USER_AGENT_BYTES);
 }
 
-function timeoutOf(field: HeaderField): number {
+function cachedTimeoutMs(field: HeaderField): number {
   if (field.memo === MEMO_UNSET) field.memo = parseTimeout(field.value);
   return field.memo;
 }
 
-function encodingOf(field: HeaderField): number {
+function cachedEncoding(field: HeaderField): number {
   if (field.memo === MEMO_UNSET) {
     const { value } = field;
     if (value === "" || value === "identity") field.memo = Encoding.Identity;

@@ -67,7 +67,10 @@ export class HttpReader {
   #headers: Record<string, string | undefined> = Object.create(null);
   #headerCount = 0;
   #headBytes = 0;
-  /** Bytes of lowercased names. Each value also pins its whole line, with the original name. */
+  /**
+   * Total size of the lowercased header names. They are extra copies, because each header value
+   * also keeps its whole line in memory, including the original name.
+   */
   #nameBytes = 0;
   /** Bytes remaining in the body or in the current chunk. */
   #missingBytes = 0;

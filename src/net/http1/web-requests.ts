@@ -40,7 +40,7 @@ export class WebRequests {
   readonly #options: WebOptions;
   /** Queued requests to the plain endpoints, by network. */
   readonly #waiting = new FairQueue<() => void>();
-  #isArmed = false;
+  #isScheduled = false;
 
   constructor(options: WebOptions) {
     this.#options = options;
@@ -69,25 +69,25 @@ export class WebRequests {
       onData() {},
       onEnd: () => {
         this.#waiting.add(exchange.network, respond);
-        this.#arm();
+        this.#schedule();
       },
       onClosed: () => this.#waiting.delete(exchange.network, respond),
     };
   }
 
-  #arm(): void {
-    if (this.#isArmed || this.#waiting.size === 0) return;
-    this.#isArmed = true;
+  #schedule(): void {
+    if (this.#isScheduled || this.#waiting.size === 0) return;
+    this.#isScheduled = true;
     this.#options.clock.jobs.clients.enqueue((untilMs) =>
       stallMeter.run(() => this.#serve(untilMs)),
     );
   }
 
   #serve(untilMs: number): void {
-    this.#isArmed = false;
+    this.#isScheduled = false;
     do this.#waiting.nextOldest()?.();
     while (this.#waiting.size > 0 && this.#options.clock.monotonicMs() < untilMs);
-    this.#arm();
+    this.#schedule();
   }
 
   /**

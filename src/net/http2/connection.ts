@@ -149,7 +149,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     }
     if (failure !== undefined) this.#fail(failure);
     // TLS emits each record separately, so more input from the same socket read may follow.
-    this.#sender.flushAfterInput(this.#streams.awaitedCount > 0, this.isSecure);
+    this.#sender.flushAfterInput(this.#streams.pendingResponseCount > 0, this.isSecure);
     if (this.#output.isBacklogged) this.#socket.pause();
   }
 

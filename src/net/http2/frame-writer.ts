@@ -214,7 +214,7 @@ const SMALL_TRANSFER_BYTES = 16 * 1024;
  * Maximum number of delayed acknowledgments. At the limit, the next ping is acknowledged
  * immediately. A BDP estimator has only one ping outstanding at a time.
  */
-const MAX_HELD_ACKS = 4;
+const MAX_DELAYED_ACKS = 4;
 
 class PingAcks implements HeldAcks {
   /** Bytes of acknowledgements in the output. */
@@ -222,7 +222,7 @@ class PingAcks implements HeldAcks {
   readonly #output: OutputBuffer;
   readonly #outbox: Outbox;
   readonly #owner: Flushable;
-  #held: Uint8Array[] = [];
+  #delayedAcks: Uint8Array[] = [];
   #lastPingMs = Number.NEGATIVE_INFINITY;
   /** The value of `sentCount` at the last ping. */
   #sentCount = 0;
@@ -260,9 +260,9 @@ class PingAcks implements HeldAcks {
     this.#sentCount = sentCount;
     this.#sentBytes = sentBytes;
     const mayHold = isBdpProbe && isSoon && isSmall && !hasBlockedData;
-    if (mayHold && this.#held.length < MAX_HELD_ACKS) {
-      this.#held.push(payload.slice());
-      if (this.#held.length === 1) this.#outbox.hold(this);
+    if (mayHold && this.#delayedAcks.length < MAX_DELAYED_ACKS) {
+      this.#delayedAcks.push(payload.slice());
+      if (this.#delayedAcks.length === 1) this.#outbox.hold(this);
     } else {
       this.release();
       this.#put(payload);
@@ -274,13 +274,13 @@ class PingAcks implements HeldAcks {
    * blocked, because the client enlarges its windows only after an acknowledgment.
    */
   release(): void {
-    if (this.#held.length === 0) return;
-    for (const payload of this.#held) this.#put(payload);
-    this.#held = [];
+    if (this.#delayedAcks.length === 0) return;
+    for (const payload of this.#delayedAcks) this.#put(payload);
+    this.#delayedAcks = [];
   }
 
   onHoldExpired(): void {
-    if (this.#held.length === 0) return;
+    if (this.#delayedAcks.length === 0) return;
     this.release();
     this.waitForResponse();
   }

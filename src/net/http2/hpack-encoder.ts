@@ -21,9 +21,14 @@ const TABLE_BYTES_NEEDED =
   "content-type".length + GRPC_CONTENT_TYPE.length + 32 + GRPC_STATUS.length + 1 + 32;
 
 const contentTypeLiteral = literalOfIndexedName(CONTENT_TYPE_INDEX, 0x0f, 0x00, GRPC_CONTENT_TYPE);
-const contentTypeAdding = literalOfIndexedName(CONTENT_TYPE_INDEX, 0x3f, 0x40, GRPC_CONTENT_TYPE);
+const contentTypeIndexingLiteral = literalOfIndexedName(
+  CONTENT_TYPE_INDEX,
+  0x3f,
+  0x40,
+  GRPC_CONTENT_TYPE,
+);
 const statusOkLiteral = literal(0x00, GRPC_STATUS, "0");
-const statusOkAdding = literal(0x40, GRPC_STATUS, "0");
+const statusOkIndexingLiteral = literal(0x40, GRPC_STATUS, "0");
 
 /** Upper bound on the gRPC headers or trailers, including table size updates. */
 export const MAX_GRPC_BLOCK_BYTES = 48;
@@ -51,7 +56,8 @@ export class HpackEncoder {
   /** The number of bytes that `writeGrpcHead` would write now. */
   get grpcHeadBytes(): number {
     if (this.#contentTypeIndex !== 0) return 2;
-    let bytes = 1 + (this.#limitBytes === 0 ? contentTypeLiteral : contentTypeAdding).length;
+    let bytes =
+      1 + (this.#limitBytes === 0 ? contentTypeLiteral : contentTypeIndexingLiteral).length;
     if (this.#mustEmptyTable) bytes++;
     if (this.#mustRestoreTable) bytes += integerBytes(0x1f, this.#limitBytes);
     return bytes;
@@ -82,8 +88,8 @@ export class HpackEncoder {
     }
     if (this.#contentTypeIndex !== 0) this.#contentTypeIndex++;
     this.#statusOkIndex = STATIC_ENTRIES + 1;
-    target.set(statusOkAdding, offset);
-    return offset + statusOkAdding.length;
+    target.set(statusOkIndexingLiteral, offset);
+    return offset + statusOkIndexingLiteral.length;
   }
 
   /**
@@ -122,8 +128,8 @@ export class HpackEncoder {
     }
     if (this.#statusOkIndex !== 0) this.#statusOkIndex++;
     this.#contentTypeIndex = STATIC_ENTRIES + 1;
-    target.set(contentTypeAdding, at);
-    return at + contentTypeAdding.length;
+    target.set(contentTypeIndexingLiteral, at);
+    return at + contentTypeIndexingLiteral.length;
   }
 
   /** Announces a changed limit at the start of the next block (RFC 7541, 4.2). */

@@ -24,7 +24,7 @@ export class OpenStreams implements StreamOwner {
   readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory = new RequestMemory();
   /** The number of streams whose request is complete but whose response is not. */
-  awaitedCount = 0;
+  pendingResponseCount = 0;
   readonly #owner: StreamsOwner;
   readonly #clock: Clock;
   readonly #sender: Http2Sender;
@@ -134,7 +134,7 @@ export class OpenStreams implements StreamOwner {
   /** Records that the client has ended its side. */
   endRemote(stream: Http2Stream): void {
     stream.remoteEnded = true;
-    this.awaitedCount++;
+    this.pendingResponseCount++;
   }
 
   /** END_STREAM has been queued. If the client is still sending, reset its half of the stream. */
@@ -158,7 +158,7 @@ export class OpenStreams implements StreamOwner {
   remove(stream: Http2Stream): void {
     if (stream.isClosed) return;
     stream.isClosed = true;
-    if (stream.remoteEnded) this.awaitedCount--;
+    if (stream.remoteEnded) this.pendingResponseCount--;
     this.#sender.drop(stream);
     this.table.delete(stream.id);
     this.#extraHeaderBytes -= stream.extraHeaderBytes;
@@ -207,15 +207,15 @@ export class OpenStreams implements StreamOwner {
 // The most recently reset stream IDs. Frames that the client had already sent on them must be
 // ignored (RFC 9113, 5.1). Such frames arrive within a round trip, so a small ring is enough.
 
-const REMEMBERED_COUNT = 256;
+const MAX_RECENT_IDS = 256;
 
 class RecentIds {
-  readonly #ring = new Int32Array(REMEMBERED_COUNT);
+  readonly #ring = new Int32Array(MAX_RECENT_IDS);
   #next = 0;
 
   add(id: number): void {
     this.#ring[this.#next] = id;
-    this.#next = (this.#next + 1) % REMEMBERED_COUNT;
+    this.#next = (this.#next + 1) % MAX_RECENT_IDS;
   }
 
   has(id: number): boolean {

@@ -15,7 +15,7 @@ import { SLICE_MS } from "../../io/job-queue.ts";
  * per response, and separate acknowledgments were a quarter of all writes with 100 clients doing
  * puts. Coalescing gains 7% with 100 clients and 15% with a single client.
  */
-const DELAY_MS = 5;
+const ACK_FLUSH_DELAY_MS = 5;
 /**
  * How long to withhold the acknowledgment of a ping that a client sent to estimate the
  * bandwidth-delay product (BDP). See `PingAcks`.
@@ -46,9 +46,9 @@ export class Outbox {
   #dirty: Flushable[] = [];
   /** The connection that most recently completed a response. */
   #lastResponder: Flushable | null = null;
-  #isArmed = false;
+  #isFlushScheduled = false;
   readonly #delayed: Flushable[] = [];
-  readonly #held: HeldAcks[] = [];
+  readonly #heldAcks: HeldAcks[] = [];
 
   constructor(clock: Clock) {
     this.clock = clock;
@@ -58,27 +58,27 @@ export class Outbox {
     if (connection.isListed) return;
     connection.isListed = true;
     this.#dirty.push(connection);
-    this.#arm();
+    this.#scheduleFlush();
   }
 
-  #arm(): void {
-    if (this.#isArmed) return;
-    this.#isArmed = true;
+  #scheduleFlush(): void {
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
     this.clock.endOfTurn(() => {
-      this.#isArmed = false;
+      this.#isFlushScheduled = false;
       this.flush();
     });
   }
 
-  /** Flushes the connection within `DELAY_MS`, unless a response flushes it first. */
+  /** Flushes the connection within `ACK_FLUSH_DELAY_MS`, unless a response does so first. */
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
-    this.#batch(this.#delayed, connection, DELAY_MS, endDelay);
+    this.#batch(this.#delayed, connection, ACK_FLUSH_DELAY_MS, endDelay);
   }
 
   hold(item: HeldAcks): void {
-    this.#batch(this.#held, item, ACK_HOLD_MS, endHold);
+    this.#batch(this.#heldAcks, item, ACK_HOLD_MS, endHold);
   }
 
   /**
@@ -120,7 +120,7 @@ export class Outbox {
       if (connection !== last) connection.flush();
       if (at + 1 < dirty.length && this.clock.monotonicMs() >= untilMs) {
         this.#dirty = dirty.slice(at + 1).concat(this.#dirty);
-        this.#arm();
+        this.#scheduleFlush();
         break;
       }
     }

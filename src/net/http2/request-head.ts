@@ -35,7 +35,7 @@ export class RequestHead implements FieldSink {
   isTooLarge = false;
   /** Set by the connection: the HEADERS frame had END_STREAM. */
   isEnd = false;
-  #seen = 0;
+  #seenKinds = 0;
   #isMalformed = false;
 
   reset(): void {
@@ -52,7 +52,7 @@ export class RequestHead implements FieldSink {
     this.userAgent = null;
     this.isTooLarge = false;
     this.isEnd = false;
-    this.#seen = 0;
+    this.#seenKinds = 0;
     this.#isMalformed = false;
   }
 
@@ -68,14 +68,15 @@ export class RequestHead implements FieldSink {
     const bit = 1 << kind;
     if (kind < PSEUDO_KINDS) {
       // A repeated pseudo field, or one after a regular field.
-      if ((this.#seen & bit) !== 0 || this.#seen >= FIRST_REGULAR_BIT) this.#isMalformed = true;
-      this.#seen |= bit;
+      if ((this.#seenKinds & bit) !== 0 || this.#seenKinds >= FIRST_REGULAR_BIT)
+        this.#isMalformed = true;
+      this.#seenKinds |= bit;
       if (kind === HeaderKind.Path) this.path = field;
       else if (kind === HeaderKind.Method) this.method = field;
       else if (kind === HeaderKind.Authority) this.authority = field;
       return;
     }
-    this.#seen |= bit;
+    this.#seenKinds |= bit;
     this.fields[this.fieldCount++] = field;
     switch (kind) {
       case HeaderKind.Metadata:
@@ -105,12 +106,12 @@ export class RequestHead implements FieldSink {
 
   isWellFormedRequest(): boolean {
     if (this.#isMalformed) return false;
-    const pseudo = this.#seen & PSEUDO_BITS;
+    const pseudo = this.#seenKinds & PSEUDO_BITS;
     if (this.method?.value === "CONNECT") return pseudo === CONNECT_BITS;
     return (pseudo & REQUIRED_BITS) === REQUIRED_BITS && this.path?.value !== "";
   }
 
   areWellFormedTrailers(): boolean {
-    return !this.#isMalformed && (this.#seen & PSEUDO_BITS) === 0;
+    return !this.#isMalformed && (this.#seenKinds & PSEUDO_BITS) === 0;
   }
 }

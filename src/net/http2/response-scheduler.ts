@@ -32,7 +32,7 @@ export interface ResponseFeeder {
   feed(stream: Http2Stream, maxBytes: number): number;
 }
 
-interface Waiting {
+interface ReadyStream {
   readonly feeder: ResponseFeeder;
   readonly stream: Http2Stream;
 }
@@ -41,8 +41,8 @@ export class ResponseScheduler {
   readonly #clock: Clock;
   /** When each stream last produced a chunk. */
   readonly #lastChunkMs = new Map<Http2Stream, number>();
-  readonly #queue = new Fifo<Waiting>();
-  #isArmed = false;
+  readonly #queue = new Fifo<ReadyStream>();
+  #isBatchScheduled = false;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -73,7 +73,7 @@ export class ResponseScheduler {
   /** Queues a stream that is ready for its next chunk. */
   schedule(feeder: ResponseFeeder, stream: Http2Stream): void {
     this.#queue.push({ feeder, stream });
-    this.#arm();
+    this.#scheduleBatch();
   }
 
   /** Called about once a second. */
@@ -83,14 +83,14 @@ export class ResponseScheduler {
     }
   }
 
-  #arm(): void {
-    if (this.#isArmed || this.#queue.length === 0) return;
-    this.#isArmed = true;
+  #scheduleBatch(): void {
+    if (this.#isBatchScheduled || this.#queue.length === 0) return;
+    this.#isBatchScheduled = true;
     this.#clock.endOfTurn(this.#runBatch);
   }
 
   readonly #runBatch = (): void => {
-    this.#isArmed = false;
+    this.#isBatchScheduled = false;
     stallMeter.label("streamed responses");
     let left = LARGE_RESPONSE_BATCH_BYTES;
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
@@ -106,6 +106,6 @@ export class ResponseScheduler {
       left -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }
-    this.#arm();
+    this.#scheduleBatch();
   };
 }

@@ -43,7 +43,7 @@ export class SendQueue {
     // Clients enlarge their windows when their pings are acknowledged, so stop delaying the acks.
     this.#frames.acks.release();
     if (!stream.headSent) this.#frames.writeGrpcHead(stream);
-    const backlog = backlogOf(stream);
+    const backlog = ensureBacklog(stream);
     const data: QueuedData = { bytes, offset: 0, next: null };
     if (backlog.last === null) backlog.first = data;
     else backlog.last.next = data;
@@ -54,7 +54,7 @@ export class SendQueue {
 
   /** Appends a stream to the ready queue. */
   enqueue(stream: Http2Stream): void {
-    const backlog = backlogOf(stream);
+    const backlog = ensureBacklog(stream);
     if (backlog.isWaiting) {
       if (!backlog.isBlocked) return;
       backlog.unlink();
@@ -65,7 +65,7 @@ export class SendQueue {
 
   /** Parks a stream until its window opens. */
   block(stream: Http2Stream): void {
-    const backlog = backlogOf(stream);
+    const backlog = ensureBacklog(stream);
     backlog.unlink();
     backlog.isBlocked = true;
     this.#blocked.add(backlog);
@@ -87,7 +87,7 @@ export class SendQueue {
       const backlog = this.#ready.takeFirst();
       if (backlog === null) break;
       untilMs ||= clock.monotonicMs() + SLICE_MS;
-      this.#sendSome(backlog.stream, backlog);
+      this.#sendFrame(backlog.stream, backlog);
       if (clock.monotonicMs() >= untilMs) {
         clock.jobs.clients.enqueue(this.#resume);
         return;
@@ -117,14 +117,14 @@ export class SendQueue {
 
   /** Runs `task` asynchronously once at most `belowBytes` are queued. */
   whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
-    const backlog = backlogOf(stream);
+    const backlog = ensureBacklog(stream);
     backlog.drainedBelowBytes = belowBytes;
     backlog.drainedTask = task;
     this.#checkDrained(backlog);
   }
 
   /** Sends one frame of the stream. */
-  #sendSome(stream: Http2Stream, backlog: Backlog): void {
+  #sendFrame(stream: Http2Stream, backlog: Backlog): void {
     const data = backlog.first;
     if (data === null) {
       this.#onEmpty(stream);
@@ -176,7 +176,7 @@ function isDrained({ drainedTask, sizeBytes, drainedBelowBytes }: Backlog): bool
   return drainedTask !== null && sizeBytes <= drainedBelowBytes;
 }
 
-function backlogOf(stream: Http2Stream): Backlog {
+function ensureBacklog(stream: Http2Stream): Backlog {
   return (stream.backlog ??= new Backlog(stream));
 }
 

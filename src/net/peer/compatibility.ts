@@ -14,7 +14,7 @@ export const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
 /** The version that etcd assumes when a peer sends none. */
 const VERSION_BEFORE_HEADERS = "2.0.0";
 /** The first etcd version that supports rafthttp's streams. */
-const FIRST_WITH_STREAMS = "2.1.0";
+const FIRST_VERSION_WITH_STREAMS = "2.1.0";
 
 interface Version {
   readonly major: number;
@@ -40,7 +40,7 @@ export function parseHexId(text: string): bigint | undefined {
 }
 
 /** The headers of every request between members. */
-export function ownHeaders(self: PeerHandlers): Record<string, string> {
+export function peerRequestHeaders(self: PeerHandlers): Record<string, string> {
   return {
     "X-Server-From": hexId(self.memberId),
     "X-Server-Version": self.version,
@@ -111,5 +111,7 @@ function versionError(
 /** Reports whether a peer with this version supports streams. */
 export function hasStreams(version: string | undefined): boolean {
   const remote = parseVersion(version || VERSION_BEFORE_HEADERS);
-  return remote !== undefined && compareVersions(remote, parseVersion(FIRST_WITH_STREAMS)!) >= 0;
+  return (
+    remote !== undefined && compareVersions(remote, parseVersion(FIRST_VERSION_WITH_STREAMS)!) >= 0
+  );
 }

@@ -72,7 +72,7 @@ export class HttpClient implements DialOptions {
       try {
         const attempt = this.open(call, { ...headers, ...length });
         request = attempt;
-        attempt.on("response", (response) => collect(response, finish));
+        attempt.on("response", (response) => readResponse(response, finish));
         attempt.on("error", (error: Error & { code?: string }) => {
           const wasIdle = attempt.reusedSocket && error.code === "ECONNRESET";
           if (wasIdle && canRetry && !isDone) send(false);
@@ -139,7 +139,7 @@ export class HttpClient implements DialOptions {
 }
 
 /** Collects the whole response. */
-export function collect(response: IncomingMessage, done: ResponseCallback): void {
+export function readResponse(response: IncomingMessage, done: ResponseCallback): void {
   const chunks: Buffer[] = [];
   let bytes = 0;
   response.on("data", (chunk: Buffer) => {

@@ -38,7 +38,7 @@ export interface PeerContext {
   /** This member's ID in hex. */
   readonly localId: string;
   /** Returns the headers of every request to other members. */
-  ownHeaders(): Record<string, string>;
+  requestHeaders(): Record<string, string>;
   /** Called when a peer reports that this member was removed from the cluster. */
   removed(): void;
 }

@@ -16,7 +16,7 @@ import type { UrlPicker } from "./url-picker.ts";
  * outage.
  */
 const MAX_QUEUED_MESSAGES = 64;
-const MAX_REQUESTS = 4;
+const MAX_REQUESTS_IN_FLIGHT = 4;
 
 interface PipelineDeps {
   readonly context: PeerContext;
@@ -55,7 +55,11 @@ export class Pipeline {
   }
 
   #pump(): void {
-    while (!this.#isStopped && this.#cancels.size < MAX_REQUESTS && this.#queue.length > 0) {
+    while (
+      !this.#isStopped &&
+      this.#cancels.size < MAX_REQUESTS_IN_FLIGHT &&
+      this.#queue.length > 0
+    ) {
       this.#post(this.#queue.shift()!);
     }
   }
@@ -63,7 +67,7 @@ export class Pipeline {
   #post(body: Uint8Array): void {
     const { context, peerId, picker } = this.#deps;
     const url = picker.pick();
-    const headers = { ...context.ownHeaders(), "Content-Type": "application/protobuf" };
+    const headers = { ...context.requestHeaders(), "Content-Type": "application/protobuf" };
     const timeoutMs = context.timeouts.dialMs + context.timeouts.readMs;
     const call = { method: "POST", url, path: "/raft", headers, body } as const;
     const cancel = context.client.call({ ...call, timeoutMs }, (response) => {

@@ -14,7 +14,7 @@ import { sendPlainError } from "../http1/exchange.ts";
 import { hexId } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { messageRejection, sendResponse } from "./http-bodies.ts";
-import { collect, networkErrorText } from "./http-client.ts";
+import { networkErrorText, readResponse } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
 import type { PeerStatus } from "./peer-status.ts";
 import { postError } from "./pipeline.ts";
@@ -23,7 +23,7 @@ import { MessageDecoder, writeLength } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
 /** Chunk size. Reading and writing one chunk takes a fraction of a millisecond. */
-const SEND_BYTES = 128 * 1024;
+const SEND_CHUNK_BYTES = 128 * 1024;
 /** Time between two log lines about a transfer. */
 const PROGRESS_LOG_MS = 5000;
 /**
@@ -61,8 +61,8 @@ export class SnapshotUpload {
   #positionBytes = 0;
   #fetchedBytes = 0;
   /** Reused for every chunk. */
-  readonly #chunk = Buffer.allocUnsafeSlow(SEND_BYTES);
-  #loggedMs: number;
+  readonly #chunk = Buffer.allocUnsafeSlow(SEND_CHUNK_BYTES);
+  #lastLogMs: number;
   #isDone = false;
 
   constructor(deps: SnapshotUploadDeps, message: Message, database: SnapshotSource) {
@@ -74,7 +74,7 @@ export class SnapshotUpload {
     this.#database = database;
     this.#totalBytes = sizeRaftMessage(message) + database.sizeBytes;
     this.#beganMs = context.clock.monotonicMs();
-    this.#loggedMs = this.#beganMs;
+    this.#lastLogMs = this.#beganMs;
     this.#fields = {
       "snapshot-index": message.snapshot?.metadata?.index ?? 0,
       "remote-peer-id": this.#id,
@@ -102,7 +102,7 @@ export class SnapshotUpload {
     const { context } = this.#deps;
     const envelope = this.#envelope();
     const headers = {
-      ...context.ownHeaders(),
+      ...context.requestHeaders(),
       "Content-Type": "application/octet-stream",
       "Content-Length": String(envelope.length + this.#database.sizeBytes),
     };
@@ -113,7 +113,7 @@ export class SnapshotUpload {
     request.setTimeout(STALL_TIMEOUT_MS, () => this.#finish("i/o timeout"));
     request.on("error", (error) => this.#finish(networkErrorText(error, address)));
     request.on("response", (response) =>
-      collect(response, (body) => {
+      readResponse(response, (body) => {
         if (body instanceof Error) this.#finish(body.message);
         else this.#onResponse(body);
       }),
@@ -164,8 +164,8 @@ export class SnapshotUpload {
   #logProgress(): void {
     const { clock, log } = this.#deps.context;
     const nowMs = clock.monotonicMs();
-    if (nowMs - this.#loggedMs < PROGRESS_LOG_MS) return;
-    this.#loggedMs = nowMs;
+    if (nowMs - this.#lastLogMs < PROGRESS_LOG_MS) return;
+    this.#lastLogMs = nowMs;
     log.info("sending database snapshot: progress", {
       ...this.#fields,
       "sent-bytes": this.#positionBytes,
@@ -215,7 +215,7 @@ export class SnapshotUpload {
 /** etcd's snapshotLimitByte. It applies only to the MsgSnap, which includes the member list. */
 const MAX_ENVELOPE_BYTES = 64 * 1024 * 1024;
 /** Size of the chunks written to the sink. */
-const WRITE_BYTES = 512 * 1024;
+const WRITE_CHUNK_BYTES = 512 * 1024;
 const UNKNOWN_SENDER = "UNKNOWN_SNAPSHOT_SENDER";
 
 const NO_BYTES = Buffer.alloc(0);
@@ -225,7 +225,7 @@ export class SnapshotDownload {
   readonly #exchange: Http1Exchange;
   readonly #decoder = new MessageDecoder(MAX_ENVELOPE_BYTES);
   readonly #beganMs: number;
-  #loggedMs: number;
+  #lastLogMs: number;
   /** The sender's ID in hex. */
   #from = "0";
   #fields: Readonly<Record<string, unknown>> = {};
@@ -244,7 +244,7 @@ export class SnapshotDownload {
     this.#context = context;
     this.#exchange = exchange;
     this.#beganMs = context.clock.monotonicMs();
-    this.#loggedMs = this.#beganMs;
+    this.#lastLogMs = this.#beganMs;
   }
 
   static countRejected(context: PeerContext): void {
@@ -334,7 +334,7 @@ export class SnapshotDownload {
   #append(chunk: Uint8Array): void {
     if (this.#chunkBytes + chunk.length > this.#chunk.length) {
       this.#write();
-      this.#chunk = Buffer.allocUnsafeSlow(Math.max(WRITE_BYTES, chunk.length));
+      this.#chunk = Buffer.allocUnsafeSlow(Math.max(WRITE_CHUNK_BYTES, chunk.length));
     }
     this.#chunk.set(chunk, this.#chunkBytes);
     this.#chunkBytes += chunk.length;
@@ -362,8 +362,8 @@ export class SnapshotDownload {
   #logProgress(): void {
     const { clock, log } = this.#context;
     const nowMs = clock.monotonicMs();
-    if (nowMs - this.#loggedMs < PROGRESS_LOG_MS) return;
-    this.#loggedMs = nowMs;
+    if (nowMs - this.#lastLogMs < PROGRESS_LOG_MS) return;
+    this.#lastLogMs = nowMs;
     log.info("receiving database snapshot: progress", {
       ...this.#fields,
       "received-bytes": this.#databaseBytes,

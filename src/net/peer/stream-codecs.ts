@@ -134,7 +134,7 @@ const ENTRY_OVERHEAD_BYTES = 48;
  * Entry data of at least this size is sent without copying. Otherwise a batch of 1 MB values would
  * be copied once per follower, which takes 10 ms.
  */
-const LARGE_BYTES = 128 << 10;
+const MIN_ZERO_COPY_BYTES = 128 << 10;
 
 export class MsgAppEncoder implements StreamEncoder {
   #term = 0;
@@ -312,7 +312,7 @@ export class MsgAppDecoder implements StreamDecoder {
 }
 
 function isLarge(data: Uint8Array): boolean {
-  return data.length >= LARGE_BYTES;
+  return data.length >= MIN_ZERO_COPY_BYTES;
 }
 
 function lastIndexOf(message: Message): number {

@@ -104,7 +104,7 @@ export class StreamReader {
     }
     // A graceful end means that the peer is replacing this stream, so the peer is still reachable.
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
-    picker.ended(failure.url, failure.isRefused);
+    picker.recordAttempt(failure.url, failure.isRefused);
     if (failure.isRefused && picker.isRefusedEverywhere) context.self.refused(peerId);
     this.#redialLater();
   }
@@ -181,7 +181,7 @@ class Attempt {
       this.#fail(networkErrorText(error, address.text));
     });
     socket.on("close", () => this.#fail("EOF"));
-    const guarded = (work: () => void): void => {
+    const catchProtocolErrors = (work: () => void): void => {
       try {
         work();
       } catch (error) {
@@ -194,8 +194,10 @@ class Attempt {
       stallMeter.label("peer messages", { remoteAddress: address.text });
       if (!this.#isClosed) reader.receive(bytes);
     };
-    socket.on("data", (bytes: Buffer) => stallMeter.run(() => guarded(() => receive(bytes))));
-    socket.on("end", () => guarded(() => reader.receiveEnd()));
+    socket.on("data", (bytes: Buffer) =>
+      stallMeter.run(() => catchProtocolErrors(() => receive(bytes))),
+    );
+    socket.on("end", () => catchProtocolErrors(() => reader.receiveEnd()));
   }
 
   /** Closes the connection without reporting a failure. */
@@ -206,7 +208,7 @@ class Attempt {
 
   #request(authority: string): string {
     const { context, kind, peerId } = this.#deps;
-    const headers = { ...context.ownHeaders(), "X-Raft-To": hexId(peerId) };
+    const headers = { ...context.requestHeaders(), "X-Raft-To": hexId(peerId) };
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
     const path = `/raft/stream/${kind}/${context.localId}`;
     return `GET ${path} HTTP/1.1\r\nHost: ${authority}\r\n${lines.join("")}\r\n`;

@@ -131,7 +131,7 @@ class Link {
   readonly #socket: Socket;
   readonly #encoder: StreamEncoder;
   readonly #output: ChunkedOutput;
-  readonly #closeMs: number;
+  readonly #closeTimeoutMs: number;
   #stuckTicks = 0;
   #isClosed = false;
 
@@ -144,7 +144,7 @@ class Link {
     this.#socket = socket;
     this.#encoder = encoder;
     this.#output = new ChunkedOutput(socket, context.pool);
-    this.#closeMs = context.timeouts.writeMs;
+    this.#closeTimeoutMs = context.timeouts.writeMs;
     // Disable the HTTP request timeouts. `tick` detects a peer that does not read.
     socket.setTimeout(0);
     socket.on("error", (error) => {
@@ -186,7 +186,7 @@ class Link {
     // Flush first, because the last message of a stopping leader may be a leadership transfer.
     this.#output.flush();
     socket.end(LAST_CHUNK);
-    socket.setTimeout(this.#closeMs, () => socket.destroy());
+    socket.setTimeout(this.#closeTimeoutMs, () => socket.destroy());
     return isLossy;
   }
 }

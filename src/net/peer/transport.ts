@@ -25,7 +25,7 @@ import type { Message } from "../../wire/generated/messages/raft.ts";
 import { BufferPool } from "../buffer-pool.ts";
 import { networkOf, remoteAddressOf } from "../remote-address.ts";
 import type { Listener } from "../server/listener.ts";
-import { hexId, ownHeaders } from "./compatibility.ts";
+import { hexId, peerRequestHeaders } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { HttpClient } from "./http-client.ts";
 import { Peer, Remote } from "./peer.ts";
@@ -105,7 +105,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       pool: new BufferPool(),
       client: this.#client,
       self: handlers,
-      ownHeaders: () => ownHeaders(handlers),
+      requestHeaders: () => peerRequestHeaders(handlers),
       removed: () => this.#onRemoved(),
     };
     this.#context = context;

@@ -3,9 +3,9 @@
 
 export class UrlPicker {
   #urls: readonly string[];
-  #picked = 0;
+  #currentIndex = 0;
   /** URLs whose last attempt was refused. */
-  readonly #refused = new Set<string>();
+  readonly #refusedUrls = new Set<string>();
 
   constructor(urls: readonly string[]) {
     this.#urls = urls;
@@ -13,13 +13,13 @@ export class UrlPicker {
 
   update(urls: readonly string[]): void {
     this.#urls = urls;
-    this.#picked = 0;
-    this.#refused.clear();
+    this.#currentIndex = 0;
+    this.#refusedUrls.clear();
   }
 
   /** Returns the URL to use now; empty when the member has none. */
   pick(): string {
-    return this.#urls[this.#picked] ?? "";
+    return this.#urls[this.#currentIndex] ?? "";
   }
 
   /**
@@ -27,17 +27,18 @@ export class UrlPicker {
    * it only once.
    */
   unreachable(url: string): void {
-    if (url === this.#urls[this.#picked]) this.#picked = (this.#picked + 1) % this.#urls.length;
+    if (url === this.#urls[this.#currentIndex])
+      this.#currentIndex = (this.#currentIndex + 1) % this.#urls.length;
   }
 
   /** Records how an attempt at `url` ended. */
-  ended(url: string, isRefused: boolean): void {
-    if (isRefused) this.#refused.add(url);
-    else this.#refused.clear();
+  recordAttempt(url: string, isRefused: boolean): void {
+    if (isRefused) this.#refusedUrls.add(url);
+    else this.#refusedUrls.clear();
   }
 
   /** Reports whether connections to all URLs were refused. False when the member has none. */
   get isRefusedEverywhere(): boolean {
-    return this.#urls.length > 0 && this.#urls.every((url) => this.#refused.has(url));
+    return this.#urls.length > 0 && this.#urls.every((url) => this.#refusedUrls.has(url));
   }
 }

@@ -22,9 +22,9 @@ import {
   commonNameOf,
   expiryError,
   hostnameError,
-  namesOf,
   RevocationList,
   revocationError,
+  subjectAltNames,
 } from "./certificate-checks.ts";
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
@@ -81,7 +81,7 @@ export class TlsAcceptor {
   readonly #options: TlsAcceptorOptions;
   readonly #requiresCertificate: boolean;
   readonly #context: WatchedContext;
-  readonly #revoked: WatchedFiles<RevocationList | undefined>;
+  readonly #revocationList: WatchedFiles<RevocationList | undefined>;
   /** Sockets that have not completed the handshake. */
   readonly #pending = new Set<Socket>();
 
@@ -92,7 +92,7 @@ export class TlsAcceptor {
     this.#options = options;
     this.#requiresCertificate = requiresClientCertificate(tls);
     this.#context = new WatchedContext(tls, this.#requiresCertificate, clock, log);
-    this.#revoked = watchedRevocations(tls.crlFile ?? "", log);
+    this.#revocationList = watchedRevocations(tls.crlFile ?? "", log);
   }
 
   /** Starts the handshake. `received` contains the bytes that were already read from the socket. */
@@ -140,7 +140,7 @@ export class TlsAcceptor {
     if (expired !== null) return verificationError(expired);
     return (
       allowlistError(certificate, this.#options.tls) ??
-      revocationError(certificate, this.#revoked.current())
+      revocationError(certificate, this.#revocationList.current())
     );
   }
 
@@ -237,7 +237,7 @@ export class TlsAcceptor {
     error: string,
     certificate?: X509Certificate,
   ): void {
-    const names = certificate === undefined ? undefined : namesOf(certificate);
+    const names = certificate === undefined ? undefined : subjectAltNames(certificate);
     const fields = {
       "server-name": socket.servername || "",
       ...(names === undefined
@@ -334,7 +334,7 @@ async function sourceAddressError(
   certificate: X509Certificate,
   address: string,
 ): Promise<string | null> {
-  const { ipAddresses, dnsNames } = namesOf(certificate);
+  const { ipAddresses, dnsNames } = subjectAltNames(certificate);
   if (ipAddresses.length > 0) {
     const reason = hostnameError(certificate, address);
     if (reason === null || dnsNames.length === 0) return reason;

@@ -25,7 +25,7 @@ interface Names {
   readonly dnsNames: readonly string[];
 }
 
-export function namesOf(certificate: X509Certificate): Names {
+export function subjectAltNames(certificate: X509Certificate): Names {
   const parts = (certificate.subjectAltName ?? "").split(", ");
   const after = (kind: string): string[] =>
     parts.filter((part) => part.startsWith(kind)).map((part) => part.slice(kind.length));
@@ -55,7 +55,7 @@ export function hostnameError(certificate: X509Certificate, host: string): strin
     ? certificate.checkIP(host.replace(/%.*/, ""))
     : checkName(certificate, host);
   if (match !== undefined) return null;
-  const { ipAddresses, dnsNames } = namesOf(certificate);
+  const { ipAddresses, dnsNames } = subjectAltNames(certificate);
   if (certificate.subjectAltName === undefined && commonNameOf(certificate) === host) {
     return "x509: certificate relies on legacy Common Name field, use SANs instead";
   }

@@ -46,17 +46,17 @@ type ContextOptions = SecureContextOptions & {
 /**
  * @throws Error with Go's message for an unknown version or cipher suite, or if a file is unusable
  */
-export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptions {
+export function contextOptions(tls: TlsOptions, verifiesRemote: boolean): ContextOptions {
   const { certFile, keyFile, trustedCaFile = "", cipherSuites = [] } = tls;
-  const maxVersion = versionOf(tls.maxVersion ?? "");
-  const ca = verifies ? trustedCas(trustedCaFile) : undefined;
+  const maxVersion = parseTlsVersion(tls.maxVersion ?? "");
+  const ca = verifiesRemote ? trustedCas(trustedCaFile) : undefined;
   return {
     ...(certFile === "" && keyFile === "" ? {} : readPair(certFile, keyFile)),
     ...(ca === undefined ? {} : { ca }),
     // As in Go, every certificate in the bundle is a trust anchor, even an intermediate CA.
     allowPartialTrustChain: true,
     sessionIdContext: SESSION_ID_CONTEXT,
-    minVersion: versionOf(tls.minVersion ?? "") ?? "TLSv1.2",
+    minVersion: parseTlsVersion(tls.minVersion ?? "") ?? "TLSv1.2",
     ...(maxVersion === undefined ? {} : { maxVersion }),
     ciphers: openSslCiphers(cipherSuites),
     honorCipherOrder: true,
@@ -110,7 +110,7 @@ function trustedCas(trustedCaFile: string): Buffer | undefined {
   return bundle;
 }
 
-function versionOf(name: string): Version | undefined {
+function parseTlsVersion(name: string): Version | undefined {
   if (name === "") return undefined;
   if (name === "TLS1.2") return "TLSv1.2";
   if (name === "TLS1.3") return "TLSv1.3";

@@ -39,8 +39,8 @@ interface PemFile {
 }
 
 interface PortFiles {
-  readonly own: readonly PemFile[];
-  readonly trusted: PemFile | undefined;
+  readonly memberFiles: readonly PemFile[];
+  readonly caFile: PemFile | undefined;
 }
 
 interface ConnectedClient {
@@ -64,7 +64,7 @@ export class ExpiryWatch {
    * Caches the issuing CA by bundle and certificate, so that a signature is verified again only
    * after either is reloaded.
    */
-  readonly #issuers = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
+  readonly #issuerCache = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
   #timer: Timer | null = null;
 
   constructor(clock: Clock, log: Logger) {
@@ -76,8 +76,8 @@ export class ExpiryWatch {
   add(port: "client" | "peer", tls: TlsOptions): void {
     const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
     this.#ports.set(port, {
-      own: [certFile, clientCertFile].filter((path) => path !== "").map(watchFile),
-      trusted: trustedCaFile === "" ? undefined : watchFile(trustedCaFile),
+      memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(watchFile),
+      caFile: trustedCaFile === "" ? undefined : watchFile(trustedCaFile),
     });
     for (const expiry of this.files()) if (expiry.port === port) this.#warn(expiry);
     this.#timer ??= this.#clock.after(DAY_MS, () => this.#warnDaily());
@@ -89,10 +89,10 @@ export class ExpiryWatch {
     const key = certificate.fingerprint256;
     const client = this.#clients.get(key) ?? {
       certificate,
-      expiry: describe("client", "client", socket.remoteAddress ?? "", certificate),
+      expiry: describeExpiry("client", "client", socket.remoteAddress ?? "", certificate),
       issuer: this.#issuerOf(
         certificate,
-        this.#ports.get("client")?.trusted?.certificates.current(),
+        this.#ports.get("client")?.caFile?.certificates.current(),
       ),
       connectionCount: 0,
     };
@@ -105,18 +105,18 @@ export class ExpiryWatch {
 
   /** Returns, for each file of each port, the certificate in use that expires first. */
   files(): CertificateExpiry[] {
-    return [...this.#ports].flatMap(([port, { own, trusted }]) => {
-      const chains = own.map(({ certificates }) => certificates.current());
-      const expiries = own.map(({ path }, at) =>
-        describe("member", port, path, byExpiry(chains[at]!)[0]),
+    return [...this.#ports].flatMap(([port, { memberFiles, caFile }]) => {
+      const chains = memberFiles.map(({ certificates }) => certificates.current());
+      const expiries = memberFiles.map(({ path }, at) =>
+        describeExpiry("member", port, path, byExpiry(chains[at]!)[0]),
       );
-      if (trusted === undefined) return expiries;
-      const bundle = trusted.certificates.current();
+      if (caFile === undefined) return expiries;
+      const bundle = caFile.certificates.current();
       const signed = [...chains.flat(), ...(port === "client" ? this.#clientPerIssuer() : [])];
       const inUse = signed.flatMap((certificate) => this.#issuerOf(certificate, bundle) ?? []);
       // If no CA is known to be in use, the bundle is good for as long as any CA in it is valid.
       const first = byExpiry(inUse)[0] ?? byExpiry(bundle).at(-1);
-      return [...expiries, describe("ca", port, trusted.path, first)];
+      return [...expiries, describeExpiry("ca", port, caFile.path, first)];
     });
   }
 
@@ -161,8 +161,9 @@ export class ExpiryWatch {
     certificate: X509Certificate,
     bundle: readonly X509Certificate[] = [],
   ): X509Certificate | undefined {
-    const cache = this.#issuers.get(bundle) ?? new WeakMap<object, X509Certificate | undefined>();
-    this.#issuers.set(bundle, cache);
+    const cache =
+      this.#issuerCache.get(bundle) ?? new WeakMap<object, X509Certificate | undefined>();
+    this.#issuerCache.set(bundle, cache);
     if (!cache.has(certificate)) {
       const issuers = bundle.filter(
         (ca) => certificate.checkIssued(ca) && certificate.verify(ca.publicKey),
@@ -199,7 +200,7 @@ function byExpiry(certificates: readonly X509Certificate[]): X509Certificate[] {
   return certificates.toSorted((a, b) => Date.parse(a.validTo) - Date.parse(b.validTo));
 }
 
-function describe(
+function describeExpiry(
   kind: CertificateExpiry["kind"],
   port: string,
   source: string,

@@ -40,7 +40,7 @@ interface HandshakeSteps {
 }
 
 export interface Handshake {
-  readonly owner: string;
+  readonly network: string;
   readonly steps: HandshakeSteps;
   readonly endMs: number;
 }
@@ -51,7 +51,7 @@ export class HandshakeQueue {
   readonly #clock: Clock;
   readonly #limits: { readonly waiting: number; readonly active: number };
   /** Returns the thread's cumulative busy time in seconds, excluding handshakes. */
-  readonly #workedSeconds: () => number;
+  readonly #busySeconds: () => number;
   readonly #waiting = new FairQueue<Handshake>();
   /** Waiting handshakes whose ClientHello has arrived. */
   readonly #ready = new FairQueue<Handshake>();
@@ -60,8 +60,8 @@ export class HandshakeQueue {
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
   /** The time of the last handshake, and the thread's cumulative busy time at that point. */
-  #last = { atMs: 0, workedSeconds: 0 };
-  #sweep: Timer | null = null;
+  #last = { atMs: 0, busySeconds: 0 };
+  #sweepTimer: Timer | null = null;
 
   constructor(
     clock: Clock,
@@ -69,11 +69,11 @@ export class HandshakeQueue {
       waiting: MAX_WAITING_HANDSHAKES,
       active: MAX_ACTIVE_HANDSHAKES,
     },
-    workedSeconds: () => number = () => stallMeter.seconds.sum,
+    busySeconds: () => number = () => stallMeter.seconds.sum,
   ) {
     this.#clock = clock;
     this.#limits = limits;
-    this.#workedSeconds = workedSeconds;
+    this.#busySeconds = busySeconds;
   }
 
   /** Connections that have not completed the handshake. */
@@ -83,9 +83,9 @@ export class HandshakeQueue {
 
   add(socket: Socket, steps: HandshakeSteps): Handshake {
     const endMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
-    const handshake: Handshake = { owner: networkOf(socket.remoteAddress), steps, endMs };
+    const handshake: Handshake = { network: networkOf(socket.remoteAddress), steps, endMs };
     if (this.#waiting.size >= this.#limits.waiting) this.#evictFrom(this.#waiting);
-    this.#waiting.add(handshake.owner, handshake);
+    this.#waiting.add(handshake.network, handshake);
     this.#all.add(handshake);
     this.#startSweep();
     return handshake;
@@ -94,17 +94,17 @@ export class HandshakeQueue {
   /** Called when the complete ClientHello has arrived. */
   ready(handshake: Handshake): void {
     if (!this.#all.has(handshake)) return;
-    this.#ready.add(handshake.owner, handshake);
+    this.#ready.add(handshake.network, handshake);
     this.#schedule();
   }
 
   /** Called when the handshake completes or the connection closes. */
   done(handshake: Handshake): void {
     if (!this.#all.delete(handshake)) return;
-    const { owner } = handshake;
-    this.#waiting.delete(owner, handshake);
-    this.#ready.delete(owner, handshake);
-    this.#active.delete(owner, handshake);
+    const { network } = handshake;
+    this.#waiting.delete(network, handshake);
+    this.#ready.delete(network, handshake);
+    this.#active.delete(network, handshake);
   }
 
   #schedule(): void {
@@ -119,9 +119,9 @@ export class HandshakeQueue {
       this.#isScheduled = false;
       return;
     }
-    this.#waiting.delete(handshake.owner, handshake);
+    this.#waiting.delete(handshake.network, handshake);
     if (this.#active.size >= this.#limits.active) this.#evictFrom(this.#active);
-    this.#active.add(handshake.owner, handshake);
+    this.#active.add(handshake.network, handshake);
     const pauseFactor = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
     handshake.steps.begin();
@@ -129,7 +129,7 @@ export class HandshakeQueue {
     // microtask can measure how long it took.
     queueMicrotask(() => {
       const nowMs = this.#clock.monotonicMs();
-      this.#last = { atMs: nowMs, workedSeconds: this.#workedSeconds() };
+      this.#last = { atMs: nowMs, busySeconds: this.#busySeconds() };
       const next = (): void => {
         this.#isScheduled = false;
         this.#schedule();
@@ -142,8 +142,8 @@ export class HandshakeQueue {
 
   /** Reports whether the thread has had other work since the last handshake. */
   #isBusy(): boolean {
-    const workedMs = (this.#workedSeconds() - this.#last.workedSeconds) * 1000;
-    return workedMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_UTILIZATION;
+    const busyMs = (this.#busySeconds() - this.#last.busySeconds) * 1000;
+    return busyMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_UTILIZATION;
   }
 
   #evictFrom(queue: FairQueue<Handshake>): void {
@@ -159,9 +159,9 @@ export class HandshakeQueue {
   }
 
   #startSweep(): void {
-    if (this.#sweep !== null) return;
-    this.#sweep = this.#clock.after(SWEEP_MS, () => {
-      this.#sweep = null;
+    if (this.#sweepTimer !== null) return;
+    this.#sweepTimer = this.#clock.after(SWEEP_MS, () => {
+      this.#sweepTimer = null;
       const nowMs = this.#clock.monotonicMs();
       for (const handshake of this.#all) {
         if (handshake.endMs > nowMs) break;

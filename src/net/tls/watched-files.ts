@@ -27,13 +27,13 @@ export class WatchedFiles<Value> {
     this.#files = files.filter((file) => file !== "");
     this.#read = read;
     this.#onError = onError;
-    this.#stamp = this.#stampOf();
+    this.#stamp = this.#currentStamp();
     this.#value = read();
   }
 
   /** Returns the current value. If a changed file cannot be used, the previous value remains. */
   current(): Value {
-    const stamp = this.#stampOf();
+    const stamp = this.#currentStamp();
     if (stamp === this.#stamp) return this.#value;
     this.#stamp = stamp;
     try {
@@ -45,13 +45,13 @@ export class WatchedFiles<Value> {
     return this.#value;
   }
 
-  #stampOf(): string {
-    return this.#files.map(stampOf).join(" ");
+  #currentStamp(): string {
+    return this.#files.map(fileStamp).join(" ");
   }
 }
 
 /** Returns a file's metadata as a string. Never throws, because it runs inside handshakes. */
-function stampOf(file: string): string {
+function fileStamp(file: string): string {
   try {
     const { ino, size, mtimeMs, ctimeMs } = statSync(file);
     return `${ino}:${size}:${mtimeMs}:${ctimeMs}`;
@@ -67,34 +67,34 @@ function stampOf(file: string): string {
 // old context until the new one is complete.
 
 /** The native part of a context, which Node's types do not describe. */
-interface Native {
+interface NativeContext {
   addCACert?(pem: string): void;
 }
 
 interface PartialContext {
   readonly context: SecureContext;
   /** CAs not yet added to the context. */
-  readonly missing: string[];
+  readonly pendingCas: string[];
 }
 
 export class WatchedContext {
   readonly #clock: Clock;
   readonly #files: WatchedFiles<PartialContext>;
   #newest: PartialContext;
-  #complete: SecureContext;
+  #completeContext: SecureContext;
 
   /**
    * If `verifiesRemote` is true, the remote side must present a certificate.
    * @throws Error if a file is missing, or does not contain a certificate or key
    */
-  constructor(tls: TlsOptions, verifies: boolean, clock: Clock, log: Logger) {
+  constructor(tls: TlsOptions, verifiesRemote: boolean, clock: Clock, log: Logger) {
     const { certFile, keyFile, trustedCaFile = "", crlFile = "" } = tls;
     this.#clock = clock;
     // A new revocation list creates a new context too, so that a revoked certificate cannot resume
     // an earlier TLS session.
     this.#files = new WatchedFiles(
       [certFile, keyFile, trustedCaFile, crlFile],
-      () => createPartialContext(tls, verifies),
+      () => createPartialContext(tls, verifiesRemote),
       (error) => {
         const fields = { "cert-file": certFile, "key-file": keyFile, error };
         if (error.code === "ENOENT") log.warn("failed to find peer cert files", fields);
@@ -103,7 +103,7 @@ export class WatchedContext {
     );
     this.#newest = this.#files.current();
     while (!addCa(this.#newest));
-    this.#complete = this.#newest.context;
+    this.#completeContext = this.#newest.context;
   }
 
   /** Returns the same context as before until one of the files has changed. */
@@ -111,41 +111,41 @@ export class WatchedContext {
     const newest = this.#files.current();
     if (newest !== this.#newest) {
       this.#newest = newest;
-      this.#addMissing(newest);
+      this.#addPendingCas(newest);
     }
-    return this.#complete;
+    return this.#completeContext;
   }
 
-  #addMissing(partial: PartialContext): void {
+  #addPendingCas(partial: PartialContext): void {
     // The files have changed again, and a newer context is being built.
     if (partial !== this.#newest) return;
-    if (partial.missing.length === 0) this.#complete = partial.context;
+    if (partial.pendingCas.length === 0) this.#completeContext = partial.context;
     else {
       addCa(partial);
-      this.#clock.jobs.internal.enqueue(() => this.#addMissing(partial));
+      this.#clock.jobs.internal.enqueue(() => this.#addPendingCas(partial));
     }
   }
 }
 
-function createPartialContext(tls: TlsOptions, verifies: boolean): PartialContext {
-  const options = contextOptions(tls, verifies);
+function createPartialContext(tls: TlsOptions, verifiesRemote: boolean): PartialContext {
+  const options = contextOptions(tls, verifiesRemote);
   const hasCaFile = (tls.trustedCaFile ?? "") !== "";
-  const [first, ...missing] = hasCaFile
+  const [first, ...pendingCas] = hasCaFile
     ? []
     : (options.ca?.toString("latin1").match(CERTIFICATES) ?? []);
-  if (first === undefined) return { context: nodeTls().createSecureContext(options), missing };
+  if (first === undefined) return { context: nodeTls().createSecureContext(options), pendingCas };
   const context = nodeTls().createSecureContext({ ...options, ca: first });
-  if (nativeOf(context).addCACert !== undefined) return { context, missing };
-  return { context: nodeTls().createSecureContext(options), missing: [] };
+  if (nativeContext(context).addCACert !== undefined) return { context, pendingCas };
+  return { context: nodeTls().createSecureContext(options), pendingCas: [] };
 }
 
 /** Adds one CA. Returns true once all have been added. */
-function addCa({ context, missing }: PartialContext): boolean {
-  const next = missing.pop();
-  if (next !== undefined) nativeOf(context).addCACert!(next);
-  return missing.length === 0;
+function addCa({ context, pendingCas }: PartialContext): boolean {
+  const next = pendingCas.pop();
+  if (next !== undefined) nativeContext(context).addCACert!(next);
+  return pendingCas.length === 0;
 }
 
-function nativeOf(context: SecureContext): Native {
-  return context.context as Native;
+function nativeContext(context: SecureContext): NativeContext {
+  return context.context as NativeContext;
 }

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { gatewayMetadata, parseGatewayTimeout } from "../../../src/net/gateway/http-output.ts";
-import { bearerOf } from "../../../src/net/gateway/websocket.ts";
+import { bearerAuthorization } from "../../../src/net/gateway/websocket.ts";
 import {
   isGrpcContentType,
   parseTimeout,
@@ -92,7 +92,7 @@ const HEADERS: Readonly<Record<string, (text: string) => unknown>> = {
   ":path": (text) => unknownMethod(text, new Set()),
   "a field": (text) => new HeaderField(text, text),
   metadata: (text) => gatewayMetadata({ [text]: text }, text),
-  "a token in sec-websocket-protocol": (text) => bearerOf(`Bearer,${text}`),
+  "a token in sec-websocket-protocol": (text) => bearerAuthorization(`Bearer,${text}`),
 };
 
 test("JSON bodies are parsed in linear time", () => {

@@ -290,10 +290,10 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
     servername: serverName,
     rejectUnauthorized: !skipVerify,
   };
-  const { contextOf } = await import("../../../net/grpc/client-tls.ts");
+  const { cachedSecureContext } = await import("../../../net/grpc/client-tls.ts");
   try {
     // Validate the files now, to fail with a clear message instead of at the first connection.
-    contextOf({ ...tls, ca: file(cacert) });
+    cachedSecureContext({ ...tls, ca: file(cacert) });
   } catch (error) {
     throw badArguments((error as Error).message);
   }

@@ -46,7 +46,7 @@ const MAX_CONTINUATION_FRAMES = 64;
  * help, because long-lived streams may never free a slot. This is shorter than the timeout of a
  * health check.
  */
-const ADMISSION_TIMEOUT_MS = 500;
+const EXHAUSTION_TIMEOUT_MS = 500;
 /**
  * Limits the sum of open streams and streams that were canceled before their response began. At the
  * limit, new streams need a new connection. A server closes a connection that cancels too many
@@ -96,7 +96,7 @@ export class ClientSession {
   readonly #waiting = new Set<RequestStream>();
   #maxStreams = Number.POSITIVE_INFINITY;
   #maxHeaderListBytes = Number.POSITIVE_INFINITY;
-  #admissionTimer: NodeJS.Timeout | undefined;
+  #exhaustionTimer: NodeJS.Timeout | undefined;
   /** Streams canceled before their response began. Each completed call subtracts one. */
   #canceledCount = 0;
   #headerBlockCount = 0;
@@ -169,7 +169,7 @@ export class ClientSession {
     if (this.#streams.size < this.#maxStreams) this.#begin(stream);
     else {
       this.#waiting.add(stream);
-      this.#watchAdmission(false);
+      this.#watchForExhaustion(false);
     }
     return stream;
   }
@@ -285,7 +285,7 @@ export class ClientSession {
         break;
       case FrameType.RstStream: {
         const code = readUint32(bytes, start);
-        if (code === ErrorCode.RefusedStream) this.#watchAdmission(true);
+        if (code === ErrorCode.RefusedStream) this.#watchForExhaustion(true);
         this.#close(streamId, code);
         break;
       }
@@ -364,16 +364,16 @@ export class ClientSession {
   }
 
   /** Reports the connection as exhausted unless a response arrives soon. */
-  #watchAdmission(wasRefused: boolean): void {
-    if (this.#admissionTimer !== undefined) return;
+  #watchForExhaustion(wasRefused: boolean): void {
+    if (this.#exhaustionTimer !== undefined) return;
     const before = this.#headerBlockCount;
-    this.#admissionTimer = setTimeout(() => {
-      this.#admissionTimer = undefined;
+    this.#exhaustionTimer = setTimeout(() => {
+      this.#exhaustionTimer = undefined;
       const isQueued = this.#waiting.size > 0;
       if (this.#headerBlockCount === before && (wasRefused || isQueued)) {
         this.#listener.onExhausted();
-      } else if (isQueued) this.#watchAdmission(false);
-    }, ADMISSION_TIMEOUT_MS).unref();
+      } else if (isQueued) this.#watchForExhaustion(false);
+    }, EXHAUSTION_TIMEOUT_MS).unref();
   }
 
   /** `sizeBytes` is the frame's payload length, including padding. */
