@@ -1,7 +1,7 @@
 // Opens a backup destination for the command-line tools.
 
 import { mkdtempSync, rmSync } from "node:fs";
-import { constants, tmpdir } from "node:os";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { NodeRandom } from "../../io/node-random.ts";
@@ -27,13 +27,16 @@ export async function withArchive<Result>(
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });
-  const exit = (signal: NodeJS.Signals): never => process.exit(128 + constants.signals[signal]);
-  process.on("exit", cleanUp).on("SIGINT", exit).on("SIGTERM", exit);
+  // The listeners go first, because the command's own signal handler kills the process.
+  process
+    .prependListener("SIGINT", cleanUp)
+    .prependListener("SIGTERM", cleanUp)
+    .on("exit", cleanUp);
   try {
     const world = { disk: new NodeDisk(), clock: new SystemClock(), random: new NodeRandom() };
     return await use(timelines, { ...options, ...world, source, scratchDir });
   } finally {
-    process.off("exit", cleanUp).off("SIGINT", exit).off("SIGTERM", exit);
+    process.off("SIGINT", cleanUp).off("SIGTERM", cleanUp).off("exit", cleanUp);
     cleanUp();
   }
 }
