@@ -19,10 +19,7 @@ const REQUESTS_PER_SECOND = 2000;
 interface ControlPlaneOptions {
   /** The directory of kube-apiserver and the other binaries. See `kubernetesBinaries`. */
   readonly binaries: string;
-  readonly kwok: string;
-  /** The kwok stage files that define node and pod lifecycles. See `kwokStages`. */
-  readonly stages: readonly string[];
-  /** URL of etcd. */
+  /** The URLs of etcd, separated by commas. */
   readonly etcd: string;
   /** The first of three consecutive ports. */
   readonly port: number;
@@ -66,15 +63,27 @@ export class ControlPlane {
     this.#options = options;
   }
 
-  /** Starts all components, API server first. Rejects if the API server does not become ready. */
-  async start(): Promise<void> {
+  /** The administrator's kubeconfig file, which `startApiServer` writes. */
+  get kubeconfig(): string {
+    return join(this.#options.directory, "kubeconfig");
+  }
+
+  get #accountsKey(): string {
+    return join(this.#options.directory, "accounts.key");
+  }
+
+  #writeFile(name: string, text: string): string {
+    const path = join(this.#options.directory, name);
+    writeFileSync(path, text);
+    return path;
+  }
+
+  /** Call this first. Rejects if the API server does not become ready. */
+  async startApiServer(extraFlags: readonly string[] = []): Promise<void> {
     const { directory, etcd, port, binaries } = this.#options;
     mkdirSync(directory, { recursive: true });
-    const file = (name: string, text: string): string => {
-      writeFileSync(join(directory, name), text);
-      return join(directory, name);
-    };
-    const key = join(directory, "accounts.key");
+    this.#writeFile("kubeconfig", kubeconfig(port));
+    const key = this.#accountsKey;
     execFileSync("openssl", ["genrsa", "-out", key, "2048"], { stdio: "ignore" });
     this.#spawn(join(binaries, "kube-apiserver"), [
       `--etcd-servers=${etcd}`,
@@ -84,36 +93,46 @@ export class ControlPlane {
       "--endpoint-reconciler-type=none",
       `--cert-dir=${join(directory, "certs")}`,
       "--service-cluster-ip-range=10.0.0.0/16",
-      `--token-auth-file=${file("tokens.csv", `${TOKEN},admin,admin,"system:masters"\n`)}`,
+      `--token-auth-file=${this.#writeFile("tokens.csv", `${TOKEN},admin,admin,"system:masters"\n`)}`,
       "--authorization-mode=RBAC",
       "--disable-admission-plugins=ServiceAccount",
       "--service-account-issuer=https://kubernetes.default.svc",
       `--service-account-key-file=${key}`,
       `--service-account-signing-key-file=${key}`,
+      ...extraFlags,
     ]);
     await this.#until("the API server is ready", async () => {
       return (await this.call("GET", "/readyz").catch(() => "")) === "ok";
     });
-    const config = file("kubeconfig", kubeconfig(port));
-    const limits = [
-      `--kube-api-qps=${REQUESTS_PER_SECOND}`,
-      `--kube-api-burst=${REQUESTS_PER_SECOND}`,
-    ];
-    this.#spawn(join(binaries, "kube-controller-manager"), [
-      `--kubeconfig=${config}`,
+  }
+
+  /** Returns a function that stops the controller manager. */
+  startControllerManager(): () => Promise<void> {
+    const { port, binaries } = this.#options;
+    const child = this.#spawn(join(binaries, "kube-controller-manager"), [
+      `--kubeconfig=${this.kubeconfig}`,
       "--leader-elect=false",
       `--secure-port=${port + 1}`,
-      `--service-account-private-key-file=${key}`,
+      `--service-account-private-key-file=${this.#accountsKey}`,
       "--concurrent-replicaset-syncs=20",
-      ...limits,
+      `--kube-api-qps=${REQUESTS_PER_SECOND}`,
+      `--kube-api-burst=${REQUESTS_PER_SECOND}`,
     ]);
+    return () => kill(child);
+  }
+
+  /**
+   * Starts the scheduler and the `kwok` binary. The `stages` files define node and pod lifecycles.
+   * See `kwokStages`.
+   */
+  startNodes(kwok: string, stages: readonly string[]): void {
+    const { port, binaries } = this.#options;
     this.#spawn(join(binaries, "kube-scheduler"), [
-      `--config=${file("scheduler.yaml", schedulerConfig(config))}`,
+      `--config=${this.#writeFile("scheduler.yaml", schedulerConfig(this.kubeconfig))}`,
       `--secure-port=${port + 2}`,
     ]);
-    const { stages } = this.#options;
-    this.#spawn(this.#options.kwok, [
-      `--kubeconfig=${config}`,
+    this.#spawn(kwok, [
+      `--kubeconfig=${this.kubeconfig}`,
       "--manage-all-nodes=true",
       "--node-lease-duration-seconds=40",
       ...stages.map((path) => `--config=${path}`),
@@ -192,22 +211,26 @@ export class ControlPlane {
     }
   }
 
-  #spawn(binary: string, args: readonly string[]): void {
+  #spawn(binary: string, args: readonly string[]): ChildProcess {
     const log = openSync(join(this.#options.directory, `${binary.split("/").at(-1)}.log`), "w");
-    this.#children.push(spawn(binary, args, { stdio: ["ignore", log, log] }));
+    const child = spawn(binary, args, { stdio: ["ignore", log, log] });
+    this.#children.push(child);
+    return child;
   }
 
   /** Kills the components in reverse start order. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#agent.destroy();
-    for (const child of this.#children.reverse()) {
-      if (child.exitCode !== null) continue;
-      const exited = new Promise((resolve) => child.once("exit", resolve));
-      child.kill("SIGKILL");
-      await exited;
-    }
+    for (const child of this.#children.reverse()) await kill(child);
   }
+}
+
+async function kill(child: ChildProcess): Promise<void> {
+  if (child.exitCode !== null || child.signalCode !== null) return;
+  const exited = new Promise((resolve) => child.once("exit", resolve));
+  child.kill("SIGKILL");
+  await exited;
 }
 
 function kubeconfig(port: number): string {

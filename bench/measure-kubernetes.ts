@@ -76,16 +76,17 @@ async function measure(
   await (await startServer({ kind, binaries, port })).stop();
   const server = await startServer({ kind, binaries, port });
   const proxy = hasProxy ? startProxy(bench, kind, server.endpoint) : undefined;
+  const kwok = stockBinaries("kwok")["kwok"]!;
   const plane = new ControlPlane({
     etcd: `http://127.0.0.1:${hasProxy ? port + 2 : port}`,
     binaries: kubernetesBinaries(),
-    kwok: stockBinaries("kwok")["kwok"]!,
-    stages: kwokStages(),
     port: port + 3,
     directory,
   });
   try {
-    await plane.start();
+    await plane.startApiServer();
+    plane.startControllerManager();
+    plane.startNodes(kwok, kwokStages());
     const endMs = performance.now() + size.seconds * 1000;
     const before = server.cpuSeconds();
     await churnPods(plane, size);

@@ -66,6 +66,7 @@ const JOBS: readonly Job[] = [
     command: `${E2E} proxies`,
     needs: { curl: "curl", haproxy: "haproxy", javac: "default-jdk-headless", nginx: "nginx" },
   },
+  { name: "kubernetes-recovery", command: `${E2E} kubernetes-recovery` },
   { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
   { name: "space-usage", command: `${E2E} space-usage` },
 ];

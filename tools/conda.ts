@@ -1,0 +1,30 @@
+// Installs the programs from conda-forge that tests and benchmarks need. Requires micromamba.
+
+import { existsSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { run } from "./run.ts";
+
+const VERSIONS = {
+  coredns: "1.8.4",
+  "docker-compose": "5.5.1",
+  "kubernetes-client": "1.34",
+  "kubernetes-helm": "4.2.0",
+  "kubernetes-server": "1.34",
+  seaweedfs: "4.18",
+};
+
+/**
+ * Returns the directory with a package's binaries. The package is installed on first use, next to
+ * the binaries of `npm run stock`.
+ * @throws Error if micromamba is missing or fails
+ */
+export function condaBinaries(name: keyof typeof VERSIONS): string {
+  const cache = process.env["QUORATE_STOCK_DIR"] || join(tmpdir(), "quorate-stock");
+  const prefix = join(cache, `${name}-${VERSIONS[name]}`);
+  if (!existsSync(join(prefix, "bin"))) {
+    const packages = ["--channel", "conda-forge", `${name}=${VERSIONS[name]}`];
+    run("micromamba", ["create", "--yes", "--quiet", "--prefix", prefix, ...packages]);
+  }
+  return join(prefix, "bin");
+}
