@@ -296,23 +296,23 @@ test("usage metrics have bounded cardinality and aggregate the remainder", () =>
 test("the revision at a time comes from the last sample before it, or is reported as unknown", () => {
   const harness = new Harness();
   const path = "/quoratepb.Admin/RevisionAt";
-  const at = (request: { unixMs?: number; ageMs?: number }) =>
-    harness.served.invoke(path, encodeRevisionAtRequest(request), decodeRevisionAtResponse);
-  const errorAt = (ageMs: number) =>
-    harness.served.invokeForError(path, encodeRevisionAtRequest({ ageMs }));
+  const request = (ageMs: number) =>
+    encodeRevisionAtRequest({ unixMs: Math.floor(harness.served.member.clock.wallMs()) - ageMs });
+  const at = (ageMs: number) =>
+    harness.served.invoke(path, request(ageMs), decodeRevisionAtResponse);
+  const errorAt = (ageMs: number) => harness.served.invokeForError(path, request(ageMs));
   harness.world.runFor(30_000);
   harness.put("a", "1");
   harness.world.runFor(60_000);
   harness.put("a", "2");
   harness.world.runFor(60_000);
-  const quiet = at({ ageMs: 90_000 });
+  const quiet = at(90_000);
   assert.deepEqual([quiet.revision, quiet.nextRevision], [2, 2]);
   const gapMs = quiet.unixMs - quiet.sampleUnixMs;
   assert.ok(gapMs >= 0 && gapMs <= 10_100, `the sample is ${gapMs} ms old`);
-  assert.equal(at({ unixMs: quiet.unixMs }).revision, 2);
   harness.put("a", "3");
-  const recent = at({ ageMs: 1 });
+  const recent = at(1);
   assert.deepEqual([recent.revision, recent.nextRevision], [3, 4]);
   assert.match(errorAt(200_000), /^5 .*unknown: the member's oldest sample is 2m old/);
-  assert.match(errorAt(-1000), /^11 .*in the future/);
+  assert.match(errorAt(-60_000), /^11 .*in the future/);
 });

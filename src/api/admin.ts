@@ -198,11 +198,10 @@ function writersResponse(
 
 function revisionAt(
   member: AdminBackend,
-  request: RevisionAtRequest,
+  { unixMs }: RevisionAtRequest,
 ): RevisionAtResponseInit | RpcError {
   const { clock, usage, mvcc } = member;
   const nowUnixMs = Math.floor(clock.wallMs());
-  const unixMs = request.unixMs === 0 ? nowUnixMs - request.ageMs : request.unixMs;
   if (unixMs > nowUnixMs) {
     const message = `the time is ${spanText(unixMs - nowUnixMs)} in the future on the member's clock`;
     return new RpcError(Code.OutOfRange, `etcdserver: ${message}`);

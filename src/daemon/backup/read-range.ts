@@ -10,7 +10,8 @@ import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
-  readonly timeline: string;
+  /** Undefined selects the only timeline that has the target. */
+  readonly timeline: string | undefined;
   readonly target: RestoreTarget;
   /** As in a RangeRequest. */
   readonly key: Uint8Array;
@@ -19,8 +20,6 @@ export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> 
 
 export interface ArchivedRange {
   readonly revision: number;
-  /** When the revision was written; 0 if that is not known. */
-  readonly unixMs: number;
   /** Iterates over the keys in order, in bounded memory. It can be called repeatedly. */
   read(): Iterable<KeyValue>;
 }
@@ -46,9 +45,9 @@ export function withArchivedRange<Result>(
     const replayer = await recover(deps, selected, target).catch((error: Error) => {
       throw new Error(error.message + badFile);
     });
-    const { revision, unixMs, state } = replayer;
+    const { revision, state } = replayer;
     const read = () => readKeys(state.mvcc, encodeRangeRequest({ key, rangeEnd }));
-    return use({ revision, unixMs, read }).finally(() => replayer.close());
+    return use({ revision, read }).finally(() => replayer.close());
   });
 }
 

@@ -1,9 +1,14 @@
 // Runs `etcdctl revert` in-process against an embedded member with low request limits.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { dial } from "../../../src/client/rpc/dial.ts";
+import { Admin } from "../../../src/client/rpc/generated/admin.ts";
 import { prefixEnd } from "../../../src/client/rpc/key-range.ts";
 import { rootCommand } from "../../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../../src/cmd/etcdctl/run.ts";
@@ -12,6 +17,7 @@ import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
 import { PermissionType } from "../../../src/wire/generated/enums/auth.ts";
 import { MemoryConsole } from "../../support/fake-etcdctl.ts";
+import { until } from "../../support/until.ts";
 
 const MAX_REQUEST_BYTES = 20_000;
 let cluster: EmbeddedCluster;
@@ -49,11 +55,11 @@ async function list(prefix: string): Promise<string[]> {
 }
 
 /** `atPrompt` runs while the command waits for confirmation. The test then answers yes. */
-async function revert(args: string, atPrompt?: () => Promise<unknown>) {
+async function revert(args: string, atPrompt?: () => Promise<unknown>, { endpoints } = cluster) {
   const console = new MemoryConsole();
   console.isInputTerminal = atPrompt !== undefined;
   console.readLine = () => atPrompt!().then(() => "y\n");
-  const words = ["revert", `--endpoints=${cluster.endpoints}`, ...args.split(" ")];
+  const words = ["revert", `--endpoints=${endpoints}`, ...args.split(" ")];
   const clients: { close(): void }[] = [];
   const code = await runEtcdctl(rootCommand(), words, {
     console,
@@ -212,17 +218,50 @@ test("revert rejects a target that is invalid, unknown or no longer available", 
     [" --to-revision=0", /must be positive/],
     [" --to-revision=2 --only=deleted", /--only must list/],
     [" --to-revision=2 --kubernetes-namespace=", /not a valid namespace name/],
-    [" --to-time=2026-01-31T13:05:00", /invalid --to-time/],
-    [" --to-time=-5m", /invalid --to-time/],
+    [" --to-time=2026-01-31T13:05:00", /invalid time/],
+    [" --to-time=-5m", /in the future/],
     [" --to-time=1h", /the revision at that time is unknown/],
     [" --to-time=2999-01-01T00:00:00Z", /in the future/],
     [` --to-revision=${revision + 1}`, /future revision/],
-    [` --to-revision=${revision - 1}`, /has been compacted/],
+    [` --to-revision=${revision - 1}`, /has been compacted.*no member runs with --backup-cont/],
   ] as const) {
     const { code, err } = await revert(`/f/ --yes${args}`);
     assert.notEqual(code, 0, args);
     assert.match(err, error);
   }
+});
+
+test("revert reads compacted history from the backups that the member reports", async (t) => {
+  const location = mkdtempSync(join(tmpdir(), "quorate-revert-"));
+  const archiving = await startEtcd({ flags: [`--backup-dir=${location}`, "--backup-continuous"] });
+  const { kv, engine } = new Client({ endpoints: archiving.endpoints });
+  t.after(async () => {
+    engine.close();
+    await archiving.stop();
+    rmSync(location, { recursive: true });
+  });
+  const waitForArchive = (revision: number): Promise<void> => {
+    const isArchived = async (): Promise<boolean> => {
+      const archive = (await new Admin(engine).status()).members[0]?.report?.backup?.archive;
+      return archive !== undefined && archive.revision >= revision;
+    };
+    return until(isArchived, { next: () => sleep(200) });
+  };
+  // The archive must begin before the target, because its first full backup bounds what it covers.
+  await waitForArchive(1);
+  const key = bytes("/h/a");
+  const target = (await kv.put({ key, value: bytes("old") })).header!.revision;
+  const { revision } = (await kv.deleteRange({ key })).header!;
+  await kv.compact({ revision });
+  await waitForArchive(revision);
+  const run = (args: string) => revert(`/h/ --yes ${args}`, undefined, archiving);
+  assert.match((await run("--to-time=1h")).err, /unknown.*does not cover that time/);
+  const { out } = await run(`--to-revision=${target}`);
+  assert.ok(out.includes(`read from the backups in ${location}.`), out);
+  assert.equal(Buffer.from((await kv.range({ key })).kvs[0]!.value).toString(), "old");
+  // --backup-dir bypasses the live history, which still has this revision.
+  const forced = await run(`--to-revision=${revision} --backup-dir=${location}`);
+  assert.match(forced.out, /read from the backups.*1 deleted/s);
 });
 
 // Runs last, because it enables authentication.

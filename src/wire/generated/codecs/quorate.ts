@@ -38,7 +38,7 @@ export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @_
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
-export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i age_ms:2i");
+export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i");
 export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i", () => [ResponseHeader_DESCRIPTOR]);
 export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
 export const ClusterEvent_DESCRIPTOR: MessageDescriptor<ClusterEvent, ClusterEventInit> = /* @__PURE__ */ describeMessage("quoratepb.ClusterEvent", "proto3", "unix_ms:1i kind:2s text:3s sequence:4i failed:5t");
@@ -1369,12 +1369,10 @@ export function encodeSeries(m: SeriesInit): Uint8Array {
 
 export interface RevisionAtRequest {
   unixMs: number;
-  ageMs: number;
 }
 
 export interface RevisionAtRequestInit {
   readonly unixMs?: number | undefined;
-  readonly ageMs?: number | undefined;
 }
 
 export function newRevisionAtRequest(): RevisionAtRequest {

@@ -1,21 +1,29 @@
 // Finds the revision that `etcdctl revert` returns to, and a source for the keys at that revision.
+//
+// The live history comes first, because it needs neither credentials nor a download. The files of
+// continuous backup are used if the revision is compacted, or if no member knows the revision at
+// the requested time.
 
-import { parseDuration, quote } from "../../../../cli/go-text.ts";
+import { existsSync } from "node:fs";
 import { precisionText } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { isoTime } from "../../../../io/system-clock.ts";
+import type { RestoreTarget } from "../../../../server/backup/archive-catalog.ts";
 import { Errors } from "../../../../wire/errors.ts";
 import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
-import type { RevisionAtResponse } from "../../../../wire/generated/messages/quorate.ts";
+import type {
+  ArchiveHealth,
+  RevisionAtResponse,
+} from "../../../../wire/generated/messages/quorate.ts";
 import { isError, RpcError } from "../../../../wire/status.ts";
-import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import { Exit, ExitCode } from "../../../common/exit.ts";
+import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll } from "./endpoints.ts";
-
-type RequestedTime = { readonly unixMs: number } | { readonly ageMs: number };
-export type RequestedPoint = RequestedTime | { readonly revision: number };
+import { endpointClients, queryAll, queryFirst } from "./endpoints.ts";
 
 /** The keys under the prefix in the running cluster. */
 export interface Keyspace {
+  readonly range: { readonly key: Uint8Array; readonly rangeEnd: Uint8Array };
   /** The revision that was current when the command started. */
   readonly baseRevision: number;
   /** Rejects if the revision cannot be read. */
@@ -23,69 +31,121 @@ export interface Keyspace {
   read(revision: number): AsyncIterable<KeyValue>;
 }
 
-interface RevertTarget {
+export interface TargetRequest {
+  readonly point: RestoreTarget;
+  /** If not empty, the keys are read from this location even if the live history has them. */
+  readonly backupDir: string;
+  /** Empty for the timeline that the members report. */
+  readonly timeline: string;
+  readonly identityFiles: readonly string[];
+}
+
+export interface RevertTarget {
   readonly revision: number;
   /** Completes the phrase "read from". */
   readonly source: string;
-  /** How well the revision matches the requested time. Undefined if a revision was requested. */
-  readonly precision: string | undefined;
+  /** Explains how well the revision matches the requested time, if it may not be exact. */
+  readonly precision?: string;
   /** Yields the keys under the prefix in ascending order. May be called repeatedly. */
-  read(): AsyncIterable<KeyValue>;
+  read(): AsyncIterable<KeyValue> | Iterable<KeyValue>;
 }
 
-/** A timestamp needs a zone, because the host's zone is often not the user's. */
-export function parseTime(text: string): RequestedTime {
-  const unixMs = /^\d{4}-\d\d-\d\dT.+(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(text) : 0;
-  if (unixMs > 0) return { unixMs };
+/** Calls `use`, which must fail only with Exit. @throws Exit or RpcError */
+export async function withTarget(
+  session: CtlSession,
+  { keyspace, request }: { readonly keyspace: Keyspace; readonly request: TargetRequest },
+  use: (target: RevertTarget) => Promise<void>,
+): Promise<void> {
+  const { point, backupDir, identityFiles } = request;
+  const live = backupDir === "" ? await liveTarget(session, keyspace, point) : undefined;
+  if (live !== undefined && !("unavailable" in live)) return use(live);
+  const progress = new ProgressLine(session.console, session.deps.nowMs);
   try {
-    const ageMs = Math.round(parseDuration(text) / 1e6);
-    if (ageMs > 0) return { ageMs };
-  } catch {
-    // The error below describes both formats.
+    const archives = await reportedArchives(session);
+    const location = backupDir || reachableLocation(archives);
+    const timeline = request.timeline || archives.find((one) => one.timeline !== "")?.timeline;
+    const { withArchivedRange } = await import("../../../../daemon/backup/read-range.ts");
+    const onProgress = progress.update.bind(progress);
+    await withArchivedRange(
+      { ...keyspace.range, location, timeline, identityFiles, target: point, onProgress },
+      ({ revision, read }) => {
+        progress.end();
+        return use({ revision, read, source: `the backups in ${location}` });
+      },
+    );
+  } catch (error) {
+    progress.end();
+    if (error instanceof Exit) throw error;
+    const reasons = [...(live ? [live.unavailable] : []), errorText(error)];
+    throw new Exit(ExitCode.Error, reasons.join(", and the backups cannot be used: "));
   }
-  throw badArguments(
-    `invalid --to-time ${quote(text)}: expected a duration such as 10m, or a timestamp such as ` +
-      "2026-01-31T13:05:00Z",
-  );
 }
 
-/** @throws Exit or RpcError */
-export async function findTarget(
+/** Returns the target in the live history, or the reason why the history does not have it. */
+async function liveTarget(
   session: CtlSession,
   keyspace: Keyspace,
-  point: RequestedPoint,
-): Promise<RevertTarget> {
-  const samples = "revision" in point ? undefined : await bestSamples(session, point);
+  point: RestoreTarget,
+): Promise<RevertTarget | { readonly unavailable: string }> {
+  let samples: RevisionAtResponse | undefined;
+  try {
+    if ("unixMs" in point) samples = await bestSamples(session, point.unixMs);
+  } catch (error) {
+    return { unavailable: error instanceof RpcError ? error.message : errorText(error) };
+  }
   const revision = "revision" in point ? point.revision : samples!.revision;
-  await keyspace.probe(revision).catch((error: unknown) => {
+  try {
+    await keyspace.probe(revision);
+  } catch (error) {
     if (!isError(error, Errors.Compacted)) throw error;
-    throw new Exit(
-      ExitCode.Error,
-      `revision ${revision} has been compacted. See "etcdctl runbook accidental-delete".`,
-    );
-  });
-  return {
-    revision,
-    source: "the live history",
-    precision:
-      samples &&
-      `The requested time is ${new Date(samples.unixMs).toISOString()}. ${precisionText(samples)}`,
-    read: () => keyspace.read(revision),
-  };
+    return { unavailable: `revision ${revision} has been compacted` };
+  }
+  const target = { revision, source: "the live history", read: () => keyspace.read(revision) };
+  if (samples === undefined) return target;
+  const precision = `The requested time is ${isoTime(samples.unixMs)}. ${precisionText(samples)}`;
+  return { ...target, precision };
 }
 
 /**
  * Queries all endpoints, because a member may have restarted or lagged at the time. No sample
  * contains a write from after the requested time, so the highest revision is the most precise.
  */
-async function bestSamples(session: CtlSession, time: RequestedTime): Promise<RevisionAtResponse> {
+async function bestSamples(session: CtlSession, unixMs: number): Promise<RevisionAtResponse> {
   const responses = await queryAll(session, await endpointClients(session), (admin) =>
-    admin.revisionAt(time, session.callOptions),
-  ).catch((error: unknown) => {
-    const reason = error instanceof RpcError ? error.message : errorText(error);
-    throw new Exit(ExitCode.Error, `${reason}. Pass --to-revision instead.`);
-  });
+    admin.revisionAt({ unixMs }, session.callOptions),
+  );
   return [...responses.values()].sort(
     (a, b) => b.revision - a.revision || b.sampleUnixMs - a.sampleUnixMs,
   )[0]!;
+}
+
+/** Returns the archives of all members, the most complete first. etcd members report none. */
+async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
+  const health = await queryFirst(session, (admin) => admin.status(session.callOptions)).catch(
+    (error: unknown) => {
+      if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
+      throw error;
+    },
+  );
+  return (health?.members ?? [])
+    .flatMap(({ report }) => report?.backup?.archive ?? [])
+    .sort((a, b) => b.revision - a.revision);
+}
+
+/** @throws Error if this host cannot read any of the archives */
+function reachableLocation(archives: readonly ArchiveHealth[]): string {
+  const locations = archives.map(({ location }) => location);
+  const found = locations.find((one) => one.startsWith("s3://") || existsSync(one));
+  if (found !== undefined) return found;
+  const [first] = locations;
+  if (first === undefined) {
+    throw new Error(
+      'no member runs with --backup-continuous; see "etcdctl runbook accidental-delete"',
+    );
+  }
+  throw new Error(
+    first === ""
+      ? "only administrators can see their location; pass --backup-dir"
+      : `${first} is not on this host; run the command on a member's host, or pass --backup-dir`,
+  );
 }

@@ -16,6 +16,7 @@ import {
   Revert,
   type RevertOptions,
   type RevertReport,
+  type RevertStore,
   resultText,
   unplannedSections,
   writeCount,
@@ -29,15 +30,20 @@ import { CompareTarget, type RequestOpInit } from "../../../../wire/generated/me
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { base64, render } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
+import { parsePastTime } from "../../../common/time-argument.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { findTarget, type Keyspace, parseTime, type RequestedPoint } from "./revert-target.ts";
+import {
+  type Keyspace,
+  type RevertTarget,
+  type TargetRequest,
+  withTarget,
+} from "./revert-target.ts";
 
-interface RevertRequest extends RevertOptions {
+interface RevertRequest extends RevertOptions, TargetRequest {
   readonly prefix: Uint8Array;
   /** Empty to select all keys under the prefix. */
   readonly namespace: string;
-  readonly point: RequestedPoint;
   readonly dryRun: boolean;
   readonly yes: boolean;
 }
@@ -45,34 +51,42 @@ interface RevertRequest extends RevertOptions {
 async function runRevert(session: CtlSession, request: RevertRequest): Promise<void> {
   const { prefix, namespace } = request;
   const { callOptions } = session;
-  const isJson = session.style().format === "json";
-  // With `-w json`, text goes to standard error, which keeps standard output parseable.
-  const print = (text: string): void =>
-    isJson ? session.console.err(`${text}\n`) : session.print(`${text}\n`);
-
   // Rejected batches are expected and are split, so the client's failure log would only be noise.
   const client = await session.openClient({ ...(await session.config()), onFailure() {} }, "");
   const kv = new Kv(client);
   const leases = new Lease(client);
   const keyspace = await openKeyspace(session, kv, prefix);
-  const target = await findTarget(session, keyspace, request.point);
   const isSelected = namespace === "" ? () => true : namespaceFilter(latin1(prefix), namespace);
-  const revert = new Revert(
-    {
+  await withTarget(session, { keyspace, request }, (target) => {
+    const { baseRevision } = keyspace;
+    const store: RevertStore = {
       readTarget: () => selectKeys(target.read(), isSelected),
-      readBase: () => selectKeys(keyspace.read(keyspace.baseRevision), isSelected),
+      readBase: () => selectKeys(keyspace.read(baseRevision), isSelected),
       leaseExists: async (id) => (await leases.leaseTimeToLive({ id }, callOptions)).ttl !== -1,
       write: async (writes) => {
         const { responses } = await kv.txn({ success: writes.map(guardedTxn) }, callOptions);
         return responses.map(({ responseTxn }) => responseTxn!.succeeded);
       },
-    },
-    request,
-  );
+    };
+    return planAndApply(session, new Revert(store, request), { request, target, baseRevision });
+  });
+}
 
+/** @throws Exit */
+async function planAndApply(
+  session: CtlSession,
+  revert: Revert,
+  context: { request: RevertRequest; target: RevertTarget; baseRevision: number },
+): Promise<void> {
+  const { request, target, baseRevision } = context;
+  const { prefix, namespace } = request;
+  const isJson = session.style().format === "json";
+  // With `-w json`, text goes to standard error, which keeps standard output parseable.
+  const print = (text: string): void =>
+    isJson ? session.console.err(`${text}\n`) : session.print(`${text}\n`);
   const scope = namespace === "" ? "the keys" : `the Kubernetes namespace ${namespace}`;
   print(
-    `Reverting ${scope} under ${quote(prefix)} from revision ${keyspace.baseRevision} to ` +
+    `Reverting ${scope} under ${quote(prefix)} from revision ${baseRevision} to ` +
       `revision ${target.revision}, read from ${target.source}.`,
   );
   if (target.precision !== undefined) print(target.precision);
@@ -86,7 +100,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   if (plan.delete.count > 0) print("To keep the new keys, pass --only=restore,overwrite.");
   const printJson = (result: string): void => {
     if (!isJson) return;
-    const revisions = { baseRevision: keyspace.baseRevision, targetRevision: target.revision };
+    const revisions = { baseRevision, targetRevision: target.revision };
     const reports = { plan: reportJson(plan), applied: reportJson(revert.result) };
     session.print(`${JSON.stringify({ result, ...revisions, ...reports })}\n`);
   };
@@ -100,7 +114,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   if (!request.yes) await confirm(session.console);
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   const failure = await revert
-    .apply((done) => progress.update(done, total, `${numberText(done)} keys`))
+    .apply((done) => progress.update(done, total, countOf(done, "key")))
     .then(() => undefined, errorText);
   progress.end();
   const { result } = revert;
@@ -125,6 +139,7 @@ async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Pr
   const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
   const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
   return {
+    range,
     baseRevision: (await probe(0)).header!.revision,
     probe,
     async *read(revision) {
@@ -135,7 +150,7 @@ async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Pr
 }
 
 async function* selectKeys(
-  kvs: AsyncIterable<KeyValue>,
+  kvs: AsyncIterable<KeyValue> | Iterable<KeyValue>,
   isSelected: (key: string) => boolean,
 ): AsyncGenerator<KeyVersion> {
   for await (const { key: keyBytes, value, lease, modRevision } of kvs) {
@@ -202,6 +217,9 @@ If another client changes a key after the plan was made, the key keeps that clie
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
 again. If the lease no longer exists, the key is skipped.
 
+The old values come from the live history. If that has been compacted, they come from the files of
+--backup-continuous, whose location the members report.
+
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,
   example: `  # show what has changed in the last 10 minutes
@@ -230,6 +248,17 @@ It requires permission to read and write the prefix.`,
       false,
       "if a deleted key's lease has expired, restore the key without a lease",
     );
+    const backupDir = flags.string(
+      "backup-dir",
+      "",
+      "read the old values from this directory or s3:// URL instead of the live history",
+    );
+    const timeline = flags.string(
+      "timeline",
+      "",
+      "timeline in --backup-dir, if it is not the cluster's current one",
+    );
+    const identityFiles = flags.strings("age-identity", [], "identity files for encrypted backups");
     const limit = flags.unsigned("limit", 20n, "number of keys to list per action; 0 lists all");
     const dryRun = flags.boolean("dry-run", false, "show the plan and exit");
     const yes = flags.boolean("yes", false, "do not ask for confirmation");
@@ -240,6 +269,9 @@ It requires permission to read and write the prefix.`,
       }
       if (toRevision.changed && toRevision.value === 0n) {
         throw badArguments("--to-revision must be positive");
+      }
+      if (timeline.changed && backupDir.value === "") {
+        throw badArguments("--timeline requires --backup-dir");
       }
       const actions = only.value.filter(isAction);
       if (actions.length === 0 || actions.length < only.value.length) {
@@ -255,7 +287,12 @@ It requires permission to read and write the prefix.`,
       await runRevert(session, {
         prefix: bytesOf(args[0]!),
         namespace: namespace.value,
-        point: toTime.changed ? parseTime(toTime.value) : { revision: Number(toRevision.value) },
+        point: toTime.changed
+          ? { unixMs: parsePastTime(toTime.value, Date.now()) }
+          : { revision: Number(toRevision.value) },
+        backupDir: backupDir.value,
+        timeline: timeline.value,
+        identityFiles: identityFiles.value,
         actions,
         detachExpiredLeases: detach.value,
         maxListedKeys: Number(limit.value) || Number.POSITIVE_INFINITY,
