@@ -3,14 +3,13 @@
 // proxy.
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
-import { existsSync, mkdirSync, openSync, writeFileSync } from "node:fs";
+import { mkdirSync, openSync, writeFileSync } from "node:fs";
 import { Agent, request } from "node:https";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { findRoot } from "../test/support/repository.ts";
+import { condaBinaries } from "../tools/conda.ts";
 
-const VERSION = "1.34";
 const TOKEN = "bench";
 const START_MS = 120_000;
 /** Raises the controllers' default rate limit of 20 QPS, which would dominate the run time. */
@@ -32,16 +31,7 @@ interface ControlPlaneOptions {
  * that micromamba populates on first use.
  */
 export function kubernetesBinaries(): string {
-  const given = process.env["KUBERNETES_BIN"];
-  if (given !== undefined) return given;
-  const stock = process.env["QUORATE_STOCK_DIR"] ?? join(tmpdir(), "quorate-stock");
-  const folder = join(stock, `kubernetes-${VERSION}`);
-  if (!existsSync(join(folder, "bin", "kube-apiserver"))) {
-    const packages = ["-c", "conda-forge", `kubernetes-server=${VERSION}`];
-    const args = ["create", "--yes", "--quiet", "--prefix", folder, ...packages];
-    execFileSync("micromamba", args, { stdio: ["ignore", 2, 2] });
-  }
-  return join(folder, "bin");
+  return process.env["KUBERNETES_BIN"] ?? condaBinaries("kubernetes-server");
 }
 
 /** Returns kwok's built-in "fast" stages, in which every state transition is immediate. */

@@ -5,7 +5,8 @@
 //   quorate-v0.1.0-oci.tar                     a multi-architecture container image
 //   sbom.json, SHA256SUMS                      the software bill of materials and checksums
 //
-// `npm run release -- --programs DIRECTORY` builds only the three binaries for this host.
+// `npm run release -- --programs DIRECTORY` builds only the three binaries for this host, and
+// `npm run release -- --image FILE` only the container image for this host.
 
 import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
@@ -20,18 +21,34 @@ import {
   runtimeFile,
   runtimePackages,
 } from "./release/binaries.ts";
-import { createArchive, sha256 } from "./release/common.ts";
+import { type Architecture, createArchive, sha256 } from "./release/common.ts";
 import { buildDebianPackage } from "./release/debian.ts";
 import { baseLibraries, ImageBuilder } from "./release/image.ts";
 
 /** Copied into each archive under the same path. */
 const DOCUMENTS = ["CHANGELOG.md", "LICENSE", "NOTICE", "deploy", "docs"];
 
-const { programs } = parseArgs({ options: { programs: { type: "string" } } }).values;
+const { values: options } = parseArgs({
+  options: { image: { type: "string" }, programs: { type: "string" } },
+});
 const bundleDir = join(ROOT, "dist", "standalone");
 const bundled = await bundleStandalone(bundleDir);
-if (programs !== undefined) buildBinaries(hostArchitecture(), bundleDir, resolve(programs));
-else await buildRelease(join(ROOT, "dist", "release"), [...runtimePackages(), ...bundled]);
+if (options.programs !== undefined) {
+  buildBinaries(hostArchitecture(), bundleDir, resolve(options.programs));
+} else if (options.image !== undefined) {
+  await buildHostImage(resolve(options.image), [...runtimePackages(), ...bundled]);
+} else {
+  await buildRelease(join(ROOT, "dist", "release"), [...runtimePackages(), ...bundled]);
+}
+
+async function buildHostImage(file: string, packages: readonly PackageInfo[]): Promise<void> {
+  const staging = `${file}.staging`;
+  stageRelease(hostArchitecture(), staging, packages);
+  const image = new ImageBuilder(`${file}.layout`);
+  await image.add(hostArchitecture(), staging);
+  image.write(file);
+  rmSync(staging, { recursive: true });
+}
 
 async function buildRelease(outdir: string, packages: readonly PackageInfo[]): Promise<void> {
   rmSync(outdir, { recursive: true, force: true });
@@ -39,12 +56,7 @@ async function buildRelease(outdir: string, packages: readonly PackageInfo[]): P
   for (const arch of ["amd64", "arm64"] as const) {
     const name = `quorate-v${PRODUCT_VERSION}-linux-${arch}`;
     const staging = join(outdir, name);
-    buildBinaries(arch, bundleDir, staging);
-    for (const path of DOCUMENTS)
-      cpSync(join(ROOT, path), join(staging, path), { recursive: true });
-    cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
-    cpSync(runtimeFile(arch, "koffi"), join(staging, "lib/quorate/koffi.node"));
-    writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
+    stageRelease(arch, staging, packages);
     createArchive(`${staging}.tar.gz`, outdir, name);
     buildDebianPackage(arch, staging, outdir);
     await image.add(arch, staging);
@@ -56,6 +68,15 @@ async function buildRelease(outdir: string, packages: readonly PackageInfo[]): P
     (name) => `${sha256(readFileSync(join(outdir, name)))}  ${name}\n`,
   );
   writeFileSync(join(outdir, "SHA256SUMS"), checksums.join(""));
+}
+
+/** Fills `staging` with the content of the release archive for one architecture. */
+function stageRelease(arch: Architecture, staging: string, packages: readonly PackageInfo[]): void {
+  buildBinaries(arch, bundleDir, staging);
+  for (const path of DOCUMENTS) cpSync(join(ROOT, path), join(staging, path), { recursive: true });
+  cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
+  cpSync(runtimeFile(arch, "koffi"), join(staging, "lib/quorate/koffi.node"));
+  writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
 }
 
 /** Returns the bill of materials in CycloneDX format, which vulnerability scanners read. */

@@ -33,6 +33,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The jobs install packages and create namespaces, cgroups and containers, which needs root.
       - run: sudo --preserve-env env "PATH=$PATH" npm run nightly -- --install "$JOB"
         env:

@@ -1,12 +1,12 @@
 // Runs a real S3 server, SeaweedFS, on the loopback interface. micromamba installs it on first use.
 
-import { execFileSync, spawn } from "node:child_process";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { closeSync, existsSync, mkdirSync, openSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { closeSync, mkdirSync, openSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CreateBucketCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
+import { condaBinaries } from "../../tools/conda.ts";
 import { endWithTest } from "./end-with-test.ts";
 import { consecutivePorts } from "./ports.ts";
 import { until } from "./until.ts";
@@ -22,26 +22,6 @@ export interface S3Server {
   /** With SIGSTOP the server hangs, and with SIGCONT it continues. */
   signal(signal: NodeJS.Signals): void;
   stop(): Promise<void>;
-}
-
-function weedPath(): string {
-  const stock = process.env["QUORATE_STOCK_DIR"] ?? join(tmpdir(), "quorate-stock");
-  const folder = join(stock, "seaweedfs");
-  const path = join(folder, "bin", "weed");
-  if (!existsSync(path)) {
-    const args = [
-      "create",
-      "--yes",
-      "--quiet",
-      "--prefix",
-      folder,
-      "-c",
-      "conda-forge",
-      "seaweedfs",
-    ];
-    execFileSync("micromamba", args, { stdio: ["ignore", 2, 2] });
-  }
-  return path;
 }
 
 /** Starts a server with one bucket. Its data and its log are in `<directory>/s3`. */
@@ -63,7 +43,8 @@ export async function startS3Server(directory: string): Promise<S3Server> {
   ];
   const log = openSync(join(dataDir, "weed.log"), "a");
   const args = ["server", ...flags, ...portFlags];
-  const child = spawn(weedPath(), args, { cwd: dataDir, stdio: ["ignore", log, log] });
+  const weed = join(condaBinaries("seaweedfs"), "weed");
+  const child = spawn(weed, args, { cwd: dataDir, stdio: ["ignore", log, log] });
   closeSync(log);
   endWithTest(child);
   const exited = once(child, "exit");
