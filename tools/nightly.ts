@@ -39,6 +39,21 @@ const JOBS: readonly Job[] = [
       umoci: "umoci",
     },
   },
+  {
+    name: "deploy",
+    command: `${E2E} deploy`,
+    needs: {
+      ...IPROUTE,
+      "/usr/lib/cni/ptp": "containernetworking-plugins",
+      "age-keygen": "age",
+      catatonit: "catatonit",
+      containerd: "containerd",
+      curl: "curl",
+      iptables: "iptables",
+      promtool: "prometheus",
+      umoci: "umoci",
+    },
+  },
   { name: "coverage", command: "npm run coverage" },
   {
     name: "newest-node-full",

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
+import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { FLAGS } from "../../src/daemon/config/flags.ts";
 import { FLAG_CASES } from "../compat/flags/table.ts";
 import { listFiles, readTextFile, type TextFile } from "../support/repository.ts";
@@ -36,7 +36,8 @@ function assertAbsent(targets: readonly TextFile[], pattern: RegExp, examples: s
 }
 
 test("files and symbols in the documentation exist", () => {
-  const configs = ["package.json", "biome.json", "deploy/alerts.yml"].map(readTextFile);
+  const deployment = ["deploy/alerts.yml", "deploy/values.yaml"];
+  const configs = ["package.json", "biome.json", ...deployment].map(readTextFile);
   const tree = {
     paths: pathsAndFolders,
     words: new Set([...sources, ...configs].flatMap(({ text }) => text.match(/\w+/g) ?? [])),
@@ -74,6 +75,11 @@ test("both packages and the binaries have the same version", () => {
   for (const path of ["package.json", "packages/client/package.json"]) {
     assert.equal(JSON.parse(readTextFile(path).text).version, PRODUCT_VERSION, path);
   }
+});
+
+test("the Helm chart selects this version's image", () => {
+  const { text } = readTextFile("deploy/Chart.yaml");
+  assert.ok(text.includes(`\nappVersion: ${ETCD_VERSION}-quorate${PRODUCT_VERSION}\n`));
 });
 
 test("the generated folders contain all generated code and nothing else", () => {

@@ -22,6 +22,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { guideCode } from "../support/guide.ts";
 import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
 
@@ -116,13 +117,6 @@ process.once("exit", () => {
   for (const machine of running) machine.stop();
 });
 
-/** Returns the commands in a section of the installation guide. */
-function commandsOf(section: string): string {
-  const page = readFileSync(join(findRoot(), "docs/guides/install.md"), "utf8");
-  const text = page.split("\n## ").find((part) => part.startsWith(section))!;
-  return [...text.matchAll(/```sh\n(.*?)```/gs)].map(([, block]) => block).join("");
-}
-
 /** Builds a package with a higher version number. */
 function buildNewerPackage(machine: Machine): void {
   const [name] = readdirSync(release).filter((file) => file.endsWith(`${architecture}.deb`));
@@ -144,7 +138,7 @@ function buildNewerPackage(machine: Machine): void {
 
 async function testFreshInstall(system: string): Promise<void> {
   const machine = await Machine.start("new", system);
-  assert.match(machine.run(commandsOf("Debian")), /greeting\nhello/);
+  assert.match(machine.run(guideCode("install", "Debian and Ubuntu")), /greeting\nhello/);
   machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
   buildNewerPackage(machine);
   const upgraded = machine.run(`echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd
@@ -180,7 +174,7 @@ async function testReplaceDebianPackage(system: string): Promise<void> {
 
 async function testTarball(system: string): Promise<void> {
   const machine = await Machine.start("archive", system);
-  assert.match(machine.run(commandsOf("Any other Linux")), /greeting\nhello/);
+  assert.match(machine.run(guideCode("install", "Any other Linux")), /greeting\nhello/);
   // Password hashing and backup verification must keep working after the binaries are deleted.
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
       >/etc/default/etcd

@@ -12,6 +12,8 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join } from "node:path";
+import { parse } from "yaml";
+import { guideCode } from "../support/guide.ts";
 
 export interface Runner {
   readonly uid: number;
@@ -99,7 +101,8 @@ export class Postgres {
   }
 
   logTail(): string {
-    return readFileSync(join(this.#directory, "patroni.log"), "utf8").slice(-LOG_TAIL_CHARACTERS);
+    const path = join(this.#directory, "patroni.log");
+    return existsSync(path) ? readFileSync(path, "utf8").slice(-LOG_TAIL_CHARACTERS) : "";
   }
 
   get #web(): string {
@@ -132,11 +135,12 @@ export class Postgres {
     const web = `127.0.0.1:${this.#webPort}`;
     const user = (username: string) => ({ username, password: PASSWORD });
     const binDir = process.env["PG_BIN"] ?? debianBinDir();
+    const documented = parse(guideCode("patroni", "Configure Patroni", "yaml"));
     return JSON.stringify({
-      scope: "quorate",
+      ...documented,
       name: this.name,
       restapi: { listen: web, connect_address: web },
-      etcd3: { hosts: endpoints },
+      etcd3: { ...documented.etcd3, hosts: endpoints },
       bootstrap: {
         // With a retry_timeout of 3 s, Patroni demotes the primary when the etcd leader is killed,
         // because an election takes one to two seconds. This also happens with stock etcd.

@@ -1,20 +1,22 @@
-// Runs Patroni with two PostgreSQL servers and a three-member Quorate cluster as its DCS. Needs
-// PostgreSQL (Debian's, in PATH, or in PG_BIN) and Python with pip. Patroni is installed from PyPI
-// unless PATRONI_BIN names an existing installation.
+// Runs Patroni with two PostgreSQL servers and a three-member Quorate cluster as its DCS, set up as
+// in docs/guides/patroni.md. Needs PostgreSQL (Debian's, in PATH, or in PG_BIN) and Python with
+// pip. Patroni is installed from PyPI unless PATRONI_BIN names an existing installation.
 //
 //   npm run test:e2e -- patroni      bootstrap, switchover, failover, Quorate leader failure
 
-import { execFileSync, spawnSync } from "node:child_process";
+import assert from "node:assert/strict";
+import { execFile, execFileSync, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir, userInfo } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client } from "../../src/client/rpc/client.ts";
+import { promisify } from "node:util";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Postgres, type Runner } from "./patroni-node.ts";
 
-const PATRONI = "patroni[etcd3,psycopg2-binary]==4.0.5";
+const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";
 const HEALTHY_WITHIN_MS = 30_000;
 const CHANGE_WITHIN_MS = 90_000;
 /** The PostgreSQL primary must not change for this long after a Quorate member fails. */
@@ -47,8 +49,11 @@ class Scenario {
 
   async bootstrap(): Promise<void> {
     const [first, second] = this.nodes;
+    await this.#shell("etcdctl user add root:secret; etcdctl auth enable");
+    await this.#shell(guideCode("patroni", "Set up the cluster"));
     first.start();
     await until("pg1 leads", () => first.isPrimary());
+    assert.equal(await this.#shell(guideCode("patroni", "Verify")), "pg1\n");
     second.start();
     await until("pg2 follows", () => second.isReplica());
     await this.#writeAndRead();
@@ -84,7 +89,7 @@ class Scenario {
     }
     if ((await first.timeline()) !== before) throw new Error("there was a failover");
     leader.start();
-    await this.#cluster.untilHealthy(HEALTHY_WITHIN_MS);
+    await this.#shell("until etcdctl endpoint health; do sleep 1; done");
   }
 
   async end(): Promise<void> {
@@ -104,13 +109,20 @@ class Scenario {
   }
 
   async #findLeader(): Promise<StoreMember | undefined> {
-    for (const member of this.#cluster.members) {
-      const client = new Client({ endpoints: [member.endpoint] });
-      const { leader, header } = await client.maintenance.status({});
-      client.close();
-      if (leader === header!.memberId) return member;
-    }
-    return undefined;
+    // The rows are in the order of the endpoints, and "is leader" is their first Boolean column.
+    const rows = (await this.#shell("etcdctl endpoint status")).trim().split("\n");
+    return this.#cluster.members[rows.findIndex((row) => /true|false/.exec(row)?.[0] === "true")];
+  }
+
+  /** Runs Bash commands in which etcdctl logs in as root, and returns their stdout. */
+  async #shell(commands: string): Promise<string> {
+    const env = {
+      PATH: `${dirname(OUR_ETCD)}:${process.env["PATH"]}`,
+      ETCDCTL_ENDPOINTS: this.#cluster.endpoints.join(","),
+      ETCDCTL_USER: "root:secret",
+    };
+    const args = ["--norc", "-e", "-c", commands];
+    return (await promisify(execFile)("bash", args, { env, timeout: HEALTHY_WITHIN_MS })).stdout;
   }
 
   /** Writes on the primary and waits until the replica has the row. */
