@@ -180,10 +180,14 @@ export class ArchivedCluster extends SmallCluster {
     const timeline = selectTimeline(await readCatalog(this.bucket), undefined, target);
     const replayer = await recover(this.recoveryDeps(), timeline, target);
     const { revision, state } = replayer;
-    if (target !== undefined && "revision" in target) assert.equal(revision, target.revision);
-    assert.deepEqual(keysOf(state), this.keysAt(revision));
-    check?.(state);
-    await replayer.close();
+    try {
+      if (target !== undefined && "revision" in target) assert.equal(revision, target.revision);
+      assert.deepEqual(keysOf(state), this.keysAt(revision));
+      check?.(state);
+    } finally {
+      // An open database would keep the process alive after a failed assertion.
+      await replayer.close();
+    }
     return revision;
   }
 }
