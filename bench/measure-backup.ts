@@ -12,6 +12,8 @@ import { put } from "./scenarios.ts";
 import { startServer } from "./servers.ts";
 
 const PORT = 25310;
+/** Few keys, because a new cluster takes a full backup whenever its key count has doubled. */
+const KEYS = 1000;
 const WARM_UP_REQUESTS = 100_000;
 const REQUESTS = 300_000;
 const MAX_LOSS_PERCENT = 10;
@@ -50,11 +52,14 @@ async function measurePuts({ binaries, tools }: Bench, flags: readonly string[])
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-backup-"));
   const allFlags = [`--backup-dir=${directory}`, ...flags];
   const server = await startServer({ kind: "quorate", binaries, port: PORT, flags: allFlags });
-  const load = (total: number) => runLoad(server, put(tools, server.endpoint, 1000, 100, total));
+  const load = (total: number): Promise<Result> => {
+    const puts = put(tools, server.endpoint, 1000, 100, total);
+    return runLoad(server, { ...puts, args: [...puts.args, `--key-space-size=${KEYS}`] });
+  };
   try {
     await load(WARM_UP_REQUESTS);
     // A new cluster takes another full backup once it has keys. Keep that out of the measurement.
-    while (!readdirSync(directory).some((name) => /-k\d{5}.*\.db(\.age)?$/.test(name)))
+    while (!readdirSync(directory).some((name) => /-k[1-9].*\.db(\.age)?$/.test(name)))
       await sleep(100);
     const result = await load(REQUESTS);
     const { requestsPerSecond, cpuMicros } = result;

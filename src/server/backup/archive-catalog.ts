@@ -38,7 +38,7 @@ export interface Timeline {
   readonly segments: Segment[];
 }
 
-export interface Period {
+interface Period {
   readonly fromMs: number;
   toMs: number;
 }

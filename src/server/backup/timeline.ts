@@ -21,7 +21,7 @@ const RETRY_MS = 500;
 const MAX_ATTEMPTS = 10;
 
 /** The timelines of the responding peers that have continuous backup enabled; "" if undecided. */
-export type PeerTimelines = ReadonlyMap<bigint, string>;
+type PeerTimelines = ReadonlyMap<bigint, string>;
 
 export interface TimelineDeps {
   readonly clock: Clock;
