@@ -271,6 +271,7 @@ function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
   });
 }
 
+/** Classifies the caller, which determines how much of the health report the caller may see. */
 function audienceOf({ auth, canAuthenticate }: AdminBackend, call: UnaryCall): Audience {
   if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";

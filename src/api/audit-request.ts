@@ -54,9 +54,9 @@ const LOGGED_FIELDS: ReadonlySet<string> = new Set([
 export interface FormatLimits {
   /** Longer keys and strings are truncated, and their size is logged as `<name>_bytes`. */
   readonly textBytes: number;
-  /** A request whose JSON exceeds this length has its lists split across several parts. */
+  /** If a request's JSON is longer than this limit, its lists are split across several parts. */
   readonly partCharacters: number;
-  /** A transaction with more compares and operations than this is not decoded. */
+  /** A transaction is not decoded if its number of compares and operations exceeds this limit. */
   readonly txnElements: number;
 }
 
@@ -124,7 +124,7 @@ function valueToJson(field: FieldDescriptor, value: unknown, textBytes: number):
 
 /**
  * Adds a key or string. Binary data is logged as `<name>_base64`, so that no two keys look alike.
- * That includes control characters, which JSON would expand to six characters each.
+ * Control characters count as binary data, because JSON would expand each to six characters.
  */
 function addText(json: Json, name: string, value: Uint8Array | string, textBytes: number): void {
   if (value.length === 0) return;

@@ -40,9 +40,12 @@ const SUCCESS_LIMITS: FormatLimits = {
 const UNKNOWN_OUTCOME_LIMITS: FormatLimits = { ...SUCCESS_LIMITS, txnElements: 40_000 };
 /** For rejected requests and unauthenticated clients. Only the first part is logged. */
 const BRIEF_LIMITS: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
-/** The server does not decode an unauthenticated request, so the log decodes only small ones. */
+/**
+ * Maximum size of an unauthenticated request that is decoded for the log. The limit is low because
+ * the server would otherwise not decode such a request at all.
+ */
 const MAX_ANONYMOUS_BYTES = 16 * 1024;
-/** Error messages may quote the request. */
+/** Error messages are truncated to this length, because they may quote the request. */
 const MAX_ERROR_CHARACTERS = 512;
 
 /** Errors which guarantee that the request had no effect. */
@@ -96,7 +99,7 @@ export class Audit {
   }
 }
 
-/** Captures a request for the log. Without `bytes`, it stands for the call as a whole. */
+/** Captures a request for the log. Without `bytes`, the result represents the call as a whole. */
 type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
 
 /**
@@ -186,7 +189,7 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
         const view = bytes.subarray(start, end);
         // The view is only valid during the call. Stream messages are formatted now instead of
-        // copied, because their JSON is small, whereas a client can queue many large messages.
+        // copied, because a client can queue many large messages, and their JSON is small.
         const isStream = method.kind === "bidi-stream";
         const request = isStream
           ? formatRequest(path, view, SUCCESS_LIMITS)!

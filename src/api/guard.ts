@@ -36,7 +36,7 @@ interface GuardDeps {
   readonly admission: Pick<Admission, "newPermit" | "checkCall" | "recheckCall">;
 }
 
-/** Label for clients that do not send their version. */
+/** The metric label for clients that do not send their API version. */
 const UNKNOWN_VERSION = "unknown";
 /**
  * Bounds the metric's label cardinality. Clients may send any string as their version, although
@@ -95,7 +95,7 @@ export class Guard {
     }
   }
 
-  /** The hot path. It avoids closures so that it does not allocate. */
+  /** Handles a unary call. This is the hot path, so it avoids allocating closures. */
   #unary(
     policy: MethodPolicy,
     handle: UnaryHandler,
@@ -260,7 +260,10 @@ function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
   return new ObservedUnaryCall(call, () => permit.release());
 }
 
-/** Consecutive leaderless checks, one per election timeout, before the streams are closed. */
+/**
+ * The streams are closed after this number of consecutive checks that find no leader. One check
+ * runs per election timeout.
+ */
 const MAX_LEADERLESS_CHECKS = 3;
 /** Streams closed per step (about 0.5 ms). */
 const STREAMS_PER_STEP = 200;

@@ -162,7 +162,7 @@ function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWai
 // backpressure from the client.
 
 const BLOB_BYTES = 32 * 1024;
-/** Stop reading while more bytes than this are unsent. */
+/** The stream stops reading the snapshot while its unsent messages exceed this size. */
 const MAX_QUEUED_BYTES = 512 * 1024;
 /**
  * Blobs sent before yielding to other requests. They usually take under 1 ms, but the deadline is

@@ -50,7 +50,10 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return this.inner.transport;
   }
 
-  /** A handler that sees a canceled call sends no response, so completion is reported here. */
+  /**
+   * Reading this property reports a canceled call as completed, because a handler that sees the
+   * cancellation sends no response.
+   */
   get isCanceled(): boolean {
     const { isCanceled } = this.inner;
     if (isCanceled) this.ended(canceled);

@@ -1,4 +1,5 @@
-// The RPCs that manage throttles. See server/admission/throttles.ts for their enforcement.
+// The RPCs that manage throttles, which rate-limit or block the writes of selected clients. See
+// server/admission/throttles.ts for their enforcement.
 
 import { latin1Bytes } from "../base/latin1.ts";
 import {
@@ -102,8 +103,8 @@ function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Ui
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
   const { throttles } = member;
-  // Refresh now, because the member does so only after applying a whole batch of entries, and the
-  // current batch may still be in progress.
+  // Reload the throttles now, because the member reloads them only after applying a whole batch of
+  // entries, and the current batch may still be in progress.
   throttles.refresh();
   const header = member.headers.at();
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));

@@ -63,8 +63,8 @@ import {
 import { txnCostBytes } from "./txn/txn-plan.ts";
 
 /**
- * Parse errors that Go members also hit. Such an entry would crash a Go member, so skipping it
- * cannot cause divergence.
+ * Parse errors that etcd members also encounter. Such an entry would crash an etcd member, so
+ * skipping it cannot cause divergence.
  */
 const SKIPPABLE_PARSE_ERRORS: ReadonlySet<string> = new Set([
   MALFORMED_MESSAGE,
@@ -394,8 +394,8 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
     leases.checkpoint(id, remainingTTL, false, persist);
   }
   // A deposed leader's proposal may be forwarded to the next leader, which may have renewed the
-  // leases since. From such a proposal, apply only the checkpoints that reset a lease to its full
-  // TTL, because those cannot shorten a lease.
+  // leases in the meantime. If the proposal comes from an earlier term, apply only the checkpoints
+  // that reset a lease to its full TTL, because such a checkpoint cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
   if (isCurrent) leases.epoch.declare();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
@@ -477,7 +477,7 @@ const BY_KIND: Record<Kind, Handler> = {
   AuthEnable: authChange("AuthEnable"),
   AuthDisable: authChange("AuthDisable"),
   Authenticate: authChange("Authenticate"),
-  // Only Go members put read-only auth requests in the log.
+  // Only etcd members put read-only auth requests in the log.
   AuthStatus: { isReadOnly: true, handle: noop },
   AuthUserAdd: authChange("AuthUserAdd"),
   AuthUserDelete: authChange("AuthUserDelete"),

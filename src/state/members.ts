@@ -11,7 +11,8 @@ import { Code, RpcError } from "../wire/status.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 
 /**
- * The error for a malformed change. No member proposes such a change, because it would crash etcd.
+ * The error for a malformed membership change. No member should propose such a change, because it
+ * would crash etcd members.
  */
 const MalformedChange = new RpcError(Code.Unknown, "membership: malformed configuration change");
 

@@ -22,7 +22,7 @@ export class ApplyOutcome {
   revision = 0;
   /**
    * The reason why a committed entry was skipped as invalid, or null. All members skip the same
-   * entries, so a skip only merits a warning.
+   * entries and cannot diverge, so a warning is sufficient.
    */
   skipped: string | null = null;
   /** True if the entry had already been applied before a restart. No other result is set then. */

@@ -58,7 +58,7 @@ export interface StateOptions {
   readonly pinnedPrefixes?: readonly string[];
   /** Keys per slice of a large request. Tests set it low. */
   readonly sliceKeys?: number | undefined;
-  /** Trades startup time for lower peak memory. See the `KeyIndex` constructor. */
+  /** Makes startup slower in exchange for lower peak memory. See the `KeyIndex` constructor. */
   readonly savesMemory?: boolean;
 }
 

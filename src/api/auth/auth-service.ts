@@ -199,7 +199,7 @@ function checkAdminOrSelf(
 const STEP_BYTES = 50_000;
 /** Fixed overhead per item, counted against `STEP_BYTES`. */
 const ITEM_BYTES = 50;
-/** Comparing this many characters costs as much as one element move in the sort. */
+/** The number of compared characters that cost as much as moving one element in the sort. */
 const CHARACTERS_PER_MOVE = 64;
 
 /** A call to a method that returns a list. */

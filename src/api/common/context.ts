@@ -43,7 +43,8 @@ export class ResponseHeaders {
 /**
  * Reports whether an election timeout has passed since `sinceMs`. Within that time no other member
  * can become leader, and a lease that was just renewed cannot expire. If more time has passed, for
- * example because the process was paused, the caller must check again before it grants anything.
+ * example because the process was paused, the caller must repeat its read barrier before it grants
+ * a lock or renews a lease.
  */
 export function hasElectionTimeoutElapsed(
   { clock, options }: ServiceContext,

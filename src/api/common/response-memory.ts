@@ -1,9 +1,10 @@
 // Limits the memory used by responses that must be fully buffered before they are sent:
 // transactions, and ranges that are not sorted by key. Each can be as large as the store.
 //
-// Above the limit, only the oldest response and responses below their fair share may grow. The
-// others wait until a response completes. The oldest always proceeds, so there is no deadlock.
-// io/shared-budget.ts explains how this relates to the other memory limits.
+// While total usage is above the limit, a response may grow only if it is the oldest or uses less
+// than its fair share. The other responses wait until a response completes. The oldest response
+// always proceeds, so there is no deadlock. io/shared-budget.ts explains how this limit relates to
+// the other memory limits.
 
 export const MAX_RESPONSE_MEMORY_BYTES: number = 256 * 1024 * 1024;
 
@@ -23,14 +24,14 @@ export class ResponseMemoryLimiter {
     this.#maxBytes = maxBytes;
   }
 
-  /** Updates the holder's usage. Call this after each slice of its job. */
+  /** Updates the holder's usage. Call this after each time slice of the holder's job. */
   update(holder: MemoryHolder): void {
     const { heldBytes } = holder;
     this.#usedBytes += heldBytes - (this.#holders.get(holder) ?? 0);
     this.#holders.set(holder, heldBytes);
   }
 
-  /** Reports whether a tracked holder may continue. If not, it must `wait`. */
+  /** Reports whether a holder may keep growing its response. If not, it must call `wait`. */
   canProceed(holder: MemoryHolder): boolean {
     if (this.#usedBytes <= this.#maxBytes) return true;
     const isSmall = holder.heldBytes * this.#holders.size < this.#maxBytes;

@@ -1,6 +1,6 @@
-// Runs long work for an RPC in time slices on the member's `JobQueue`. This ties the job to the
-// call: it handles cancellation and errors, waits for page prefetches, and applies the response
-// memory limit.
+// Runs long work for an RPC in time slices on the member's `JobQueue`. `runForCall` ties the job to
+// the call: it handles cancellation and errors, waits for database pages to be prefetched, and
+// applies the response memory limit.
 
 import type { Job } from "../../base/job.ts";
 import { scaleToMemory } from "../../server/options.ts";
@@ -23,7 +23,7 @@ export interface FailableCall extends Caller {
 interface ClosableJob extends Job {
   /** Called once, after the last step. */
   close?(): void;
-  /** Set by jobs that buffer a large response. */
+  /** The memory that the buffered response uses so far. Set only by jobs that buffer a response. */
   readonly heldBytes?: number;
 }
 

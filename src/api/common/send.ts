@@ -18,7 +18,10 @@ import {
 import { Code, RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
-/** Responses up to this size are encoded in a single step (well under 1 ms). */
+/**
+ * Maximum size of a response that is encoded directly into the output buffer, in a single step
+ * (well under 1 ms).
+ */
 export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
 /** The size and write functions that the generator emits for each message. */

@@ -111,8 +111,9 @@ export function metricsHttpHandler(
 }
 
 /**
- * Serves health and metrics while the member loads its data. It reports the member as not ready but
- * live, because a restart would only start the load over. `currentReason` can name another delay.
+ * Serves health and metrics while the member loads its data. It reports the member as live but not
+ * ready, because a restart would only make the member load its data again. If startup is delayed
+ * for another reason, `currentReason` returns that reason.
  */
 export function startingHttpHandler(
   clock: Clock,
@@ -139,7 +140,10 @@ function version(member: EndpointSource): HttpResponse {
   return json(JSON.stringify({ etcdserver: ETCD_VERSION, etcdcluster, storage }));
 }
 
-/** Returns the /metrics handler. Requests that may be DNS rebinding attacks see only totals. */
+/**
+ * Returns the /metrics handler. A request that may be part of a DNS rebinding attack receives only
+ * totals, without key and client names.
+ */
 function metricsEndpoint(
   clock: Clock,
   metrics: readonly Metric[],

@@ -67,7 +67,8 @@ function* samples(name: string, source: MetricSource, includeNames: boolean): It
 type Labels = Readonly<Record<string, string>>;
 
 /**
- * Formats one series. Labels are formatted once per histogram, because a scrape has 2,000 lines.
+ * Formats one series. A histogram's labels are formatted once and reused for all its lines, because
+ * a scrape has 2,000 lines.
  */
 function formatSeries(name: string, labels: Labels, metric: Histogram | { value: number }): string {
   const inner = Object.entries(labels)

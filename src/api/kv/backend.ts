@@ -35,7 +35,7 @@ export interface KvBackend extends ServiceContext {
   commit(done: () => void): void;
 }
 
-/** Fails a write. NOSPACE counts as a rejection in the client's statistics. */
+/** Fails a write. A NOSPACE error is recorded as a rejection in the client's statistics. */
 export function failWrite(member: KvBackend, call: UnaryCall, error: RpcError): void {
   if (error === Errors.NoSpace) member.admission.recordRejection(call);
   call.fail(error);

@@ -26,7 +26,10 @@ import { failWith, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 
 const METHOD = Paths.KV.Range;
-/** Keys sized in the first step (about 0.5 ms). Most ranges are smaller. */
+/**
+ * The number of keys whose encoded size is computed in the first step (about 0.5 ms). Most ranges
+ * have fewer keys.
+ */
 const KEYS_SIZED_INITIALLY = 2000;
 /** Keys read per step (about 1 ms if their pages are in the page cache). */
 const KEYS_PER_STEP = 250;
@@ -122,7 +125,7 @@ export class RangeResponder {
 }
 
 const EMPTY = new Uint8Array(0);
-/** Keys sized per step (up to 0.5 ms). */
+/** The number of keys whose encoded size is computed per step (up to 0.5 ms). */
 const SIZES_PER_STEP = 1000;
 
 /**
@@ -154,7 +157,7 @@ class StreamedRange implements ResponseSource {
     this.#readMs = member.clock.monotonicMs() - startMs;
   }
 
-  /** Sizes the rest of the range in time slices, and then sends it. */
+  /** Computes the size of the rest of the range in time slices, and then sends the response. */
   measureLater(): void {
     const { clock } = this.#member;
     const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
@@ -197,7 +200,8 @@ class StreamedRange implements ResponseSource {
   /** Aborts the response because a snapshot is about to replace the database. */
   revoke(): void {
     this.close();
-    // During sizing nothing has been sent yet, so fail with an error that makes clients retry.
+    // While the size is still being computed, nothing has been sent, so the call can fail with an
+    // error that makes clients retry.
     if (this.#abort === undefined) this.#call.fail(Errors.Timeout);
     else this.#abort();
   }

@@ -27,7 +27,10 @@ import { checkRangeView } from "./validate.ts";
 /** A chunk is sent once it reaches this size. A single large KeyValue may exceed it. */
 const CHUNK_BYTES = 512 * 1024;
 const MAX_QUEUED_BYTES = 1024 * 1024;
-/** Keys read per slice (about 1 ms from cold pages). Each KiB of value counts as one more key. */
+/**
+ * Keys read per time slice (about 1 ms if their pages are not cached). Each KiB of value counts as
+ * one more key.
+ */
 const KEYS_PER_SLICE = 1000;
 
 const customSort = new RpcError(
@@ -73,9 +76,10 @@ function checkSupported(view: RangeView): RpcError | null {
 }
 
 /**
- * Reads each slice with a new cursor, so that a stalled client holds only a key and a revision. The
- * revision is pinned only while the client keeps reading. If it is compacted during a stall, the
- * stream fails, as in etcd.
+ * Sends the range in slices of about `KEYS_PER_SLICE` keys. Each slice is read with a new cursor,
+ * so that the member keeps only a key and a revision for a stalled client. The revision is pinned
+ * against compaction only while the client keeps reading. If the revision is compacted during a
+ * stall, the stream fails, as in etcd.
  */
 class RangeStream {
   readonly #member: KvBackend;
@@ -90,14 +94,17 @@ class RangeStream {
    */
   readonly #isSorted: boolean;
   #sorter: RangeReader | null = null;
-  /** The key and range end of the unread remainder. `#view` holds offsets into it. */
+  /**
+   * The key and range end of the part of the range that is not read yet. `#view` holds offsets into
+   * these bytes.
+   */
   #range: Uint8Array;
   #revision = 0;
   #headerRevision = 0;
   #isPinned = false;
   #isComplete = false;
   #isClosed = false;
-  /** KeyValues sent from the current slice and from all earlier slices, respectively. */
+  /** The number of KeyValues sent from the current slice. */
   #sentFromSlice = 0;
   #sentFromEarlierSlices = 0;
   /** Keys that were counted but not sent. */

@@ -28,7 +28,10 @@ export class SlowRequests {
     this.#activity = activity;
   }
 
-  /** Updates the cached time. Apply also updates it, so only reads need to call this. */
+  /**
+   * Updates the cached time. Only reads need to call this method, because applying a write also
+   * updates the cached time.
+   */
   advance(nowMs: number): void {
     this.#time.nowMs = nowMs;
   }
@@ -46,8 +49,8 @@ export class SlowRequests {
     const { clock, log } = this.#context;
     const tookMs = clock.monotonicMs() - stats.startedMs;
     const { method, requestBytes: bytes } = stats;
-    // `RangeResponder` records ranges itself, because large ranges are recorded even if they are
-    // fast.
+    // Ranges are skipped here. `RangeResponder` records them in the client activity itself, because
+    // it also records large ranges that are fast.
     if (method !== Paths.KV.Range) {
       this.#activity.recordSlowWrite(caller.origin, { method, keys: 0, bytes, durationMs: tookMs });
     }

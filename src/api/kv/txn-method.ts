@@ -76,7 +76,7 @@ export function handleTxn(
   }
 }
 
-/** `costBytes` is the most that the transaction can add to the database. */
+/** Proposes a transaction. `costBytes` is the maximum size that it can add to the database. */
 function propose(
   member: KvBackend,
   call: UnaryCall,
@@ -138,13 +138,15 @@ class TxnWaiter implements Waiter {
  */
 export const MAX_TOTAL_TXN_OPS = 10_000;
 /**
- * Elements per operation that the size check before decoding allows. It exceeds 1 because
- * `TxnCheck` counts only the longest of the compare, success and failure lists.
+ * Before decoding, a request is rejected if it has more than this number of elements (compares and
+ * operations) per allowed operation. The factor exceeds 1 because `TxnCheck` counts only the
+ * longest of the compare, success and failure lists.
  */
 const ELEMENTS_PER_OP = 4;
 /**
- * The conflict check visits an operation once per enclosing transaction. Operations nested deeper
- * than 4 levels therefore count twice against the limit, deeper than 8 three times, and so on.
+ * The duplicate-key check (`collectChanges`) visits an operation once per enclosing transaction. An
+ * operation therefore counts twice against the limit if it is nested more than 4 levels deep, three
+ * times if it is nested more than 8 levels deep, and so on.
  */
 const FREE_LEVELS = 4;
 
@@ -274,9 +276,9 @@ function deletionOf({ key, rangeEnd }: DeleteRangeRequest): Deletion {
 }
 
 // The fast path validates the most common kind of transaction, such as a Kubernetes object update,
-// without allocating. Such a transaction has any compares, and each branch has at most one put plus
-// ranges at the current revision. The fast path parses fields exactly as apply does, and
-// txn-fast-path.test.ts checks that it agrees with the decoding path.
+// without allocating. Such a transaction may have any compares. Each of its branches contains at
+// most one put, and otherwise only ranges at the current revision. The fast path parses fields
+// exactly as apply does, and txn-fast-path.test.ts checks that it agrees with the decoding path.
 
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;

@@ -1,10 +1,10 @@
 // Admission control for leases without keys.
 //
 // Granting a lease needs no permission, and a lease may live for centuries. A user without any role
-// could therefore fill the member's memory, after which everyone's new keys would be rejected. So
-// once empty leases exceed their share of memory, each caller may only have a small allowance of
-// additional leases. A lease stops counting once it gets a key or expires, so ordinary clients are
-// unaffected.
+// could therefore fill the member's memory, after which the member would reject new keys from all
+// clients. To prevent that, once empty leases exceed their share of memory, each caller is limited
+// to a small number of additional empty leases. A lease no longer counts against this allowance
+// once it gets a key or expires, so ordinary clients are unaffected.
 //
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while empty leases exceed their share of memory.
@@ -16,7 +16,10 @@ import type { Leases } from "../../state/lease/leases.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** Empty leases per caller. Enough for a client that grants many leases before it attaches keys. */
+/**
+ * Maximum additional empty leases per caller. This is enough for a client that grants many leases
+ * before it attaches keys.
+ */
 export const EMPTY_LEASE_ALLOWANCE = 256;
 
 export const tooManyEmptyLeases: RpcError = new RpcError(
@@ -46,7 +49,8 @@ export class EmptyLeaseLimit {
 
   /**
    * Admits the grant of lease `id`. Returns undefined if the client has used up its allowance.
-   * Otherwise, clear the result's `isPending` once the proposal has succeeded or failed.
+   * Otherwise returns a `Grant`, whose `isPending` the caller must set to false once the proposal
+   * has succeeded or failed.
    */
   admit(call: Caller, id: bigint): Grant | undefined {
     const { auth, memory, leases } = this.#deps;

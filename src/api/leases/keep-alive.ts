@@ -34,7 +34,7 @@ import type { Lessor } from "./lessor.ts";
 const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
 
-/** Stop processing requests while more response bytes than this are unsent. */
+/** A stream stops processing requests while its unsent responses exceed this size. */
 const MAX_QUEUED_BYTES = 64 * 1024;
 /**
  * Memory charged per queued request. A request occupies only 32 bytes, but the garbage collector
@@ -43,9 +43,12 @@ const MAX_QUEUED_BYTES = 64 * 1024;
 const QUEUED_REQUEST_BYTES = 1024;
 /** Maximum renewals in flight per stream: 10,000 per second with an RTT of 100 ms. */
 const MAX_WINDOW = 2048;
-/** Every stream may have this many renewals in flight, regardless of other streams. */
+/** The number of renewals that a stream may always have in flight, regardless of other streams. */
 const MIN_WINDOW = 64;
-/** While a member has this many renewals in flight, no window grows beyond `MIN_WINDOW`. */
+/**
+ * While the member's renewals in flight are at this limit, no stream's window grows beyond
+ * `MIN_WINDOW`.
+ */
 const MAX_MEMBER_IN_FLIGHT = 32_768;
 
 /** Counts renewals across all of a member's streams, including streams that have been canceled. */
@@ -259,8 +262,9 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   }
 
   /**
-   * Called when the ReadIndex round has completed. If it took an election timeout or longer, this
-   * member may have been paused and a new leader may have revoked the lease, so it confirms again.
+   * Called when the ReadIndex round has completed. If the round took an election timeout or longer,
+   * this member may have been paused and a new leader may have revoked the lease, so the member
+   * confirms its leadership again.
    */
   ready(): void {
     const { member } = this.#stream;

@@ -104,7 +104,10 @@ function whenReadable(
   if (member.reads.confirm({ ready, fail })) ready();
 }
 
-/** Stop sending while more response bytes than this are unsent; resume at half of it. */
+/**
+ * An Observe stream stops sending while its unsent responses exceed this size, and resumes when
+ * they have dropped to half this size.
+ */
 const MAX_QUEUED_BYTES = 256 * 1024;
 
 const encoder: Encoder<LeaderResponseInit> = {

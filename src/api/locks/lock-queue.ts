@@ -67,7 +67,10 @@ const SESSION_TTL_SECONDS = 60;
 const DISCONNECT_CHECK_MS = 250;
 /** Waiting calls checked per step (about 0.5 ms). */
 const CHECKS_PER_STEP = 5000;
-/** Leaving the queue counts as this many checks, because it proposes a delete. */
+/**
+ * The cost of removing a call from the queue, measured in checks. A removal is expensive because it
+ * proposes a delete.
+ */
 const CHECKS_PER_LEAVE = 100;
 /** Keys searched per step (about 0.5 ms). */
 const KEYS_PER_STEP = 1000;
@@ -191,6 +194,7 @@ export class LockQueue {
   }
 }
 
+/** The key that a search of the queue found, if any, and the revision at which it was observed. */
 export interface QueueObservation {
   readonly revision: number;
   readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
@@ -310,7 +314,9 @@ class Contender extends QueueCall {
     this.#caughtUpMs = sinceMs;
   }
 
-  /** Finds the predecessor, and listens for changes to both its key and this call's key. */
+  /**
+   * Finds the key that precedes this call's key in the queue, and listens for changes to both keys.
+   */
   override search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     this.stopListening();
     super.search(before, (observation) => {

@@ -444,7 +444,10 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 // (two levels deep) and the busiest clients get their own series, and the rest are summed as
 // "(other)". A scraper that could not get these names from quoratepb.Admin sees only the totals.
 
-/** Series per metric. More would not fit on a dashboard and would inflate every scrape. */
+/**
+ * Maximum series per metric. More series would not fit on a dashboard and would inflate every
+ * scrape.
+ */
 const MAX_PREFIX_SERIES = 20;
 const MAX_CLIENT_SERIES = 20;
 const DEPTH = 2;

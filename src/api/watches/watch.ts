@@ -55,8 +55,9 @@ const COMPACTED = "etcdserver: mvcc: required revision has been compacted";
 const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: writeWatchResponse };
 
 /**
- * Maximum requests queued while a lagging member catches up to authorize a user. Clients create or
- * cancel all their watchers in one burst, so this is generous. The memory budget limits the bytes.
+ * Maximum number of requests that a stream queues while a lagging member catches up to authorize a
+ * user. The limit is high because clients create or cancel all their watchers in one burst. The
+ * memory budget limits the size of the queue.
  */
 const MAX_QUEUED_REQUESTS = 100_000;
 /** Memory charged per queued request, in addition to its encoded size. */
@@ -64,7 +65,7 @@ export const QUEUED_REQUEST_OVERHEAD_BYTES = 512;
 /** Queued requests handled per event-loop iteration. */
 const REPLAY_BATCH_SIZE = 1000;
 
-/** On streams with more watchers than this, progress requests are coalesced. */
+/** Progress requests are coalesced on a stream whose number of watchers exceeds this threshold. */
 const PROGRESS_COALESCING_THRESHOLD = 100;
 /** Maximum watchers checked for a progress notification per event-loop iteration. */
 const PROGRESS_BATCH_SIZE = 4000;
@@ -156,7 +157,8 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   }
 
   /**
-   * `isCaughtUp` is true if this member has applied all entries committed before `request` arrived.
+   * Handles a request. `isCaughtUp` is true if this member has applied all entries that were
+   * committed before `request` arrived.
    */
   #handle(request: WatchRequest, isCaughtUp = false): void {
     const { createRequest, cancelRequest } = request;

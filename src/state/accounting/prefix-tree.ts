@@ -20,7 +20,7 @@ export const MAX_PREFIX_NODES = 4096;
 const MAX_DEPTH = 12;
 /** Directories with longer names are counted in their parent. */
 const MAX_NAME_BYTES = 128;
-/** Fraction of the limit that remains after pruning. */
+/** The fraction of the maximum number of nodes that remains after pruning. */
 const PRUNE_TARGET_FRACTION = 0.75;
 const SLASH = "/";
 
@@ -59,7 +59,10 @@ export class PrefixTree {
   readonly #children: (Map<string, number> | undefined)[] = [undefined];
   readonly #free: number[] = [];
   readonly #pinned = new Set<number>();
-  /** Nodes that are also exempt from pruning. Each call to `hold` replaces this set. */
+  /**
+   * Nodes that are exempt from pruning, like `#pinned`, but only until the next call to `hold`
+   * replaces this set.
+   */
   #protectedNodes: ReadonlySet<number> = new Set<number>();
   #count = 1;
   /** Incremented by each `prune`, which invalidates node IDs. */

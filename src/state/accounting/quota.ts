@@ -1,6 +1,6 @@
 // The backend quota, and etcd's estimates of how much a request adds to the database. The file size
-// and the reclaimable space differ between members, so at apply time they may affect only the
-// response.
+// and the reclaimable space differ between members, so when an entry is applied, they may affect
+// the response but never the replicated state.
 
 import { PutView, readPut } from "../../wire/kv-requests.ts";
 

@@ -61,7 +61,7 @@ export interface AuthStoreListener {
   loggedIn(name: string, token: string): void;
 }
 
-/** Names are bbolt keys, and exceeding bbolt's key size limit would crash a Go member. */
+/** Names are bbolt keys, and exceeding bbolt's key size limit would crash an etcd member. */
 const MAX_NAME_BYTES = 32_768;
 
 /**

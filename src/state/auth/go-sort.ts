@@ -5,9 +5,12 @@
 // for up to 12 items, for which Go uses a stable insertion sort.
 
 const MAX_INSERTION_SORT = 12;
-/** Shorter ranges skip partial insertion sort, and use a median-of-three pivot, not the ninther. */
+/**
+ * Ranges shorter than this length skip partial insertion sort, and choose their pivot as a median
+ * of three instead of a ninther (the median of three such medians).
+ */
 const LONG_RANGE = 50;
-/** Partial insertion sort gives up after fixing this many out-of-order pairs. */
+/** The number of out-of-order pairs that partial insertion sort fixes before it gives up. */
 const MAX_SHIFTS = 5;
 /**
  * The number of comparisons in a ninther. If all are inversions, the range is likely descending.

@@ -11,7 +11,7 @@
 
 export class PermissionTree {
   #root: Node | undefined;
-  /** The rightmost node. It is a fast path, because permissions are usually added in order. */
+  /** The rightmost node. It speeds up insertion, because permissions are usually added in order. */
   #last: Node | undefined;
   /** True if `maxTo` is up to date in all nodes. It is computed lazily, on the first query. */
   #isSearchable = true;

@@ -151,7 +151,7 @@ const MAX_CACHED_USERS = 100;
 interface LeaseCheckResult {
   /** The lease's `attachedCount` when the user was last found to have access to all its keys. */
   attachedCount: number;
-  /** The slot of a key that the user may not write, or -1. */
+  /** The slot (ID in the key index) of a key that the user may not write, or -1. */
   deniedSlot: number;
 }
 

@@ -165,7 +165,7 @@ export function grantPermission(
 // Small unions are merged, because a user may have many roles. Inverted ranges fall back to
 // `PermissionTree`, which reproduces etcd's behavior for them.
 
-/** The maximum number of ranges to merge. Merging this many takes a fraction of a millisecond. */
+/** The maximum number of ranges to merge. Merging them takes a fraction of a millisecond. */
 const MAX_MERGED_RANGES = 1000;
 
 export class GrantedKeys {
@@ -175,7 +175,7 @@ export class GrantedKeys {
   readonly #isWellFormed: boolean;
   #tree: PermissionTree | undefined;
 
-  /** The order of the roles decides the shape of the tree. */
+  /** The order of `roles` matters, because it determines the shape of the `PermissionTree`. */
   constructor(roles: readonly Role[], access: Access) {
     this.#roles = roles;
     this.#access = access;

@@ -19,8 +19,9 @@ export class LeaseKeysEncoder implements Job {
   readonly #attached: Iterator<number>;
   readonly #headBytes: number;
   /**
-   * Keys are held as strings, because a slot may be reused between steps, and in blocks, because
-   * growing one large array is slow.
+   * The collected keys. They are stored as strings, because a key's slot (its ID in the key index)
+   * may be reused between steps. They are split into blocks, because growing one large array is
+   * slow.
    */
   readonly #blocks: string[][] = [];
   #count = 0;

@@ -1,8 +1,9 @@
 // Replicated lease state: each lease's TTL and attached keys. Expiry is not decided here, because
 // this layer has no clock. The leader tracks expiry (server/leases/) and proposes a revocation.
 //
-// Keys are identified by their index slots, which are stable because an attached key is always
-// live. Attachments are not persisted. Startup rebuilds them from each key's newest record.
+// Keys are identified by their slots (integer IDs in the key index). An attached key is always
+// live, so its slot does not change. Attachments are not persisted. Startup rebuilds them from each
+// key's newest record.
 
 import { assert } from "../../base/assert.ts";
 import { IncrementalSort } from "../../base/incremental-sort.ts";
@@ -25,13 +26,14 @@ import { visitEntries } from "../mvcc/visit-entries.ts";
 /** In seconds; etcd's MaxLeaseTTL. */
 const MAX_TTL_SECONDS = 9_000_000_000;
 /**
- * The fraction of a lease's slots that `lastAttached` may hold. A user whose last permission check
- * is older than that window needs a full recheck, so the cost of rechecks is amortized over many
- * puts.
+ * The maximum length of `lastAttached`, as a fraction of the lease's keys. If more keys were
+ * attached since a user's last permission check, all keys are checked again. The cost of a full
+ * check is therefore amortized over many puts.
  */
 const RECENT_SLOTS_FRACTION = 1 / 4;
 /**
- * Leases with at most this many keys do not track recent attachments, because a full check is fast.
+ * A lease with up to this number of keys does not track recent attachments, because checking
+ * permissions on all its keys is fast.
  */
 const SMALL_LEASE_KEYS = 64;
 
@@ -42,8 +44,8 @@ export interface Lease {
   /** Seconds left at the last checkpoint, or 0 for the full TTL. See `Leases.remainingSeconds`. */
   remainingTtl: number;
   /**
-   * The epoch in which a private (Quorate-only) checkpoint is valid, or 0 for a checkpoint that Go
-   * members also apply. See `LeaseEpoch`.
+   * For a private checkpoint, which only Quorate members apply, the epoch in which it is valid (see
+   * `LeaseEpoch`). 0 for a shared checkpoint, which etcd members also apply.
    */
   remainingEpoch: number;
   readonly slots: ShardedMap<number, true>;
@@ -155,7 +157,7 @@ export class Leases implements LeaseAttachments {
   checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
     // A private checkpoint must not overwrite a shared checkpoint, because the leader still has to
-    // reset the shared checkpoint on Go members.
+    // reset the shared checkpoint on etcd members.
     if (lease === undefined || (isPrivate && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
     lease.remainingEpoch = isPrivate && remainingTtl > 0 ? this.epoch.number : 0;
@@ -210,7 +212,7 @@ export class Leases implements LeaseAttachments {
   }
 }
 
-/** Reports whether the lease has a checkpoint that Go members have applied as well. */
+/** Reports whether the lease has a checkpoint that etcd members have applied as well. */
 export function hasSharedCheckpoint(lease: Lease): boolean {
   return lease.remainingTtl > 0 && lease.remainingEpoch === 0;
 }
@@ -250,10 +252,11 @@ function newLease(id: bigint, ttl: number): Lease {
 // Tracks whether private lease checkpoints, which only Quorate members apply, are still valid.
 //
 // A Quorate leader checkpoints remaining TTLs in the log, and resets a lease's checkpoint through
-// the log before it acknowledges a renewal. Go members ignore both entries, because they would
-// otherwise expire leases early. A renewal on a Go leader leaves no trace in the log, however, so
-// checkpoints are valid only during an unbroken run of Quorate leaders. Each such run is an epoch.
-// A leader "declares itself" as Quorate by committing a lease checkpoint entry in its own term:
+// the log before it acknowledges a renewal. etcd members ignore both entries, because they would
+// otherwise expire leases early. A renewal on an etcd leader leaves no trace in the log, however,
+// so checkpoints are valid only during an unbroken sequence of Quorate leaders. Each such sequence
+// is an epoch. A leader "declares itself" as Quorate by committing a lease checkpoint entry in its
+// own term:
 //
 //   term 4, Quorate   declares itself; lease 7 has 30 s left            epoch 1
 //   term 5, Quorate   declares itself; lease 7 still has 30 s           epoch 1

@@ -1,7 +1,10 @@
 // The changes made by one transaction, as passed to watchers. The encoded records are shared with
 // the store, not copied.
 
-/** `clear` may leave this many stale buffer references for the next transaction to overwrite. */
+/**
+ * The maximum number of stale buffer references that `clear` leaves for the next transaction to
+ * overwrite.
+ */
 const MAX_STALE_REFS = 64;
 
 export class TxnChanges {
@@ -21,7 +24,7 @@ export class TxnChanges {
   readonly starts: number[] = [];
   readonly ends: number[] = [];
   readonly tombstones: boolean[] = [];
-  /** Slots of the keys in the key index, valid until the keys are compacted away. */
+  /** The keys' slots (IDs in the key index). They are valid until compaction removes the keys. */
   readonly slots: number[] = [];
   /** Each key's previous revision, for prev_kv. The main revision is 0 for a new key. */
   readonly previousMainRevisions: number[] = [];

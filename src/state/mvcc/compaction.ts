@@ -7,6 +7,8 @@
 //   delete    delete the queued records, during the scan or after the next index checkpoint
 //   finished  meta/finishedCompactRev is written together with the last deletions
 //
+// The keep set contains each key's newest revision at or below the compact revision.
+//
 // Loading an index checkpoint (index-checkpoint.ts) replays the records written after it, so
 // deleting those records would invalidate the checkpoint. The server can therefore defer the
 // deletions until it has written a new checkpoint. That way a usable checkpoint exists at all
@@ -16,9 +18,10 @@
 // again, which is safe because it is idempotent. This module has no clock: the server calls `step`
 // and paces the record scan.
 //
-// Scripts typically compact to a revision and abort on an error. So a client's first request for a
-// revision succeeds even if auto-maintenance has already compacted past it. While auto-maintenance
-// is ahead, the meta bucket stores the highest revision that clients have requested.
+// Scripts typically compact to a revision and abort on an error. A client's first request for a
+// revision therefore succeeds even if auto-maintenance has already compacted past that revision.
+// While auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
+// clients have requested.
 
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -37,9 +40,9 @@ const DELETES_PER_SCANNED_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
 /**
- * The in-memory progress of the compaction to `revision`. The key index is compacted, and space
- * accounting has subtracted the obsolete records before (`main`, `sub`). If `main` is 0, the
- * compaction has not started.
+ * The in-memory progress of the compaction to `revision`. If `main` is 0, the compaction has not
+ * started. Otherwise the key index is compacted, and the obsolete records before revision (`main`,
+ * `sub`) have been subtracted from the space usage statistics.
  */
 export interface CompactionProgress {
   readonly revision: number;
@@ -65,6 +68,7 @@ export class CompactionJob {
   isDone = false;
   /** The next key of the index pass, or undefined once that pass is complete. */
   fromKey: string | undefined = "";
+  /** The number of keys that keep a revision at or below the compact revision. */
   keptCount = 0;
   keepSet: KeepSet | undefined;
   hasher: KeyValueHasher | undefined;
@@ -187,7 +191,8 @@ export class Compaction {
     if (job === undefined) return "idle";
     if (this.#mvcc.isPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
     if (job.fromKey !== undefined) {
-      // After loading a checkpoint, keys cannot be removed until the hash table is complete.
+      // After an index checkpoint is loaded, keys cannot be removed until all of them have been
+      // added to the index's hash table.
       if (this.#mvcc.index.hashMore()) this.#compactIndex(job, job.fromKey);
       return "index";
     }

@@ -76,7 +76,8 @@ export class FileRecords implements RecordStore {
   }
 
   /**
-   * Ignored. The only write would be the scheduled compact revision, which the file already has.
+   * Ignores the write. The only caller would write the scheduled compact revision, which the file
+   * already contains.
    */
   put(): void {}
 

@@ -8,6 +8,9 @@
 // - compacted revisions outside the keep set, unless the keep set is empty;
 // - a tombstone exactly at the compact revision.
 //
+// The keep set contains each key's newest revision at or below the compact revision (see
+// `KeepSet`).
+//
 // Each compaction also hashes the records as they were before that compaction. The last ten of
 // these hashes are retained for members to compare. This reproduces an etcd quirk: compacting
 // revision 0 stores a hash for revision 0, and a later request for the current revision (revision
@@ -116,7 +119,7 @@ export class KeyValueHashJob {
   readonly #records = new RecordScan(1);
   #isOpen = true;
 
-  /** `hashError` must have accepted the revision. */
+  /** The caller must have checked the revision with `hashError`. */
   constructor(mvcc: Mvcc, revision: number) {
     this.#mvcc = mvcc;
     this.#compactRevision = mvcc.compactRevision;
@@ -233,7 +236,10 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
 // etcd materializes this set, which can have millions of entries. We instead answer each membership
 // query from the key index during the scan, and cache only the results of long history walks.
 
-/** Cache the result of a history walk that visits more nodes than this. */
+/**
+ * A lookup in a key's history is cached if the number of nodes that it visited exceeds this
+ * threshold.
+ */
 const LONG_WALK = 64;
 
 export class KeepSet {

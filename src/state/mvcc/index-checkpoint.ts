@@ -3,7 +3,9 @@
 //
 //   head │ keys │ nodes │ keys │ keys │ … │ nodes │ tail       8192 keys per section, in key order
 //
-// Sections use the index's in-memory layout, so loading adopts their arrays without copying.
+// A keys section holds keys with their newest revisions, and a nodes section holds older revisions
+// (see key-history.ts). Sections use the index's in-memory layout, so the loader uses their arrays
+// without copying them.
 //
 // This is a fuzzy checkpoint, taken while clients keep writing. If it starts at revision r, each
 // key is copied at r or later. The loader therefore replays all records after r, and skips any
@@ -45,7 +47,7 @@ interface Head {
   readonly keyCount: number;
   /** The checkpoint includes at least all records up to this revision. */
   readonly revision: number;
-  /** The compaction progress that the keys and totals already reflect. */
+  /** The compaction progress that the checkpointed keys and space usage totals already reflect. */
   readonly counted: CompactionProgress;
   /** False if the checkpoint was taken during startup, before all records were read. */
   readonly isComplete: boolean;
@@ -71,7 +73,10 @@ interface Tail {
   readonly checksumSum: number;
 }
 
-/** Writes a checkpoint incrementally. The result is usable only if `isValid` holds at the end. */
+/**
+ * Writes a checkpoint incrementally. The result is usable only if `isValid` is still true at the
+ * end.
+ */
 export class IndexCheckpointWriter {
   readonly #mvcc: Mvcc;
   /**
@@ -87,7 +92,9 @@ export class IndexCheckpointWriter {
   readonly #compaction: CompactionStatus;
   readonly #deletedTotal: number;
   readonly #slots: Uint32Array;
-  /** Staging for the current section, and for nodes that do not fill a section yet. */
+  /**
+   * Stages the rows of the current section, and the history nodes that do not fill a section yet.
+   */
   readonly #history = new KeyHistory();
   readonly #arena = new KeyArena();
   #checksums = new Int32Array(SECTION_KEYS);
@@ -138,7 +145,8 @@ export class IndexCheckpointWriter {
   get isValid(): boolean {
     const { index, space } = this.#mvcc;
     const { counted } = this.#head;
-    // Resuming the scan at startup would have to read the records that have since been deleted.
+    // If the checkpoint was taken during a compaction scan, startup resumes that scan and would
+    // have to read the records that have since been deleted.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !hasScanned(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;

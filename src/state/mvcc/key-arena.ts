@@ -1,5 +1,5 @@
-// Arena storage for the bytes of all keys, indexed by slot. The keys live in a few large off-heap
-// arrays, so they add no garbage collection work.
+// Arena storage for the bytes of all keys, indexed by slot (a small integer that identifies a key).
+// The keys live in a few large off-heap arrays, so they add no garbage collection work.
 //
 // Each block holds the keys of 8192 slots with prefix compression. It starts with a base key (the
 // first key stored), and for every key it stores only the suffix after the prefix shared with the
@@ -21,6 +21,7 @@ const BLOCK_MASK = BLOCK_SLOTS - 1;
 const INITIAL_BYTES = 256;
 /** Longer keys are stored as strings, so that a block stays small enough to copy in one step. */
 const MAX_INLINE_KEY_BYTES = 1000;
+/** Stored in place of a suffix length to mark a key that is stored as a string. */
 const IS_LONG = 0xffff;
 const SHARED_BITS = 8;
 const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;

@@ -33,7 +33,7 @@ const ROW_WORDS = 4;
 const MAIN = 0;
 const CREATED = 1;
 const VERSION = 2;
-/** Offset in 32-bit words. */
+/** Offsets within a row, in 32-bit words. */
 const SUB = 6;
 const LIST = 7;
 

@@ -134,7 +134,8 @@ function lowerBound(heads: Int32Array, from: number, to: number, head: number): 
   return low;
 }
 
-// Slots in key order: a counted B+ tree with a fixed height of three.
+// The slots (integer IDs) of all keys, in key order: a counted B+ tree with a fixed height of
+// three.
 //
 //   groups        [ … ]                           live key count, first key of each leaf
 //     leaves      [ ≤ 256 ] [ ≤ 256 ] …           live key count
@@ -149,7 +150,10 @@ function lowerBound(heads: Int32Array, from: number, to: number, head: number): 
 
 export const LEAF_SLOTS = 256;
 const GROUP_LEAVES = 256;
-/** Adjacent leaves with at most this many slots together are merged after a removal. */
+/**
+ * After a removal, two adjacent leaves are merged if their combined size does not exceed this
+ * number of slots.
+ */
 const MERGED_LEAF_SLOTS = 160;
 /** The number of entries that move to the new node when an append splits a leaf or group. */
 const APPEND_SPLIT_ENTRIES = 16;
@@ -161,7 +165,7 @@ class Leaf extends AbbreviatedKeys {
   /** Restored leaves are views of one shared array. A short leaf gets its own copy to grow. */
   slots: Uint32Array;
   readonly #keyOf: KeyOf;
-  /** Most searches compare with the first key. */
+  /** Caches the leaf's first key, because most searches compare with it. */
   #first: string | undefined;
 
   /** Takes ownership of `slots`. Their heads are computed lazily, on the first search. */

@@ -4,7 +4,9 @@
 import { KeyValueChunks } from "../../wire/key-value.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 
-/** `clear` may leave this many stale buffer references for later entries to overwrite. */
+/**
+ * The maximum number of stale buffer references that `clear` leaves for later entries to overwrite.
+ */
 const MAX_STALE_REFS = 64;
 
 export class KeyValueList implements KeyValueColumns {
@@ -17,10 +19,10 @@ export class KeyValueList implements KeyValueColumns {
   #isEncoding = false;
 
   /**
-   * If the list is large, moves its entries into `chunks`, encoded with field tag `tag`. This
-   * bounds the list, because growing an array of a million elements blocks for 65 ms, and because
-   * the entries are views that pin database pages. Returns false if it must be called again before
-   * more entries are added.
+   * If the list is large, moves its entries into `chunks`, encoded with field tag `tag`. The list
+   * must stay short for two reasons: growing an array of a million elements blocks the event loop
+   * for 65 ms, and the entries are views that keep database pages in memory. Returns false if the
+   * caller must call this method again before it adds more entries.
    */
   flushIfLarge(tag: number): boolean {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;

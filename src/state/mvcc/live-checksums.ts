@@ -1,4 +1,5 @@
-// The checksum of every live key's newest record (`recordChecksum`), and their sum.
+// The checksum of every live key's newest record (`recordChecksum`), and the sum of these
+// checksums. Keys are identified by their slots (integer IDs in the key index).
 //
 // The per-key values let a read detect that its record has changed on disk. The sum lets members
 // compare their data in constant time: it depends only on the applied entries, not on how far a

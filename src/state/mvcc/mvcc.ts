@@ -1,7 +1,8 @@
 // The multi-version key-value store. Every change to a key appends a record under a new revision,
 // and old records stay readable until they are compacted. This class performs writes and tracks
-// which revisions are visible. Reads are in ../range/, and the rest is in txn.ts, compaction.ts,
-// hash.ts and restore.ts.
+// which revisions are visible. Reads are in ../range/. Transactions, compaction, hashing and
+// startup are in ../txn/, compaction.ts, hash.ts and restore.ts. Keys are identified by their slots
+// (integer IDs in the key index).
 //
 // A write transaction at current revision r runs as:
 //
@@ -76,7 +77,8 @@ export class Mvcc {
   /** Earlier revisions are compacted; -1 before the first compaction. */
   compactRevision = -1;
   /**
-   * Revisions in use by multi-step readers. Compaction waits for them, so pins must be released.
+   * The revisions that multi-step readers are using. Compaction waits for these readers, so every
+   * pin must be released.
    */
   readonly pins: RevisionPins = new RevisionPins();
   /** The number of keys that one step of a large request reads. */

@@ -8,7 +8,7 @@ import type { RecordCopies } from "../../storage/record-copies.ts";
 import type { RecordUse } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 
-/** Reading this many bytes of a value costs about as much as the fixed work per record. */
+/** The number of value bytes that cost about as much to read as the fixed work per record. */
 const COST_BYTES = 4096;
 
 /** Returns the cost of a record of `sizeBytes`, in units of a step's record budget. */
@@ -34,8 +34,8 @@ export interface RecordStore {
    */
   attempt(read: () => void): boolean;
   /**
-   * Calls `task`, possibly synchronously, once the records that recent `attempt` calls missed are
-   * cached.
+   * Calls `task`, possibly synchronously, once the cache contains the records for which recent
+   * `attempt` calls failed.
    */
   afterPrefetch(task: () => void): void;
   /**

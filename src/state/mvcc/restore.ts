@@ -110,7 +110,7 @@ export class Restore {
   }
 
   /**
-   * Writes a checkpoint of the progress so far to `write`, so that a member that is repeatedly
+   * Passes a checkpoint of the index built so far to `write`, so that a member that is repeatedly
    * killed during startup still makes progress.
    */
   *writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {

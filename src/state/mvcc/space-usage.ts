@@ -6,8 +6,9 @@
 //   compact                                       history -= each deleted record
 //   restore   replays each record as a put or a delete
 //
-// Each slot caches its record size and prefix tree node, so a put costs only a few additions. The
-// tree is walked only for a new key, or when compacting a key that has left the index.
+// For each slot (a key's integer ID in the key index), we cache the record size and the prefix tree
+// node, so a put costs only a few additions. The tree is walked only for a new key, or when
+// compacting a key that has left the index.
 //
 // A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
 // Page overhead is not included.
@@ -180,9 +181,9 @@ export class SpaceUsage {
   }
 
   /**
-   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
-   * dates from the start of the checkpoint and may lag the keys, so the caller must then call
-   * `replayed` for each later record that the keys already include.
+   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals` was
+   * captured at the start of the checkpoint, whereas the keys were copied later. The caller must
+   * therefore call `replayed` for each later record that the checkpointed keys already include.
    */
   finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
     this.tree.load(tree);
@@ -247,7 +248,7 @@ export class SpaceUsage {
 
   /**
    * Prunes the prefix tree, which takes a few milliseconds per million keys. Pruning is rare,
-   * because folded nodes stay folded.
+   * because directories that were merged into their parents stay merged.
    */
   #prune(): void {
     const moved = this.tree.prune();

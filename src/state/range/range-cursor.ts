@@ -58,7 +58,7 @@ function scanLimitOf(view: RangeView): number {
 
 /** Scratch space for slots. It is used only within a step, so all scans share it. */
 const slotScratch = new Uint32Array(1024);
-/** Walking this many history nodes costs about as much as visiting one key. */
+/** The number of key history nodes that cost about as much to walk as visiting one key. */
 const NODES_PER_KEY_COST = 64;
 
 export abstract class KeyScan {
@@ -80,8 +80,8 @@ export abstract class KeyScan {
   protected weight = 0;
 
   /**
-   * The caller must have checked `revisionError`. `now` is the newest revision that the read may
-   * see.
+   * The caller must have checked the revision with `Mvcc.revisionError`. `newestRevision` is the
+   * newest revision that the read may see.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
     this.mvcc = mvcc;
@@ -98,7 +98,8 @@ export abstract class KeyScan {
         : rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#scanLimit = scanLimitOf(view);
     this.#isKeyOrder = isKeyOrder(view);
-    // Live counts apply only to the newest revision, and are inconsistent during a paused write.
+    // The index's counts of live keys apply only to the newest revision, and are inconsistent while
+    // a write transaction is paused between steps.
     this.#isTotalKnown = this.revision === mvcc.readRevision && !mvcc.isPaused;
     if (this.#isTotalKnown) result.total = mvcc.index.countLive(from, this.#to);
     this.from = this.#isTotalKnown && view.countOnly ? undefined : from;
@@ -206,7 +207,7 @@ export class KeysOnlyEncoder {
 // Loads a batch of records in revision order, for page locality, and returns them in insertion
 // order. It can pause after any record, because values may be large.
 
-/** Reading this many bytes of a value costs about as much as visiting one key. */
+/** The number of value bytes that cost about as much to read as visiting one key. */
 const COST_BYTES = 1024;
 /** Smaller batches are not worth sorting. */
 const MIN_SORTED_BATCH = 64;

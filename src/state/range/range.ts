@@ -41,8 +41,8 @@ export function range(
 }
 
 /**
- * Reads a single key without a cursor. The caller must have checked `revisionError`. `now` is the
- * newest revision that the read may see.
+ * Reads a single key without a cursor. The caller must have checked the revision with
+ * `Mvcc.revisionError`. `newestRevision` is the newest revision that the read may see.
  */
 export function rangeOne(
   mvcc: Mvcc,
@@ -80,8 +80,8 @@ export interface RangeReader {
 }
 
 /**
- * Opens an incremental reader. The caller must have checked `revisionError`. `now` is the newest
- * revision that the read may see.
+ * Opens an incremental reader. The caller must have checked the revision with `Mvcc.revisionError`.
+ * `newestRevision` is the newest revision that the read may see.
  */
 export function openRange(
   mvcc: Mvcc,

@@ -5,8 +5,8 @@
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
 // Both passes read the same revision, which is pinned against compaction. Measuring rarely touches
-// the disk, because space accounting knows the size of each key's newest record. Only keys that
-// have changed since the revision need their records read.
+// the disk, because space accounting knows the size of each key's newest record. A record has to be
+// read only if its key has changed since the requested revision.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
@@ -24,7 +24,10 @@ const slots = new Uint32Array(MAX_COPIES);
 const copies = new RecordCopies();
 /** The slot of each record in `copies`. */
 const copiedSlots = new Uint32Array(MAX_COPIES);
-/** Look up a few more keys than will probably fit, because values vary in size. */
+/**
+ * The number of extra keys to look up beyond those that are expected to fit, because values vary in
+ * size.
+ */
 const SPARE_KEYS = 8;
 
 export class SizedRange {
@@ -57,8 +60,8 @@ export class SizedRange {
   }
 
   /**
-   * `revisionError` must have accepted the revision. `onRevoked` is called when a snapshot is about
-   * to replace the store, and must call `close`.
+   * The caller must have checked the revision with `Mvcc.revisionError`. `onRevoked` is called when
+   * a snapshot is about to replace the store, and must call `close`.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onRevoked: () => void) {
     this.#mvcc = mvcc;
@@ -68,7 +71,8 @@ export class SizedRange {
     this.#first = latin1(bytes, view.keyStart, view.keyEnd);
     this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#from = this.#first;
-    // Live counts apply only to the newest revision, and are inconsistent during a paused write.
+    // The index's counts of live keys apply only to the newest revision, and are inconsistent while
+    // a write transaction is paused between steps.
     this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isPaused;
     if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#first, this.#to);
     this.#onRevoked = onRevoked;
@@ -210,8 +214,8 @@ export class SizedRange {
     if (!this.more && passesFilters(this.#view, history.foundMain, history.foundCreated)) {
       this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
       if (!this.more) {
-        // Do this first, because a cache miss aborts the attempt and the key is then measured
-        // again.
+        // Compute the size before counting the key, because a cache miss aborts `records.attempt`,
+        // and the key is then measured again.
         this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
         this.keyCount++;
       }

@@ -17,7 +17,7 @@ import { KeyScan, KeysOnlyEncoder, RecordLoader } from "./range-cursor.ts";
 
 /** Keys whose records are loaded together. */
 const CHUNK_KEYS = 256;
-/** One sort step costs about as much as visiting this many keys. */
+/** The cost of one sort step, expressed as the number of keys that could be visited instead. */
 const SORT_COST = 512;
 
 const recordView = new KeyValueView();
@@ -297,7 +297,7 @@ class TopKSelect implements Job {
 // the heads, which are contiguous in memory, whereas the values are scattered.
 
 const HEAD_BYTES = 6;
-/** Comparing this many bytes costs about as much as one move in the sort. */
+/** The number of bytes that cost about as much to compare as one move in the sort. */
 const COST_BYTES = 256;
 
 interface ValueBlock {

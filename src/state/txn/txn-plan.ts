@@ -45,11 +45,11 @@ export class TxnPlan implements Job {
   succeeded = false;
   readonly fields: number[] = [];
   /**
-   * Operation i is `bytes[starts[i] … ends[i])`. For a transaction, `starts[i]` is 1 if its
-   * compares hold, else 0.
+   * Operation i is `bytes[starts[i] … ends[i])`. For a nested transaction, `starts[i]` is instead 1
+   * if its compares succeeded and 0 otherwise.
    */
   readonly starts: number[] = [];
-  /** For a transaction, the index after its last operation. */
+  /** For a nested transaction, `ends[i]` is instead the index after its last operation. */
   readonly ends: number[] = [];
   readonly #mvcc: Mvcc;
   readonly #bytes: Uint8Array;

@@ -27,11 +27,12 @@ export class OpResult {
   range: RangeResult | null = null;
   previous: KeyValueList | null = null;
   /**
-   * For a nested transaction: whether its compares held, and the index after its last operation.
+   * For a nested transaction: whether its compares succeeded, and the index after its last
+   * operation.
    */
   succeeded = false;
   end = 0;
-  /** Size of the response inside ResponseOp; set by `sizeTxnOps`. */
+  /** The encoded size of the response inside its ResponseOp. Set by `sizeTxnOps`. */
   sizeBytes = 0;
 
   constructor(field: number) {
@@ -232,7 +233,10 @@ export class TxnResponseEncoder implements Job {
     this.#sizedFrom = txn.ops.length;
   }
 
-  /** Sizes some operations. Call it until it returns true, and then call `step`. */
+  /**
+   * Computes the sizes of some operations. Call this method until it returns true, and then call
+   * `step`.
+   */
   size(): boolean {
     for (let left = STEP_ITEMS; left > 0 && this.#sizedFrom > 0; ) {
       const to = this.#sizedFrom--;

@@ -36,8 +36,9 @@ const RANGE_KEYS = 256;
 
 const put = new PutView();
 /**
- * A transaction skips its remaining ranges once it has read this many bytes, and its response is
- * not sent. Without a limit, it could read the whole store 128 times, or more with nesting.
+ * The maximum total size of the ranges in a transaction. A transaction that exceeds it skips its
+ * remaining ranges, and its response is not sent. Without a limit, a transaction could read the
+ * whole store 128 times, or more with nesting.
  */
 export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
@@ -48,7 +49,10 @@ const oldKeyValue = new KeyValueView();
 export interface TxnOptions {
   /** True if a client is waiting for the response. Otherwise ranges are skipped. */
   readonly isAwaited: boolean;
-  /** True if all operations are ranges. They then read one revision without a write transaction. */
+  /**
+   * True if all operations are ranges. Such a transaction reads at a single revision and does not
+   * begin an MVCC write transaction.
+   */
   readonly isReadOnly: boolean;
 }
 

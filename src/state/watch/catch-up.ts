@@ -7,8 +7,8 @@
 //   nextRevision   17   17   18 │ 9000 9002 │ 500000            one round, three slices
 //                  └─ slice 1 ──┘ └slice 2─┘ └slice 3┘
 //
-// A slice ends at the first revision boundary after 1000 records or 1 MiB of events. It serves only
-// as many watchers as fit in one step's budget, so it is usually read and sent before any new
+// A slice ends at the first revision boundary after 1000 records or 1 MiB of events. A slice serves
+// only as many watchers as fit in one step's budget, so it is usually read and sent before any new
 // revision is applied. A watcher that reaches the current revision becomes synced. A watcher whose
 // next revision has been compacted is canceled.
 //
@@ -229,7 +229,10 @@ export class CatchUp implements DeliveryGate {
     return members;
   }
 
-  /** Offers one slice of records to the fan-out. Returns the last revision that was fully read. */
+  /**
+   * Passes one slice of records to the fan-out, which matches them to watchers. Returns the last
+   * revision that was fully read.
+   */
   #read(members: readonly Watcher[]): number {
     const fanOut = this.#fanOut;
     const { sliceBytes, revisionRecords } = this.#limits;
@@ -401,7 +404,7 @@ class LargeRevision {
     const { pins } = this.#mvcc;
     pins.remove(this.revision - 1);
     pins.revocable.delete(this.close);
-    // The watchers before `#next` are synced by now, or in another group.
+    // The watchers before `#next` were already removed, and may have joined another group since.
     for (; this.#next < this.members.length; this.#next++) {
       this.#index.remove(this.members[this.#next]!);
     }

@@ -1,5 +1,6 @@
-// Encodes and sends WatchResponses. For a group with several watchers, a small response is encoded
-// once as a template, and each watcher gets a copy with its own watch ID patched in.
+// Encodes and sends WatchResponses. Watchers that receive the same events form a group (see
+// watcher-index.ts). For a group with several watchers, a small response is encoded once as a
+// template, and each watcher gets a copy with its own watch ID patched in.
 //
 //   │ header: the same for all │ 0x10 id │ events: the same for the group │
 
@@ -19,7 +20,7 @@ import { type Watcher, type WatchLimits, type WatchSink, WRITE_COST } from "./wa
 const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
 const FRAGMENT_BYTES = 2;
-/** Copying this many bytes takes about as long as the fixed work for a small response. */
+/** The number of bytes that take about as long to copy as the fixed work for a small response. */
 const COST_BYTES = 512;
 /**
  * A response at an offset below this value starts a new output buffer, and therefore costs a socket
@@ -255,7 +256,8 @@ const MOD_REVISION_TAG = 3 << 3;
 const ARENA_BYTES = 64 * 1024;
 const largerArenas = new BufferPool();
 /**
- * `clear` may leave this many stale references to small records for the next batch to overwrite.
+ * The maximum number of stale references to small records that `clear` leaves for the next batch to
+ * overwrite.
  */
 const MAX_STALE_REFS = 64;
 
@@ -424,7 +426,7 @@ interface CacheEntry {
   before: RecordView | null | undefined;
 }
 
-/** The cache is cleared when it reaches this many keys. */
+/** The maximum number of keys in the cache. The cache is cleared when it is full. */
 const MAX_CACHED_KEYS = 4096;
 /** The cache is also cleared when the buffers that its records keep alive exceed this size. */
 const MAX_RETAINED_BYTES = 16 * 1024 * 1024;

@@ -1,6 +1,7 @@
-// Fans events out to watchers. `offer` matches an event against the watcher groups in an index, and
-// adds it to the batch if any group wants it. `deliver` then sends each group its events. Synced
-// and unsynced watchers use separate instances.
+// Fans events out to watchers. Watchers with the same range and options form a group (see
+// watcher-index.ts). `offer` matches an event against the groups, and adds the event to the batch
+// if any group wants it. `deliver` then sends each group its events. Synced and unsynced watchers
+// use separate instances.
 //
 // A response always contains whole revisions. Small revisions are batched, because one response
 // with 50 events is cheaper for a client than 50 responses.
@@ -28,6 +29,7 @@ export class FanOut {
   readonly #batch: EventBatch;
   readonly #limits: WatchLimits;
   readonly #found: WatcherGroup[] = [];
+  /** The groups that have pending events. */
   #dirty: WatcherGroup[] = [];
   /**
    * The delivery cursor: the index of the current group in `#dirty`, and the range of that group's

@@ -27,7 +27,8 @@ interface Notification {
   readonly set: ReadonlySet<KeyListener>;
   readonly event: KeyEvent | null;
   /**
-   * A snapshot of `set`, taken at the first call, because callbacks may add and remove listeners.
+   * A copy of `set`, taken before the first listener is called, because listeners may subscribe and
+   * unsubscribe during the calls.
    */
   listeners: readonly KeyListener[] | undefined;
   next: number;

@@ -7,11 +7,13 @@
 //                                            └─ watchers created during the delivery join here
 //
 // Invariant: all synced watchers share one position. They have been sent everything up to
-// `sentRevision`, except for the events pending in the fan-out. A watcher created during a delivery
-// is treated as a future watcher until its start revision is next.
+// `sentRevision`, except for the events pending in the fan-out (fan-out.ts). A watcher that is
+// created during a delivery is treated as a "future" watcher: it waits until its start revision is
+// the next revision to be delivered.
 //
-// If the queue overflows, or a transaction has too many changes to list, all synced watchers are
-// sent the events before that revision and then become unsynced.
+// If the queue overflows, or a transaction has too many changes for `TxnChanges` to list, events
+// are dropped. All synced watchers then receive the events before the first dropped revision and
+// become unsynced.
 
 import { assert } from "../../base/assert.ts";
 import { Heap } from "../../base/heap.ts";
@@ -264,8 +266,8 @@ export class SyncedWatchers implements DeliveryGate {
 // A min-heap of the watchers whose start revision is in the future.
 
 /**
- * Canceled watchers are deleted lazily. The heap is purged only once it contains more than this
- * many of them.
+ * Canceled watchers are deleted lazily. The heap is purged only once their number exceeds this
+ * limit.
  */
 const MAX_CANCELED_IN_HEAP = 1000;
 

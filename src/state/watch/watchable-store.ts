@@ -245,7 +245,9 @@ export class WatchableStore {
     return this.#synced.canHold;
   }
 
-  /** Notifies in-process listeners, but holds the watchers' events for a later `flush`. */
+  /**
+   * Notifies in-process listeners, but leaves the watchers' events pending until a later `flush`.
+   */
   hold(): void {
     this.#serveListeners();
   }

@@ -8,7 +8,7 @@ import { assert } from "../../base/assert.ts";
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { EVENT_FLAGS, type Watcher, WatchFlag } from "./watcher.ts";
 
-/** A group releases its `pending` array after a delivery if the array is longer than this. */
+/** A group releases its `pending` array after a delivery if the array exceeds this length. */
 const MAX_RETAINED_PENDING = 256;
 
 // Shared empty arrays for new groups. Most groups have a single watcher, so this saves about 200
@@ -24,7 +24,7 @@ export class WatcherGroup {
   readonly since: number;
   members: Watcher[] = noMembers;
   next: WatcherGroup | null = null;
-  /** The first `unserved` members have not been sent the response that is being delivered. */
+  /** The first `unservedCount` members have not been sent the response that is being delivered. */
   unserved = 0;
   /** The first `pendingCount` elements are the batch indexes of this group's events, in order. */
   pending: number[] = nothingPending;

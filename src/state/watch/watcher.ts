@@ -59,7 +59,8 @@ export class Watcher {
   /** True when the watcher has received events since its last progress notification was due. */
   hasRecentEvents = false;
   /**
-   * True if the stream became blocked during the current slice, so the watcher must not advance.
+   * True if the stream became blocked while a slice of history was being sent (see catch-up.ts).
+   * `nextRevision` must then not advance to the end of that slice.
    */
   isHeld = false;
   /** The watcher's group, and its position in the group's `members`. */
@@ -163,16 +164,19 @@ export interface WatchLimits {
   responseBytes: number;
   /** Limits the revisions per response, as etcd does, because clients may rely on it. */
   responseRevisions: number;
-  /** The size of a history slice: about 1 ms of work, and no more revisions than one response. */
+  /**
+   * The maximum records in a slice of history for unsynced watchers. A slice takes about 1 ms, and
+   * has no more revisions than one response.
+   */
   sliceRecords: number;
   sliceBytes: number;
-  /** A revision with more records than this is read in several steps. */
+  /** A revision whose number of records exceeds this limit is read in several steps. */
   revisionRecords: number;
   /** Larger responses are split for watchers that allow it. */
   fragmentBytes: number;
   /**
-   * After a delivery, new events are batched during a pause of this many milliseconds for each
-   * response sent.
+   * After a delivery, sending pauses so that new events are batched. The length of the pause is
+   * this value multiplied by the number of responses that the delivery sent.
    */
   pauseMsPerResponse: number;
   /** Shorter pauses are skipped. */
