@@ -91,7 +91,7 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
       respond({ header: member.headers.at(), quotas: quotaUsage(member) });
     }),
     unaryRpc(Paths.Admin.Status, (call, _request, respond) => {
-      member.health.report(audienceOf(member, call), (report) => {
+      member.health.report(callerAudience(member, call), (report) => {
         respond({ ...report, header: member.headers.at() });
       });
     }),
@@ -272,7 +272,7 @@ function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
 }
 
 /** Classifies the caller, which determines how much of the health report the caller may see. */
-function audienceOf({ auth, canAuthenticate }: AdminBackend, call: UnaryCall): Audience {
+function callerAudience({ auth, canAuthenticate }: AdminBackend, call: UnaryCall): Audience {
   if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";
   return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";

@@ -40,7 +40,7 @@ interface ThrottleAdmin extends ServiceContext, Proposer {
 /** Limits the size of a throttle's key, and the cost of matching a write against the selector. */
 const MAX_SELECTOR_BYTES = 2048;
 /** Upper bound of the rate and of the duration (ms), so that both fit into the stored value. */
-const MAX_NUMBER = 1e14;
+const MAX_RATE_OR_DURATION = 1e14;
 
 export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
   return [
@@ -61,9 +61,11 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
   const selector = normalize(request.selector);
   if (selector instanceof RpcError) {
     call.fail(selector);
-  } else if (block ? writesPerSecond !== 0 : writesPerSecond < 1 || writesPerSecond > MAX_NUMBER) {
+  } else if (
+    block ? writesPerSecond !== 0 : writesPerSecond < 1 || writesPerSecond > MAX_RATE_OR_DURATION
+  ) {
     call.fail(invalid("set either a positive writes_per_second or block"));
-  } else if (durationMs < -1 || durationMs > MAX_NUMBER) {
+  } else if (durationMs < -1 || durationMs > MAX_RATE_OR_DURATION) {
     call.fail(invalid("duration_ms is out of range"));
   } else if (!isActive(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
     const message = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
@@ -79,13 +81,18 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
         ? Number.POSITIVE_INFINITY
         : Math.floor(member.clock.wallMs()) + (durationMs || DEFAULT_THROTTLE_MS);
     const value = latin1Bytes(encodeLimit({ writesPerSecond, expiresUnixMs }));
-    propose(member, call, RequestField.Put, encodePutRequest({ key: keyOf(selector), value }));
+    propose(
+      member,
+      call,
+      RequestField.Put,
+      encodePutRequest({ key: throttleKey(selector), value }),
+    );
   }
 }
 
 function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector): void {
   if (isActive(member, selector)) {
-    const request = encodeDeleteRangeRequest({ key: keyOf(selector) });
+    const request = encodeDeleteRangeRequest({ key: throttleKey(selector) });
     propose(member, call, RequestField.DeleteRange, request);
     return;
   }
@@ -116,7 +123,7 @@ function isActive({ throttles }: ThrottleAdmin, selector: ClientSelector): boole
   return throttles.active.some((throttle) => encodeSelector(throttle.selector) === name);
 }
 
-function keyOf(selector: ClientSelector): Uint8Array {
+function throttleKey(selector: ClientSelector): Uint8Array {
   return latin1Bytes(THROTTLE_PREFIX + encodeSelector(selector));
 }
 

@@ -80,12 +80,12 @@ export class WatchScheduler {
   deliver(): void {
     const store = this.#store;
     if (store.isDelivering) {
-      store.hold();
+      store.deferFlush();
       return;
     }
     const beganMs = this.#clock.monotonicMs();
-    if (beganMs < this.#pausedUntilMs && store.canHold) {
-      store.hold();
+    if (beganMs < this.#pausedUntilMs && store.canDeferFlush) {
+      store.deferFlush();
       this.#pauseTimer ??= this.#clock.after(this.#pausedUntilMs - beganMs, this.#endPause);
       return;
     }

@@ -91,7 +91,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     index,
     state.appliedIndex,
   );
-  state.leases.epoch.enter(term);
+  state.leases.epoch.observeTerm(term);
   try {
     // A leader's first entry is empty.
     if (data.length > 0) applyRequest(state, data, outcome);
@@ -175,7 +175,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
   }
   if (outcome.error !== null) return;
   outcome.fitsQuota =
-    state.quota.isAvailable(costBoundOf(field, end - start)) ||
+    state.quota.isAvailable(costUpperBound(field, end - start)) ||
     state.quota.isAvailable(costOf(field, data, start, end));
   outcome.continuation = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
@@ -242,7 +242,7 @@ export function costOf(field: number, data: Uint8Array, start: number, end: numb
 }
 
 /** Returns an upper bound on `costOf` without parsing the request, as a fast path. */
-function costBoundOf(field: number, length: number): number {
+function costUpperBound(field: number, length: number): number {
   switch (field) {
     case RequestField.Put:
       return PUT_OVERHEAD_BYTES + length;
@@ -397,7 +397,7 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   // leases in the meantime. If the proposal comes from an earlier term, apply only the checkpoints
   // that reset a lease to its full TTL, because such a checkpoint cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
-  if (isCurrent) leases.epoch.declare();
+  if (isCurrent) leases.epoch.markLeaderDeclared();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
     if (isCurrent || remainingTTL === 0) leases.checkpoint(id, remainingTTL, true, true);
   }
@@ -419,7 +419,7 @@ const alarm: Handler["handle"] = (state, bytes, start, end, outcome) => {
 const clusterVersionSet: Handler["handle"] = (state, bytes, start, end, outcome) => {
   const { ver } = decodeClusterVersionSetRequest(bytes, start, end);
   if (!isVersion(ver)) outcome.skip(`invalid cluster version "${ver}"`);
-  else if (state.members.isAhead(ver)) {
+  else if (state.members.isVersionTooNew(ver)) {
     throw new UnsupportedEntry(outcome.index, `the cluster version ${ver}`);
   } else state.members.setClusterVersion(ver);
 };

@@ -125,7 +125,7 @@ export class Members {
     switch (change.type) {
       case ConfChangeType.ConfChangeAddNode:
       case ConfChangeType.ConfChangeAddLearnerNode: {
-        const context = contextOf(change);
+        const context = decodeChangeContext(change);
         if (context === undefined) return MalformedChange;
         if (context.isPromote) return this.#validatePromotion(nodeId);
         const asLearner = change.type === ConfChangeType.ConfChangeAddLearnerNode;
@@ -136,7 +136,7 @@ export class Members {
         return this.isLastVoter(nodeId) ? Errors.MemberNotEnoughStarted : null;
       case ConfChangeType.ConfChangeUpdateNode: {
         if (!this.#members.has(nodeId)) return Errors.MemberNotFound;
-        const context = contextOf(change);
+        const context = decodeChangeContext(change);
         if (context === undefined) return MalformedChange;
         return this.#isUrlUsed(context.peerUrls, nodeId) ? Errors.PeerURLExist : null;
       }
@@ -158,7 +158,7 @@ export class Members {
       this.#remove(nodeId);
       return;
     }
-    const { isPromote, ...added } = contextOf(change)!;
+    const { isPromote, ...added } = decodeChangeContext(change)!;
     const known = this.#members.get(nodeId);
     if (isPromote) known!.isLearner = false;
     else if (change.type === ConfChangeType.ConfChangeUpdateNode) known!.peerUrls = added.peerUrls;
@@ -213,7 +213,7 @@ export class Members {
   }
 
   /** Reports whether a cluster of this version is too new for this member. */
-  isAhead(clusterVersion: string): boolean {
+  isVersionTooNew(clusterVersion: string): boolean {
     return compareMinor(this.#serverVersion, clusterVersion) < 0;
   }
 
@@ -241,7 +241,7 @@ export class Members {
   }
 
   #useClusterVersion(version: string): void {
-    if (this.isAhead(version)) {
+    if (this.isVersionTooNew(version)) {
       throw new InvariantError(
         "invalid downgrade; server version is lower than determined cluster version " +
           `(server ${this.#serverVersion}, cluster ${version})`,
@@ -301,7 +301,7 @@ export function isVersion(text: string): boolean {
 }
 
 /** Decodes a change's context. Returns undefined if it is malformed or describes another member. */
-function contextOf(change: ConfChange): MemberChange | undefined {
+function decodeChangeContext(change: ConfChange): MemberChange | undefined {
   try {
     const context = decodeMember(change.context);
     return context.id === change.nodeId && context.id !== 0n ? context : undefined;

@@ -28,7 +28,7 @@ test("a new directory has auth revision 1, and authentication stays enabled afte
 test("opening in steps reports its progress", () => {
   const s = new AppliedState();
   for (let n = 0; n < 100; n++) s.put(`${n % 7}`, `${n}`);
-  const opening = State.opening(stateOptions(s.store));
+  const opening = State.startLoading(stateOptions(s.store));
   const progress: number[] = [];
   while (!opening.step(30)) progress.push(opening.recordCount);
   assert.deepEqual([...new Set(progress)], [0, 30, 60, 90, 100]);

@@ -122,7 +122,7 @@ export class State {
    * Starts loading the state incrementally. With an index checkpoint, only the records after it are
    * read. `step` throws IndexCheckpointError if the checkpoint is unusable.
    */
-  static opening(options: StateOptions, checkpoint?: CheckpointSource): StateLoader {
+  static startLoading(options: StateOptions, checkpoint?: CheckpointSource): StateLoader {
     return new StateLoader(options, new State(options), checkpoint);
   }
 
@@ -161,11 +161,11 @@ export class State {
     this.members.clear();
     this.alarms.clear();
     this.authStore.adopt(authStore);
-    this.restoreRest(unfinishedCompactions);
+    this.finishRestore(unfinishedCompactions);
   }
 
   /** Loads the small buckets and resumes unfinished compactions. */
-  restoreRest(unfinishedCompactions: readonly CompactionProgress[]): void {
+  finishRestore(unfinishedCompactions: readonly CompactionProgress[]): void {
     for (const compaction of unfinishedCompactions) {
       this.compaction.resume(compaction);
       const fields = { "scheduled-compact-revision": compaction.revision };
@@ -292,7 +292,7 @@ export class StateLoader {
   /** Reads about `budget` records. Returns true when the state is complete. */
   step(budget: number): boolean {
     if (!this.#keys.step(budget)) return false;
-    this.state.restoreRest(this.#keys.unfinishedCompactions);
+    this.state.finishRestore(this.#keys.unfinishedCompactions);
     return true;
   }
 }
@@ -327,8 +327,8 @@ export class KeySpaceLoader {
    * Does one step of the work that needs only the checkpoint, not the records. Returns true when
    * done.
    */
-  loadAhead(): boolean {
-    return this.#restore.load() && this.mvcc.index.hashMore();
+  preloadCheckpoint(): boolean {
+    return this.#restore.load() && this.mvcc.index.hashLoadedKeys();
   }
 
   /** The number of records read so far. */

@@ -198,7 +198,7 @@ function checkAdminOrSelf(
 /** Bytes encoded per step (under 0.5 ms). */
 const STEP_BYTES = 50_000;
 /** Fixed overhead per item, counted against `STEP_BYTES`. */
-const ITEM_BYTES = 50;
+const ITEM_OVERHEAD_BYTES = 50;
 /** The number of compared characters that cost as much as moving one element in the sort. */
 const CHARACTERS_PER_MOVE = 64;
 
@@ -251,7 +251,7 @@ function sendList<Item extends { readonly length: number }>(
   const step = (): boolean => {
     const start = next;
     for (let left = STEP_BYTES; left > 0 && next < items.length; next++) {
-      left -= ITEM_BYTES + items[next]!.length;
+      left -= ITEM_OVERHEAD_BYTES + items[next]!.length;
     }
     const chunk = encode(items.slice(start, next));
     chunks.push(chunk);

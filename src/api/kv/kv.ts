@@ -7,7 +7,7 @@
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import { putCostOf } from "../../state/accounting/quota.ts";
+import { putCostForLengths } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -82,7 +82,7 @@ export class KvService {
       call.fail(error);
       return;
     }
-    const costBytes = putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
+    const costBytes = putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
     const response = new PutWaiter(member, call, end - start);
     admission.write(call, RequestField.Put, bytes, start, end, costBytes, response);
   };

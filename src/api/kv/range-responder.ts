@@ -30,7 +30,7 @@ const METHOD = Paths.KV.Range;
  * The number of keys whose encoded size is computed in the first step (about 0.5 ms). Most ranges
  * have fewer keys.
  */
-const KEYS_SIZED_INITIALLY = 2000;
+const FIRST_STEP_MEASURED_KEYS = 2000;
 /** Keys read per step (about 1 ms if their pages are in the page cache). */
 const KEYS_PER_STEP = 250;
 
@@ -68,7 +68,7 @@ export class RangeResponder {
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
     const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.revoke());
-    const isMeasured = sizedRange.measure(KEYS_SIZED_INITIALLY);
+    const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
       sizedRange.close();
       return false;
@@ -126,7 +126,7 @@ export class RangeResponder {
 
 const EMPTY = new Uint8Array(0);
 /** The number of keys whose encoded size is computed per step (up to 0.5 ms). */
-const SIZES_PER_STEP = 1000;
+const MEASURED_KEYS_PER_STEP = 1000;
 
 /**
  * Called when the whole range has been read. `readMs` excludes time spent waiting for the client.
@@ -176,7 +176,7 @@ class StreamedRange implements ResponseSource {
         this.close();
         return true;
       }
-      const isMeasured = this.#range.measure(SIZES_PER_STEP);
+      const isMeasured = this.#range.measure(MEASURED_KEYS_PER_STEP);
       this.#readMs += clock.monotonicMs() - startMs;
       if (!isMeasured) return false;
       this.send();

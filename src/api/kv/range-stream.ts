@@ -92,7 +92,7 @@ class RangeStream {
    * True if the request has a sort target but no sort order. etcd then sorts each chunk separately,
    * whereas we sort the whole range. The results match if the range fits into one chunk.
    */
-  readonly #isSorted: boolean;
+  readonly #needsSort: boolean;
   #sorter: RangeReader | null = null;
   /**
    * The key and range end of the part of the range that is not read yet. `#view` holds offsets into
@@ -106,6 +106,7 @@ class RangeStream {
   #isClosed = false;
   /** The number of KeyValues sent from the current slice. */
   #sentFromSlice = 0;
+  /** The number of KeyValues sent from all earlier slices. */
   #sentFromEarlierSlices = 0;
   /** Keys that were counted but not sent. */
   #unsentKeyCount = 0;
@@ -118,7 +119,7 @@ class RangeStream {
     this.#range = request;
     this.#view = { ...view };
     this.#bounds = copyBounds(request, view);
-    this.#isSorted = view.sortTarget !== SortTarget.KEY && !view.countOnly;
+    this.#needsSort = view.sortTarget !== SortTarget.KEY && !view.countOnly;
   }
 
   readonly start = (): void => {
@@ -167,11 +168,11 @@ class RangeStream {
       return;
     }
     const { kvs } = this.#result;
-    if ((this.#sentFromSlice === kvs.count || this.#isSorted) && !this.#isComplete) {
+    if ((this.#sentFromSlice === kvs.count || this.#needsSort) && !this.#isComplete) {
       // Without a pin, the revision may have been compacted or a snapshot may have replaced the
       // database.
       if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
-      if (!this.#isSorted) this.#readSlice();
+      if (!this.#needsSort) this.#readSlice();
       else if (!this.#sortAll()) {
         this.#pumpLater();
         return;

@@ -8,7 +8,7 @@ import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import { putCostOf } from "../../state/accounting/quota.ts";
+import { putCostForLengths } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/txn/txn.ts";
 import { hasKey, txnCostBytes } from "../../state/txn/txn-plan.ts";
@@ -148,7 +148,7 @@ const ELEMENTS_PER_OP = 4;
  * operation therefore counts twice against the limit if it is nested more than 4 levels deep, three
  * times if it is nested more than 8 levels deep, and so on.
  */
-const FREE_LEVELS = 4;
+const LEVELS_PER_COST_UNIT = 4;
 
 /**
  * Validates and classifies a decoded transaction before it is proposed. The rules and their order
@@ -179,7 +179,7 @@ export class TxnCheck {
   #validate(request: TxnRequest, maxOps: number, level: number): RpcError | null {
     const { compare, success, failure } = request;
     const count = Math.max(compare.length, success.length, failure.length);
-    this.#remainingOps -= count * Math.ceil(level / FREE_LEVELS);
+    this.#remainingOps -= count * Math.ceil(level / LEVELS_PER_COST_UNIT);
     if (count > maxOps || this.#remainingOps < 0) return Errors.TooManyOps;
     for (const { key } of compare) if (key.length === 0) return Errors.EmptyKey;
     for (const branch of [success, failure]) {
@@ -243,7 +243,7 @@ function collectChanges(ops: readonly RequestOp[]): Changes | null {
     tree.set(deletion.from, deletion.to, null);
   };
   for (const { requestDeleteRange } of ops) {
-    if (requestDeleteRange !== undefined) remove(deletionOf(requestDeleteRange));
+    if (requestDeleteRange !== undefined) remove(deletedRange(requestDeleteRange));
   }
   for (const { requestTxn } of ops) {
     if (requestTxn === undefined) continue;
@@ -268,7 +268,7 @@ function collectChanges(ops: readonly RequestOp[]): Changes | null {
   return { puts, deletions };
 }
 
-function deletionOf({ key, rangeEnd }: DeleteRangeRequest): Deletion {
+function deletedRange({ key, rangeEnd }: DeleteRangeRequest): Deletion {
   const from = latin1(key);
   if (rangeEnd.length === 0) return { from, to: `${from}\0` };
   const to = latin1(rangeEnd);
@@ -353,7 +353,7 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
   const keyLength = put.keyEnd - put.keyStart;
   const valueLength = put.valueEnd - put.valueStart;
   const { lease, ignoreValue, ignoreLease } = put;
-  branch.costBytes += putCostOf(keyLength, valueLength);
+  branch.costBytes += putCostForLengths(keyLength, valueLength);
   if (++branch.puts > 1) return false;
   return checkPut({ keyLength, valueLength, lease, ignoreValue, ignoreLease }) === null;
 }

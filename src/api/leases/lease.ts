@@ -237,7 +237,7 @@ function checkReadable(
     then();
     return;
   }
-  const keys = keysOf(leases, (slot) => member.mvcc.index.keyOf(slot));
+  const keys = attachedKeys(leases, (slot) => member.mvcc.index.keyOf(slot));
   let rejection: RpcError | null = null;
   const step = (): boolean => {
     for (let count = 0; count < KEYS_PER_STEP; count++) {
@@ -255,7 +255,7 @@ function checkReadable(
 }
 
 /** Yields the keys, plus null after each lease so that empty leases count toward the step limit. */
-function* keysOf(
+function* attachedKeys(
   leases: Iterable<Lease>,
   keyOf: (slot: number) => string,
 ): Generator<string | null, void, undefined> {

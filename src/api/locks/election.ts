@@ -23,12 +23,12 @@ import type { FailableCall } from "../common/run-for-call.ts";
 import { type Encoder, sendStreamMessage, unaryRpc } from "../common/send.ts";
 import {
   authorizeQueueRead,
-  endOfPrefix,
   type LockBackend,
   type LockQueue,
-  prefixOf,
   QueueCall,
   type QueueObservation,
+  queuePrefix,
+  queueRangeEnd,
   searchQueue,
 } from "./lock-queue.ts";
 
@@ -66,7 +66,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
       });
     }),
     unaryRpc(Paths.Election.Leader, (call, { name }, respond) => {
-      const prefix = prefixOf(name);
+      const prefix = queuePrefix(name);
       whenReadable(member, call, prefix, () => {
         const header = member.headers.at();
         searchQueue(member, call, { prefix }, (leader) => {
@@ -80,7 +80,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
       {
         kind: "server-stream",
         handle: (call, bytes, start, end) => {
-          const prefix = prefixOf(decodeLeaderRequest(bytes, start, end).name);
+          const prefix = queuePrefix(decodeLeaderRequest(bytes, start, end).name);
           return new ObserveCall(queue, call, prefix);
         },
       },
@@ -128,8 +128,8 @@ class ObserveCall extends QueueCall {
     this.#call = call;
     whenReadable(queue.member, call, prefix, () => {
       if (this.isClosed) return;
-      queue.judged.add(this);
-      this.listen(prefix, endOfPrefix(prefix));
+      queue.reauthorizer.add(this);
+      this.listen(prefix, queueRangeEnd(prefix));
       awaitLeader(this, undefined, this.#send);
     });
   }

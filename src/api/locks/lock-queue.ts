@@ -86,13 +86,13 @@ interface EnterRequest {
 /** Tracks the calls on this member that are waiting for a lock or an election. */
 export class LockQueue {
   readonly member: LockBackend;
-  readonly judged: Reauthorizer;
+  readonly reauthorizer: Reauthorizer;
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
   constructor(member: LockBackend, reauthorizer: Reauthorizer) {
     this.member = member;
-    this.judged = reauthorizer;
+    this.reauthorizer = reauthorizer;
   }
 
   /**
@@ -106,7 +106,7 @@ export class LockQueue {
   ): void {
     const { member } = this;
     const sinceMs = member.clock.monotonicMs();
-    const prefix = prefixOf(name);
+    const prefix = queuePrefix(name);
     // The caller can observe the whole queue, so it must be allowed to read it.
     const rejection = authorizeQueueRead(member, call, prefix);
     if (rejection !== null) {
@@ -119,7 +119,7 @@ export class LockQueue {
         const contender = new Contender(this, call, { prefix, lease, sinceMs }, outcome);
         if (call.isCanceled) return contender.leave();
         this.#waiting.add(contender);
-        this.judged.add(contender);
+        this.reauthorizer.add(contender);
         this.#scheduleDisconnectCheck();
         awaitLock(contender, contender, () => {
           this.end(contender);
@@ -214,7 +214,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   #hasChanged = false;
 
   constructor(queue: LockQueue, call: FailableCall, prefix: string) {
-    this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
+    this.ranges = new Set([{ from: prefix, to: queueRangeEnd(prefix) }]);
     this.username = queue.member.auth.authInfoOf(call).username;
     this.queue = queue;
     this.#call = call;
@@ -264,7 +264,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   /** Stops observing the queue. */
   onCancel(): void {
     this.isClosed = true;
-    this.queue.judged.delete(this);
+    this.queue.reauthorizer.delete(this);
     this.stopListening();
   }
 
@@ -381,12 +381,12 @@ export function authorizeQueueRead(
   call: Caller,
   prefix: string,
 ): RpcError | null {
-  const rejection = auth.checkKeys(call, "read", prefix, endOfPrefix(prefix));
+  const rejection = auth.checkKeys(call, "read", prefix, queueRangeEnd(prefix));
   return rejection === null ? null : withUnknownCode(rejection);
 }
 
 /** Returns the key prefix of the named queue. */
-export function prefixOf(name: Uint8Array): string {
+export function queuePrefix(name: Uint8Array): string {
   return `${latin1(name)}/`;
 }
 
@@ -394,7 +394,7 @@ export function prefixOf(name: Uint8Array): string {
  * Returns the end of the range of all keys that begin with `prefix`. The prefix ends with a slash,
  * and "0" is the character after it.
  */
-export function endOfPrefix(prefix: string): string {
+export function queueRangeEnd(prefix: string): string {
   return `${prefix.slice(0, -1)}0`;
 }
 

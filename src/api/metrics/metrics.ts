@@ -450,7 +450,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
  */
 const MAX_PREFIX_SERIES = 20;
 const MAX_CLIENT_SERIES = 20;
-const DEPTH = 2;
+const PREFIX_DEPTH = 2;
 const OTHER = "(other)";
 
 export function usageMetrics(member: Member): Metric[] {
@@ -622,13 +622,14 @@ function archiveMetrics(archiver: Archiver): Metric[] {
 }
 
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
-  const rows = prefixRows(mvcc.space, "", DEPTH, undefined)!;
+  const rows = prefixRows(mvcc.space, "", PREFIX_DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
   // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
   const largest = rows
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
-      value: depth === DEPTH ? sums[column]! : mvcc.space.tree.counters[node * COLUMNS + column]!,
+      value:
+        depth === PREFIX_DEPTH ? sums[column]! : mvcc.space.tree.counters[node * COLUMNS + column]!,
     }))
     .filter(({ value }) => value > 0)
     .sort((a, b) => b.value - a.value)

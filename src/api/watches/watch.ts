@@ -224,7 +224,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   }
 
   #create(request: WatchCreateRequest, authError: RpcError | null): void {
-    const range = rangeOf(request.key, request.rangeEnd);
+    const range = watchedRange(request.key, request.rangeEnd);
     const rejection = this.#rejectionReason(request, range, authError);
     if (rejection !== undefined) {
       this.#respond(NO_WATCHER, { created: true, canceled: true, cancelReason: rejection });
@@ -233,7 +233,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     const watcher = this.#member.watch.create(this.stream, {
       from: range!.from,
       to: range!.to,
-      flags: flagsOf(request),
+      flags: watchFlags(request),
       startRevision: request.startRevision,
       id: request.watchId,
     });
@@ -338,7 +338,7 @@ interface KeyRange {
 }
 
 /** Returns the watched range, or undefined if it is empty. An empty key means the smallest key. */
-function rangeOf(key: Uint8Array, rangeEnd: Uint8Array): KeyRange | undefined {
+function watchedRange(key: Uint8Array, rangeEnd: Uint8Array): KeyRange | undefined {
   const from = key.length === 0 ? "\0" : latin1(key);
   if (rangeEnd.length === 0) return { from, to: from };
   if (rangeEnd.length === 1 && rangeEnd[0] === 0) return { from, to: undefined };
@@ -346,7 +346,7 @@ function rangeOf(key: Uint8Array, rangeEnd: Uint8Array): KeyRange | undefined {
   return from < to ? { from, to } : undefined;
 }
 
-function flagsOf(request: WatchCreateRequest): number {
+function watchFlags(request: WatchCreateRequest): number {
   let flags = request.prevKv ? WatchFlag.PrevKv : 0;
   if (request.fragment) flags |= WatchFlag.Fragments;
   if (request.progressNotify) flags |= WatchFlag.Progress;

@@ -100,7 +100,7 @@ export class PrefixQuotas {
     this.#states = [];
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const enforced = this.#states.filter(({ quota }) => typeof quota !== "string");
-    this.#mvcc.space.hold(enforced.map(({ prefix }) => prefix));
+    this.#mvcc.space.setProtectedPrefixes(enforced.map(({ prefix }) => prefix));
     // Start measuring now, because scanning a large prefix takes several event-loop iterations.
     for (const { tracker } of enforced) tracker.bytes();
   }

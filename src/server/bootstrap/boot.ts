@@ -408,7 +408,7 @@ function* restoreWith(
 ): Generator<undefined, StateRead> {
   const { world, log, backend, state, memory } = deps;
   const { clock, disk, random } = world;
-  const loader = State.opening(state, checkpoint);
+  const loader = State.startLoading(state, checkpoint);
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
   let loggedMs = beganMs;

@@ -44,7 +44,7 @@ interface SchedulerDeps {
   readonly raft: Pick<Raft, "isLeader">;
   readonly state: State;
   readonly backend: Backend;
-  readonly watch: Pick<WatchableStore, "oldestNeeded">;
+  readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
   readonly proposals: Proposer;
   readonly usage: Pick<UsageMonitor, "now">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
@@ -132,7 +132,7 @@ export class MaintenanceScheduler {
   /** Handles a peer's query for the history that this member's clients still need. */
   handleRetentionRequest(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
-    const watched = this.#deps.watch.oldestNeeded();
+    const watched = this.#deps.watch.oldestUnsentRevision();
     const window = this.#window.revision(nowMs) ?? Number.POSITIVE_INFINITY;
     return retentionResponse({
       revision: Math.min(watched, window, this.#oldestRead(nowMs)),
@@ -170,7 +170,7 @@ export class MaintenanceScheduler {
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
       windowRevision: this.#window.revision(now.atMs) ?? 0,
-      watchedRevision: watch.oldestNeeded(),
+      watchedRevision: watch.oldestUnsentRevision(),
       readRevision: this.#oldestRead(now.atMs),
       largestPrefixes: () => largestPrefixesText(mvcc.space),
       isLeader: raft.isLeader,

@@ -111,7 +111,7 @@ export class IndexCheckpointer {
   #buildHashTable(): void {
     const { clock, state } = this.#deps;
     const { index } = state.mvcc;
-    const step = (): boolean => index.hashMore();
+    const step = (): boolean => index.hashLoadedKeys();
     clock.jobs.internal.run({ step }, { operation: "key hash table", peer: null }, () => {});
   }
 

@@ -115,7 +115,7 @@ export class SnapshotInstaller {
     const step = (): boolean => {
       if (this.#isStopped || this.#preloaded !== preloaded) return true;
       try {
-        if (preloaded !== undefined) return preloaded.keys.loadAhead();
+        if (preloaded !== undefined) return preloaded.keys.preloadCheckpoint();
         const checkpoint = new PartsReader(disk, checkpointPath(dataDir, savedIndex));
         this.#preloaded = preloaded = new IncomingIndex(state, savedIndex, checkpoint);
         return false;

@@ -60,8 +60,8 @@ export class PrefixTree {
   readonly #free: number[] = [];
   readonly #pinned = new Set<number>();
   /**
-   * Nodes that are exempt from pruning, like `#pinned`, but only until the next call to `hold`
-   * replaces this set.
+   * Nodes that are exempt from pruning, like `#pinned`, but only until the next call to
+   * `setProtectedPrefixes` replaces this set.
    */
   #protectedNodes: ReadonlySet<number> = new Set<number>();
   #count = 1;
@@ -160,7 +160,7 @@ export class PrefixTree {
    * Without that release, the nodes of deleted quotas would eventually fill the tree. Calls `prune`
    * whenever the tree is full.
    */
-  hold(prefixes: readonly string[], prune: () => void): void {
+  setProtectedPrefixes(prefixes: readonly string[], prune: () => void): void {
     const protectedNodes = new Set<number>();
     this.#protectedNodes = protectedNodes;
     for (const prefix of prefixes) {

@@ -54,9 +54,9 @@ const put = new PutView();
 
 export function putCostBytes(bytes: Uint8Array, start: number, end: number): number {
   readPut(bytes, start, end, put);
-  return putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
+  return putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
 }
 
-export function putCostOf(keyLength: number, valueLength: number): number {
+export function putCostForLengths(keyLength: number, valueLength: number): number {
   return PUT_OVERHEAD_BYTES + keyLength + valueLength;
 }

@@ -196,7 +196,7 @@ export class AuthStore {
     const error = checkName(name);
     if (error !== null) return error;
     if (this.#users.has(name)) return Errors.UserAlreadyExist;
-    const password = options.noPassword ? NO_PASSWORD : passwordOf(request);
+    const password = options.noPassword ? NO_PASSWORD : decodePasswordHash(request);
     if (password === undefined) return noPasswordUser;
     this.#saveUser(name, { name: encoder.encode(name), password, roles: [], options });
     this.#incrementRevision();
@@ -222,7 +222,7 @@ export class AuthStore {
     const user = this.#users.get(name);
     if (user === undefined) return Errors.UserNotFound;
     const hasPassword = user.options?.noPassword !== true;
-    const password = hasPassword ? passwordOf(request) : NO_PASSWORD;
+    const password = hasPassword ? decodePasswordHash(request) : NO_PASSWORD;
     if (password === undefined) return noPasswordUser;
     this.#saveUser(name, { ...user, password });
     this.#incrementRevision();
@@ -374,7 +374,7 @@ const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
  * valid base64. Before 3.5, etcd wrote the plaintext password to the raft log, and each member
  * hashed it with its own salt. We ignore such a password, so the user has to set a new one.
  */
-function passwordOf(request: { readonly hashedPassword: string }): Uint8Array | undefined {
+function decodePasswordHash(request: { readonly hashedPassword: string }): Uint8Array | undefined {
   const text = request.hashedPassword.replace(/[\r\n]/g, "");
   if (text.length % 4 !== 0 || !BASE64.test(text)) return undefined;
   return Buffer.from(text, "base64");

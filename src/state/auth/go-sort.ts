@@ -9,7 +9,7 @@ const MAX_INSERTION_SORT = 12;
  * Ranges shorter than this length skip partial insertion sort, and choose their pivot as a median
  * of three instead of a ninther (the median of three such medians).
  */
-const LONG_RANGE = 50;
+const MIN_LONG_RANGE_LENGTH = 50;
 /** The number of out-of-order pairs that partial insertion sort fixes before it gives up. */
 const MAX_SHIFTS = 5;
 /**
@@ -130,7 +130,7 @@ class Sorter<Item> {
     for (let shifts = 0; shifts < MAX_SHIFTS; shifts++) {
       while (at < end && !this.#less(at, at - 1)) at++;
       if (at === end) return true;
-      if (end - start < LONG_RANGE) return false;
+      if (end - start < MIN_LONG_RANGE_LENGTH) return false;
       this.#swap(at, at - 1);
       // As in Go, the bound is 0, not `start`. No item before `start` is larger, so this is safe.
       if (at - start >= 2) this.#shiftLeft(at - 1, 0);
@@ -162,7 +162,7 @@ class Sorter<Item> {
     this.#inversions = 0;
     const samples = [1, 2, 3].map((part) => {
       const at = start + quarter * part;
-      return length < LONG_RANGE ? at : this.#median(at - 1, at, at + 1);
+      return length < MIN_LONG_RANGE_LENGTH ? at : this.#median(at - 1, at, at + 1);
     });
     return this.#median(samples[0]!, samples[1]!, samples[2]!);
   }

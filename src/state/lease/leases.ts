@@ -260,7 +260,7 @@ function newLease(id: bigint, ttl: number): Lease {
 //
 //   term 4, Quorate   declares itself; lease 7 has 30 s left            epoch 1
 //   term 5, Quorate   declares itself; lease 7 still has 30 s           epoch 1
-//   term 6, Go        does not declare itself; may renew lease 7        epoch 1
+//   term 6, etcd      does not declare itself; may renew lease 7        epoch 1
 //   term 7, Quorate   lease 7 gets its full TTL, as in etcd             epoch 2
 //
 // The epoch also ends if etcd has run on this data directory, because etcd ignores the private
@@ -298,7 +298,7 @@ class LeaseEpoch {
   }
 
   /** Called with the term of every entry before it is applied. */
-  enter(term: number): void {
+  observeTerm(term: number): void {
     if (term === this.#term) return;
     if (this.#declaredTerm !== this.#term) {
       this.number++;
@@ -308,7 +308,7 @@ class LeaseEpoch {
   }
 
   /** Called when the leader of the current term has declared that it is Quorate. */
-  declare(): void {
+  markLeaderDeclared(): void {
     if (this.#declaredTerm === this.#term) return;
     this.#declaredTerm = this.#term;
     this.#save();

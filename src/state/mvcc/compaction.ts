@@ -120,8 +120,8 @@ export class Compaction {
   readonly #hashes: HashStorage;
   readonly #batchLimit: number;
   /** The number of records that the last step processed. */
-  #visited = 0;
-  readonly #stepRecords: number;
+  #stepRecordCount = 0;
+  readonly #maxStepRecords: number;
   readonly #jobs: CompactionJob[] = [];
   /** Records deleted by all jobs, and their size. */
   deletedTotal = 0;
@@ -130,13 +130,13 @@ export class Compaction {
   constructor(mvcc: Mvcc, hashes: HashStorage, batchLimit: number) {
     this.#mvcc = mvcc;
     this.#hashes = hashes;
-    this.#stepRecords = Math.min(MAX_RECORDS_PER_STEP, batchLimit);
+    this.#maxStepRecords = Math.min(MAX_RECORDS_PER_STEP, batchLimit);
     this.#batchLimit = batchLimit;
   }
 
   /** The fraction of a batch that the last step processed. */
   get batchFraction(): number {
-    return this.#visited / this.#batchLimit;
+    return this.#stepRecordCount / this.#batchLimit;
   }
 
   /** The job that the next step works on. */
@@ -187,13 +187,13 @@ export class Compaction {
 
   step(): CompactionStep {
     const job = this.#jobs[0];
-    this.#visited = 0;
+    this.#stepRecordCount = 0;
     if (job === undefined) return "idle";
     if (this.#mvcc.isPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
     if (job.fromKey !== undefined) {
       // After an index checkpoint is loaded, keys cannot be removed until all of them have been
       // added to the index's hash table.
-      if (this.#mvcc.index.hashMore()) this.#compactIndex(job, job.fromKey);
+      if (this.#mvcc.index.hashLoadedKeys()) this.#compactIndex(job, job.fromKey);
       return "index";
     }
     if (!job.isScanned) job.isScanned = this.#scanRecords(job);
@@ -255,7 +255,7 @@ export class Compaction {
     const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept = isRecordKept(keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
-      this.#visited++;
+      this.#stepRecordCount++;
       if (isKept) return;
       job.pendingDeletes.push(main, sub, tombstone, end - start);
       if (main < job.scannedMain || (main === job.scannedMain && sub < job.scannedSub)) return;
@@ -263,19 +263,19 @@ export class Compaction {
       job.scannedSub = sub + 1;
       this.#subtract(tombstone, bytes, start, end);
     };
-    return job.scan.step(this.#mvcc.records, job.revision, this.#stepRecords, visit);
+    return job.scan.step(this.#mvcc.records, job.revision, this.#maxStepRecords, visit);
   }
 
   #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
-    let left = DELETES_PER_SCANNED_RECORD * this.#stepRecords;
+    let left = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
     for (; left > 0 && pendingDeletes.next(); left -= recordCost(pendingDeletes.sizeBytes)) {
       records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
       this.deletedTotal++;
       this.deletedBytes += pendingDeletes.sizeBytes;
     }
-    this.#visited ||= (this.deletedTotal - before) / DELETES_PER_SCANNED_RECORD;
+    this.#stepRecordCount ||= (this.deletedTotal - before) / DELETES_PER_SCANNED_RECORD;
   }
 }
 

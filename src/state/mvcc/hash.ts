@@ -56,7 +56,7 @@ export class KeyValueHasher {
   }
 
   /** Reports whether `add` uses its `isKept` argument for records with this main revision. */
-  needsKept(main: number): boolean {
+  usesKeepSet(main: number): boolean {
     return main <= this.#compactRevision && !this.#isKeepEmpty;
   }
 
@@ -70,7 +70,7 @@ export class KeyValueHasher {
     isKept: boolean,
   ): void {
     if (main > this.#revision) return;
-    if (this.needsKept(main) && !isKept) return;
+    if (this.usesKeepSet(main) && !isKept) return;
     if (tombstone && main === this.#compactRevision) return;
     const length = writeRevision(this.#key, 0, main, sub, tombstone);
     this.#crc = crc32c(bytes, start, end, crc32c(this.#key, 0, length, this.#crc));
@@ -174,7 +174,7 @@ export class KeyValueHashJob {
     const hasher = this.#hasher!;
     const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept =
-        hasher.needsKept(main) && isRecordKept(this.#keepSet, main, sub, bytes, start, end);
+        hasher.usesKeepSet(main) && isRecordKept(this.#keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
     };
     return this.#records.step(this.#mvcc.records, this.#revision, budget, visit);
@@ -240,7 +240,7 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
  * A lookup in a key's history is cached if the number of nodes that it visited exceeds this
  * threshold.
  */
-const LONG_WALK = 64;
+const LONG_WALK_NODES = 64;
 
 export class KeepSet {
   readonly #index: KeyIndex;
@@ -267,7 +267,7 @@ export class KeepSet {
     const history = this.#index.history;
     const hasKeptRevision = this.findKeptRevision(slot);
     const isKept = hasKeptRevision && history.foundMain === main && history.foundSub === sub;
-    if (history.walked > LONG_WALK) {
+    if (history.visitedNodeCount > LONG_WALK_NODES) {
       this.#longWalks.set(slot, {
         main: hasKeptRevision ? history.foundMain : 0,
         sub: history.foundSub,

@@ -109,7 +109,7 @@ export class IndexCheckpointWriter {
   #from: string | undefined = "";
   #keyCount = 0;
   /** The next node of a long history that is only partly copied, or 0. */
-  #list = 0;
+  #nextHistoryNode = 0;
   #sections: Uint8Array[] = [];
   isDone = false;
 
@@ -155,9 +155,9 @@ export class IndexCheckpointWriter {
 
   /** Copies some keys and returns any completed sections. Sets `isDone` after the last section. */
   step(): Uint8Array[] {
-    if (this.#list !== 0) {
+    if (this.#nextHistoryNode !== 0) {
       const { history } = this.#mvcc.index;
-      this.#list = history.copyNodes(this.#list, this.#history, STEP_NODES);
+      this.#nextHistoryNode = history.copyNodes(this.#nextHistoryNode, this.#history, STEP_NODES);
     } else if (this.#next < this.#end) this.#copyKeys();
     else if (this.#from !== undefined) this.#collect();
     else this.#finish();
@@ -185,8 +185,13 @@ export class IndexCheckpointWriter {
     const to = this.#keyCount - first;
     const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
-    while (end < last && this.#list === 0) {
-      this.#list = index.history.copyRow(slots[end]!, this.#history, to + end, STEP_NODES);
+    while (end < last && this.#nextHistoryNode === 0) {
+      this.#nextHistoryNode = index.history.copyRow(
+        slots[end]!,
+        this.#history,
+        to + end,
+        STEP_NODES,
+      );
       end++;
     }
     for (let i = first; i < end; i++) index.copyKey(slots[i]!, this.#arena, to + i);

@@ -22,7 +22,7 @@ const INITIAL_BYTES = 256;
 /** Longer keys are stored as strings, so that a block stays small enough to copy in one step. */
 const MAX_INLINE_KEY_BYTES = 1000;
 /** Stored in place of a suffix length to mark a key that is stored as a string. */
-const IS_LONG = 0xffff;
+const LONG_KEY_MARKER = 0xffff;
 const SHARED_BITS = 8;
 const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;
 
@@ -62,7 +62,7 @@ export class KeyArena {
   /** Returns the key as a latin1 string. */
   keyOf(slot: number): string {
     const length = this.#join(slot);
-    return length === IS_LONG ? this.#long.get(slot)! : latin1(joined, 0, length);
+    return length === LONG_KEY_MARKER ? this.#long.get(slot)! : latin1(joined, 0, length);
   }
 
   /** Reports whether the key of the slot is `bytes[start, end)`. */
@@ -70,7 +70,7 @@ export class KeyArena {
     const { bytes: blockBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
-    if (length === IS_LONG) return this.#long.get(slot) === latin1(bytes, start, end);
+    if (length === LONG_KEY_MARKER) return this.#long.get(slot) === latin1(bytes, start, end);
     const shared = starts[at]! & MAX_SHARED_BYTES;
     if (shared + length !== end - start) return false;
     for (let i = 0; i < shared; i++) if (blockBytes[1 + i] !== bytes[start + i]) return false;
@@ -85,7 +85,7 @@ export class KeyArena {
     const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
-    if (length === IS_LONG) return this.#long.get(slot)!.codePointAt(index) ?? -1;
+    if (length === LONG_KEY_MARKER) return this.#long.get(slot)!.codePointAt(index) ?? -1;
     const inSuffix = index - (starts[at]! & MAX_SHARED_BYTES);
     if (inSuffix < 0) return bytes[1 + index]!;
     return inSuffix < length ? bytes[(starts[at]! >>> SHARED_BITS) + inSuffix]! : -1;
@@ -94,17 +94,17 @@ export class KeyArena {
   /** Hashes the slot's key with `table`'s hash function. */
   hashAt(slot: number, table: Hasher): number {
     const length = this.#join(slot);
-    return length === IS_LONG
+    return length === LONG_KEY_MARKER
       ? table.hashText(this.#long.get(slot)!)
       : table.hash(joined, 0, length);
   }
 
-  /** Copies the key to `joined` and returns its length, or returns IS_LONG. */
+  /** Copies the key to `joined` and returns its length, or returns LONG_KEY_MARKER. */
   #join(slot: number): number {
     const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
-    if (length === IS_LONG) return IS_LONG;
+    if (length === LONG_KEY_MARKER) return LONG_KEY_MARKER;
     const shared = copyRange(joined, 0, bytes, 1, 1 + (starts[at]! & MAX_SHARED_BYTES));
     const suffixStart = starts[at]! >>> SHARED_BITS;
     return copyRange(joined, shared, bytes, suffixStart, suffixStart + length);
@@ -121,7 +121,7 @@ export class KeyArena {
     }
     if (at >= block.slotCount) block.slotCount = at + 1;
     if (end - start > MAX_INLINE_KEY_BYTES) {
-      block.lengths[at] = IS_LONG;
+      block.lengths[at] = LONG_KEY_MARKER;
       this.#setLong(slot, latin1(bytes, start, end));
       return;
     }
@@ -147,7 +147,7 @@ export class KeyArena {
   /** Copies the key in `fromSlot` of the arena `from` to `slot` of this arena. */
   copy(slot: number, from: KeyArena, fromSlot: number): void {
     const length = from.#join(fromSlot);
-    if (length === IS_LONG) {
+    if (length === LONG_KEY_MARKER) {
       const text = latin1Bytes(from.#long.get(fromSlot)!);
       this.set(slot, text, 0, text.length);
     } else this.set(slot, joined, 0, length);
@@ -158,7 +158,7 @@ export class KeyArena {
     const { bytes, usedBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const long: [number, string][] = [];
     for (let i = 0; i < count; i++) {
-      if (lengths[i] === IS_LONG) long.push([slot + i, this.#long.get(slot + i)!]);
+      if (lengths[i] === LONG_KEY_MARKER) long.push([slot + i, this.#long.get(slot + i)!]);
     }
     return {
       bytes: bytes.subarray(0, usedBytes),
@@ -194,7 +194,7 @@ export class KeyArena {
   clear(slot: number): void {
     const block = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
-    if (block.lengths[at] === IS_LONG) {
+    if (block.lengths[at] === LONG_KEY_MARKER) {
       this.longKeyBytes -= this.#long.get(slot)!.length;
       this.#long.delete(slot);
     } else block.deadBytes += block.lengths[at]!;
@@ -239,7 +239,7 @@ function growBlock(block: Block, length: number): void {
     let to = copyRange(bytes, 0, block.bytes, 0, 1 + block.bytes[0]!);
     for (let i = 0; i < BLOCK_SLOTS; i++) {
       const size = lengths[i]!;
-      if (size === 0 || size === IS_LONG) continue;
+      if (size === 0 || size === LONG_KEY_MARKER) continue;
       const start = starts[i]! >>> SHARED_BITS;
       starts[i] = (to << SHARED_BITS) | (starts[i]! & MAX_SHARED_BYTES);
       to = copyRange(bytes, to, block.bytes, start, start + size);

@@ -73,13 +73,13 @@ export class KeyHistory {
   foundCreated = 0;
   foundVersion = 0;
   /** The number of list nodes that the last lookup visited. */
-  walked = 0;
+  visitedNodeCount = 0;
 
   readonly #rows: Segment[] = [];
   readonly #nodes: Segment[] = [];
   #nodeCount = 1; // 0 is the end of a list
   /** The number of node segments that `takeNodes` has removed. */
-  #takenNodes = 0;
+  #takenSegmentCount = 0;
   /** A stack of the heads of freed lists. Nodes are reused from the top list. */
   readonly #freeLists: number[] = [];
 
@@ -129,7 +129,7 @@ export class KeyHistory {
 
   /** Finds the revision of the key at `atMain`. Returns false when the key did not exist. */
   find(slot: number, atMain: number): boolean {
-    this.walked = 0;
+    this.visitedNodeCount = 0;
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     if (doubles[row + MAIN]! <= atMain) return this.findNewest(slot);
@@ -142,7 +142,7 @@ export class KeyHistory {
       const main = segment.doubles[at]!;
       const sub = segment.words[2 * at + 2]!;
       node = segment.words[2 * at + 3]!;
-      this.walked++;
+      this.visitedNodeCount++;
       if (sub >= CLOSES) {
         if (main <= atMain) return false;
         created = this.#mainOf(node);
@@ -257,7 +257,7 @@ export class KeyHistory {
     const closed = doubles[row + VERSION]! < 0;
     this.foundMain = 0;
     this.foundVersion = 1;
-    this.walked = 0;
+    this.visitedNodeCount = 0;
     if (doubles[row + MAIN]! <= atMain) {
       if (closed && doubles[row + MAIN]! < atMain) return 0;
       this.foundMain = doubles[row + MAIN]!;
@@ -276,7 +276,7 @@ export class KeyHistory {
       const at = (node & NODE_MASK) * 2;
       const main = segment.doubles[at]!;
       const sub = segment.words[2 * at + 2]!;
-      this.walked++;
+      this.visitedNodeCount++;
       if (sub >= CLOSES) {
         if (main < atMain) return lastRetained;
         // This older generation was closed at or after `atMain`, so it takes precedence.
@@ -359,10 +359,10 @@ export class KeyHistory {
   takeNodes(isComplete: boolean): Float64Array[] {
     const taken: Float64Array[] = [];
     const end = isComplete ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;
-    for (; this.#takenNodes < end; this.#takenNodes++) {
-      const usedNodes = Math.min(NODES, this.#nodeCount - this.#takenNodes * NODES);
-      taken.push(this.#nodes[this.#takenNodes]!.doubles.subarray(0, 2 * usedNodes));
-      this.#nodes[this.#takenNodes] = NO_SEGMENT;
+    for (; this.#takenSegmentCount < end; this.#takenSegmentCount++) {
+      const usedNodes = Math.min(NODES, this.#nodeCount - this.#takenSegmentCount * NODES);
+      taken.push(this.#nodes[this.#takenSegmentCount]!.doubles.subarray(0, 2 * usedNodes));
+      this.#nodes[this.#takenSegmentCount] = NO_SEGMENT;
     }
     return taken;
   }

@@ -213,7 +213,7 @@ export class KeyIndex {
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
     if (!this.#isInOrder) {
-      while (!this.hashMore());
+      while (!this.hashLoadedKeys());
       return;
     }
     const slots = new Uint32Array(count);
@@ -226,7 +226,7 @@ export class KeyIndex {
    * then, no key may be removed, and lookups fall back to the B+ tree so that startup does not have
    * to wait.
    */
-  hashMore(): boolean {
+  hashLoadedKeys(): boolean {
     const first = this.#hashedEnd;
     const count = Math.min(HASH_SLOTS_PER_STEP, this.#loadedEnd - first);
     const hashes = new Int32Array(count);

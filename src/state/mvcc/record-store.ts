@@ -9,11 +9,11 @@ import type { RecordUse } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 
 /** The number of value bytes that cost about as much to read as the fixed work per record. */
-const COST_BYTES = 4096;
+const BYTES_PER_COST_UNIT = 4096;
 
 /** Returns the cost of a record of `sizeBytes`, in units of a step's record budget. */
 export function recordCost(sizeBytes: number): number {
-  return 1 + Math.floor(sizeBytes / COST_BYTES);
+  return 1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT);
 }
 
 export interface RecordStore {

@@ -25,7 +25,7 @@ import { recordCost } from "./record-store.ts";
 
 const ATTACHMENTS_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
-const SAMPLES = 64;
+const SPOT_CHECK_KEYS = 64;
 
 /**
  * Returns the next section of a checkpoint, or undefined at the end. @throws IndexCheckpointError
@@ -184,8 +184,8 @@ export class Restore {
         "the checkpoint's compact revision does not match the database",
       );
     }
-    for (let n = 0; n < Math.min(SAMPLES, index.keyCount); n++) {
-      this.#checkSlot(Math.floor((n * index.keyCount) / SAMPLES) % index.keyCount);
+    for (let n = 0; n < Math.min(SPOT_CHECK_KEYS, index.keyCount); n++) {
+      this.#checkSlot(Math.floor((n * index.keyCount) / SPOT_CHECK_KEYS) % index.keyCount);
     }
   }
 

@@ -29,7 +29,7 @@ const BLOCK_SLOTS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_SLOTS - 1;
 
 /** Values per node in `recordTotals`: bytes, records, tombstones. */
-const TOTALS = 3;
+const TOTALS_PER_NODE = 3;
 
 interface Block {
   /** Size of the newest record; 0 when the key is deleted. */
@@ -160,10 +160,10 @@ export class SpaceUsage {
   /** Returns each node's totals over all records, live and history, for an index checkpoint. */
   recordTotals(): Float64Array {
     const { counters, idEnd } = this.tree;
-    const totals = new Float64Array(TOTALS * idEnd);
+    const totals = new Float64Array(TOTALS_PER_NODE * idEnd);
     for (let node = 0; node < idEnd; node++) {
       const row = node * COLUMNS;
-      const at = node * TOTALS;
+      const at = node * TOTALS_PER_NODE;
       totals[at] = counters[row + Column.LiveBytes]! + counters[row + Column.HistoryBytes]!;
       totals[at + 1] = counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]!;
       totals[at + 2] = counters[row + Column.Tombstones]!;
@@ -190,7 +190,7 @@ export class SpaceUsage {
     const { counters } = this.tree;
     for (let node = 0; node < tree.names.length; node++) {
       const row = node * COLUMNS;
-      const at = node * TOTALS;
+      const at = node * TOTALS_PER_NODE;
       const [liveBytes, keys] = [live[2 * node]!, live[2 * node + 1]!];
       counters[row + Column.LiveBytes] = liveBytes;
       counters[row + Column.Keys] = keys;
@@ -213,8 +213,8 @@ export class SpaceUsage {
   }
 
   /** Tracks these prefixes separately, replacing the previous call's prefixes. */
-  hold(prefixes: readonly string[]): void {
-    this.tree.hold(prefixes, () => this.#prune());
+  setProtectedPrefixes(prefixes: readonly string[]): void {
+    this.tree.setProtectedPrefixes(prefixes, () => this.#prune());
   }
 
   /** Returns the sum of a column over all prefixes. */

@@ -8,7 +8,7 @@ import type { RecordStore } from "./record-store.ts";
 /** Entry bytes per step: about 0.5 ms of decoding. */
 const STEP_BYTES = 50_000;
 /** The fixed cost per entry, in bytes of the step budget. */
-const ENTRY_BYTES = 100;
+const ENTRY_OVERHEAD_BYTES = 100;
 
 /** Returns the job that visits all entries of the bucket in key order. */
 export function visitEntries(
@@ -21,7 +21,7 @@ export function visitEntries(
     let left = STEP_BYTES;
     const visitOne = (key: Uint8Array, value: Uint8Array): false | undefined => {
       visit(key, value);
-      left -= ENTRY_BYTES + value.length;
+      left -= ENTRY_OVERHEAD_BYTES + value.length;
       if (left > 0) return undefined;
       // Copy the key, because it is a view into a page that may be reused before the next step.
       after = new Uint8Array(key);

@@ -83,14 +83,20 @@ export abstract class KeyScan {
    * The caller must have checked the revision with `Mvcc.revisionError`. `newestRevision` is the
    * newest revision that the read may see.
    */
-  constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
+  constructor(
+    mvcc: Mvcc,
+    bytes: Uint8Array,
+    view: RangeView,
+    result: RangeResult,
+    newestRevision: number,
+  ) {
     this.mvcc = mvcc;
     this.view = { ...view };
     this.result = result;
     result.clear();
     mvcc.metrics.ranges.value++;
-    result.revision = now;
-    this.revision = view.revision > 0 ? view.revision : now;
+    result.revision = newestRevision;
+    this.revision = view.revision > 0 ? view.revision : newestRevision;
     const from = latin1(bytes, view.keyStart, view.keyEnd);
     this.#to =
       view.rangeEndStart === view.rangeEndEnd
@@ -124,7 +130,7 @@ export abstract class KeyScan {
     for (; at < count && this.weight < budget && walked < NODES_PER_KEY_COST * budget; at++) {
       const slot = slotScratch[at]!;
       const exists = history.find(slot, this.revision);
-      walked += history.walked;
+      walked += history.visitedNodeCount;
       if (!exists) continue;
       if (!this.#isTotalKnown) result.total++;
       if (view.countOnly || this.#selectedCount >= this.#scanLimit) continue;
@@ -208,7 +214,7 @@ export class KeysOnlyEncoder {
 // order. It can pause after any record, because values may be large.
 
 /** The number of value bytes that cost about as much to read as visiting one key. */
-const COST_BYTES = 1024;
+const BYTES_PER_COST_UNIT = 1024;
 /** Smaller batches are not worth sorting. */
 const MIN_SORTED_BATCH = 64;
 
@@ -274,7 +280,7 @@ export class RecordLoader {
       this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;
       this.kvs.put(at, foundBytes, foundStart, foundEnd);
-      left -= 1 + Math.floor((foundEnd - foundStart) / COST_BYTES);
+      left -= 1 + Math.floor((foundEnd - foundStart) / BYTES_PER_COST_UNIT);
     }
     return Math.max(1, left);
   }
@@ -304,8 +310,14 @@ export class RangeCursor extends KeyScan {
   /** The first key whose record is being loaded. */
   #firstLoadingKey = "";
 
-  constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
-    super(mvcc, bytes, view, result, now);
+  constructor(
+    mvcc: Mvcc,
+    bytes: Uint8Array,
+    view: RangeView,
+    result: RangeResult,
+    newestRevision: number,
+  ) {
+    super(mvcc, bytes, view, result, newestRevision);
     this.#loader = new RecordLoader(mvcc);
     this.#keysOnlyEncoder = view.keysOnly ? new KeysOnlyEncoder() : null;
   }
@@ -343,7 +355,8 @@ export class RangeCursor extends KeyScan {
       this.#loader.add(slot, foundMain, foundSub);
       const { space } = this.mvcc;
       // The index only knows the size of the newest record.
-      if (history.modRevision(slot) === foundMain) this.weight += space.sizeOf(slot) / COST_BYTES;
+      if (history.modRevision(slot) === foundMain)
+        this.weight += space.sizeOf(slot) / BYTES_PER_COST_UNIT;
       return;
     }
     const key = this.mvcc.index.keyOf(slot);

@@ -49,13 +49,14 @@ export function rangeOne(
   bytes: Uint8Array,
   view: RangeView,
   result: RangeResult,
-  now: number,
+  newestRevision: number,
 ): void {
   result.clear();
-  result.revision = now;
+  result.revision = newestRevision;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
   const history = mvcc.index.history;
-  const exists = slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : now);
+  const exists =
+    slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : newestRevision);
   if (exists) result.total = 1;
   if (exists && !view.countOnly && passesFilters(view, history.foundMain, history.foundCreated)) {
     mvcc.loadVerified(slot, history.foundMain, history.foundSub);
@@ -88,10 +89,10 @@ export function openRange(
   bytes: Uint8Array,
   view: RangeView,
   result: RangeResult,
-  now: number = mvcc.readRevision,
+  newestRevision: number = mvcc.readRevision,
 ): RangeReader {
-  if (isKeyOrder(view)) return new RangeCursor(mvcc, bytes, view, result, now);
-  return new SortedCursor(mvcc, bytes, view, result, now);
+  if (isKeyOrder(view)) return new RangeCursor(mvcc, bytes, view, result, newestRevision);
+  return new SortedCursor(mvcc, bytes, view, result, newestRevision);
 }
 
 export class RangeResult {

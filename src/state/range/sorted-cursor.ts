@@ -35,8 +35,14 @@ export class SortedCursor extends KeyScan {
   #next = 0;
   #count = 0;
 
-  constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
-    super(mvcc, bytes, view, result, now);
+  constructor(
+    mvcc: Mvcc,
+    bytes: Uint8Array,
+    view: RangeView,
+    result: RangeResult,
+    newestRevision: number,
+  ) {
+    super(mvcc, bytes, view, result, newestRevision);
     this.#loader = new RecordLoader(mvcc);
     this.#values = view.sortTarget === SortTarget.VALUE ? new ValueColumn() : null;
   }
@@ -127,19 +133,19 @@ export class SortedCursor extends KeyScan {
   }
 
   #newSorter(): IncrementalSort | TopKSelect {
-    const effort = new StepBudget();
+    const budget = new StepBudget();
     const selection = this.#selection;
     const values = this.#values;
     const ascending: Compare =
       values === null
         ? (a, b) => selection.rankAt(a) - selection.rankAt(b)
-        : (a, b) => values.compare(a, b, effort);
+        : (a, b) => values.compare(a, b, budget);
     // The sort is stable, so ties stay in key order in both directions.
     const isDescending = this.view.sortOrder === SortOrder.DESCEND;
     const compare: Compare = isDescending ? (a, b) => ascending(b, a) : ascending;
     const usesTopK = this.#count <= MAX_TOP_K && this.#count < selection.count;
-    if (usesTopK) return new TopKSelect(selection.count, this.#count, compare, effort);
-    return new IncrementalSort(selection.count, compare, effort);
+    if (usesTopK) return new TopKSelect(selection.count, this.#count, compare, budget);
+    return new IncrementalSort(selection.count, compare, budget);
   }
 
   /** Maps an index in the response to the key's position in the selection. */
@@ -253,17 +259,17 @@ class TopKSelect implements Job {
   readonly #count: number;
   readonly #limit: number;
   readonly #compare: Compare;
-  readonly #effort: StepBudget;
+  readonly #budget: StepBudget;
   /** The best `limit` indexes so far, sorted, followed by unsorted candidates. */
   #best: number[] = [];
   #isFull = false;
   #next = 0;
 
-  constructor(count: number, limit: number, compare: Compare, effort: StepBudget) {
+  constructor(count: number, limit: number, compare: Compare, budget: StepBudget) {
     this.#count = count;
     this.#limit = limit;
     this.#compare = compare;
-    this.#effort = effort;
+    this.#budget = budget;
   }
 
   /** Up to `limit` indexes in order. Valid once `step` has returned true. */
@@ -272,10 +278,10 @@ class TopKSelect implements Job {
   }
 
   step(): boolean {
-    const effort = this.#effort;
-    effort.reset();
+    const budget = this.#budget;
+    budget.reset();
     for (; this.#next < this.#count; this.#next++) {
-      if (effort.remaining-- <= 0) return false;
+      if (budget.remaining-- <= 0) return false;
       const worst = this.#best[this.#limit - 1];
       if (this.#isFull && this.#compare(worst!, this.#next) <= 0) continue;
       this.#best.push(this.#next);
@@ -298,7 +304,7 @@ class TopKSelect implements Job {
 
 const HEAD_BYTES = 6;
 /** The number of bytes that cost about as much to compare as one move in the sort. */
-const COST_BYTES = 256;
+const BYTES_PER_COST_UNIT = 256;
 
 interface ValueBlock {
   readonly records: Uint8Array[];
@@ -335,8 +341,8 @@ class ValueColumn {
     return end === this.count;
   }
 
-  compare(a: number, b: number, effort: StepBudget): number {
-    return this.#heads[a]! - this.#heads[b]! || this.#compareRest(a, b, effort);
+  compare(a: number, b: number, budget: StepBudget): number {
+    return this.#heads[a]! - this.#heads[b]! || this.#compareRest(a, b, budget);
   }
 
   /** Appends record `at` to `target`. */
@@ -388,10 +394,10 @@ class ValueColumn {
   }
 
   /** Breaks a tie on the full suffix, because heads cannot distinguish padding from zero bytes. */
-  #compareRest(a: number, b: number, effort: StepBudget): number {
+  #compareRest(a: number, b: number, budget: StepBudget): number {
     const restA = this.#restOf(a);
     const restB = this.#restOf(b);
-    effort.remaining -= Math.floor(Math.min(restA.length, restB.length) / COST_BYTES);
+    budget.remaining -= Math.floor(Math.min(restA.length, restB.length) / BYTES_PER_COST_UNIT);
     return Buffer.compare(restA, restB);
   }
 

@@ -32,7 +32,7 @@ import { OpResult, TxnResult } from "./txn-result.ts";
 type LeaseExists = (lease: bigint) => boolean;
 
 /** Keys that a range reads per step: about 1 ms from cold pages. */
-const RANGE_KEYS = 256;
+const RANGE_KEYS_PER_STEP = 256;
 
 const put = new PutView();
 /**
@@ -251,16 +251,16 @@ export class TxnJob implements Job {
   #read(op: OpResult, start: number, end: number): boolean {
     const mvcc = this.#mvcc;
     readRange(this.#bytes, start, end, rangeView);
-    const now = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
+    const newestRevision = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
     op.range = new RangeResult();
-    op.revision = now;
+    op.revision = newestRevision;
     if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
       const { range } = op;
-      if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, now)))
+      if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, newestRevision)))
         return true;
     }
-    const reader = openRange(mvcc, this.#bytes, rangeView, op.range, now);
-    this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS, mvcc.sliceKeys));
+    const reader = openRange(mvcc, this.#bytes, rangeView, op.range, newestRevision);
+    this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS_PER_STEP, mvcc.sliceKeys));
     return this.#continueOp();
   }
 }

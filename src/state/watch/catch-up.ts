@@ -69,8 +69,8 @@ export class CatchUp implements DeliveryGate {
   /** The unsynced watchers that did not fit in this round. They go first in the next round. */
   #remainingWatchers: Iterator<Watcher> = this.#unsyncedWatchers();
   /** True if the last slice stopped because the next revision is large. */
-  #isBeforeLarge = false;
-  #large: LargeRevision[] = [];
+  #isBeforeLargeRevision = false;
+  #largeRevisions: LargeRevision[] = [];
   #isLargeNext = false;
 
   constructor(deps: {
@@ -87,12 +87,13 @@ export class CatchUp implements DeliveryGate {
   }
 
   get hasWork(): boolean {
-    return this.ready.size > 0 || this.#large.length > 0 || this.#slice !== null;
+    return this.ready.size > 0 || this.#largeRevisions.length > 0 || this.#slice !== null;
   }
 
   /** Reads and sends one slice. The store must contain everything up to the current revision. */
   step(): void {
-    this.#isLargeNext = this.#large.length > 0 && (!this.#isLargeNext || this.ready.size === 0);
+    this.#isLargeNext =
+      this.#largeRevisions.length > 0 && (!this.#isLargeNext || this.ready.size === 0);
     if (this.#isLargeNext) this.#stepLarge();
     else this.#stepRound();
   }
@@ -115,7 +116,7 @@ export class CatchUp implements DeliveryGate {
       if (watcher.group !== null) this.#fanOut.index.remove(watcher);
       this.#advance(watcher, through);
     }
-    if (this.#isBeforeLarge) this.#beginLarge(through + 1, members);
+    if (this.#isBeforeLargeRevision) this.#beginLarge(through + 1, members);
     // Watchers whose next revision is beyond this slice go first in the next slice.
     while (this.#at > 0 && this.#round[this.#at - 1]!.nextRevision > through + 1) this.#at--;
   }
@@ -144,11 +145,11 @@ export class CatchUp implements DeliveryGate {
       return state === "unsynced" && nextRevision === revision;
     });
     if (next.length === 0) return;
-    this.#large.push(new LargeRevision(this.#mvcc, this.#limits, revision, next));
+    this.#largeRevisions.push(new LargeRevision(this.#mvcc, this.#limits, revision, next));
   }
 
   #stepLarge(): void {
-    const large = this.#large.shift()!;
+    const large = this.#largeRevisions.shift()!;
     if (large.isClosed) return;
     if (!large.isRead) {
       try {
@@ -170,14 +171,14 @@ export class CatchUp implements DeliveryGate {
         if (watcher !== null) this.#advance(watcher, large.revision);
       }
     }
-    this.#large.push(large);
+    this.#largeRevisions.push(large);
   }
 
   /** Implements `DeliveryGate`. A watcher with a blocked stream stays at `revision`. */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canSend(watcher)) return true;
     watcher.nextRevision = revision;
-    watcher.isHeld = true;
+    watcher.isBlockedInSlice = true;
     this.#fanOut.index.remove(watcher);
     return false;
   }
@@ -246,7 +247,7 @@ export class CatchUp implements DeliveryGate {
     let bytesRead = 0;
     let isPartial = false;
     let revisionRecordCount = 0;
-    this.#isBeforeLarge = false;
+    this.#isBeforeLargeRevision = false;
     const { currentRevision } = this.#mvcc;
     const visit: RecordVisitor = (main, _sub, tombstone, bytes, start, end) => {
       // A paused transaction has already written records, which watchers must not see yet.
@@ -260,7 +261,7 @@ export class CatchUp implements DeliveryGate {
         revisionRecordCount = 0;
       }
       if (++revisionRecordCount > revisionRecords) {
-        this.#isBeforeLarge = true;
+        this.#isBeforeLargeRevision = true;
         return false;
       }
       records += recordCost(end - start);
@@ -272,7 +273,7 @@ export class CatchUp implements DeliveryGate {
     };
     const store = this.#mvcc.records;
     const isRead = store.attempt(() => store.scanRecords(from, 0, visit));
-    if (this.#isBeforeLarge || !isRead) {
+    if (this.#isBeforeLargeRevision || !isRead) {
       // The last revision may be incomplete.
       isPartial = true;
       if (last >= from) fanOut.discard(last--);
@@ -284,8 +285,8 @@ export class CatchUp implements DeliveryGate {
   }
 
   #advance(watcher: Watcher, through: number): void {
-    if (watcher.isHeld) {
-      watcher.isHeld = false;
+    if (watcher.isBlockedInSlice) {
+      watcher.isBlockedInSlice = false;
       return;
     }
     if (watcher.state !== "unsynced" || watcher.nextRevision > through) return;

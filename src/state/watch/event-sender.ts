@@ -21,7 +21,7 @@ const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
 const FRAGMENT_BYTES = 2;
 /** The number of bytes that take about as long to copy as the fixed work for a small response. */
-const COST_BYTES = 512;
+const BYTES_PER_COST_UNIT = 512;
 /**
  * A response at an offset below this value starts a new output buffer, and therefore costs a socket
  * write.
@@ -51,7 +51,7 @@ export class EventSender {
   #from = 0;
   #to = 0;
   #revision = 0;
-  #termNow = 0;
+  #preparedTerm = 0;
   #headerSize = 0;
   #eventsSize = 0;
   #usesTemplate = false;
@@ -78,8 +78,8 @@ export class EventSender {
     this.#from = from;
     this.#to = to;
     this.#revision = revision;
-    this.#termNow = this.#term();
-    this.#headerSize = this.#header.size(revision, this.#termNow);
+    this.#preparedTerm = this.#term();
+    this.#headerSize = this.#header.size(revision, this.#preparedTerm);
     this.#eventsSize = 0;
     for (let i = from; i < to; i++) {
       this.#eventsSize += column.ends[eventIndexes[i]!]! - column.starts[eventIndexes[i]!]!;
@@ -108,7 +108,7 @@ export class EventSender {
       this.#write(sink.buffer, at, watcher.id, this.#from, this.#to, false);
     }
     sink.sendMessage();
-    return costOf(at, size);
+    return responseCost(at, size);
   }
 
   /**
@@ -160,7 +160,7 @@ export class EventSender {
       this.#write(sink.buffer, at, watcher.id, from, to, !isLast);
       sink.sendMessage();
       this.responsesSent++;
-      cost += costOf(at, size);
+      cost += responseCost(at, size);
       from = to;
     }
     return cost;
@@ -199,7 +199,7 @@ export class EventSender {
     to: number,
     isFragment: boolean,
   ): void {
-    let offset = this.#writeHead(target, at, id, this.#revision, this.#termNow, isFragment);
+    let offset = this.#writeHead(target, at, id, this.#revision, this.#preparedTerm, isFragment);
     const { arena } = this.#batch!;
     const { starts, ends } = this.#column!;
     const eventIndexes = this.#eventIndexes;
@@ -229,8 +229,10 @@ function sendChunks(sink: WatchSink, chunks: readonly Uint8Array[]): void {
   sink.sendMessage();
 }
 
-function costOf(at: number, sizeBytes: number): number {
-  return 1 + Math.floor(sizeBytes / COST_BYTES) + (at < NEW_BUFFER_OFFSET ? WRITE_COST : 0);
+function responseCost(at: number, sizeBytes: number): number {
+  return (
+    1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT) + (at < NEW_BUFFER_OFFSET ? WRITE_COST : 0)
+  );
 }
 
 function sizeOfId(id: number): number {

@@ -194,14 +194,14 @@ export class FanOut {
           this.#to = this.#endOfResponse(group, from);
         });
         if (this.#to === from) return 0;
-        group.unserved = members.length;
+        group.unservedCount = members.length;
       }
       const to = this.#to;
       const header = headerRevision || revisions[pending[to - 1]!]!;
       sender.prepare(batch, column, pending, from, to, header, members.length > 1);
-      while (group.unserved > 0) {
+      while (group.unservedCount > 0) {
         if (left <= 0) return left;
-        const watcher = members[--group.unserved]!;
+        const watcher = members[--group.unservedCount]!;
         if (!gate.admit(watcher, revisions[pending[from]!]!)) {
           left--;
           continue;

@@ -71,7 +71,7 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /** True when events are pending and more may be added before they must be delivered. */
-  get canHold(): boolean {
+  get canDeferFlush(): boolean {
     const { isEmpty, isFull } = this.#fanOut;
     return !isEmpty && !isFull && this.#firstDroppedRevision === 0 && !this.isDelivering;
   }
@@ -85,7 +85,7 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /** The oldest revision that some watcher has not received, or Infinity. */
-  get oldestNeeded(): number {
+  get oldestUnsentRevision(): number {
     const next = this.isDelivering ? this.#offeredRevision + 1 : Number.POSITIVE_INFINITY;
     return Math.min(this.#fanOut.firstRevision, next);
   }

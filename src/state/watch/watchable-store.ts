@@ -241,14 +241,14 @@ export class WatchableStore {
   }
 
   /** True when events are pending and more may be added before they must be delivered. */
-  get canHold(): boolean {
-    return this.#synced.canHold;
+  get canDeferFlush(): boolean {
+    return this.#synced.canDeferFlush;
   }
 
   /**
    * Notifies in-process listeners, but leaves the watchers' events pending until a later `flush`.
    */
-  hold(): void {
+  deferFlush(): void {
     this.#serveListeners();
   }
 
@@ -323,8 +323,8 @@ export class WatchableStore {
   }
 
   /** Returns the oldest revision that some watcher has not received, or Infinity. */
-  oldestNeeded(): number {
-    let oldest = this.#synced.oldestNeeded;
+  oldestUnsentRevision(): number {
+    let oldest = this.#synced.oldestUnsentRevision;
     for (const stream of this.streams) {
       if (stream.unsyncedCount === 0) continue;
       for (const { state, nextRevision } of stream.watchers.values()) {

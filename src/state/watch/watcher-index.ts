@@ -25,7 +25,7 @@ export class WatcherGroup {
   members: Watcher[] = noMembers;
   next: WatcherGroup | null = null;
   /** The first `unservedCount` members have not been sent the response that is being delivered. */
-  unserved = 0;
+  unservedCount = 0;
   /** The first `pendingCount` elements are the batch indexes of this group's events, in order. */
   pending: number[] = nothingPending;
   pendingCount = 0;
@@ -92,11 +92,11 @@ export class WatcherIndex {
     const { members } = group;
     // Swap-remove, keeping the unserved members at the front. An unserved watcher first trades
     // places with the last unserved member.
-    if (watcher.indexInGroup < group.unserved) {
-      const lastUnserved = members[--group.unserved]!;
+    if (watcher.indexInGroup < group.unservedCount) {
+      const lastUnserved = members[--group.unservedCount]!;
       members[watcher.indexInGroup] = lastUnserved;
       lastUnserved.indexInGroup = watcher.indexInGroup;
-      watcher.indexInGroup = group.unserved;
+      watcher.indexInGroup = group.unservedCount;
     }
     const last = members.pop()!;
     if (watcher.indexInGroup < members.length) {

@@ -62,7 +62,7 @@ export class Watcher {
    * True if the stream became blocked while a slice of history was being sent (see catch-up.ts).
    * `nextRevision` must then not advance to the end of that slice.
    */
-  isHeld = false;
+  isBlockedInSlice = false;
   /** The watcher's group, and its position in the group's `members`. */
   group: WatcherGroup | null = null;
   indexInGroup = -1;

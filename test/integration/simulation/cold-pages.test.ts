@@ -116,7 +116,7 @@ class Fixture {
     this.served.open(Paths.Watch.Watch, call).onMessage(request, 0, request.length);
     this.until(() => messages.length > 0);
     meanwhile();
-    this.until(() => this.served.member.watch.oldestNeeded() === Infinity);
+    this.until(() => this.served.member.watch.oldestUnsentRevision() === Infinity);
     const events = messages.flatMap((item) => watch.decodeWatchResponse(item).events);
     return events.map((item) => `${summary(item.kv)} after ${summary(item.prevKv)}`);
   }

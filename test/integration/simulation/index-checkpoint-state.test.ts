@@ -20,7 +20,7 @@ import { SimRandom } from "../../simulation/sim-random.ts";
 function open(store: MemoryStore, sections: readonly Uint8Array[]): AppliedState {
   const copy = store.copy();
   let next = 0;
-  const opening = State.opening(stateOptions(copy), () => sections[next++]?.slice());
+  const opening = State.startLoading(stateOptions(copy), () => sections[next++]?.slice());
   while (!opening.step(7));
   return Object.assign(Object.create(AppliedState.prototype) as AppliedState, {
     store: copy,
@@ -202,7 +202,7 @@ function interrupted(
   steps: number,
 ) {
   let next = 0;
-  const opening = State.opening(
+  const opening = State.startLoading(
     stateOptions(store.copy()),
     sections && (() => sections[next++]?.slice()),
   );

@@ -92,10 +92,10 @@ export const mutants: readonly Mutant[] = [
       replace(WatcherIndex.prototype, "remove", (remove) => {
         return function (this: WatcherIndex, watcher) {
           const { group } = watcher;
-          const unserved = group!.unserved;
-          group!.unserved = 0;
+          const unserved = group!.unservedCount;
+          group!.unservedCount = 0;
           remove.call(this, watcher);
-          group!.unserved = Math.min(unserved, group!.members.length);
+          group!.unservedCount = Math.min(unserved, group!.members.length);
         };
       }),
   },
