@@ -62,7 +62,10 @@ const JOBS: readonly Job[] = [
   { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
   { name: "simulator", command: "npm run sim -- --seeds 300 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },
-  { name: "simulator-auto-join", command: `${FULL} npm test -- test/simulation/auto-join` },
+  {
+    name: "simulator-auto-join",
+    command: `AUTO_JOIN_SEEDS=1000 ${FULL} npm test -- test/simulation/auto-join`,
+  },
   { name: "auto-join", command: `${E2E} auto-join` },
   { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
   { name: "outages", command: `${E2E} outages 10` },

@@ -939,3 +939,33 @@ test("a removed flag or variable names its replacement", async () => {
   const { lines } = await load(valid(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
   assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
 });
+
+test("--auto-join requires authenticated peers and an explicit initial cluster", async () => {
+  const secretFile = join(root, "join-secret");
+  const withSecret = ["--auto-join", `--auto-join-secret-file=${secretFile}`];
+  const errorOf = async (args: string[]): Promise<string> => String(reason(await load(args)));
+  assert.match(await errorOf(valid(...withSecret)), /--auto-join-secret-file: open /);
+  writeFileSync(secretFile, "too short\n");
+  assert.match(await errorOf(valid(...withSecret)), /at least 16 bytes/);
+  writeFileSync(secretFile, "0123456789abcdef\n");
+  assert.match(await errorOf(withSecret), /requires --initial-cluster/);
+  const { loaded } = await load(valid(...withSecret, "--name=not-a-founder"));
+  assert.deepEqual(loaded?.autoJoin, { secret: "0123456789abcdef" });
+  assert.equal((await load(valid())).loaded?.autoJoin, undefined);
+
+  const https = "--listen-peer-urls=https://127.0.0.1:21311";
+  const authority = new Authority(root, "join-ca");
+  const { certFile, keyFile } = authority.issue("peer");
+  const pair = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
+  const ca = `--peer-trusted-ca-file=${authority.certFile}`;
+  for (const flags of [
+    [],
+    [https, ...pair],
+    [https, "--peer-auto-tls", ca],
+    [`${https},http://127.0.0.1:21312`, ...pair, ca],
+  ]) {
+    assert.match(await errorOf(valid("--auto-join", ...flags)), /requires authenticated peers/);
+  }
+  const secured = await load(valid("--auto-join", https, ...pair, ca));
+  assert.deepEqual(secured.loaded?.autoJoin, { secret: undefined });
+});

@@ -11,6 +11,7 @@ import { Bucket } from "../../storage/schema.ts";
 import { listSnapshots, readSnapshot } from "../../storage/snapshot/snapshots.ts";
 import { readWalMetadata } from "../../storage/wal/read-log.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
+import type { AutoJoinOptions } from "../options.ts";
 
 type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 
@@ -23,6 +24,7 @@ interface Options extends DataDirOptions {
   /** The member's name, and the members as configured, if known. */
   readonly name?: string;
   readonly initialCluster?: ReadonlyMap<string, readonly string[]>;
+  readonly autoJoin?: AutoJoinOptions | undefined;
 }
 
 /** Replaces the generic advice in an UnusableDataError with advice for this member. */
@@ -45,11 +47,13 @@ export function adviceFor(
   const name = local?.name ?? options.name ?? "NAME";
   const peerUrls = local?.peerUrls ?? options.initialCluster?.get(name) ?? ["URL"];
   const memberId = id ?? local?.id;
+  const steps = options.autoJoin
+    ? `remove ${options.dataDir} and start this member again`
+    : `"etcdctl member remove ${memberId === undefined ? "ID" : idText(memberId)}", ` +
+      `"etcdctl member add ${name} --peer-urls=${peerUrls.join(",")}", ` +
+      `then remove ${options.dataDir} and start this member with --initial-cluster-state=existing`;
   return (
-    "if a majority of the members is running, replace this one: " +
-    `"etcdctl member remove ${memberId === undefined ? "ID" : idText(memberId)}", ` +
-    `"etcdctl member add ${name} --peer-urls=${peerUrls.join(",")}", ` +
-    `then remove ${options.dataDir} and start this member with --initial-cluster-state=existing; do ` +
+    `if a majority of the members is running, replace this one: ${steps}; do ` +
     "not restore a backup on it alone, because it would diverge from the others; if it is the only " +
     "member, or a majority has failed permanently, restore the same backup on every host " +
     '("etcdutl snapshot restore")'

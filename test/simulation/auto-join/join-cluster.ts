@@ -2,6 +2,7 @@
 // must hold whatever happens to them. Violations are collected, so that one does not mask another.
 
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
+import type { PeerRequest, RequestNetwork } from "../../../src/io/io.ts";
 import { Joiner } from "../../../src/server/auto-join/joiner.ts";
 import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
@@ -98,6 +99,8 @@ export class JoinCluster {
   readonly violations: Map<string, string> = new Map();
   /** The keys of the acknowledged writes, and the cluster that acknowledged each. */
   readonly acknowledged: Map<string, bigint> = new Map();
+  /** The requests of empty members that can change state, for replaying them later. */
+  readonly sentRequests: { readonly url: string; readonly request: PeerRequest }[] = [];
   loggerOf: (host: Host) => Logger = () => silentLogger;
   /** The log with which each member ID has sent a Raft message, as a host name and a wipe count. */
   readonly #logs = new Map<bigint, string>();
@@ -121,7 +124,7 @@ export class JoinCluster {
     const { machine, mayBootstrap } = host;
     const world = machine.start();
     const log = this.loggerOf(host);
-    const open = (joined?: MemberOptions["joined"]): void => {
+    const open = (joined = host.options.joined): void => {
       const member = createMember({
         world,
         log,
@@ -144,8 +147,16 @@ export class JoinCluster {
       open();
       return;
     }
+    const port = this.world.network.port(machine.id)!;
+    const network: RequestNetwork = {
+      serveRequests: (handle) => port.serveRequests(handle),
+      request: (url, request, done) => {
+        if (!request.path.includes("probe")) this.sentRequests.push({ url, request });
+        port.request(url, request, done);
+      },
+    };
     new Joiner({
-      world: { ...world, network: this.world.network.port(machine.id)! },
+      world: { ...world, network },
       log,
       options: host.options,
       peerUrls: [urlOf(machine.id)],

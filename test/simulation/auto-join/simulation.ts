@@ -1,5 +1,5 @@
 // One random run: hosts with --auto-join start in any order under a write load, while disks are
-// wiped, processes crash or pause, and the network is partitioned or delayed.
+// wiped, processes crash or pause, and the network is cut, delays messages or replays requests.
 //
 // In most runs a majority always keeps its data, and the cluster must heal and have every
 // acknowledged write. The other runs wipe any number of disks. Their cluster may stay unavailable,
@@ -100,7 +100,12 @@ export class JoinSimulation {
     const wipe = restart(() => this.#wipeIfAllowed(host));
     const heal = (): void => network.heal();
     this.#pick([
-      ...[wipe, wipe, wipe, wipe, heal, heal, heal],
+      ...[wipe, wipe, wipe, heal, heal, heal],
+      () => {
+        wipe();
+        network.isolate(id);
+      },
+      () => this.#replayRequests(host),
       restart(() => host.crash()),
       restart(() => host.kill()),
       () => host.machine.pause(random.between(0, 5000)),
@@ -108,6 +113,15 @@ export class JoinSimulation {
       () => network.cut(id, otherId),
       () => network.clog(id, otherId, this.#pick([500, 1500, 15_000]), random.between(0, 5000)),
     ])();
+  }
+
+  /** Delivers old join requests again, as if they had been delayed for arbitrarily long. */
+  #replayRequests(sender: Host): void {
+    const { world, sentRequests } = this.cluster;
+    for (let count = Math.min(5, sentRequests.length); count > 0; count--) {
+      const { url, request } = this.#pick(sentRequests);
+      world.network.port(sender.machine.id)?.request(url, request, () => {});
+    }
   }
 
   #wipeIfAllowed(host: Host): void {

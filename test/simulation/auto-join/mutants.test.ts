@@ -1,0 +1,117 @@
+// Injects bugs into auto-join, to show that each check of the random simulation can fail.
+
+// @nightly because some bugs need many seeds.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
+import { JoinChannel, type JoinResult } from "../../../src/server/auto-join/protocol.ts";
+import { Membership } from "../../../src/server/cluster/membership.ts";
+import { replace } from "../mutants/replace.ts";
+import { Rule } from "./join-cluster.ts";
+import { JoinSimulation } from "./simulation.ts";
+
+const MAX_SEEDS = 1000;
+
+interface Mutant {
+  readonly name: string;
+  readonly violates: string;
+  /** Injects the bug, and returns a function that removes it. */
+  readonly inject: () => () => void;
+}
+
+function combine(...restores: (() => void)[]): () => void {
+  return () => {
+    for (const restore of restores) restore();
+  };
+}
+
+/** Makes every join request that fails look as if an empty member had accepted it. */
+function treatFailuresAsEmpty(): () => void {
+  return replace(JoinChannel.prototype, "send", (send) => {
+    return function (this: JoinChannel, urls, request, done) {
+      const name = new URL(urls[0]!).hostname;
+      const id = BigInt(name.slice(1));
+      const members = [{ id, name, peerUrls: urls, isLearner: false, clientUrls: [] }];
+      const empty: JoinResult = { isEmpty: true, clusterId: 0n, members };
+      send.call(this, urls, request, (result) =>
+        done(result instanceof Error && request.action !== "admit" ? empty : result),
+      );
+    };
+  });
+}
+
+const MUTANTS: readonly Mutant[] = [
+  {
+    name: "an unreachable founder counts as empty",
+    violates: Rule.OneCluster,
+    inject: treatFailuresAsEmpty,
+  },
+  {
+    name: "the identity file remains usable after the WAL was created",
+    violates: Rule.OneLogPerId,
+    inject: () => replace(IdentityFile.prototype, "markUsed", () => () => {}),
+  },
+  {
+    name: "a delayed admission is not verified by probing the peer URL",
+    violates: Rule.NoRemoval,
+    inject: () => {
+      // Each channel responds to its own probe with the member that last asked it for admission.
+      const joiners = new WeakMap<JoinChannel, JoinResult>();
+      const restoreReceive = replace(JoinChannel.prototype, "receive", (receive) => {
+        return function (this: JoinChannel, request, respond, handle) {
+          receive.call(this, request, respond, (join, done) => {
+            const state = { isEmpty: true, clusterId: 0n, members: join.members };
+            if (join.action === "admit") joiners.set(this, state);
+            handle(join, done);
+          });
+        };
+      });
+      const restoreSend = replace(JoinChannel.prototype, "send", (send) => {
+        return function (this: JoinChannel, urls, request, done) {
+          const joiner = request.action === "probe" ? joiners.get(this) : undefined;
+          if (joiner === undefined) send.call(this, urls, request, done);
+          else done(joiner);
+        };
+      });
+      return combine(restoreReceive, restoreSend);
+    },
+  },
+  {
+    name: "a coordinator that reaches no cluster bootstraps one by itself",
+    violates: Rule.NoLostWrite,
+    inject: () =>
+      combine(
+        treatFailuresAsEmpty(),
+        replace(IdentityFile.prototype, "save", (save) => {
+          return function (this: IdentityFile, { id, founders }) {
+            return save.call(this, { id, founders: founders.slice(0, 1) });
+          };
+        }),
+      ),
+  },
+  {
+    name: "a learner is never promoted",
+    violates: Rule.Heals,
+    inject: () => replace(Membership.prototype, "promote", () => () => {}),
+  },
+];
+
+for (const { name, violates, inject } of MUTANTS) {
+  test(`the simulation detects that ${name}`, (context) => {
+    context.after(inject());
+    for (let seed = 1; seed <= MAX_SEEDS; seed++) {
+      const simulation = new JoinSimulation(seed);
+      try {
+        simulation.run();
+      } catch {
+        // The bug has crashed a member. Only the violations before the crash count.
+      }
+      if (simulation.cluster.violations.has(violates)) {
+        context.diagnostic(`seed ${seed} violates "${violates}"`);
+        return;
+      }
+    }
+    assert.fail(`none of ${MAX_SEEDS} seeds violates "${violates}"`);
+  });
+}
