@@ -23,7 +23,7 @@ export interface AlignedSeries {
   readonly lines: readonly (readonly (number | null)[])[];
 }
 
-/** A chart of a member that has just started still spans this many sampling intervals. */
+/** Minimum width of a chart in samples, which applies while the members have few samples. */
 const MIN_SAMPLES = 12;
 
 /**
@@ -51,7 +51,7 @@ export function alignSeries(
   return { stepMs, unixMs: slots.map((slot) => slot * stepMs), lines };
 }
 
-/** Returns the samples that are present among the last `count` of a line. */
+/** Returns the last `count` samples of a line, omitting the missing ones. */
 export function recentSamples(line: readonly (number | null)[], count: number): number[] {
   return line.slice(-count).filter((value) => value !== null);
 }

@@ -9,7 +9,9 @@ export interface DiffLine {
 
 /** Unchanged lines to show around each change. */
 const CONTEXT_LINES = 3;
-/** Diffing is quadratic in the worst case and blocks the page, so bound it. `timeout` is in ms. */
+/**
+ * Bounds the diff, which is quadratic in the worst case and blocks the page. `timeout` is in ms.
+ */
 const LIMITS = { maxEditLength: 5000, timeout: 500 };
 
 /** Returns the changed lines with their context, or undefined if the diff exceeds `LIMITS`. */

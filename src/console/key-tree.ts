@@ -29,7 +29,7 @@ export const MAX_PAGE_ENTRIES = 200;
 const KEYS_PER_READ = 100;
 /** The read size after a directory entry. One large read can cover many small directories. */
 const KEYS_PER_DIRECTORY_READ = 1000;
-/** Bounds the latency of one page. */
+/** Maximum number of range requests per page, which bounds the page's latency. */
 const MAX_READS_PER_PAGE = 4;
 
 /** Lists one page of the direct children of `prefix`, which need not end with a slash. */
@@ -54,7 +54,7 @@ export async function listKeys(prefix: string, from: string, read: ReadKeys): Pr
   return { entries, next };
 }
 
-/** The member reads this many keys in a few milliseconds. */
+/** The batch size of a search. A member reads one batch in a few milliseconds. */
 const KEYS_PER_SEARCH_READ = 5000;
 
 interface SearchPlan {
@@ -123,7 +123,8 @@ const LEASE_ID_SUFFIX = /\/[0-9a-f]{12,16}$/;
 
 /**
  * Reports whether a key belongs to a lock or an election, whose keys end with their lease ID in
- * hexadecimal. Without `lease` (in decimal), reports whether the name has that shape.
+ * hexadecimal. `lease` is the key's lease ID in decimal. If it is omitted, the function checks only
+ * whether the key ends with something that looks like a lease ID.
  */
 export function isLockKey(key: string, lease?: string): boolean {
   if (lease === undefined) return LEASE_ID_SUFFIX.test(key);

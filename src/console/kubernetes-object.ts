@@ -113,7 +113,8 @@ function decodeLengthDelimited(bytes: Uint8Array, type: string | undefined): Jso
 
 /**
  * Decodes an unknown length-delimited field, which may be a string, a message or bytes. Printable
- * data is a string, unless it starts with the tag of a length-delimited field 1 and parses.
+ * data is treated as a string, unless it starts with the tag of a length-delimited field 1 and is a
+ * valid message.
  */
 function decodeUnknown(bytes: Uint8Array): JsonValue {
   const text = printableText(bytes);

@@ -74,7 +74,7 @@ export function editableText(value: Uint8Array): string | undefined {
   return new TextEncoder().encode(text).length === value.length ? text : undefined;
 }
 
-/** Returns undefined for invalid JSON. Large integers stay exact where the engine allows. */
+/** Returns undefined for invalid JSON. Large integers stay exact if the browser supports it. */
 function parseJson(text: string): unknown {
   const reviver = (_: string, value: unknown, context?: { readonly source?: string }): unknown => {
     const source = context?.source ?? "";

@@ -106,7 +106,7 @@ class Input {
   }
 }
 
-/** Reads on the thread pool, so that signals and RPCs are still handled while we wait. */
+/** Reads on the thread pool, so that signals and RPCs are handled while input is pending. */
 async function readChunk(): Promise<Uint8Array> {
   const { read } = await import("node:fs");
   const target = new Uint8Array(READ_BYTES);

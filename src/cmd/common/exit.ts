@@ -31,13 +31,13 @@ export function badArguments(text: string): Exit {
   return new Exit(ExitCode.BadArguments, text);
 }
 
-/** Returns the argument. @throws Exit with the text `usage` unless there is exactly one */
+/** Returns the only argument. @throws Exit with the text `usage` if there are more or fewer */
 export function onlyArgument(args: readonly string[], usage: string): string {
   if (args.length !== 1) throw badArguments(usage);
   return args[0]!;
 }
 
-/** Runs `parse`. @throws the result of `toExit` for the message of a ParseError */
+/** Runs `parse`. If it throws a ParseError, throws `toExit(error.message)` instead. */
 export function parseOrExit<Value>(parse: () => Value, toExit: (reason: string) => Exit): Value {
   try {
     return parse();

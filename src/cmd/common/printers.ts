@@ -63,7 +63,7 @@ export function render(view: View, style: Style): readonly OutputChunk[] {
 
 // The "simple" format: plain lines for people and shell scripts.
 
-/** Returns the raw bytes, or with --hex escapes such as `\x66\x6f`. */
+/** Returns the raw bytes. With --hex, returns escape sequences such as `\x66\x6f` instead. */
 export function plain(bytes: Uint8Array, style: Style): OutputChunk {
   if (!style.hex) return bytes;
   let text = "";
@@ -243,7 +243,7 @@ export function tableView(
   return { simple: () => output(alignedTable), table: () => output(drawTable) };
 }
 
-/** Returns the view of a mutation: `sentence` in the simple format, otherwise the response. */
+/** Returns the view of a write. The simple format prints `sentence`; the others, the response. */
 export function changeView<M extends { header: ResponseHeader | undefined }>(
   message: M,
   descriptor: MessageDescriptor<M>,

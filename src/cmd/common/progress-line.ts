@@ -8,7 +8,7 @@ import { CARRIAGE_RETURN, type Console } from "./console.ts";
 const REDRAW_MS = 100;
 
 const BAR_COLUMNS = 40;
-/** The ETA is hidden until the rate has been measured for this long. */
+/** Minimum time for which the rate must be measured before the ETA is shown. */
 const MIN_ETA_SAMPLE_MS = 2000;
 
 export class ProgressLine {

@@ -1,4 +1,7 @@
 // `etcdutl backup`: lists, verifies and restores the automatic backups in a directory or a bucket.
+//
+// A timeline is one continuous history of revisions. Its files are full backups and segments, which
+// contain the changes that --backup-continuous has archived.
 
 import { dirname } from "node:path";
 import { countOf } from "../../base/english.ts";
@@ -33,7 +36,8 @@ function locationOf(args: readonly string[]): string {
 }
 
 /**
- * Defines the flags for reading files. Returns their timeline and a function to open an archive.
+ * Defines the flags for reading backup files. Returns a getter for --timeline and a function that
+ * opens the archive.
  */
 function defineArchiveFlags(flags: FlagSet) {
   const identities = flags.strings("age-identity", [], "age identity file for encrypted backups");
@@ -45,7 +49,7 @@ function defineArchiveFlags(flags: FlagSet) {
   );
   return {
     timelineId: (): string | undefined => timeline.value || undefined,
-    /** `use` also receives the paths of the unusable files found so far, which are also printed. */
+    /** Prints a warning for each unusable file, and adds its path to the `badFiles` of `use`. */
     async open<Result>(
       session: UtlSession,
       location: string,
@@ -87,7 +91,8 @@ function rangesView(timelines: readonly Timeline[]): View {
       memberIds,
     })),
   );
-  // A range has one row per period, or one row with the time of its full backup.
+  // A revision range has one row for each period that can be restored by time. If it has no such
+  // period, it has one row with the time of its full backup.
   const rows = ranges.flatMap((range) => {
     const { timeline, clusterId, fromRevision, toRevision, periods, memberIds } = range;
     const times = periods.length > 0 ? periods : [{ from: range.fullBackupTime, to: "-" }];

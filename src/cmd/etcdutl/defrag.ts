@@ -5,7 +5,8 @@ import { Exit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /**
- * Defragments a stopped member's database. Also backs the deprecated `etcdctl defrag --data-dir`.
+ * Defragments a stopped member's database. The deprecated `etcdctl defrag --data-dir` also calls
+ * this function.
  */
 async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   const path = memberPaths({ dataDir, walDir: undefined }).database;

@@ -51,7 +51,9 @@ import type { UtlSession } from "./utl-session.ts";
 
 const MAX_PREFIX_ROWS = 10;
 
-/** We do not know the member's flags, but none of these options affects whether it can start. */
+/**
+ * Options for the dry-run startup. The member's flags are unknown, but cannot affect the result.
+ */
 const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
   initialCluster: new Map(),
@@ -240,10 +242,10 @@ The member must be stopped. No files are modified. Exits with 1 if any errors ar
   },
 };
 
-// Database checks. Sizes are computed by a simple scan that is independent of the incremental
-// accounting a running member uses, so that the two can be cross-checked.
+// Database checks. Sizes are computed by a simple scan. The scan is independent of the incremental
+// size accounting of a running member, so that the two results can be cross-checked.
 
-/** A note is reported if free pages or history exceed these fractions. */
+/** Doctor prints a note if free pages or history make up more than these fractions of the total. */
 const FREE_RATIO_THRESHOLD = 0.4;
 const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;

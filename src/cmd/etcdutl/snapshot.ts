@@ -148,7 +148,7 @@ function toMember(name: string, id: bigint, peerUrls: string[]): RestoredMember 
   return { id, name, peerUrls, json };
 }
 
-/** `etcdutl snapshot restore`. Also backs the deprecated `etcdctl snapshot restore`. */
+/** `etcdutl snapshot restore`, and the implementation of its deprecated alias in etcdctl. */
 export const restoreCommand: CommandBody<UtlSession> = {
   prepare(flags) {
     const defined = defineRestoreFlags(flags);
@@ -180,7 +180,7 @@ function statusView(status: BackupStatus): View {
   };
 }
 
-/** Reads a snapshot's status. Also backs the deprecated `etcdctl snapshot status`. */
+/** Reads a snapshot's status. The deprecated `etcdctl snapshot status` also calls this function. */
 async function readStatus(session: UtlSession, path: string): Promise<BackupStatus> {
   session.checkIsFile(path);
   session.checkExists(path);

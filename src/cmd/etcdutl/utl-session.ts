@@ -24,7 +24,7 @@ export interface UtlGlobals {
   readonly writeOut: Flag<string>;
 }
 
-/** The polling interval for a locked file. Each attempt may spawn a process. */
+/** The polling interval for a locked file. Each attempt to take the lock may spawn a process. */
 const RETRY_MS = 100;
 /**
  * The exit code if a database cannot be opened. etcd's etcdutl panics in that case, and a Go panic

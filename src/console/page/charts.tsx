@@ -75,7 +75,7 @@ export function ChartGrid(props: {
 const HEIGHT_PX = 130;
 /** The number of --series-N colors in style.css. */
 const COLOR_COUNT = 7;
-/** The legend shows the latest value among this many samples. */
+/** Number of recent samples in which the legend looks for the latest value. */
 const LEGEND_SAMPLES = 4;
 
 const colorProperty = (line: number): string => `--series-${(line % COLOR_COUNT) + 1}`;

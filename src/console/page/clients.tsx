@@ -52,7 +52,7 @@ interface WritersResponse {
 const POLL_MS = 5000;
 export const ACTIVITY_QUERY = { method: "admin/activity", intervalMs: POLL_MS };
 const MAX_LEASES = 10;
-/** Low enough to relieve the cluster, but high enough for a client to keep its locks. */
+/** The rate of the Throttle button. It relieves the cluster but lets a client keep its locks. */
 const THROTTLED_WRITES_PER_SECOND = 10;
 
 type UpdateThrottle = (action: "add" | "remove", body: object) => Promise<void>;

@@ -2,8 +2,9 @@
 //
 // Reading a key at its mod revision minus one returns its previous version, so the history is
 // walked backward until it reaches the compaction revision. If the key does not exist at some
-// revision, it may have been deleted earlier. Finding that deletion needs a watch that replays the
-// history. That is expensive, so it runs only if the key is currently deleted or the operator asks.
+// revision, it may have been deleted earlier. Finding that deletion requires a watch that replays
+// the history. The replay is expensive, so it runs only if the key is currently deleted or the
+// operator requests it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { diffWithContext } from "../diff.ts";

@@ -26,7 +26,7 @@ import { useQuery } from "./queries.ts";
 import { SecretMask } from "./secret-mask.tsx";
 
 const POLL_MS = 5000;
-/** Longer values are truncated at first, because browsers are slow to wrap that much text. */
+/** Longer values are truncated until the operator expands them, because wrapping them is slow. */
 const MAX_PREVIEW_CHARACTERS = 100_000;
 
 const TABS = [

@@ -154,7 +154,8 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   const [error, setError] = useState<ApiError>();
   const [searchText, setSearchText] = useState<string>();
   const sizes = useDirectorySizes(prefix);
-  // Undefined after unmounting. A load for any other prefix is stale and must not navigate.
+  // The latest props, or undefined after unmounting. A load that was started for a different prefix
+  // is stale and must not navigate.
   const current = useRef<{ prefix: string; selected: string | undefined }>(undefined);
   current.current = props;
   useEffect(
@@ -201,7 +202,8 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   if (entries.length === 0 || searchText === listing.prefix) {
     return <SearchResults key={listing.prefix} text={listing.prefix} />;
   }
-  // The member does not track every small directory, and a partial column would be misleading.
+  // The member does not track the size of every small directory. Showing sizes for only some of the
+  // directories would be misleading.
   const hasSizes = entries.every(({ name, isDirectory }) => !isDirectory || sizes?.has(name));
   return (
     <>
@@ -240,7 +242,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   );
 }
 
-/** A search pauses after this many keys, so that a typo does not scan a huge store. */
+/** Number of keys after which a search pauses, so that a typo does not scan a huge store. */
 const MAX_SCANNED_KEYS = 1_000_000;
 
 interface SearchProgress {

@@ -46,14 +46,15 @@ async function guardedWrite(
 /**
  * Writes `value` (base64) and keeps the key's lease.
  *
- * @throws Error unless the key is still at `expected`, or still absent if that is undefined
+ * @throws Error if the key has changed since `expected` was read. If `expected` is undefined, the
+ * key must not exist.
  */
 export function putKey(key: string, value: string, expected: KeyValue | undefined): Promise<void> {
   const put = { key: btoa(key), value, ignore_lease: expected !== undefined };
   return guardedWrite(key, expected, { request_put: put });
 }
 
-/** @throws Error unless the key is still at `expected` */
+/** @throws Error if the key has changed since `expected` was read */
 export function deleteKey(key: string, expected: KeyValue): Promise<void> {
   return guardedWrite(key, expected, { request_delete_range: { key: btoa(key) } });
 }
@@ -127,7 +128,7 @@ interface WatchResponse {
   readonly cancel_reason?: string;
 }
 
-/** A watch does not signal the end of its replay, so treat a pause this long as the end. */
+/** A watch does not signal that it has caught up, so a replay ends after this idle timeout. */
 const REPLAY_IDLE_MS = 3000;
 
 /**

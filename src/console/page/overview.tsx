@@ -56,7 +56,7 @@ export function OverviewPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
-/** The part of the overview that needs no login while the member has no leader. */
+/** The part of the overview that a member without a leader serves without requiring a login. */
 export function HealthOnlyPage({ health }: { readonly health: HealthReport }) {
   return (
     <>

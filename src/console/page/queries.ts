@@ -16,7 +16,8 @@ export interface Query<T> {
 
 /** Polls a method on the connected member. */
 export function useQuery<T>(method: string, body: object, intervalMs: number): Query<T> {
-  // A member without a leader cannot process logins, so it reports its status without a login.
+  // The status query keeps running, because a member without a leader cannot process logins and
+  // therefore reports its status to unauthenticated clients.
   const isPaused = loginPrompt.value !== "none" && method !== "admin/status";
   const id = JSON.stringify([method, body]);
   return usePolling((abort) => call<T>(method, body, abort), { id, intervalMs, isPaused });

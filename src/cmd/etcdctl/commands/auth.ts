@@ -77,7 +77,7 @@ export const authStatus: CommandBody<CtlSession> = {
 // `etcdctl auth can USER METHOD [KEY]` explains whether a user may call a method. It fetches the
 // user's roles and evaluates the server's rules on the client, so it also works against etcd.
 
-/** Maps etcdctl's command names to methods where they differ. */
+/** Maps a command name to its gRPC method, for the commands that are not named after a method. */
 const COMMANDS: Readonly<Record<string, string>> = {
   get: Paths.KV.Range,
   read: Paths.KV.Range,
@@ -88,7 +88,7 @@ const COMMANDS: Readonly<Record<string, string>> = {
   defrag: Paths.Maintenance.Defragment,
 };
 
-/** Methods that access the keys in their request. */
+/** The permission that each key-value method needs on the keys in its request. */
 const ACCESS: Readonly<Record<string, "read" | "write">> = {
   [Paths.KV.Range]: "read",
   [Paths.KV.RangeStream]: "read",

@@ -35,7 +35,10 @@ const MIN_THROUGHPUT_RATIO = 0.9;
 const MAX_LATENCY_SECONDS = 0.5;
 const MAX_STDDEV_SECONDS = 0.1;
 
-/** Paces the puts at the target rate. The returned function resolves when the next put is due. */
+/**
+ * Paces the puts at the target rate. The returned function resolves to true when the next put is
+ * due, and to false when the check is over.
+ */
 function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promise<boolean> {
   const { nowMs, sleep } = session.deps;
   const progress = new ProgressLine(session.console, nowMs);

@@ -153,7 +153,8 @@ function sorting(order: string, sortBy: string): { sortOrder: SortOrder; sortTar
   if (sortOrder === undefined) throw new Exit(ExitCode.BadFeature, `bad sort order ${order}`);
   const sortTarget = targets[sortBy.toUpperCase()];
   if (sortTarget === undefined) throw new Exit(ExitCode.BadFeature, `bad sort target ${sortBy}`);
-  // Keys are returned in ascending order anyway; requesting it would only cost the server a sort.
+  // The server returns keys in ascending order by default. Requesting that order would only make
+  // the server sort them again.
   const isNatural = sortOrder === SortOrder.ASCEND && sortTarget === SortTarget.KEY;
   return { sortOrder: isNatural ? SortOrder.NONE : sortOrder, sortTarget };
 }
@@ -378,7 +379,8 @@ const MIN_PAGE_KEYS = 16;
 /** While few keys are being skipped, the page size doubles up to this limit. */
 const MAX_PAGE_KEYS = 4096;
 /**
- * Skipping pays off above this many keys, because reading them takes longer than another request.
+ * Minimum number of skipped keys for which the page size is reset to MIN_PAGE_KEYS. Reading that
+ * number of keys takes longer than sending another request.
  */
 const LARGE_SKIP_KEYS = 256;
 

@@ -37,7 +37,7 @@ function leaseIdArgument(text: string): bigint {
   );
 }
 
-/** Returns a rejection handler that exits like etcdctl after a failed RPC of `action`. */
+/** Returns a rejection handler that turns an RPC error into etcd's "failed to <action>" message. */
 function failedTo(action: string): (error: unknown) => never {
   return (error) => {
     if (!(error instanceof RpcError)) throw error;
@@ -45,7 +45,7 @@ function failedTo(action: string): (error: unknown) => never {
   };
 }
 
-/** The rejection handler of the commands for which etcdctl reports any failure with code 2. */
+/** A rejection handler for the commands in which etcd's etcdctl exits with 2 on any RPC error. */
 function badConnection(error: unknown): never {
   throw error instanceof RpcError ? new Exit(ExitCode.BadConnection, errorText(error)) : error;
 }
@@ -77,7 +77,7 @@ function headerText(header: ResponseHeader | undefined): string {
     .join("  ");
 }
 
-/** With `-w protobuf`, etcdctl prints only the header of these responses. */
+/** With `-w protobuf`, etcd's etcdctl prints only the header of most lease responses. */
 function headerProtobuf(header: ResponseHeader | undefined): Required<Pick<View, "protobuf">> {
   return { protobuf: () => (header === undefined ? [] : [encodeResponseHeader(header)]) };
 }
@@ -235,7 +235,7 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
   const keysJson = keys.length === 0 ? "null" : `["${keys.map(base64).join('","')}"]`;
   return {
     ...headerProtobuf(header),
-    // As bytes, because scripts read the keys exactly as etcd prints them.
+    // Bytes bypass the escaping of control characters, so scripts get the same keys as from etcd.
     simple: () => [Buffer.from(simpleText(response, withKeys))],
     json: () => [
       `{${headerMembers(header)}"id":${id},"ttl":${ttl},"granted-ttl":${grantedTTL},` +

@@ -111,8 +111,8 @@ function sessionTtl(session: CtlSession, seconds: bigint): number {
 }
 
 /**
- * Connects to the cluster. @throws Exit if interrupted before the connection is established. There
- * is nothing to clean up at that point.
+ * Connects to the cluster.
+ * @throws Exit if a signal arrives while connecting, at which point there is nothing to clean up
  */
 async function connect(session: CtlSession, interrupted: Promise<void>): Promise<CallEngine> {
   const canceled = interrupted.then(() => {

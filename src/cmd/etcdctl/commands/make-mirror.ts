@@ -77,7 +77,8 @@ async function destinationOptions(
 }
 
 /**
- * Reports whether --rev skips the initial sync. `--rev=1` does not, because no revision precedes 1.
+ * Reports whether --rev skips the initial sync. With `--rev=1`, the sync still runs, because there
+ * is no earlier revision to skip.
  */
 function skipsInitialSync(flags: MirrorFlags): boolean {
   return flags.rev.value > 1n;
@@ -114,7 +115,7 @@ class Mirror {
     this.#maxTxnOps = Math.max(1, Number(flags.maxTxnOps.value));
   }
 
-  /** Copies the existing keys. Returns their revision. */
+  /** Copies the existing keys. Returns the revision at which they were read. */
   async copy(): Promise<number> {
     const kv = new Kv(this.#source);
     let { key } = this.#range;

@@ -1,4 +1,5 @@
-// `etcdctl member replace`: gives a member that has lost its data a new ID, using only etcd's API.
+// `etcdctl member replace` assigns a new ID to a member that has lost its data. It uses only etcd's
+// API.
 //
 //   remove the old ID ─► add a learner ─► (the operator starts it) ─► promote
 //
@@ -56,8 +57,8 @@ do not need this command.`,
 };
 
 /**
- * Returns the member with this name or hexadecimal ID, and a client for another member, which keeps
- * running after the removal.
+ * Returns the member with this name or hexadecimal ID. The returned client is connected to a
+ * different member, so that it keeps working after the removal.
  *
  * @throws Exit
  */

@@ -103,7 +103,7 @@ export function addedView(response: MemberAddResponse, name: string): View {
 }
 
 const PROMOTE_RETRY_MS = 1000;
-/** Rejections that end when the learner catches up, or when another endpoint gets the request. */
+/** Errors that a retry can fix, once the learner catches up or another endpoint is used. */
 const TEMPORARY_REJECTIONS = [
   Errors.LearnerNotReady,
   Errors.MemberNotEnoughStarted,

@@ -33,8 +33,8 @@ import { type CtlSession, logLine } from "../session/ctl-session.ts";
 const HASH_BYTES = 32;
 
 /**
- * A temporary file that has not been modified for this long is assumed to be left over from a
- * killed save. A newer one may belong to a concurrent save, so we leave it and pick another name.
+ * Age at which an unmodified temporary file is assumed to be left over from a killed save. A newer
+ * file may belong to a concurrent save, so the command leaves it alone and picks another name.
  */
 const STALE_PART_FILE_MS = 3_600_000;
 

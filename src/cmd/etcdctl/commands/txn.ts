@@ -131,7 +131,8 @@ A comparison tests a key's value, version, create revision or mod revision with 
 //
 //   get key1                    requests if any compare fails
 //
-// Compares are parsed like `%q) %s %q` by Go's fmt.Sscanf, so that the same lines are accepted.
+// Compares are parsed like Go's fmt.Sscanf with the format `%q) %s %q`, so that we accept the same
+// lines as etcd.
 
 function invalid(text: string): Exit {
   return new Exit(ExitCode.InvalidInput, text);

@@ -122,7 +122,7 @@ export const userList: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("user list command requires no arguments");
     const auth = new Auth(await session.client());
-    // No timeout, as in etcdctl: the command waits until the cluster is available.
+    // As in etcd's etcdctl, this call has no timeout, so it waits until the cluster is available.
     const response = await auth.userList();
     session.show({
       ...messageView(response, AuthUserListResponse_DESCRIPTOR),

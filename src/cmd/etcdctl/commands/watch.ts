@@ -196,7 +196,7 @@ function keysAndProgram(
   return { keys: rangeEnd === "" ? [key] : [key, rangeEnd], program };
 }
 
-/** Defines the flags. The returned function reads them and the arguments. @throws Exit */
+/** Defines the flags of `watch`. The returned function builds the request, or throws Exit. */
 function watchArguments(
   flags: FlagSet,
 ): (words: Words, environment: WatchEnvironment) => WatchArguments {

@@ -127,8 +127,8 @@ export class CtlSession {
   }
 
   /**
-   * Called before the process exits. Letting the exit close the connections is faster, so they are
-   * closed explicitly only with `--debug`, where the log should show the shutdown.
+   * Called before the process exits. Closes the connections only with `--debug`, so that the log
+   * shows the shutdown. Otherwise it is faster to leave them to the operating system.
    */
   end(): void {
     if (!this.globals.debug.value) return;
@@ -269,7 +269,9 @@ interface TlsFlags {
 }
 
 /**
- * Returns undefined if no flag enables TLS. An https:// endpoint uses TLS even then. @throws Exit
+ * Returns the TLS options, or undefined if no flag enables TLS. An https:// endpoint uses TLS even
+ * without options.
+ * @throws Exit
  */
 export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined> {
   const cert = fileFlag(flags.cert);

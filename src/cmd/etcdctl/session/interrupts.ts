@@ -1,9 +1,9 @@
 // SIGINT and SIGTERM handling for etcdctl and etcdutl.
 //
 // Commands such as `lock` must clean up before they exit, but we do not know which command will run
-// until it is loaded. The handlers are therefore installed first, replacing those from
+// until it is loaded. The handlers are therefore installed first, replacing the handlers of
 // bin/load.cjs, and an early signal is deferred until the command has started. If the command has
-// called `wait` by then, the promise resolves. Otherwise the signal kills the process.
+// called `wait` by then, the promise from `wait` resolves. Otherwise the signal kills the process.
 
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 

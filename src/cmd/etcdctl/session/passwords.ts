@@ -15,7 +15,7 @@ function restoreAndExit(): void {
   process.exit(1);
 }
 
-/** Prompts for a password and trims surrounding whitespace, as etcdctl does. */
+/** Prompts for a password and trims surrounding whitespace, as etcd's etcdctl does. */
 export async function promptPassword(console: Console, prompt: string): Promise<string> {
   console.out(prompt);
   setEcho(false);

@@ -57,8 +57,8 @@ function sortTree(rows: readonly PrefixUsage[]): PrefixUsage[] {
 }
 
 /**
- * Returns the first `levels` levels of a sorted tree, with path compression: a prefix whose only
- * content is one other prefix is omitted, because both rows would show the same totals.
+ * Returns the first `levels` levels of a sorted tree. It omits a prefix that contains nothing but
+ * one longer prefix, because both rows would show the same totals.
  */
 export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUsage[] {
   const folded: PrefixUsage[] = [];

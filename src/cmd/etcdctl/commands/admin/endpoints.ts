@@ -64,13 +64,13 @@ export async function endpointClients(session: CtlSession): Promise<EndpointClie
   return endpoints.map((endpoint) => new EndpointClient(session, endpoint));
 }
 
-/** If an endpoint has not responded within this time, the request is also sent to the next one. */
+/** How long to wait for an endpoint before the request is also sent to the next endpoint. */
 const HEDGE_AFTER_MS = 1000;
 
 type Request<Response> = (admin: Admin) => Promise<Response>;
 
 /**
- * Returns the first response, trying the endpoints in order, and the client that gave it.
+ * Tries the endpoints in order. Returns the first response and the client that received it.
  * @throws Exit or RpcError if every endpoint fails
  */
 export async function queryAny<Response>(
@@ -154,7 +154,8 @@ export function failureText(error: unknown): string {
 }
 
 /**
- * Returns the error to exit with, preferring a running member's rejection to a connection error.
+ * Returns the error to exit with. If a running member rejected the request, its error takes
+ * precedence over connection errors.
  */
 function combinedError(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
   const unavailable = [Code.Unimplemented, Code.Unavailable, Code.DeadlineExceeded, undefined];

@@ -21,7 +21,10 @@ import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, EndpointClient, queryFirst } from "./endpoints.ts";
 
-/** Warns about members that may not enforce a setting. etcd members replicate it but ignore it. */
+/**
+ * Warns about members that may not enforce quotas or throttles. Members that run etcd replicate
+ * these settings but ignore them.
+ */
 export async function warnIfNotEnforced(
   session: CtlSession,
   setting: "quotas" | "throttles",

@@ -34,7 +34,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
  * raised again almost immediately.
  */
 const MAX_QUOTA_RATIO = 0.9;
-/** A member that lags by more than this many entries is unhealthy, and should be fixed first. */
+/** Maximum Raft lag of a healthy member. A member that lags more should be repaired first. */
 const MAX_LAG_ENTRIES = 5000;
 /** The lease of the test write expires by itself if the command is killed. */
 const TEST_LEASE_TTL_SECONDS = 10;
@@ -191,9 +191,9 @@ class Reclaim {
   }
 
   /**
-   * Compacts and waits for every voter. A physical compaction waits only for the member that
-   * receives the request, so the request is repeated on each of the other members. There it fails
-   * with ErrCompacted, but only after that member has also freed its pages.
+   * Compacts the history and waits until every voter has finished. A physical compaction waits only
+   * for the member that receives the request, so the request is repeated on each other member. The
+   * repeated request fails with ErrCompacted, but only after that member has freed its pages.
    */
   async #compact(voters: readonly MemberInfo[], revision: number): Promise<void> {
     for (const { endpoint, role } of voters) {
@@ -209,8 +209,8 @@ class Reclaim {
 
   async #defragment(member: MemberInfo): Promise<void> {
     const beforeBytes = member.status.dbSize;
-    // No timeout, because the member would continue defragmenting after it expired, and the
-    // operator would not see the result.
+    // This call has no timeout, because the member would continue defragmenting after a timeout,
+    // and the operator would not see the result.
     await member.maintenance.defragment(this.#session.longRunningOptions);
     member.status = await member.maintenance.status(this.#session.callOptions);
     const afterBytes = member.status.dbSize;

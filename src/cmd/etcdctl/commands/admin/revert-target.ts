@@ -1,8 +1,8 @@
 // Finds the revision that `etcdctl revert` returns to, and a source for the keys at that revision.
 //
-// The live history comes first, because it needs neither credentials nor a download. The files of
-// continuous backup are used if the revision is compacted, or if no member knows the revision at
-// the requested time.
+// The cluster's live MVCC history is the preferred source, because it needs neither credentials nor
+// a download. The files written by --backup-continuous are used if the revision is compacted, or if
+// no member knows which revision was current at the requested time.
 
 import { existsSync } from "node:fs";
 import { precisionText } from "../../../../client/revert.ts";
@@ -107,8 +107,9 @@ async function liveTarget(
 }
 
 /**
- * Queries all endpoints, because a member may have restarted or lagged at the time. No sample
- * contains a write from after the requested time, so the highest revision is the most precise.
+ * Looks up the revision at a time. Each member periodically records a sample of its revision and
+ * the time. All endpoints are queried, because a member may have been restarting or lagging then.
+ * No returned sample includes a later write, so the highest revision is the most precise.
  */
 async function bestSamples(session: CtlSession, unixMs: number): Promise<RevisionAtResponse> {
   const responses = await queryAll(session, await endpointClients(session), (admin) =>

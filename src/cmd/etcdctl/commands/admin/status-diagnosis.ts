@@ -1,4 +1,5 @@
-// Merges the health reports of several endpoints into one. This module is pure.
+// Merges the health reports of several endpoints into one. This module performs no I/O. A report's
+// "reporter" is the member that produced it.
 //
 // We start from the best-connected member's report. Comparing it with the others reveals what no
 // single member can know: a split brain, a member that is partitioned rather than down, a broken
@@ -80,8 +81,8 @@ function hasQuorum(report: HealthReport): boolean {
 }
 
 /**
- * Scores a report. Prefers a reporter that has a quorum, then one that reaches more members, and
- * then the leader, because it knows every member's lag.
+ * Scores a report. The score favors a reporter that has a quorum, then a reporter that reaches more
+ * members, and then the leader, because the leader knows every member's lag.
  */
 function rank(report: HealthReport): number {
   const reachable = report.members.filter((member) => member.reachable).length;
@@ -150,8 +151,9 @@ function includesReporter(a: HealthReport, b: HealthReport): boolean {
 }
 
 /**
- * Returns two reports from disjoint quorums that can both commit. Different leaders alone may just
- * mean that an election happened between the reports, because quorums of one membership overlap.
+ * Returns two reports from disjoint quorums that can both commit. Different leaders are not proof
+ * enough: if both reporters have the same member list, their quorums overlap, and an election must
+ * have happened between the two reports.
  */
 function findCompetingQuorums(
   reports: readonly HealthReport[],
@@ -296,8 +298,8 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
 }
 
 /**
- * Refines a "no-quorum" problem. One member can only say that the others may still be serving, but
- * this client may have evidence about them.
+ * Refines a "no-quorum" problem. A single member cannot know whether the members that it cannot
+ * reach are still serving, but this client may have queried those members directly.
  */
 function refineNoQuorum(
   problem: Problem,
@@ -357,7 +359,8 @@ function unexplainedFailures(
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // The report already covers etcd members, and learners, which cannot authenticate clients.
+    // The report already explains "unsupported" (an etcd member) and "auth" (a learner, which
+    // cannot authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
     return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
   });

@@ -90,7 +90,10 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
   return diagnose([...given, ...(discover ? await queryAll(remainingEndpoints(given)) : [])]);
 }
 
-/** Members cache their probe results, so the second check must wait until those have expired. */
+/**
+ * Delay before a suspected split brain is checked again. Members cache the results of probing their
+ * peers, so the delay must outlast that cache.
+ */
 const RECHECK_AFTER_MS = 1200;
 
 export const statusCommand: CommandBody<CtlSession> = {

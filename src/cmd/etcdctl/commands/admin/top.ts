@@ -21,8 +21,8 @@ import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, writesOf } from "./
 
 const MAX_ROWS = 12;
 /**
- * Larger than MAX_ROWS, because the server ranks clients by total writes, and the client with the
- * highest current rate may have a low total.
+ * Number of clients to request from each member. It exceeds MAX_ROWS because the server ranks
+ * clients by total writes, and the client with the highest current rate may have a low total.
  */
 const SAMPLED_WRITERS = 100;
 const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
@@ -205,7 +205,8 @@ If the output is not a terminal, it prints once. With -w json, each refresh is o
       let before = await Promise.race([sample(session, clients, prefix), interrupted]);
       while (before !== undefined && remaining > 0) {
         const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
-        // After a failover or a restart the counters are unrelated, so this is a new baseline.
+        // After a failover or a restart, the counters of the two samples are unrelated, so `after`
+        // serves only as the new baseline.
         if (after?.source === before.source && after.usage.uptimeMs >= before.usage.uptimeMs) {
           if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
           session.show(frameView(before, after));

@@ -21,7 +21,7 @@ import { rateText } from "./maintenance.ts";
 
 const DEFAULT_LIMIT = 20n;
 
-/** Named like the selectors of `etcdctl throttle`. */
+/** The columns that identify a client. They are named like the selectors of `etcdctl throttle`. */
 export const CLIENT_HEADERS: readonly string[] = ["user", "cn", "address", "agent"];
 const COUNT_HEADERS = [
   "writes",
@@ -59,8 +59,8 @@ const COUNTS = [
 ] as const;
 
 /**
- * Adds up the responses of one or more members, and keeps the `limit` busiest clients, or all if it
- * is 0.
+ * Adds up the responses of one or more members, and keeps the `limit` busiest clients. A limit of 0
+ * keeps all clients.
  */
 export function sumWriters(responses: Iterable<WritersResponse>, limit: number): WritersResponse {
   const all = [...responses];
