@@ -74,13 +74,13 @@ export function toBytes(output: OutputChunk | readonly OutputChunk[]): Uint8Arra
 /** Buffered, non-blocking access to standard input. */
 class Input {
   #buffer: Uint8Array = new Uint8Array(0);
-  #ended = false;
+  #hasEnded = false;
 
   async #fill(): Promise<boolean> {
-    if (this.#ended) return false;
+    if (this.#hasEnded) return false;
     const chunk = await readChunk();
     if (chunk.length === 0) {
-      this.#ended = true;
+      this.#hasEnded = true;
       return false;
     }
     this.#buffer = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk]);

@@ -14,8 +14,8 @@ import {
   leaseId,
   messageJson,
   parseFormat,
-  plain,
   quotedField,
+  rawOrHex,
   render,
   type Style,
 } from "./printers.ts";
@@ -139,7 +139,7 @@ test("fields: ids are decimal or hexadecimal, and a zero revision is omitted", (
 });
 
 test("with --hex, bytes are printed as hexadecimal escapes", () => {
-  assert.equal(plain(Uint8Array.of(0x66, 0, 0xff), hexadecimal), "\\x66\\x00\\xff");
+  assert.equal(rawOrHex(Uint8Array.of(0x66, 0, 0xff), hexadecimal), "\\x66\\x00\\xff");
 });
 
 test("sizes are printed in readable units", () => {

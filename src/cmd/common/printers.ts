@@ -64,7 +64,7 @@ export function render(view: View, style: Style): readonly OutputChunk[] {
 // The "simple" format: plain lines for people and shell scripts.
 
 /** Returns the raw bytes. With --hex, returns escape sequences such as `\x66\x6f` instead. */
-export function plain(bytes: Uint8Array, style: Style): OutputChunk {
+export function rawOrHex(bytes: Uint8Array, style: Style): OutputChunk {
   if (!style.hex) return bytes;
   let text = "";
   for (const byte of bytes) text += `\\x${byte.toString(16).padStart(2, "0")}`;
@@ -72,7 +72,7 @@ export function plain(bytes: Uint8Array, style: Style): OutputChunk {
 }
 
 export function keyValueLines(kv: KeyValue, style: Style): OutputChunk[] {
-  return [plain(kv.key, style), "\n", plain(kv.value, style), "\n"];
+  return [rawOrHex(kv.key, style), "\n", rawOrHex(kv.value, style), "\n"];
 }
 
 // The "fields" format: one `"Name" : value` per line, with strings quoted as in Go.

@@ -15,9 +15,9 @@ export class ProgressLine {
   readonly #console: Console;
   readonly #nowMs: () => number;
   readonly #isShown: boolean;
-  #drawnMs = Number.NEGATIVE_INFINITY;
+  #lastDrawMs = Number.NEGATIVE_INFINITY;
   /** The first update, which is the baseline for the rate. */
-  #first: { readonly atMs: number; readonly done: number } | undefined;
+  #firstUpdate: { readonly atMs: number; readonly done: number } | undefined;
   #width = 0;
 
   constructor(console: Console, nowMs: () => number) {
@@ -29,9 +29,9 @@ export class ProgressLine {
   /** Shows `done` of `total`, followed by `text`. */
   update(done: number, total: number, text: string): void {
     const nowMs = this.#nowMs();
-    this.#first ??= { atMs: nowMs, done };
-    if (!this.#isShown || nowMs - this.#drawnMs < REDRAW_MS) return;
-    this.#drawnMs = nowMs;
+    this.#firstUpdate ??= { atMs: nowMs, done };
+    if (!this.#isShown || nowMs - this.#lastDrawMs < REDRAW_MS) return;
+    this.#lastDrawMs = nowMs;
     const ratio = total > 0 ? Math.min(1, done / total) : 0;
     const filled = Math.round(ratio * BAR_COLUMNS);
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
@@ -42,7 +42,7 @@ export class ProgressLine {
   }
 
   #etaText(nowMs: number, done: number, total: number): string {
-    const { atMs, done: before } = this.#first!;
+    const { atMs, done: before } = this.#firstUpdate!;
     const elapsedMs = nowMs - atMs;
     if (elapsedMs < MIN_ETA_SAMPLE_MS || done <= before || done >= total) return "";
     const remainingMs = (elapsedMs * (total - done)) / (done - before);

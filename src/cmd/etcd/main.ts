@@ -35,8 +35,8 @@ async function run(signals: StopSignals): Promise<void> {
     return;
   }
   const configDeps = processConfigDeps(words);
-  const loaded = await loadConfig(configDeps);
-  const { log } = loaded;
+  const loadedConfig = await loadConfig(configDeps);
+  const { log } = loadedConfig;
   signals.logTo(log);
   process.on("uncaughtException", (error) => {
     if (error instanceof CorruptionError && error.isContained) return;
@@ -58,9 +58,9 @@ async function run(signals: StopSignals): Promise<void> {
     // Never repeat --force-new-cluster, because members may have been added since startup.
     restart: () =>
       void launch({
-        ...loaded,
+        ...loadedConfig,
         memberInitialized: true,
-        config: { ...loaded.config, forceNewCluster: false },
+        config: { ...loadedConfig.config, forceNewCluster: false },
       }),
   };
   async function launch(settings: LoadedConfig): Promise<void> {
@@ -72,5 +72,5 @@ async function run(signals: StopSignals): Promise<void> {
       log.fatal("discovery failed", { error: fatalErrorText(error as Error) });
     }
   }
-  await launch(loaded);
+  await launch(loadedConfig);
 }

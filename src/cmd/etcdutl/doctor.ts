@@ -206,11 +206,11 @@ async function runChecks(
   const log = checkWal(disk, options, report);
   const database = await checkDatabaseFile(session, databasePath, report);
   if (log !== undefined && database !== undefined) {
-    const received = `${snap}/${databaseName(log.firstIndex - 1)}`;
-    if (database.appliedIndex < log.firstIndex - 1 && disk.exists(received)) {
+    const receivedSnapshotPath = `${snap}/${databaseName(log.firstIndex - 1)}`;
+    if (database.appliedIndex < log.firstIndex - 1 && disk.exists(receivedSnapshotPath)) {
       const text = "the member stopped while it was installing this snapshot from the leader";
       report.note(
-        received,
+        receivedSnapshotPath,
         text,
         "no action needed; the installation completes at the next startup",
       );
@@ -363,8 +363,8 @@ class RecordScan {
   readonly #report: Report;
   readonly #view = new KeyValueView();
   /** Size of the newest record of each live key. */
-  readonly #newest = new Map<string, number>();
-  readonly #counts = new Map<string, number>();
+  readonly #liveRecordBytes = new Map<string, number>();
+  readonly #recordCounts = new Map<string, number>();
   readonly #directories = new Map<string, DirectorySize>();
   #lastMain = 0;
   #lastSub = 0;
@@ -391,24 +391,24 @@ class RecordScan {
     this.#check(main, sub, tombstone || end === start, key);
     this.#records++;
     if (tombstone) this.#tombstones++;
-    this.#counts.set(key, (this.#counts.get(key) ?? 0) + 1);
+    this.#recordCounts.set(key, (this.#recordCounts.get(key) ?? 0) + 1);
     const sizeBytes = end - start + (tombstone ? 18 : 17);
-    const previous = this.#newest.get(key) ?? 0;
+    const previous = this.#liveRecordBytes.get(key) ?? 0;
     for (const directory of this.#directoriesOf(key)) {
       directory.records++;
       directory.liveBytes += (tombstone ? 0 : sizeBytes) - previous;
       directory.historyBytes += previous + (tombstone ? sizeBytes : 0);
       directory.keys += (tombstone ? 0 : 1) - (previous > 0 ? 1 : 0);
     }
-    if (tombstone) this.#newest.delete(key);
-    else this.#newest.set(key, sizeBytes);
+    if (tombstone) this.#liveRecordBytes.delete(key);
+    else this.#liveRecordBytes.set(key, sizeBytes);
     return true;
   };
 
   result() {
     const all = this.#directories.get("");
     let mostWritten: { key: string; records: number } | undefined;
-    for (const [key, records] of this.#counts) {
+    for (const [key, records] of this.#recordCounts) {
       if (mostWritten === undefined || records > mostWritten.records)
         mostWritten = { key, records };
     }
@@ -480,9 +480,9 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
     return undefined;
   }
   try {
-    const recorded = validSnapshots(disk, wal);
-    checkSnapFiles(disk, options.dataDir, recorded, report);
-    const from = recorded.at(-1);
+    const walSnapshots = validSnapshots(disk, wal);
+    checkSnapFiles(disk, options.dataDir, walSnapshots, report);
+    const from = walSnapshots.at(-1);
     if (from === undefined) {
       report.corrupted(wal, "the WAL has no valid snapshot record, not even the initial one");
       return undefined;
@@ -536,7 +536,7 @@ function checkAppliedIndex(
 function checkSnapFiles(
   disk: Disk,
   dataDir: string,
-  recorded: readonly WalSnapshot[],
+  walSnapshots: readonly WalSnapshot[],
   report: Report,
 ): void {
   const { snap } = memberPaths({ dataDir, walDir: undefined });
@@ -547,7 +547,7 @@ function checkSnapFiles(
       readSnapshot(disk, path);
     } catch (error) {
       if (!(error instanceof SnapError)) throw error;
-      const isNeeded = name === names[0] && recorded.length > 1;
+      const isNeeded = name === names[0] && walSnapshots.length > 1;
       if (isNeeded) report.corrupted(path, error.message);
       else report.error(path, error.message, "delete the file; the WAL does not depend on it");
     }

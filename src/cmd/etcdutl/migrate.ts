@@ -92,8 +92,8 @@ async function migrate(
   session.checkExists(path);
   const backend = await session.openToWrite(path);
   try {
-    const written = backend.get(Bucket.meta, MetaKey.storageVersion);
-    const current = detectStorageVersion(written, backend.get(Bucket.meta, MetaKey.term));
+    const storedVersion = backend.get(Bucket.meta, MetaKey.storageVersion);
+    const current = detectStorageVersion(storedVersion, backend.get(Bucket.meta, MetaKey.term));
     if (shortVersion(current) === shortVersion(target)) {
       session.log.info("storage version up-to-date", { "storage-version": shortVersion(target) });
       return;

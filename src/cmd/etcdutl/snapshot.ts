@@ -31,7 +31,7 @@ type RestoreFlags = Record<
   Record<"skipHashCheck" | "markCompacted", Flag<boolean>> & { bumpRevision: Flag<bigint> };
 
 export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
-  const defined = {
+  const restoreFlags = {
     dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
     walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),
     name: flags.string("name", "default", "name of this member"),
@@ -63,7 +63,7 @@ export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
     MEMORY_MAP_BYTES,
     "ignored; accepted for etcd compatibility",
   );
-  return defined;
+  return restoreFlags;
 }
 
 async function restore(
@@ -84,7 +84,7 @@ export async function prepareRestore(
   const bumpRevision = revisionBump(flags);
   const name = flags.name.value;
   const resolve = withRetries(lookupHost, session.log, session.deps.clock);
-  const { cluster, own } = await parseMembers(flags, resolve);
+  const { cluster, ownPeerUrls } = await parseMembers(flags, resolve);
   const token = flags.token.value;
   const ids = new Map(
     [...cluster].map(([member, urls]) => [member, memberIdOf(urlTexts(urls), token)]),
@@ -106,7 +106,7 @@ export async function prepareRestore(
       dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
       walDir: flags.walDir.value === "" ? undefined : flags.walDir.value,
       skipHashCheck: flags.skipHashCheck.value,
-      memberId: memberIdOf(urlTexts(own), token),
+      memberId: memberIdOf(urlTexts(ownPeerUrls), token),
       clusterId: clusterIdOf([...ids.values()]),
       members,
       bumpRevision,
@@ -130,14 +130,14 @@ function revisionBump({ bumpRevision, markCompacted }: RestoreFlags): number {
 async function parseMembers(
   flags: RestoreFlags,
   resolve: Resolve,
-): Promise<{ cluster: ClusterUrls; own: readonly EtcdUrl[] }> {
+): Promise<{ cluster: ClusterUrls; ownPeerUrls: readonly EtcdUrl[] }> {
   try {
     const advertisePeerUrls = parseUrls(flags.peerUrls.value.split(","));
     const cluster = parseClusterUrls(flags.cluster.value);
     const member = { name: flags.name.value, advertisePeerUrls };
     const problem = await checkNewCluster(member, cluster, resolve);
     if (problem !== undefined) throw new Exit(1, problem);
-    return { cluster, own: cluster.get(member.name)! };
+    return { cluster, ownPeerUrls: cluster.get(member.name)! };
   } catch (error) {
     throw error instanceof ParseError ? new Exit(1, error.message) : error;
   }
@@ -151,8 +151,8 @@ function toMember(name: string, id: bigint, peerUrls: string[]): RestoredMember 
 /** `etcdutl snapshot restore`, and the implementation of its deprecated alias in etcdctl. */
 export const restoreCommand: CommandBody<UtlSession> = {
   prepare(flags) {
-    const defined = defineRestoreFlags(flags);
-    return (session, args) => restore(session, defined, args);
+    const restoreFlags = defineRestoreFlags(flags);
+    return (session, args) => restore(session, restoreFlags, args);
   },
 };
 

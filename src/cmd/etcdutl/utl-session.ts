@@ -75,8 +75,8 @@ export class UtlSession {
    * @throws Exit if the path is a pipe or device, because reading a snapshot needs random access
    */
   checkIsFile(path: string): void {
-    const found = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
-    if (path !== "-" && (found === undefined || found.isFile() || found.isDirectory())) return;
+    const stats = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
+    if (path !== "-" && (stats === undefined || stats.isFile() || stats.isDirectory())) return;
     throw new Exit(1, `${path} is not a regular file; save the snapshot to a file first`);
   }
 

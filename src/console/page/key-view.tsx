@@ -40,23 +40,23 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
   const request = { key: btoa(name), keys_only: true, serializable: true };
   const query = useQuery<RangeResponse>("kv/range", request, POLL_MS);
   const current = query.data?.kvs?.[0];
-  const [loaded, setLoaded] = useState<KeyValue>();
+  const [kvWithValue, setKvWithValue] = useState<KeyValue>();
   const [error, setError] = useState<ApiError>();
   const [tab, setTab] = useState<"value" | "history">("value");
-  const [editing, setEditing] = useState<KeyValue>();
+  const [editedKv, setEditedKv] = useState<KeyValue>();
   useEffect(() => {
     setError(undefined);
-    if (current !== undefined) readKey(name).then(setLoaded, setError);
+    if (current !== undefined) readKey(name).then(setKvWithValue, setError);
   }, [name, current?.mod_revision]);
   const onWrite = (): void => {
-    setEditing(undefined);
+    setEditedKv(undefined);
     query.refresh();
     props.onWrite();
   };
   const content = (revision: number) => {
-    if (editing !== undefined) {
-      const cancel = (): void => setEditing(undefined);
-      return <KeyEditor name={name} base={editing} onSaved={onWrite} onCancel={cancel} />;
+    if (editedKv !== undefined) {
+      const cancel = (): void => setEditedKv(undefined);
+      return <KeyEditor name={name} base={editedKv} onSaved={onWrite} onCancel={cancel} />;
     }
     const history = (
       <KeyHistory name={name} current={current} revision={revision} onWrite={onWrite} />
@@ -86,9 +86,9 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
         </div>
         {tab === "history" && history}
         {tab === "value" && error !== undefined && <Placeholder>{error.message}</Placeholder>}
-        {tab === "value" && loaded !== undefined && (
-          <SecretMask values={[loaded.value]}>
-            <Value base64={loaded.value} onEdit={() => setEditing(loaded)} />
+        {tab === "value" && kvWithValue !== undefined && (
+          <SecretMask values={[kvWithValue.value]}>
+            <Value base64={kvWithValue.value} onEdit={() => setEditedKv(kvWithValue)} />
           </SecretMask>
         )}
       </>

@@ -78,7 +78,7 @@ export const authStatus: CommandBody<CtlSession> = {
 // user's roles and evaluates the server's rules on the client, so it also works against etcd.
 
 /** Maps a command name to its gRPC method, for the commands that are not named after a method. */
-const COMMANDS: Readonly<Record<string, string>> = {
+const METHOD_BY_COMMAND: Readonly<Record<string, string>> = {
   get: Paths.KV.Range,
   read: Paths.KV.Range,
   write: Paths.KV.Put,
@@ -89,7 +89,7 @@ const COMMANDS: Readonly<Record<string, string>> = {
 };
 
 /** The permission that each key-value method needs on the keys in its request. */
-const ACCESS: Readonly<Record<string, "read" | "write">> = {
+const ACCESS_BY_METHOD: Readonly<Record<string, "read" | "write">> = {
   [Paths.KV.Range]: "read",
   [Paths.KV.RangeStream]: "read",
   [Paths.Watch.Watch]: "read",
@@ -103,7 +103,7 @@ interface AccessDecision {
 }
 
 /** Accepts "put", "KV/Put", "member-add" or "MemberAdd". @throws Exit */
-function methodOf(text: string): string {
+function parseMethod(text: string): string {
   const normalize = (name: string): string => name.toLowerCase().replaceAll("-", "");
   const wanted = normalize(text);
   const found = [...METHOD_PERMISSIONS.keys()].find((path) => {
@@ -111,7 +111,7 @@ function methodOf(text: string): string {
     const full = `${service.split(".").at(-1)}/${name}`;
     return wanted === normalize(name) || wanted === normalize(full) || wanted === normalize(path);
   });
-  const path = COMMANDS[wanted] ?? found;
+  const path = METHOD_BY_COMMAND[wanted] ?? found;
   if (path === undefined) throw badArguments(`unknown method ${text}`);
   return path;
 }
@@ -133,7 +133,7 @@ async function evaluate(
   const { roles } = await auth.userGet({ name }, options);
   if (roles.includes(ROOT)) return yes(`${name} has the role ${ROOT}`);
   if (required === "admin") return no(`the method requires the role ${ROOT}`);
-  const access = ACCESS[path];
+  const access = ACCESS_BY_METHOD[path];
   if (access === undefined || range === undefined)
     return yes("any authenticated user may call the method");
   const permissions: { readonly role: string; readonly permission: Permission }[] = [];
@@ -180,8 +180,9 @@ method is a command or RPC name, such as get, put, del, watch, defrag, member-ad
       if (name === undefined || method === undefined || keys.length > 2) {
         throw badArguments("auth can command requires user name, method, and key [endkey]");
       }
-      const path = methodOf(method);
-      if (path in ACCESS && keys.length === 0) throw badArguments(`${method} needs a key`);
+      const path = parseMethod(method);
+      if (path in ACCESS_BY_METHOD && keys.length === 0)
+        throw badArguments(`${method} needs a key`);
       const auth = new Auth(await session.client());
       const range = keys.length === 0 ? undefined : rangeOf(keys);
       const { isAllowed, reason } = await evaluate(auth, session, name, path, range);

@@ -61,7 +61,7 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
   };
 }
 
-function report(session: CtlSession, result: Statistics, load: Workload): boolean {
+function reportThresholds(session: CtlSession, result: Statistics, load: Workload): boolean {
   const { perSecond, slowestSeconds, stddevSeconds } = result;
   let ok = true;
   const line = (passes: boolean, pass: string, fail: string): void => {
@@ -107,7 +107,7 @@ export const checkPerfCommand: CommandBody<CtlSession> = {
       });
       await cleanUp(session, connections[0]!, loadFlags);
       const failed = reportErrors(session, result);
-      const ok = report(session, result, load) && !failed;
+      const ok = reportThresholds(session, result, load) && !failed;
       session.print(ok ? "PASS\n" : "FAIL\n");
       if (!ok) throw new Exit(ExitCode.Error);
     };
@@ -146,7 +146,7 @@ async function residentBytes(
   throw new Exit(ExitCode.Error);
 }
 
-function counter(session: CtlSession, pairs: number): () => Promise<boolean> {
+function putLimiter(session: CtlSession, pairs: number): () => Promise<boolean> {
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   let putsStarted = 0;
   return async () => {
@@ -182,7 +182,7 @@ member's memory usage grew.`,
         keyBytes: PAIR_BYTES / 2,
         valueBytes: PAIR_BYTES / 2,
         workers: load.clients,
-        next: counter(session, load.pairs),
+        next: putLimiter(session, load.pairs),
       });
       const afterBytes = await residentBytes(session, endpoint, "after");
       await cleanUp(session, connections[0]!, loadFlags);
@@ -201,7 +201,7 @@ const MAX_CONNECTIONS = 50;
 /** The length of a key's random part, long enough to make collisions negligible. */
 const RANDOM_KEY_BYTES = 9;
 
-const LONG_NAMES: Readonly<Record<string, string>> = {
+const WORKLOAD_ALIASES: Readonly<Record<string, string>> = {
   small: "s",
   medium: "m",
   large: "l",
@@ -225,7 +225,7 @@ function defineLoadFlags(flags: FlagSet, check: string): LoadFlags {
     compact: flags.boolean("auto-compact", false, "compact the history after the check"),
     defrag: flags.boolean("auto-defrag", false, "defragment the members after the check"),
     choose: (loads) => {
-      const load = loads[LONG_NAMES[name.value] ?? name.value];
+      const load = loads[WORKLOAD_ALIASES[name.value] ?? name.value];
       if (load !== undefined) return load;
       throw new Exit(ExitCode.BadFeature, `unknown load option ${name.value}`);
     },

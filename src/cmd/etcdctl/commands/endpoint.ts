@@ -32,7 +32,7 @@ import {
 import type { CtlSession } from "../session/ctl-session.ts";
 
 /** @throws Exit */
-export async function endpointsOf(
+export async function selectEndpoints(
   session: CtlSession,
   options: { cluster: boolean },
 ): Promise<readonly string[]> {
@@ -84,7 +84,7 @@ export const endpointHashKv: CommandBody<CtlSession> = {
   prepare(flags) {
     const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session) => {
-      const endpoints = await endpointsOf(session, { cluster: session.isSet("cluster") });
+      const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
       const all: EndpointHash[] = [];
       let failure: string | undefined;
       for (const endpoint of endpoints) {
@@ -115,7 +115,7 @@ function errorMessage(thrown: unknown): string {
 }
 
 /** An endpoint is healthy if a linearizable read succeeds and no alarm is raised. */
-async function check(session: CtlSession, endpoint: string): Promise<EndpointHealth> {
+async function checkHealth(session: CtlSession, endpoint: string): Promise<EndpointHealth> {
   const startMs = session.deps.nowMs();
   const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);
   try {
@@ -175,10 +175,10 @@ function healthView(session: CtlSession, all: readonly EndpointHealth[]): View {
 
 export const endpointHealth: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
-    const endpoints = await endpointsOf(session, { cluster: session.isSet("cluster") });
+    const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
     const all: EndpointHealth[] = [];
     // Results are listed in the order in which the endpoints respond.
-    await Promise.all(endpoints.map(async (item) => all.push(await check(session, item))));
+    await Promise.all(endpoints.map(async (item) => all.push(await checkHealth(session, item))));
     session.show(healthView(session, all));
     if (all.some(({ error }) => error !== "")) throw new Exit(ExitCode.Error, "unhealthy cluster");
   },
@@ -275,7 +275,7 @@ The simple format has one line per endpoint: endpoint, member ID, version, stora
 database size, size in use, percentage not in use, quota, is leader, is learner, raft term, raft
 index, raft applied index, errors, downgrade target version, downgrade enabled.`,
   prepare: () => async (session) => {
-    const endpoints = await endpointsOf(session, { cluster: session.isSet("cluster") });
+    const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
     const all: EndpointStatus[] = [];
     let failed = false;
     for (const endpoint of endpoints) {

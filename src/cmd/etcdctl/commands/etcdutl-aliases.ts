@@ -30,11 +30,11 @@ export function etcdutlAlias<Other>(
     prepare(flags) {
       body.prepare(flags);
       return async (session, args) => {
-        const given = flags
+        const flagArguments = flags
           .sorted()
           .filter((flag) => flag.changed && flag.name !== "help")
           .map((flag) => `--${flag.name}=${flag.text()}`);
-        await runAsEtcdutl(session, command, [...given, "--", ...args]);
+        await runAsEtcdutl(session, command, [...flagArguments, "--", ...args]);
       };
     },
   };

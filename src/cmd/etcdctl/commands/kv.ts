@@ -27,7 +27,7 @@ import {
   keyValueFields,
   keyValueLines,
   messageView,
-  plain,
+  rawOrHex,
   type Style,
   type View,
 } from "../../common/printers.ts";
@@ -155,8 +155,8 @@ function sorting(order: string, sortBy: string): { sortOrder: SortOrder; sortTar
   if (sortTarget === undefined) throw new Exit(ExitCode.BadFeature, `bad sort target ${sortBy}`);
   // The server returns keys in ascending order by default. Requesting that order would only make
   // the server sort them again.
-  const isNatural = sortOrder === SortOrder.ASCEND && sortTarget === SortTarget.KEY;
-  return { sortOrder: isNatural ? SortOrder.NONE : sortOrder, sortTarget };
+  const isDefaultOrder = sortOrder === SortOrder.ASCEND && sortTarget === SortTarget.KEY;
+  return { sortOrder: isDefaultOrder ? SortOrder.NONE : sortOrder, sortTarget };
 }
 
 export function rangeLines(response: RangeResponse, style: Style): OutputChunk[] {
@@ -172,7 +172,7 @@ export function rangeFields(response: RangeResponse, style: Style): string {
 
 export function rangeView(response: RangeResponse, options: { valueOnly?: boolean } = {}): View {
   const values = (style: Style): OutputChunk[] =>
-    response.kvs.flatMap((kv) => [plain(kv.value, style), "\n"]);
+    response.kvs.flatMap((kv) => [rawOrHex(kv.value, style), "\n"]);
   return {
     ...messageView(response, RangeResponse_DESCRIPTOR),
     simple: options.valueOnly === true ? values : (style) => rangeLines(response, style),
@@ -394,7 +394,7 @@ type ReadRange = (range: {
  * Returns the direct children of `prefix`. Directories are returned as keys that end in a slash.
  */
 async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
-  const found = newRangeResponse();
+  const listing = newRangeResponse();
   const range = keyRange([prefix], { prefix: true, fromKey: false });
   let { key } = range;
   let limit = MIN_PAGE_KEYS;
@@ -404,16 +404,16 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
     const page = await read({ key, rangeEnd: range.rangeEnd, limit });
     for (const kv of page.kvs) {
       const directory = directoryOf(kv.key, bytesOf(prefix).length);
-      if (directory === undefined) found.kvs.push(kv);
-      else if (!isSame(found.kvs.at(-1)?.key, directory)) {
-        found.kvs.push({ ...newKeyValue(), key: directory });
+      if (directory === undefined) listing.kvs.push(kv);
+      else if (!isSame(listing.kvs.at(-1)?.key, directory)) {
+        listing.kvs.push({ ...newKeyValue(), key: directory });
       }
     }
-    const last = found.kvs.at(-1);
+    const last = listing.kvs.at(-1);
     if (!page.more || last === undefined) {
-      found.header = page.header;
-      found.count = found.kvs.length;
-      return found;
+      listing.header = page.header;
+      listing.count = listing.kvs.length;
+      return listing;
     }
     const isDirectory = last.version === 0;
     key = isDirectory ? prefixEnd(last.key) : Buffer.concat([last.key, ZERO]);
@@ -459,7 +459,7 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
         : listed;
       session.show({
         ...rangeView(found),
-        simple: (style) => found.kvs.flatMap(({ key }) => [plain(key, style), "\n"]),
+        simple: (style) => found.kvs.flatMap(({ key }) => [rawOrHex(key, style), "\n"]),
       });
     };
   },

@@ -103,8 +103,8 @@ export const leaseGrant: CommandBody<CtlSession> = {
       (reason) => badArguments(`bad TTL (${reason})`),
     );
     const lease = new Lease(await session.client());
-    const granting = lease.leaseGrant({ ttl }, session.callOptions);
-    session.show(grantView(await granting.catch(failedTo("grant lease"))));
+    const pendingGrant = lease.leaseGrant({ ttl }, session.callOptions);
+    session.show(grantView(await pendingGrant.catch(failedTo("grant lease"))));
   },
 };
 
@@ -160,8 +160,8 @@ export const leaseKeepAlive: CommandBody<CtlSession> = {
       );
       const engine = await session.client();
       if (once.value) {
-        const renewing = new Lease(engine).leaseKeepAliveOnce(id, session.callOptions);
-        session.show(keepAliveView(await renewing.catch(badConnection)));
+        const pendingRenewal = new Lease(engine).leaseKeepAliveOnce(id, session.callOptions);
+        session.show(keepAliveView(await pendingRenewal.catch(badConnection)));
         return;
       }
       await keepAlive(session, engine, id).catch(badConnection);
@@ -200,7 +200,7 @@ export const leaseList: CommandBody<CtlSession> = {
  * encode that response. The message includes a pointer, for which we print the base address of Go's
  * heap.
  */
-function noProtobuf({ header }: LeaseRevokeResponse): Exit {
+function protobufUnsupportedError({ header }: LeaseRevokeResponse): Exit {
   const dump = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;
   const type = "*clientv3.LeaseRevokeResponse";
   return new Exit(ExitCode.BadFeature, `marshal unsupported for type ${type} (${dump})`);
@@ -210,12 +210,12 @@ export const leaseRevoke: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const id = leaseIdArgument(onlyArgument(args, "lease revoke command needs 1 argument"));
     const lease = new Lease(await session.client());
-    const revoking = lease.leaseRevoke({ id }, session.callOptions);
-    const response = await revoking.catch(failedTo("revoke lease"));
+    const pendingRevoke = lease.leaseRevoke({ id }, session.callOptions);
+    const response = await pendingRevoke.catch(failedTo("revoke lease"));
     session.show({
       ...changeView(response, LeaseRevokeResponse_DESCRIPTOR, `lease ${leaseId(id)} revoked`),
       protobuf: () => {
-        throw noProtobuf(response);
+        throw protobufUnsupportedError(response);
       },
     });
   },
@@ -259,8 +259,8 @@ export const leaseTimeToLive: CommandBody<CtlSession> = {
         onlyArgument(args, "lease timetolive command needs lease ID as argument"),
       );
       const lease = new Lease(await session.client());
-      const reading = lease.leaseTimeToLive({ id, keys: keys.value }, session.callOptions);
-      session.show(timeToLiveView(await reading.catch(badConnection), keys.value));
+      const pendingResponse = lease.leaseTimeToLive({ id, keys: keys.value }, session.callOptions);
+      session.show(timeToLiveView(await pendingResponse.catch(badConnection), keys.value));
     };
   },
 };

@@ -20,27 +20,27 @@ import {
 import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import { field, headerFields, idField, messageView, type View } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { endpointsOf } from "./endpoint.ts";
+import { selectEndpoints } from "./endpoint.ts";
 
-function nameOf(alarm: AlarmMember): string {
+function alarmName(alarm: AlarmMember): string {
   return AlarmType_DESCRIPTOR.nameOf.get(alarm.alarm) ?? String(alarm.alarm);
 }
 
-function line(alarm: AlarmMember): string {
+function alarmLine(alarm: AlarmMember): string {
   const member = alarm.memberID === 0n ? [] : [`memberID:${alarm.memberID}`];
-  const type = alarm.alarm === 0 ? [] : [`alarm:${nameOf(alarm)}`];
+  const type = alarm.alarm === 0 ? [] : [`alarm:${alarmName(alarm)}`];
   return `${[...member, ...type].join("  ")}\n`;
 }
 
 function alarmView(response: AlarmResponse): View {
   return {
     ...messageView(response, AlarmResponse_DESCRIPTOR),
-    simple: () => response.alarms.map(line),
+    simple: () => response.alarms.map(alarmLine),
     fields: (style) => [
       headerFields(response.header, style),
       ...response.alarms.map(
         (alarm) =>
-          `${idField("MemberID", alarm.memberID, style)}${field("AlarmType", nameOf(alarm))}\n`,
+          `${idField("MemberID", alarm.memberID, style)}${field("AlarmType", alarmName(alarm))}\n`,
       ),
     ],
   };
@@ -92,7 +92,7 @@ Quorate members keep serving requests during defragmentation. etcd members block
         return;
       }
       let failed = false;
-      for (const endpoint of await endpointsOf(session, { cluster: cluster.value })) {
+      for (const endpoint of await selectEndpoints(session, { cluster: cluster.value })) {
         const maintenance = new Maintenance(await session.clientFor(endpoint));
         const startMs = session.deps.nowMs();
         const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);

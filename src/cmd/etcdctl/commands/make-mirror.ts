@@ -95,7 +95,7 @@ function renamer(flags: MirrorFlags): (key: Uint8Array) => Uint8Array {
 }
 
 class Mirror {
-  copied = 0;
+  copiedKeyCount = 0;
   isStopped = false;
   readonly #source: CallEngine;
   readonly #destination: Kv;
@@ -126,7 +126,7 @@ class Mirror {
       revision ||= page.header?.revision ?? 0;
       for (const pair of page.kvs) {
         await this.#destination.put({ key: this.#rename(pair.key), value: pair.value });
-        this.copied++;
+        this.copiedKeyCount++;
       }
       const last = page.kvs.at(-1);
       if (!page.more || last === undefined) return revision;
@@ -158,7 +158,7 @@ class Mirror {
     for (let at = 0; at < events.length; at += this.#maxTxnOps) {
       const part = events.slice(at, at + this.#maxTxnOps);
       await this.#destination.txn({ success: part.map((event) => this.#operation(event)) });
-      this.copied += part.length;
+      this.copiedKeyCount += part.length;
     }
   }
 
@@ -174,7 +174,7 @@ async function report(session: CtlSession, mirror: Mirror): Promise<void> {
   for (;;) {
     await session.deps.sleep(REPORT_MS);
     if (mirror.isStopped) return;
-    session.print(`${mirror.copied}\n`);
+    session.print(`${mirror.copiedKeyCount}\n`);
   }
 }
 

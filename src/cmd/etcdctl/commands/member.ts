@@ -115,8 +115,10 @@ const TEMPORARY_REJECTIONS = [
 export async function promoteWhenReady(session: CtlSession, id: bigint): Promise<void> {
   const { console } = session;
   const hexId = id.toString(16);
-  const manually = `etcdctl member promote ${hexId}`;
-  console.err(`Start the member now. If you interrupt this command, run "${manually}" later.\n`);
+  const promoteCommand = `etcdctl member promote ${hexId}`;
+  console.err(
+    `Start the member now. If you interrupt this command, run "${promoteCommand}" later.\n`,
+  );
   // Most attempts are expected to fail, so print each reason once instead of logging every attempt.
   const config = { ...(await session.config()), onFailure: () => {} };
   const cluster = new Cluster(await session.openClient(config, "auto-promote"));

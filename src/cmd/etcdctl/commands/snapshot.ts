@@ -51,7 +51,7 @@ interface SavedSnapshot {
   readonly isFile: boolean;
 }
 
-function interrupted(text: string): Exit {
+function interruptedError(text: string): Exit {
   return new Exit(ExitCode.Interrupted, text);
 }
 
@@ -100,7 +100,7 @@ async function receive(
     progress.end();
   }
   if (Buffer.compare(hash.digest(), tail) !== 0) {
-    throw interrupted("the received snapshot is corrupted: SHA-256 checksum mismatch");
+    throw interruptedError("the received snapshot is corrupted: SHA-256 checksum mismatch");
   }
   info(session, "completed snapshot read; closing", {});
   return { sizeBytes, version, isFile: part !== undefined };
@@ -132,8 +132,8 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
   }
   if (isStream(path)) return { path, part: undefined, descriptor: await open(path, "w") };
   let part = `${path}.part`;
-  const found = statSync(part, { throwIfNoEntry: false });
-  if (found !== undefined && Date.now() - found.mtimeMs > STALE_PART_FILE_MS) removeQuietly(part);
+  const stats = statSync(part, { throwIfNoEntry: false });
+  if (stats !== undefined && Date.now() - stats.mtimeMs > STALE_PART_FILE_MS) removeQuietly(part);
   let descriptor: number;
   try {
     descriptor = await open(part, "wx");
@@ -148,17 +148,18 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
 
 function open(path: string, flags: "w" | "wx"): Promise<number> {
   return new Promise((resolve, reject) => {
-    openFile(path, flags, 0o600, (error, found) => {
-      if (error === null) resolve(found);
-      else reject(interrupted(`could not open ${path} (${fileErrorText("open", path, error)})`));
+    openFile(path, flags, 0o600, (error, descriptor) => {
+      if (error === null) resolve(descriptor);
+      else
+        reject(interruptedError(`could not open ${path} (${fileErrorText("open", path, error)})`));
     });
   });
 }
 
 /** Reports whether a path is a pipe or a device, which a new file must not replace. */
 function isStream(path: string): boolean {
-  const found = statSync(path, { throwIfNoEntry: false });
-  return found !== undefined && !found.isFile() && !found.isDirectory();
+  const stats = statSync(path, { throwIfNoEntry: false });
+  return stats !== undefined && !stats.isFile() && !stats.isDirectory();
 }
 
 function removeQuietly(path: string): void {
@@ -202,13 +203,13 @@ export async function save(
       took,
       "etcd-version": saved.version,
     });
-    if (!overwrite && existsSync(path)) throw interrupted(`${path} already exists`);
+    if (!overwrite && existsSync(path)) throw interruptedError(`${path} already exists`);
     if (part !== undefined) rename(part, path);
     info(session, "saved", { path });
     return saved;
   } catch (error) {
     if (error instanceof Exit) throw error;
-    throw interrupted(receiveErrorText(error));
+    throw interruptedError(receiveErrorText(error));
   } finally {
     closeSync(descriptor);
     if (part !== undefined) removeQuietly(part);
@@ -220,7 +221,7 @@ function rename(from: string, to: string): void {
     renameSync(from, to);
   } catch (error) {
     const reason = fileErrorText("rename", `${from} ${to}`, error);
-    throw interrupted(`could not rename ${from} to ${to} (${reason})`);
+    throw interruptedError(`could not rename ${from} to ${to} (${reason})`);
   }
 }
 
@@ -240,7 +241,7 @@ export const snapshotSave: CommandBody<CtlSession> = {
     const path = onlyArgument(args, "snapshot save expects one argument <filename>");
     const { endpoints } = await session.config();
     if (endpoints.length !== 1) {
-      throw interrupted(
+      throw interruptedError(
         "snapshot must be requested to one selected node, not multiple " +
           `[${endpoints.join(" ")}]`,
       );

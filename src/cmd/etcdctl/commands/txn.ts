@@ -275,13 +275,13 @@ async function parseOperation(deps: CtlDeps, line: string): Promise<RequestOpIni
     flags.parse(words.slice(1));
   } catch (error) {
     if (!(error instanceof FlagError)) throw error;
-    deps.console.err(`${await usageOf(words[0]!, operation)}\n`);
+    deps.console.err(`${await operationUsage(words[0]!, operation)}\n`);
     throw invalid(`invalid txn request: ${line}`);
   }
   return request(deps, flags.args);
 }
 
-async function usageOf(name: string, operation: Operation): Promise<string> {
+async function operationUsage(name: string, operation: Operation): Promise<string> {
   const body = {
     prepare(flags: FlagSet) {
       operation(flags);

@@ -113,13 +113,13 @@ export class CtlSession {
       const logFailure = failureLogger(log, config.endpoints);
       const onFailure = (failure: FailedAttempt): void => {
         // etcd servers lack the admin API. That is expected, and the commands report it themselves.
-        const isOurs = failure.method.startsWith("/quoratepb.");
-        if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
+        const isAdminCall = failure.method.startsWith("/quoratepb.");
+        if (!isAdminCall || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
-      const opened = await this.deps.open({ onFailure, ...config });
-      this.#clients.push(opened);
-      await opened.authenticate();
-      return opened;
+      const client = await this.deps.open({ onFailure, ...config });
+      this.#clients.push(client);
+      await client.authenticate();
+      return client;
     } catch (error) {
       const { errorText } = await import("../../../client/rpc/error-text.ts");
       throw new Exit(ExitCode.BadConnection, errorText(error), { cause: error });
@@ -132,7 +132,7 @@ export class CtlSession {
    */
   end(): void {
     if (!this.globals.debug.value) return;
-    for (const caller of this.#clients) caller.close();
+    for (const client of this.#clients) client.close();
   }
 
   /** Returns how to format results. @throws Exit */

@@ -12,7 +12,7 @@ const PID_1_EXIT_CODE = 2;
 
 export class Interrupts {
   readonly #firstSignal: Promise<void>;
-  #received: NodeJS.Signals | undefined;
+  #receivedSignal: NodeJS.Signals | undefined;
   #isAwaited = false;
   #hasStarted = false;
 
@@ -22,8 +22,8 @@ export class Interrupts {
         // Add our handler before removing the old ones, so that the default action never applies.
         const previousListeners = process.listeners(signal);
         process.on(signal, () => {
-          const isSecond = this.#received !== undefined;
-          this.#received = signal;
+          const isSecond = this.#receivedSignal !== undefined;
+          this.#receivedSignal = signal;
           // A second signal skips the cleanup.
           if (isSecond || (this.#hasStarted && !this.#isAwaited)) exitWithSignal(signal);
           else resolve();
@@ -42,7 +42,8 @@ export class Interrupts {
   /** Marks the command as started. Unless it has called `wait`, signals now kill the process. */
   readonly markStarted = (): void => {
     this.#hasStarted = true;
-    if (this.#received !== undefined && !this.#isAwaited) exitWithSignal(this.#received);
+    if (this.#receivedSignal !== undefined && !this.#isAwaited)
+      exitWithSignal(this.#receivedSignal);
   };
 }
 

@@ -38,7 +38,7 @@ interface FailedEndpoint {
 export function diagnose(results: readonly EndpointResult[]): HealthReport {
   // Several endpoints may lead to the same member.
   const byReporter = new Map(
-    results.flatMap(({ report }) => (report ? [[keyOf(report), report]] : [])),
+    results.flatMap(({ report }) => (report ? [[reporterKey(report), report]] : [])),
   );
   const reports = [...byReporter.values()].sort((a, b) => rank(b) - rank(a));
   const failed = results.filter((result) => result.failure !== undefined);
@@ -59,11 +59,11 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     merged.problems = best.problems.map((item) => refineNoQuorum(item, reports, failed));
   for (const other of others) compareWith(merged, other);
   // A member that returned any response, even an error, is running and must not be replaced.
-  const running = failed
+  const runningMemberIds = failed
     .filter(({ failure }) => failure.kind !== "connection")
     .map(({ endpoint }) => memberAt(best, endpoint)?.id);
   merged.problems = merged.problems.map((problem) =>
-    problem.code === "member-unreachable" && running.includes(problem.memberId)
+    problem.code === "member-unreachable" && runningMemberIds.includes(problem.memberId)
       ? partitionedProblem(best, problem.memberId, "responds to this client")
       : problem,
   );
@@ -72,7 +72,7 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   return { ...merged, ...summarize({ ...merged, problems }) };
 }
 
-function keyOf({ header, reporterId }: HealthReport): string {
+function reporterKey({ header, reporterId }: HealthReport): string {
   return `${header?.clusterId} ${reporterId}`;
 }
 
@@ -170,7 +170,7 @@ function findCompetingQuorums(
   return undefined;
 }
 
-function membershipOf(report: HealthReport): string {
+function membershipText(report: HealthReport): string {
   const id = report.header?.clusterId.toString(16);
   return `cluster ${id} with ${report.members.length === 1 ? "member" : "members"} ${listOf(report.members.map(displayName))}`;
 }
@@ -183,7 +183,7 @@ function splitBrain(quorums: readonly HealthReport[]): Problem {
     details: [
       ...quorums.map(
         (report, at) =>
-          `${leaders[at]} leads ${membershipOf(report)}, at revision ${report.header?.revision}.`,
+          `${leaders[at]} leads ${membershipText(report)}, at revision ${report.header?.revision}.`,
       ),
       "This happens if --force-new-cluster is used, or a backup is restored, while the old members are still running.",
       "Only one side's writes can be kept. Stop the clients, save a snapshot of each side, and do not reconnect the sides.",
@@ -197,7 +197,7 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
     severity: "UNKNOWN",
     summary: "the endpoints belong to different clusters",
     details: [
-      ...reports.map((report) => `${reporterName(report)} is in ${membershipOf(report)}.`),
+      ...reports.map((report) => `${reporterName(report)} is in ${membershipText(report)}.`),
       "Check --endpoints. If one cluster was restored from a backup of the other, stop the old cluster.",
     ],
     runbook: "split-brain",
@@ -224,14 +224,14 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
     problem.code === "member-unreachable" && problem.memberId === memberId;
   // The member is unreachable for its peers, so only its own report covers local problems, such as
   // certificates and disks.
-  const local = other.problems.filter(
+  const localProblems = other.problems.filter(
     (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
   );
   const selfReported = other.members.find(({ id }) => id === memberId);
   const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;
   merged.problems = [
     ...merged.problems.map((item) => (isUnreachable(item) ? isolated : item)),
-    ...local,
+    ...localProblems,
   ];
   merged.members = merged.members.map((item) =>
     item === member ? { ...member, status, report: selfReported?.report } : item,
@@ -265,8 +265,8 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
     severity: "WARNING",
     summary: `${name} is running but is not in ${reporterName(cluster)}'s member list`,
     details: [
-      `${name} is in ${membershipOf(stale)}.`,
-      `${reporterName(cluster)} is in ${membershipOf(cluster)}.`,
+      `${name} is in ${membershipText(stale)}.`,
+      `${reporterName(cluster)} is in ${membershipText(cluster)}.`,
       `If ${name} is left over from a member removal, a restore or a forced recovery, stop it. It serves stale reads, and could form a second quorum with other old members.`,
     ],
     runbook: "split-brain",

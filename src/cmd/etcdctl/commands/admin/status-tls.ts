@@ -53,7 +53,7 @@ export async function explainTlsFailure(
   if (isExpired(client)) {
     return {
       summary: `${name} has expired`,
-      advice: `${certFile} expired at ${expiryOf(client)}.`,
+      advice: `${certFile} expired at ${expiryText(client)}.`,
     };
   }
   return {
@@ -91,7 +91,7 @@ function explainServerCertificate(
   if (isExpired(server)) {
     return {
       summary: `${name} has expired`,
-      advice: `It expired at ${expiryOf(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
+      advice: `It expired at ${expiryText(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
     };
   }
   const ca = readCertificates(caFile).find(
@@ -100,12 +100,12 @@ function explainServerCertificate(
   if (ca !== undefined) {
     return {
       summary: `the CA certificate ${quoted(ca.subject)} has expired`,
-      advice: `It is in ${caFile} and expired at ${expiryOf(ca)}.`,
+      advice: `It is in ${caFile} and expired at ${expiryText(ca)}.`,
     };
   }
   return {
     summary: `${name} or one of its issuers is not valid at this time`,
-    advice: `It is valid from ${utcText(server.validFrom)} to ${expiryOf(server)}. Check this host's clock and the intermediate certificates.`,
+    advice: `It is valid from ${utcText(server.validFrom)} to ${expiryText(server)}. Check this host's clock and the intermediate certificates.`,
   };
 }
 
@@ -135,7 +135,7 @@ function isExpired(certificate: X509Certificate): boolean {
   return Date.parse(certificate.validTo) <= Date.now();
 }
 
-function expiryOf(certificate: X509Certificate): string {
+function expiryText(certificate: X509Certificate): string {
   return utcText(certificate.validTo);
 }
 

@@ -86,8 +86,8 @@ function remainingEndpoints(results: readonly EndpointResult[]): string[] {
 async function checkCluster(session: CtlSession, discover: boolean): Promise<HealthReport> {
   const queryAll = (endpoints: readonly string[]): Promise<EndpointResult[]> =>
     Promise.all(endpoints.map((endpoint) => query(session, endpoint)));
-  const given = await queryAll((await session.config()).endpoints);
-  return diagnose([...given, ...(discover ? await queryAll(remainingEndpoints(given)) : [])]);
+  const results = await queryAll((await session.config()).endpoints);
+  return diagnose([...results, ...(discover ? await queryAll(remainingEndpoints(results)) : [])]);
 }
 
 /**

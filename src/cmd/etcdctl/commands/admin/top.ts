@@ -17,7 +17,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { databaseText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
-import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
+import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, totalWrites } from "./writers.ts";
 
 const MAX_ROWS = 12;
 /**
@@ -75,7 +75,7 @@ function exclusiveUsage(rows: readonly PrefixUsage[]): Map<string, PrefixUsage> 
   return exclusive;
 }
 
-function changesOf(row: PrefixUsage | undefined): number {
+function changeCount(row: PrefixUsage | undefined): number {
   return row === undefined ? 0 : row.creates + row.updates + row.deletes;
 }
 
@@ -84,7 +84,7 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
   return [...exclusiveUsage(after.prefixes)]
     .map(([prefix, row]) => ({
       row,
-      revisions: (changesOf(row) - changesOf(earlier.get(prefix))) / seconds,
+      revisions: (changeCount(row) - changeCount(earlier.get(prefix))) / seconds,
       bytes: Math.round((row.writtenBytes - (earlier.get(prefix)?.writtenBytes ?? 0)) / seconds),
     }))
     .sort((a, b) => b.revisions - a.revisions || b.row.historyBytes - a.row.historyBytes)
@@ -111,7 +111,7 @@ function writerRates(before: Sample, after: Sample, seconds: number) {
       const last = earlier.get(clientKey(writer));
       return {
         writer,
-        writes: (writesOf(writer) - (last === undefined ? 0 : writesOf(last))) / seconds,
+        writes: (totalWrites(writer) - (last === undefined ? 0 : totalWrites(last))) / seconds,
         bytes: Math.round((writer.bytes - (last?.bytes ?? 0)) / seconds),
       };
     })

@@ -44,7 +44,7 @@ export function clientKey({ user, certificateName, address, agent }: Writer): st
   return JSON.stringify([user, certificateName, address, agent]);
 }
 
-export function writesOf({ puts, txns, deletes, leases }: Writer): number {
+export function totalWrites({ puts, txns, deletes, leases }: Writer): number {
   return puts + txns + deletes + leases;
 }
 
@@ -71,7 +71,7 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
     total.idleMs = Math.min(total.idleMs, writer.idleMs);
     writers.set(clientKey(writer), total);
   }
-  const busiest = [...writers.values()].sort((a, b) => writesOf(b) - writesOf(a));
+  const busiest = [...writers.values()].sort((a, b) => totalWrites(b) - totalWrites(a));
   return {
     // Leases are replicated, so the first response already covers the whole cluster.
     ...all[0]!,
@@ -84,7 +84,7 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
 
 function writerCells(writer: Writer, uptimeMs: number): string[] {
   const { puts, txns, deletes, leases, bytes, rejected, maxUncountedWrites } = writer;
-  const writes = writesOf(writer);
+  const writes = totalWrites(writer);
   return [
     `${maxUncountedWrites > 0 ? "≥" : ""}${writes}`,
     rateText((1000 * writes) / Math.max(1, uptimeMs)),
@@ -102,7 +102,7 @@ function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseUsage): string[] {
 function writersView(response: WritersResponse): View {
   const { writers, leases, uptimeMs, writes, bytes, leaseCount, emptyLeaseCount } = response;
   const rows = writers.map((writer) => writerCells(writer, uptimeMs));
-  const unlisted = writers.reduce((rest, writer) => rest - writesOf(writer), writes);
+  const unlisted = writers.reduce((rest, writer) => rest - totalWrites(writer), writes);
   const others = unlisted > 0 ? `, ${unlisted} of them by clients not listed` : "";
   return {
     ...messageView(response, WritersResponse_DESCRIPTOR),
