@@ -243,7 +243,10 @@ export function tableView(
   return { simple: () => output(alignedTable), table: () => output(drawTable) };
 }
 
-/** Returns the view of a write. The simple format prints `sentence`; the others, the response. */
+/**
+ * Returns the view of a write. The simple format prints `sentence`, and the other formats print the
+ * response.
+ */
 export function changeView<M extends { header: ResponseHeader | undefined }>(
   message: M,
   descriptor: MessageDescriptor<M>,

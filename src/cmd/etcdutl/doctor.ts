@@ -52,7 +52,8 @@ import type { UtlSession } from "./utl-session.ts";
 const MAX_PREFIX_ROWS = 10;
 
 /**
- * Options for the dry-run startup. The member's flags are unknown, but cannot affect the result.
+ * Options for the dry-run startup. The member's real flags are unknown, but none of these options
+ * affects whether a member can start.
  */
 const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
