@@ -648,7 +648,9 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
   let [sent, answered] = [0, 0];
   const pages = Array.from({ length: 20 }, () =>
     connect(Number(port), hostname).on("data", (bytes) => {
-      answered += bytes.toString("latin1").split("HTTP/1.1 200").length - 1;
+      const text = bytes.toString("latin1");
+      assert.doesNotMatch(text, /HTTP\/1\.1 (?!200)\d{3}/);
+      answered += text.split("HTTP/1.1 200").length - 1;
     }),
   );
   const [idleMs, openMs]: [number[], number[]] = [[], []];
