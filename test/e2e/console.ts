@@ -195,7 +195,8 @@ const PAGES = [
   ["storage", "storage/%2Fregistry%2F", "Largest keys"],
   ["keys", `keys/at/${encodeURIComponent("/registry/pods/shop/web-xxxx0")}`, "kind: Pod"],
 ] as const;
-const VIEWS = PAGES.map(([, route]) => route);
+/** The routes for the data set with a million keys, which has no Kubernetes prefixes. */
+const VIEWS = PAGES.map(([name, route]) => (name === "storage" ? "storage" : route));
 
 async function checkAccessibility(page: Page): Promise<void> {
   if (await page.evaluate("typeof axe === 'undefined'")) {
