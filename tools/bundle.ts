@@ -43,8 +43,18 @@ const COMMAND_LINE_TOOLS: EntryPoints = {
   etcdutl: "src/cmd/etcdutl/main.ts",
 };
 
-const STANDALONE: EntryPoints = {
+const STANDALONE_SERVER: EntryPoints = {
   etcd: "src/cmd/standalone/etcd.ts",
+  ...LAZY_MODULES,
+};
+
+/** The release server embeds these bundles as assets, and loads each of them on first use. */
+export const ON_DEMAND_BUNDLES: readonly string[] = Object.keys({
+  ...LAZY_MODULES,
+  ...WORKERS,
+}).map((name) => `${name}.cjs`);
+
+const STANDALONE: EntryPoints = {
   loader: "src/cmd/standalone/loader.ts",
   etcdctl: "src/cmd/standalone/etcdctl.ts",
   ...WORKERS,
@@ -97,19 +107,20 @@ export async function bundleAll(): Promise<void> {
 
 /** Builds the inputs of the release binaries in `outdir`. Returns the bundled packages. */
 export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
-  const binaries = bundleScripts({
+  const options = {
     ...COMMON_JS,
     outdir,
-    entryPoints: STANDALONE,
     // Bun would replace `__filename` with the path on the build machine.
     banner: { js: declareModuleUrl("process.execPath") },
-  });
-  return bundledPackages(await Promise.all([binaries, bundleConsole(outdir)]));
+  };
+  const plugins = [externalizeLazyModules()];
+  const server = bundleScripts({ ...options, entryPoints: STANDALONE_SERVER, plugins });
+  const others = bundleScripts({ ...options, entryPoints: STANDALONE });
+  return bundledPackages(await Promise.all([server, others, bundleConsole(outdir)]));
 }
 
 async function bundleBinaries(outdir: string): Promise<void> {
-  const lazyModules = Object.entries(LAZY_MODULES).map(([name, file]) => [file, `./${name}.cjs`]);
-  const plugins = [externalize(Object.fromEntries(lazyModules))];
+  const plugins = [externalizeLazyModules()];
   const server = bundleScripts({
     ...COMMON_JS,
     outdir,
@@ -206,6 +217,11 @@ async function bundlePackages(): Promise<void> {
   copyDeclarations([CLIENT_INDEX], join(clientDir, "types"));
   copyDeclarations(Object.values(SERVER_PACKAGE), join(serverDir, "types"), clientPackage);
   for (const name of ["LICENSE", "NOTICE"]) copyFileSync(join(ROOT, name), join(clientDir, name));
+}
+
+function externalizeLazyModules(): Plugin {
+  const lazyModules = Object.entries(LAZY_MODULES).map(([name, file]) => [file, `./${name}.cjs`]);
+  return externalize(Object.fromEntries(lazyModules));
 }
 
 /** Leaves source files out of a bundle. `specifiers` maps each to what is imported instead. */

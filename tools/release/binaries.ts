@@ -18,6 +18,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { readRunbookFiles } from "../../src/cmd/etcdctl/commands/runbook.ts";
 import { type PackageInfo, readPackageInfo } from "../bundle/licenses.ts";
+import { ON_DEMAND_BUNDLES } from "../bundle.ts";
 import { ROOT } from "../paths.ts";
 import { run } from "../run.ts";
 import { type Architecture, sha256 } from "./common.ts";
@@ -150,8 +151,7 @@ function buildServer(arch: Architecture, bundleDir: string, outfile: string): vo
     assets: {
       "etcd.js": "etcd.js",
       "etcd.cache": "etcd.cache",
-      "backup-worker.cjs": "backup-worker.cjs",
-      "passwords.cjs": "passwords.cjs",
+      ...Object.fromEntries(ON_DEMAND_BUNDLES.map((name) => [name, name])),
       "console.html": "console.html",
       "koffi.node": runtimeFile(arch, "koffi"),
     },
