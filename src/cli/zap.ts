@@ -9,7 +9,7 @@
 
 import type { Fields, Level, Logger } from "../base/log.ts";
 
-export interface Line {
+interface Line {
   readonly level: Level;
   readonly wallMs: number;
   readonly logger: string;
