@@ -8,6 +8,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { cpus, tmpdir, totalmem } from "node:os";
 import { join, resolve } from "node:path";
 import { ETCD_VERSION } from "../src/base/etcd-version.ts";
+import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
 import { alternateLoads, warmUp } from "./loads.ts";
@@ -179,7 +180,8 @@ function buildTools(directory: string): Tools {
 
 function buildRelease(outdir: string): string {
   process.stderr.write("building the release binaries …\n");
-  execFileSync("npm", ["run", "-s", "release", "--", "--programs", outdir], { cwd: root });
+  const script = join(root, "tools", "release.ts");
+  execFileSync(process.execPath, [...TYPESCRIPT_ARGS, script, "--programs", outdir]);
   return outdir;
 }
 

@@ -218,7 +218,8 @@ export class SimCluster implements NodeObserver {
     // A member that is shutting down reports corruption by exiting, not by entering quarantine.
     const foundCorruption =
       node.isStopping && node === this.corrupted && cause instanceof CorruptionError;
-    require(foundCorruption || this.faultyDisks.has(node), "a process exits only if its disk failed", () => {
+    require(foundCorruption ||
+      this.faultyDisks.has(node), "a process exits only if its disk failed", () => {
       // Operator-facing errors have no stack trace.
       return `m${node.number}: ${(cause as Error).stack ?? cause}`;
     });
