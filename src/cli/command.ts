@@ -24,8 +24,8 @@ export interface CommandBody<Context> {
    */
   readonly validate?: (args: readonly string[], flags: FlagSet) => string | undefined;
   /**
-   * The exit code for usage errors. The default is 1, so a command for which 1 has another meaning
-   * must set this.
+   * The exit code for usage errors. The default is 1, so a command that uses exit code 1 for
+   * something else must choose a different code here.
    */
   readonly usageExitCode?: number;
   /** Shell completion candidates for the arguments. By default, file names are completed. */
@@ -39,14 +39,17 @@ export interface Command<Context> {
   /** Shown after the name in the usage: `[options] <key>`. */
   readonly arguments?: string;
   readonly short: string;
-  /** Replaces `short` in command listings. */
+  /** The text that command listings show instead of `short`. */
   readonly listed?: string;
   readonly long?: string;
   readonly example?: string;
   readonly aliases?: readonly string[];
   readonly group?: string;
   readonly hidden?: boolean;
-  /** Disables prefix matching, so that our commands do not make etcd's abbreviations ambiguous. */
+  /**
+   * Disables prefix matching for this command, so that a command that Quorate adds does not make
+   * the abbreviations of etcd's commands ambiguous.
+   */
   readonly needsFullName?: boolean;
   /** Maximum edit distance at which this command is suggested for a misspelled word. */
   readonly suggestionDistance?: number;
@@ -157,8 +160,8 @@ export function commandName<Context>(root: Command<Context>, words: readonly str
 }
 
 /**
- * A loaded command. `own` holds the command's own flags and `--help`. `all` also includes the flags
- * that it inherits from its parents.
+ * A loaded command. `ownFlags` holds the command's own flags and `--help`. `allFlags` also includes
+ * the flags that the command inherits from its parents.
  */
 export interface PreparedCommand<Context> {
   readonly body: CommandBody<Context>;

@@ -12,7 +12,7 @@ export function envNameOf(prefix: string, flagName: string): string {
 interface EnvironmentReport {
   /** Variables whose flag is also on the command line. */
   readonly conflicts: readonly string[];
-  /** `NAME=***` for variables that have the prefix but no flag. */
+  /** The variables that have the prefix but match no flag, each formatted as `NAME=***`. */
   readonly unknown: readonly string[];
 }
 

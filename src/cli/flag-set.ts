@@ -33,7 +33,7 @@ export interface Flag<Value> {
   readonly short: string;
   readonly usage: string;
   readonly hidden: boolean;
-  /** Type shown after the name in the help; "" for a boolean. */
+  /** The type name that the help shows after the flag's name. It is "" for a boolean flag. */
   readonly typeName: string;
   /** The default value shown in the help; "" if it is the type's zero value. */
   readonly defaultText: string;
@@ -133,7 +133,7 @@ export class FlagSet {
   argsBeforeDash = -1;
   readonly #hidden: boolean;
 
-  /** `hidden` is the default for the flags that this set defines. */
+  /** If `hidden` is true, the flags that this set defines are omitted from the help by default. */
   constructor({ hidden = false }: Pick<FlagOptions, "hidden"> = {}) {
     this.#hidden = hidden;
   }

@@ -41,7 +41,7 @@ function decodeRune(bytes: Uint8Array, at: number, length: number): number {
   return rune;
 }
 
-/** Quotes like `%q`: double quotes, escapes, and `\xff` for bytes that are not UTF-8. */
+/** Quotes a string like Go's `%q`. Bytes that are not valid UTF-8 are escaped, as in `\xff`. */
 export function quote(value: string | Uint8Array): string {
   const bytes = typeof value === "string" ? bytesOf(value) : value;
   let text = '"';
@@ -58,7 +58,7 @@ export function quote(value: string | Uint8Array): string {
   return `${text}"`;
 }
 
-/** Quotes one character like `%q` of a rune: `'v'`. */
+/** Puts one character in single quotes, as Go's `%q` does for a rune: `'v'`. */
 export function quoteCharacter(character: string): string {
   return `'${quoteRune(character.codePointAt(0) ?? 0xfffd, 39)}'`;
 }

@@ -1,7 +1,8 @@
 // Redacts passwords from command lines before they appear in logs, /debug/vars or the process list.
 
-/** Flags whose value is a password, and `--user`, whose value may contain one after a colon. */
+/** Matches the flags whose value is a password. */
 const PASSWORD = /^(--?[\w-]*password)(=.*)?$/s;
+/** Matches the value of `--user`, which may contain a password after a colon. */
 const USER = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
 /** A positional credential, as in `etcdctl user add NAME:PASSWORD`. */
 const NEW_USER = /^([^-:][^:]*):.+$/s;

@@ -1,4 +1,4 @@
-// Encodes log lines as zap does, because operators' tools parse that format:
+// Encodes log lines like zap, etcd's logging library, because operators' tools parse that format:
 //
 //     {"level":"info","ts":"2026-01-31T12:00:00.000000Z","logger":"raft","caller":"raft/step.ts:7",
 //      "msg":"became leader","term":2}
@@ -19,7 +19,10 @@ interface Line {
   readonly fields: Fields | undefined;
 }
 
-/** `time` replaces the server's timestamp format. etcdctl and etcdutl each have their own. */
+/**
+ * Encodes a log line. If `time` is given, it replaces the timestamp in the server's format, because
+ * etcdctl and etcdutl each use a different format.
+ */
 export type Encode = (line: Line, time?: string) => string;
 
 export const encodeJson: Encode = (line, time = timestamp(line.wallMs)) => {
@@ -78,8 +81,8 @@ let lastPrefix = "";
 let lastZone = "";
 
 /**
- * Formats a time in microseconds with the local time zone: `2026-01-31T12:00:00.000000Z`, or
- * `…+0200`.
+ * Formats a time with microsecond precision in the local time zone: `2026-01-31T12:00:00.000000Z`,
+ * or `…+0200`.
  */
 export function timestamp(wallMs: number): string {
   const second = Math.floor(wallMs / 1000);
@@ -100,7 +103,9 @@ function zone(offsetMinutes: number): string {
   return (offsetMinutes < 0 ? "-" : "+") + String(digits).padStart(4, "0");
 }
 
-/** Returns a logger for a command-line tool, which passes all but debug lines to `write`. */
+/**
+ * Returns a logger for a command-line tool. It drops debug lines and passes the rest to `write`.
+ */
 export function lineLogger(
   write: (level: Level, logger: string, message: string, fields: Fields | undefined) => void,
   name = "",

@@ -43,7 +43,10 @@ export interface RevertStore {
   /** Yields the keys at the base revision, in ascending order. */
   readBase(): AsyncIterable<KeyVersion>;
   leaseExists(id: bigint): Promise<boolean>;
-  /** Sends one transaction with a nested transaction per write. Returns which guards held. */
+  /**
+   * Sends one transaction that contains a nested transaction for each write. Returns, for each
+   * write, whether the key still had the required mod revision.
+   */
   write(writes: readonly GuardedWrite[]): Promise<boolean[]>;
 }
 
@@ -53,9 +56,11 @@ export type RevertAction = (typeof REVERT_ACTIONS)[number];
 export interface RevertOptions {
   /** Keys that would need any other action are left alone. */
   readonly actions: readonly RevertAction[];
-  /** Restores a deleted key whose lease has expired as a permanent key, instead of skipping it. */
+  /**
+   * If a deleted key's lease has expired, restores the key without a lease instead of skipping it.
+   */
   readonly detachExpiredLeases: boolean;
-  /** How many key names a report holds per outcome. */
+  /** The maximum number of key names that a report lists for each outcome. */
   readonly maxListedKeys: number;
 }
 
@@ -141,8 +146,9 @@ export class Revert {
   }
 
   /**
-   * Bisects a batch that the member rejects. This adapts to lower limits, which members do not
-   * report, and isolates a key whose lease expired after it was checked.
+   * Writes a batch. If the member rejects it, splits it in half and retries each half. This adapts
+   * to members with lower request limits, which they do not report, and isolates a key whose lease
+   * expired after it was checked.
    */
   async #write(batch: readonly Change[]): Promise<void> {
     try {
@@ -183,7 +189,8 @@ export class Revert {
     const action = old === undefined ? "delete" : current === undefined ? "restore" : "overwrite";
     if (!this.#options.actions.includes(action)) return { ...write, outcome: "excluded" };
     if (!isLeaseGone) return { ...write, outcome: action };
-    // Never detach a key that exists, because it may be a lock that now has another owner.
+    // Never remove the lease from an existing key, because the key may be a lock that now has
+    // another owner.
     return action === "restore" && this.#options.detachExpiredLeases
       ? { ...write, put: { value: old.value, lease: 0n }, outcome: action }
       : { ...write, outcome: "leaseExpired" };
@@ -274,7 +281,9 @@ export function resultText(result: RevertReport): string {
   );
 }
 
-/** A member's samples of its revision around a point in time. See `Admin.RevisionAt`. */
+/**
+ * The revisions that a member recorded before and after a point in time. See `Admin.RevisionAt`.
+ */
 interface RevisionSamples {
   readonly revision: number;
   readonly sampleUnixMs: number;

@@ -3,9 +3,9 @@
 //
 //   new ClientPorts   --listen-metrics-urls is served immediately, so that liveness probes pass
 //                     regardless of the other members
-//   open(member)      the member has joined Raft and now supplies health and metrics. If there is
-//                     no quorum within a few seconds, status requests are served, so that the
-//                     operator can find out why.
+//   open(member)      the member's Raft node is running, and the member now supplies health and
+//                     metrics. If there is no quorum within a few seconds, status requests are
+//                     served, so that the operator can find out why.
 //   serve()           the member has joined the cluster, and all clients are served
 
 import type { X509Certificate } from "node:crypto";

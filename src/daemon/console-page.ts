@@ -27,7 +27,7 @@ interface Page {
   readonly headers: readonly (readonly [string, string])[];
 }
 
-/** Returns undefined for `off`. */
+/** Returns the HTTP handler for /console, or undefined if `mode` is "off". */
 export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | undefined {
   if (mode === "off") return undefined;
   const file = Promise.resolve(embeddedFile("console.html") ?? readFile(PAGE));

@@ -22,11 +22,14 @@ import { processMemory } from "./telemetry/process-info.ts";
 
 const MAX_GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
 const MIN_GROWTH_FLOOR_BYTES = 16 * 1024 * 1024;
-/** Collections at most this many periods apart count as frequent, and double the growth floor. */
+/**
+ * Two collections that are at most this number of periods (`PERIOD_MS`) apart count as frequent,
+ * and double the growth floor.
+ */
 const FREQUENT_PERIODS = 2;
-/** The growth floor is halved after this many periods without a collection. */
+/** The number of periods without a collection after which the growth floor is halved. */
 const RARE_PERIODS = 6;
-/** Below this, V8 would spend most of its time collecting. */
+/** With less allowed growth than this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
 /** How often to update the growth percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
@@ -38,7 +41,10 @@ const IDLE_CPU_SHARE = 0.05;
 const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
-/** CPU time that must be spent between idle collections: 30 times the cost of a collection. */
+/**
+ * The CPU time that the process must use between two idle collections, per byte of heap. It is 30
+ * times the cost of a collection.
+ */
 const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
 
 /** Decides when an idle member should request a garbage collection. */
@@ -128,7 +134,10 @@ function flagSetter(name: string): (value: number) => void {
   };
 }
 
-/** Estimates freed but unreturned memory from the growth of RSS that V8 does not account for. */
+/**
+ * Returns freed memory to the kernel, which is called trimming. The amount of freed memory is
+ * estimated from the growth of the part of the RSS that V8 does not account for.
+ */
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */
   #minBytes = Number.POSITIVE_INFINITY;

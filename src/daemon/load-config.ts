@@ -296,7 +296,7 @@ function portToAdvertise(
 
 /**
  * Validates the options that etcd checks later, during startup, where an error is logged as fatal.
- * Returns the options that are read from files.
+ * Returns the auth token and auto-join options, which involve reading key and secret files.
  */
 function checkValues(
   config: EtcdConfig,

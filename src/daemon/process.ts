@@ -29,8 +29,9 @@ export interface Host {
    */
   failed(): void;
   /**
-   * Called when the member has stopped in order to enter or leave quarantine, and must be
-   * restarted. If this is not implemented, the member fails instead.
+   * Called when the member has stopped and must be restarted, in order to enter or leave quarantine
+   * (the mode in which a member with corrupted data runs). If the host does not implement this
+   * method, the member fails instead.
    */
   restart?(): void;
 }

@@ -39,13 +39,19 @@ import { logListening, logStall, logStart } from "./telemetry/start-log.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 import { testRestore } from "./test-restore.ts";
 
-/** Limits how long signals and probes wait while the data directory is read. */
+/**
+ * The length of one time slice of loading the data directory. Signals and probes wait at most one
+ * slice.
+ */
 const BOOT_SLICE_MS = 10;
 
 /** How long calls in progress may take to finish after a signal. */
 const STOP_GRACE_MS = 1000;
 
-/** One per process, because its thread never exits and would leak with every in-process restart. */
+/**
+ * All members in a process share one hasher, because its worker thread never exits and would leak
+ * with every in-process restart.
+ */
 let hasher: BcryptHasher | undefined;
 
 export async function start(loaded: LoadedConfig, host: Host): Promise<RunningMember> {
@@ -176,7 +182,10 @@ export class RunningMember {
     return this.#stopped !== undefined;
   }
 
-  /** Waits until this empty member may bootstrap or join a cluster, which can take indefinitely. */
+  /**
+   * Waits until this member, which has no data, may bootstrap or join a cluster. This can take
+   * indefinitely.
+   */
   async autoJoin(network: PeerTransport): Promise<void> {
     const { config, log } = this.#loaded;
     const { world, options } = this.#deps;
@@ -216,8 +225,8 @@ export class RunningMember {
   }
 
   /**
-   * Runs the boot steps. This bypasses the `JobQueue`, because startup delays no clients and its
-   * steps must not be logged as stalls.
+   * Loads the data directory step by step. This bypasses the background `JobQueue`, because no
+   * clients are waiting during startup, so slow steps must not be logged as event-loop stalls.
    */
   async #boot(): Promise<Booted> {
     const steps = boot(this.#deps);

@@ -225,8 +225,8 @@ export class StartedMember implements EmbeddedMember {
     try {
       const running = await start(await loadConfig(embeddedConfigDeps(flags, disk, log)), host);
       if (running.isStopped) {
-        // Wait for shutdown to close the ports. That is its last step, and it cannot get there if
-        // the files have already been closed.
+        // Wait for shutdown to close the ports before the files are released. Closing the ports is
+        // the last step of shutdown, which would never be reached if the files were closed first.
         await running.stop();
         throw new MemberFailure(`${name} was stopped during startup`);
       }

@@ -68,12 +68,15 @@ export class Balancer {
     return this.#routes.map(({ connection }) => connection.lastError).find(Boolean) ?? "";
   }
 
-  /** See `CallEngine.unhealthyMs`. */
+  /** How long all reachable members have been unhealthy, or 0 if any member is healthy. */
   get unhealthyMs(): number {
     return this.#healthChecker?.unhealthyMs ?? 0;
   }
 
-  /** Waits for a ready connection. @throws RpcError after `timeoutMs`, on abort, when closed */
+  /**
+   * Waits for a ready connection.
+   * @throws RpcError if `timeoutMs` elapses, the signal aborts or the balancer is closed
+   */
   async pick(timeoutMs: number, signal: AbortSignal | undefined): Promise<Route> {
     if (!this.#opened) {
       this.#opened = true;

@@ -33,7 +33,7 @@ import type { Route } from "./health-checker.ts";
 
 export interface UnaryMethod<Request, Response> {
   readonly path: string;
-  /** "read": safe to retry. */
+  /** A method whose effect is "read" is always safe to retry. */
   readonly effect: "read" | "write";
   encode(request: Request): Uint8Array;
   decode(bytes: Uint8Array): Response;
@@ -114,7 +114,9 @@ interface CallEngineOptions {
 /** The part of `CallEngine` that the services need. */
 export type Calls = Pick<CallEngine, "unary" | "stream" | "isTokenError">;
 
-/** Give up after this many attempts, even before the deadline. */
+/**
+ * The maximum number of attempts per call. A call then fails even if its deadline has not passed.
+ */
 const MAX_ATTEMPTS = 100;
 
 /**
@@ -133,7 +135,10 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
 /** Timeout for the first attempt of an idempotent call. It doubles after each timed-out attempt. */
 const ATTEMPT_TIMEOUT_MS = 1_500;
 
-/** 1 Mbit/s. On links at least this fast, a request is never resent while it is still uploading. */
+/**
+ * The assumed upload speed, 1 Mbit/s. On links at least this fast, a request is never resent while
+ * it is still uploading.
+ */
 const SLOW_LINK_BYTES_PER_MS = 125;
 
 /** Returns the time to allow for uploading a request. */
@@ -147,7 +152,7 @@ export const CLOSE_TIMEOUT_MS = 2_000;
 /** Backoff after each round through all endpoints, with 10% jitter. */
 const BACKOFF_MS = 25;
 
-/** The etcd API version that this client implements; servers count clients by it. */
+/** The etcd API version that this client implements. Servers count their clients by version. */
 const CLIENT_API_VERSION = "3.7";
 
 export class CallEngine {
@@ -212,7 +217,7 @@ export class CallEngine {
     return this.#closing.signal;
   }
 
-  /** How long all reachable members have been unhealthy, or 0 if any of them is healthy. */
+  /** How long all reachable members have been unhealthy, or 0 if any member is healthy. */
   get unhealthyMs(): number {
     return this.#balancer.unhealthyMs;
   }
@@ -316,8 +321,8 @@ export class CallEngine {
   ): Promise<Response> {
     const deadlineMs = this.#deadlineMs(options);
     const idempotent = method.effect === "read" || options.idempotent === true;
-    // A proposal is lost silently if the leader it was forwarded to fails, so time out each
-    // attempt.
+    // A proposal is lost silently if it was forwarded to a leader that then fails, so each attempt
+    // of an idempotent call has its own timeout.
     let attemptMs = options.idempotent
       ? ATTEMPT_TIMEOUT_MS + uploadMs(message.length)
       : Number.POSITIVE_INFINITY;

@@ -7,8 +7,8 @@
 //   try { … } finally { await candidate.leave(); }
 //
 // An owner can be paused, lose its lease and then continue, so the protected data also needs
-// fencing. Either write to etcd in a transaction that compares `isFirst()`, or pass `revision` as a
-// fencing token to a system that rejects older tokens.
+// fencing. Either write to etcd in a transaction that has `ownershipCondition()` as a condition, or
+// pass `revision` as a fencing token to a system that rejects older tokens.
 
 import { CombinedAbort } from "../../base/on-abort.ts";
 import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
@@ -38,7 +38,10 @@ import type { HasEngine, Session } from "./session.ts";
 import type { WatchCreate } from "./watch.ts";
 import { Watcher } from "./watcher.ts";
 
-/** How long a failed call waits for its key to be deleted. Deletion continues in the background. */
+/**
+ * How long a failed call waits for the deletion of the candidate's key. After this timeout, the
+ * deletion continues in the background.
+ */
 const CLEANUP_TIMEOUT_MS = 1_000;
 
 /** Options for the calls made while waiting. `signal` stops the wait. */
@@ -256,7 +259,7 @@ interface QueueObservation {
   readonly kv: KeyValue | undefined;
 }
 
-/** Reads a queue with ranges and watches. */
+/** Reads a lock or election queue through Range and Watch RPCs. */
 class RemoteReader implements QueueReader<QueueObservation> {
   fail!: (error: unknown) => void;
   /** The watch on the most recently seen key, while it is open. */

@@ -7,8 +7,9 @@
 //
 // By default a server accepts 128 conditions or operations per transaction, so a larger transaction
 // is split into nested transactions (groups). One group cannot see another's result, but the server
-// evaluates all conditions and validates all chosen operations before it writes anything. Each
-// group's failure branch therefore reads a future revision, and that error aborts every group:
+// evaluates all conditions and validates the operations of the selected branches before it writes
+// anything. Each group's failure branch therefore reads a future revision, which causes an error
+// that aborts every group:
 //
 //   txn ─┬─ if 64 conditions then 64 operations else read a future revision
 //        ├─ if 64 conditions then 64 operations else read a future revision
@@ -28,7 +29,7 @@ import { Code, isError, RpcError } from "../../wire/status.ts";
 import { type CallEngine, type CallOptions, uploadMs } from "./call-engine.ts";
 import { Kv, MAX_TXN_OPS } from "./kv.ts";
 
-/** A transaction whose parts are not encoded yet. */
+/** A transaction whose conditions and operations are not encoded yet. */
 interface Commit {
   readonly compare: readonly CompareInit[];
   readonly success: readonly RequestOpInit[];
@@ -39,9 +40,9 @@ interface Commit {
 const RETRY_MS = 100;
 
 /**
- * Delay before sending a hedged attempt while the first is still pending, because a proposal is
- * lost silently if the leader it was forwarded to fails. Most elections finish within this time.
- * The delay doubles with each attempt.
+ * Delay before sending a hedged attempt while the first attempt is still pending. Hedging is needed
+ * because a proposal is lost silently if it was forwarded to a leader that then fails. Most
+ * elections finish within this delay, which doubles with each attempt.
  */
 const HEDGE_DELAY_MS = 1_500;
 

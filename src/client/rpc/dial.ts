@@ -105,9 +105,9 @@ export function dial(options: ClientOptions): CallEngine {
   });
 }
 
-// Parses the endpoints that users configure: `host:port`, `http://host:port`, `https://…`,
-// `unix://path`, `unixs://path`. Like etcd's clients, it does not reject a malformed endpoint;
-// connecting to it fails.
+// Endpoint parsing. An endpoint has the form `host:port`, `http://host:port`, `https://…`,
+// `unix://path` or `unixs://path`. As in etcd's clients, a malformed endpoint is not rejected
+// here. Instead, connecting to it fails.
 
 interface Endpoint {
   /** The endpoint as the user wrote it. */

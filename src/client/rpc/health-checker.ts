@@ -27,11 +27,11 @@ import { Code, isError, RpcError } from "../../wire/status.ts";
 
 /** How often to check for probes that are due or have timed out. */
 const TICK_MS = 100;
-/** A probe costs a member about 20 µs. */
+/** The interval between probes of one member. A probe costs the member about 20 µs. */
 const PROBE_INTERVAL_MS = 300;
 /** The shorter probe interval while any member is unhealthy, to detect a new leader sooner. */
 const FAST_PROBE_INTERVAL_MS = 200;
-/** Longer than any pause that a healthy member is expected to have. */
+/** A probe times out after this delay, which exceeds any pause expected of a healthy member. */
 const PROBE_TIMEOUT_MS = 1_000;
 /**
  * How long to wait before reconnecting to an unhealthy member when there is no healthy alternative.
@@ -40,11 +40,13 @@ const PROBE_TIMEOUT_MS = 1_000;
  */
 const RECONNECT_BACKOFF_MS = 3_000;
 const MAX_RECONNECT_BACKOFF_MS = 60_000;
-/** A member that times out again this soon after a reconnect is presumed to be overloaded. */
+/** A member that times out again within this interval after a reconnect is presumed overloaded. */
 const OVERLOAD_WINDOW_MS = 10_000;
 /** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
-/** The grace period when there is no alternative. The server itself times out writes after 7 s. */
+/**
+ * The grace period when no other member is healthy. The server itself times out writes after 7 s.
+ */
 const LAST_MEMBER_GRACE_MS = 5_000;
 
 const UNRESPONSIVE = new RpcError(Code.Unavailable, "the member is not responding");
@@ -82,7 +84,7 @@ class ProbeState {
   /** When the last probe completed or timed out. */
   evaluatedMs = 0;
   reconnectedMs: number = Number.NEGATIVE_INFINITY;
-  /** How long to stay with the member while there is no healthy alternative. */
+  /** How long to wait before reconnecting to this member while no other member is healthy. */
   backoffMs = 0;
 }
 
@@ -113,7 +115,7 @@ export class HealthChecker {
     return isIdle ? undefined : TICK_MS;
   }
 
-  /** See `CallEngine.unhealthyMs`. */
+  /** How long all reachable members have been unhealthy, or 0 if any member is healthy. */
   get unhealthyMs(): number {
     const candidates = this.#routes.filter(({ isReady, healthError }) => isReady || healthError);
     if (candidates.length === 0 || candidates.some(({ healthError }) => !healthError)) return 0;

@@ -1,6 +1,9 @@
 // Helpers for the half-open key ranges [key, rangeEnd) that requests use.
 
-/** As `rangeEnd`, means no upper bound. As both `key` and `rangeEnd`, selects all keys. */
+/**
+ * The special key "\0". Used as `rangeEnd`, it means that the range has no upper bound. Used as
+ * both `key` and `rangeEnd`, it selects all keys.
+ */
 export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
 
 /** Returns the end of the range of all keys that begin with `prefix`. */

@@ -1,5 +1,5 @@
-// Defines the methods that are not on a hot path. Their messages are encoded and decoded through
-// their descriptors instead of generated code.
+// Builds the definitions of RPC methods that are not on a hot path. Their messages are encoded and
+// decoded through protobuf descriptors instead of generated code.
 
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../../wire/protobuf/message-codec.ts";
@@ -11,7 +11,7 @@ import {
   type UnaryMethod,
 } from "./call-engine.ts";
 
-/** Describes a stream. */
+/** Returns the definition of a streaming method. */
 export function streamMethod<Request, Response>(
   path: string,
   request: MessageDescriptor<unknown, Request>,
@@ -24,7 +24,7 @@ export function streamMethod<Request, Response>(
   };
 }
 
-/** Describes a call with one request and one response. */
+/** Returns the definition of a method with one request and one response. */
 export function unaryMethod<Request, Response>(
   path: string,
   effect: "read" | "write",

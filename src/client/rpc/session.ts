@@ -22,9 +22,7 @@ const RETRY_MS = 500;
 /** Renewals per TTL, as in etcd's clients. */
 const RENEWALS_PER_TTL = 3;
 
-/**
- * A renewal times out after TTL/6, which leaves time to try two more members.
- */
+/** A renewal times out after TTL/6, which leaves time to try two more members. */
 const TIMEOUTS_PER_TTL = 6;
 
 /** The part of a `Client` that sessions, locks and elections need. */
@@ -52,8 +50,8 @@ export class Session {
   /** Sends the session's calls. */
   readonly engine: CallEngine;
   /**
-   * Resolves when the lease has expired, or may have expired, without `close` or `orphan`. Also
-   * resolves when the client is closed, which ends the renewals.
+   * Resolves when the lease has expired or may have expired, and when the client is closed, which
+   * ends the renewals. It never resolves after a call to this session's `close` or `orphan`.
    */
   readonly lost: Promise<void>;
   readonly #service: Lease;
@@ -89,7 +87,7 @@ export class Session {
     return new Session(engine, id, ttl, sinceMs);
   }
 
-  /** The lease ID in hexadecimal, as it appears in queue keys. */
+  /** The lease ID in hexadecimal, as it appears in the keys of locks and elections. */
   get name(): string {
     return this.lease.toString(16);
   }

@@ -2,8 +2,8 @@
 // limit the streams per connection (nginx to 128), and each watch would occupy a stream forever.
 //
 // Each `Watcher` gets a `WatchSubscription`, which behaves like a stream that carries only that
-// watcher. Resuming, retrying and token renewal therefore stay in `Watcher`, whether its stream is
-// shared or dedicated.
+// watcher. `Watcher` therefore handles resuming, retrying and token renewal in the same way for a
+// shared stream as for a dedicated stream.
 //
 // - A slow consumer must not stall the others, and must not buffer without limit. When its buffer
 //   is full its subscription ends, and its `Watcher` resumes from the next revision after it has
@@ -20,11 +20,14 @@ import type { WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
 import type { CallEngine } from "./call-engine.ts";
 import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
-/** Limits a watcher's unread responses. It equals the flow-control window of a dedicated stream. */
+/**
+ * The maximum size of a watcher's unread responses. It equals the flow-control window of a
+ * dedicated stream.
+ */
 const MAX_BUFFERED_BYTES = 4 << 20;
 /**
- * Estimated memory overheads. A response keeps the read buffer that it points into alive, and an
- * event consists of several objects.
+ * Estimated memory overheads. Each response retains the read buffer from which it was decoded, and
+ * each event consists of several objects.
  */
 const RESPONSE_OVERHEAD_BYTES = 4096;
 const EVENT_OVERHEAD_BYTES = 256;
@@ -38,9 +41,10 @@ const FIRST_WATCH_ID = 2 ** 30;
 const MAX_PIPELINED_CREATES = 100;
 
 /**
- * A stream is retired when the server rejects its token: it keeps its existing watchers but accepts
- * no new ones. This limits the number of retired streams. We avoid moving a watcher that rarely
- * gets events, because the revision from which it would resume may have been compacted.
+ * The maximum number of retired streams. A stream is retired when the server rejects its token: it
+ * keeps its existing watchers but accepts no new watchers. We avoid moving the existing watchers to
+ * a new stream, because a watcher that rarely gets events would resume from an old revision, which
+ * may have been compacted.
  */
 const MAX_RETIRED_STREAMS = 8;
 

@@ -8,7 +8,7 @@
 //   });
 //
 //   run ─► get … put …  ─► txn { compare: what was read ─► success: the writes }
-//    ▲                                     │             ─► failure: read it again } ─┐
+//    ▲                                     │             ─► failure: reread keys   } ─┐
 //    └──────────── with the values just read ◄────────────────────────────────────────┘
 //
 //   isolation              reads                                   compared
@@ -47,9 +47,9 @@ interface TransactOptions extends CallOptions {
   /** Keys that the function will read: fetched with one call before it runs. */
   readonly prefetch?: readonly (string | Uint8Array)[] | undefined;
   /**
-   * Called with a conflicting key before each retry, which then rereads all keys. If it throws, the
-   * transaction is aborted. Without it, the retry starts immediately and uses the values that the
-   * failed commit returned.
+   * Called with a conflicting key before each retry, which then rereads all keys. If the callback
+   * throws, the transaction is aborted. If there is no callback, the retry starts immediately and
+   * uses the values that the failed commit returned.
    */
   readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
   /** Returns additional conditions for the commit, such as holding a lock. */
@@ -125,7 +125,7 @@ interface Write {
   readonly op: RequestOpInit;
 }
 
-/** Keyed by the bytes of the key as latin1. */
+/** The results of reads, indexed by the latin1 string of each key's bytes. */
 type ReadSet = Map<string, ReadResult>;
 
 function toBytes(value: string | Uint8Array): Uint8Array {
@@ -148,7 +148,7 @@ class Attempt implements Stm {
   readonly #rereadValues: ReadSet;
   readonly #reads: ReadSet = new Map();
   readonly #writes = new Map<string, Write>();
-  /** The revision of the first read; 0 before it. */
+  /** The revision of the first read, or 0 if nothing has been read yet. */
   #firstRevision = 0;
   /** The first read while it is in flight. Other reads wait for its revision. */
   #firstRead: Promise<void> | undefined;
@@ -285,7 +285,7 @@ class Attempt implements Stm {
   }
 
   #conflicts(): CompareInit[] {
-    // Without writes, reads at one revision need no conditions.
+    // A transaction that writes nothing and reads at a single revision needs no conditions.
     const isSnapshot = this.isPinned && this.#writes.size === 0;
     if (this.#isolation === "read committed" || isSnapshot) return [];
     const target = CompareTarget.MOD;

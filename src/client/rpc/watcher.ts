@@ -1,8 +1,8 @@
 // A resumable watch, which survives the loss of its stream.
 //
-// It resumes on another member from the revision after the last that it delivered, so no event
-// is lost or duplicated. Fragments of a revision are merged first, because a watcher cannot resume
-// in the middle of a revision.
+// It resumes on another member, starting after the last revision that it delivered, so no event is
+// lost or duplicated. The fragments of a revision are merged before they are delivered, because a
+// watcher cannot resume in the middle of a revision.
 //
 //   open ─► create(nextRevision) ─► created ─► events … ─┐
 //     ▲                                                  │ stream lost
@@ -26,7 +26,10 @@ interface WatcherOptions extends CallOptions {
   readonly isShared?: boolean | undefined;
 }
 
-/** A larger create request might exceed a size limit, which would fail the whole shared stream. */
+/**
+ * The maximum combined size of `key` and `rangeEnd` on the shared stream. A larger create request
+ * might exceed a message size limit, which would fail all watchers on that stream.
+ */
 const MAX_SHARED_KEY_BYTES = 64 * 1024;
 
 /**

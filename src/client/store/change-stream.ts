@@ -58,7 +58,7 @@ export type Change<Value = string> =
       readonly revision: number;
     };
 
-/** Before TypeScript 5.6, `AsyncIterableIterator` has only one parameter. */
+/** Replaces `AsyncIterableIterator`, which has only one type parameter before TypeScript 5.6. */
 type ChangeIterator<Value> = AsyncIterator<Change<Value>, void, undefined> &
   AsyncIterable<Change<Value>>;
 
@@ -221,7 +221,8 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
       }
       nextRevision = compactRevision + 1;
     } catch {
-      // Another outage or a newer compaction. Rewatch to learn the latest compact revision.
+      // The check failed because of another outage or a newer compaction. Restart the watch, which
+      // then reports the latest compact revision.
       await this.#scope.pause(RETRY_MS);
     }
     this.#watcher = this.#watchFrom(nextRevision);

@@ -81,7 +81,10 @@ interface KeyRange {
   readonly rangeEnd: Uint8Array;
 }
 
-/** Later pages are sized to about PAGE_BYTES, based on the average entry in the previous page. */
+/**
+ * The number of keys in the first page. Later pages are sized to about `PAGE_BYTES`, based on the
+ * average entry in the previous page.
+ */
 const FIRST_PAGE_KEYS = 100;
 const MAX_PAGE_KEYS = 5_000;
 const PAGE_BYTES = 1 << 20;

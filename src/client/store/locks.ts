@@ -30,7 +30,7 @@ import { type LeaseOptions, releaseSession, wholeSeconds } from "./ttl.ts";
  */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
-/** Long enough to survive a raft leader change, and short enough for a prompt failover. */
+/** The default lease TTL survives a Raft leader change but still allows a prompt failover. */
 const DEFAULT_TTL_SECONDS = 15;
 
 /** Backoff after an attempt fails because of an outage. */
@@ -78,8 +78,8 @@ export class Ownership<Value = string, Input = Value> {
   }
 
   /**
-   * Runs `run` and then releases ownership.
-   * @throws EtcdError `LockLost` if it was lost meanwhile
+   * Calls `run` and then releases ownership.
+   * @throws EtcdError `LockLost` if ownership was lost while `run` was running
    */
   async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
     // The lock must not pass to another client while the callback is running, so a closing client
@@ -114,7 +114,10 @@ export class Ownership<Value = string, Input = Value> {
   }
 }
 
-/** Releases a lock over a new connection, because its callback outlasted the client's `close`. */
+/**
+ * Releases a lock over a new connection. Used if the client closed before the lock's callback
+ * returned.
+ */
 async function revokeAfterClose(session: Session): Promise<void> {
   const engine = session.engine.clone();
   try {
@@ -316,9 +319,9 @@ interface Acquisition {
 }
 
 /**
- * Joins the queue with a new session and waits until that session is first. The calls are safe to
- * retry, because any key that an unacknowledged attempt created is deleted with the session. Starts
- * over if the session expires during an outage.
+ * Joins the queue of the lock or election with a new session, and waits until that session is
+ * first. The calls are safe to retry, because any key that an unacknowledged attempt created is
+ * deleted with the session. Starts over if the session expires during an outage.
  */
 async function acquireOwnership(
   scope: Scope<unknown, never>,

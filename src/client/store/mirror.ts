@@ -244,7 +244,7 @@ export class Mirror<Value = string>
       const { key = "", revision = 0 } = error;
       handle({ key, value: new Uint8Array(value), revision }, error);
     }
-    // Defer events from the initial load, because the application cannot add listeners until then.
+    // Defer events from the initial load, because the application can add listeners only after it.
     if (this.#isOpen) this.emit("invalid", error);
     else this.#scope.options.engine.clock.after(0, () => this.emit("invalid", error));
   }
@@ -270,7 +270,9 @@ export class Mirror<Value = string>
     this.#apply([...deletes, ...puts], revision);
   }
 
-  /** Returns undefined for a key that is not UTF-8, which `#apply` reports. */
+  /**
+   * Decodes a key. Returns undefined if the key is not valid UTF-8; `#apply` reports that error.
+   */
   #nameOf({ key }: KeyValue): string | undefined {
     try {
       return this.#scope.name(key);

@@ -4,7 +4,7 @@
 
 /** What an option accepts. */
 interface OptionType {
-  /** Completes "must be …". */
+  /** Describes the accepted values. In an error message, this text follows "must be". */
   readonly expected: string;
   accepts(value: unknown): boolean;
 }

@@ -144,8 +144,8 @@ export class Registration<Input = string> {
   }
 
   /**
-   * Resolves when the key has been deleted or the session has ended. The result is always false,
-   * which tells the caller that it did not come from `session.lost`.
+   * Resolves when the key has been deleted or the session has ended. The caller races this promise
+   * against `session.lost`, and the constant result `false` tells the caller that this promise won.
    */
   async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
@@ -224,7 +224,10 @@ export class Registration<Input = string> {
   }
 }
 
-/** Reports whether a retry is pointless. Anything but an EtcdError is an abort reason. */
+/**
+ * Reports whether a retry is pointless. An error that is not an EtcdError comes from an aborted
+ * signal.
+ */
 function isPermanent(error: unknown): boolean {
   return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";
 }

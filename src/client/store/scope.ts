@@ -1,5 +1,6 @@
-// A store's context: its engine, key prefix, codec and default options. Every store operation goes
-// through `Scope.call`, which applies the defaults and converts errors to EtcdErrors.
+// Defines `Scope`, the context of a store: its RPC engine, key prefix, codec and default options.
+// Every store operation goes through `Scope.call`, which applies the defaults and converts errors
+// to EtcdErrors.
 
 import { CombinedAbort } from "../../base/on-abort.ts";
 import type { Clock } from "../../io/io.ts";
@@ -317,7 +318,7 @@ export class Deadline {
   }
 
   #error(): unknown {
-    // Reported as a read because no write is in flight between requests.
+    // The error is classified as a failed read, because no write is in flight between requests.
     return toEtcdError(CONTEXT_DEADLINE_EXCEEDED, this.#operation, "read");
   }
 }

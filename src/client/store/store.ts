@@ -1,5 +1,6 @@
 // The high-level key-value API. A store is a view of the keys under one prefix, with one codec.
-// Namespaces, typed stores and a lock's fenced store differ only in their `Scope`.
+// Namespaces, typed stores and the fenced store of a lock are all `Store`s. They differ only in
+// their `Scope`, which holds the prefix, the codec, the default options and any fencing condition.
 //
 // Gets, unconditional puts and deletes are sent before the method returns, so they reach the server
 // in call order.

@@ -29,14 +29,20 @@ export interface TransactionOptions extends WriteOptions {
   readonly attempts?: number | undefined;
 }
 
-/** More consecutive conflicts, despite backoff, mean too much contention for optimistic locking. */
+/**
+ * If this number of attempts all conflict despite backoff, contention is too high for optimistic
+ * locking.
+ */
 const DEFAULT_MAX_ATTEMPTS = 100;
 const CONFLICT_BACKOFF_MS = 10;
 const MAX_CONFLICT_BACKOFF_MS = 200;
 
 /** One invocation of the transaction callback. */
 class Invocation {
-  /** The scope of each fenced store that the callback has used, by fencing condition. */
+  /**
+   * The scopes of the fenced stores (see `Ownership.store`) that the callback has used, indexed by
+   * their fencing conditions.
+   */
   readonly guarded: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
   #hasReturned = false;

@@ -104,7 +104,8 @@ export async function ttlLease(
 }
 
 /**
- * Returns the first key's lease, or 0 if `compare` fails, so that a rejected write renews nothing.
+ * Returns the lease of the write's first key. Returns 0 if the write's conditions are false, so
+ * that a rejected write does not renew the lease.
  */
 async function currentLease(
   kv: Kv,
@@ -121,7 +122,10 @@ async function currentLease(
   return responses[0]?.responseRange?.kvs[0]?.lease ?? 0n;
 }
 
-/** See `Store.ttl` and `Store.touch`. */
+/**
+ * Returns the remaining TTL of a key's lease in seconds, after renewing the lease if `shouldRenew`
+ * is true.
+ */
 export async function timeToLive(
   scope: Scope<unknown, never>,
   key: Key,

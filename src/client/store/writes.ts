@@ -1,5 +1,5 @@
-// A store's write operations. Conditional and fenced writes become transactions, and writes with a
-// TTL first obtain a lease.
+// A store's write operations. A write becomes a transaction if it is conditional or fenced (allowed
+// only while a lock is held). A write with a TTL first obtains a lease.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Timer } from "../../io/io.ts";
@@ -30,8 +30,8 @@ import { ttlLease, wholeSeconds } from "./ttl.ts";
 /** Options for writes that store a value. */
 export interface PutOptions extends WriteOptions {
   /**
-   * Expires the key after this many seconds, unless it is rewritten or touched. Rewriting a key
-   * with the same TTL renews its lease. Mutually exclusive with `lease`.
+   * Expires the key after this number of seconds, unless the key is rewritten or renewed with
+   * `touch`. Rewriting a key with the same TTL renews its lease. Mutually exclusive with `lease`.
    */
   readonly ttlSeconds?: number | undefined;
   /** Attaches the key to a lease: an `Entry.lease`, a `Registration.lease` or a `SharedLease`. */
@@ -306,8 +306,8 @@ interface KeyQueue {
 const queues = new WeakMap<object, Map<string, KeyQueue>>();
 
 /**
- * Breaks deadlocks. A writer's callback may wait for another writer in the same queue, so all
- * waiters proceed when the queue has not advanced for this long.
+ * If a queue does not advance within this timeout, all of its waiters proceed. This breaks the
+ * deadlock in which a writer's callback waits for another writer in the same queue.
  */
 const STALL_TIMEOUT_MS = 2_000;
 

@@ -1,6 +1,6 @@
-// Backup files in a directory. All calls are synchronous on purpose: the server makes them on a
-// thread of their own, whereas asynchronous calls to a hung network mount would occupy the thread
-// pool that also writes the WAL.
+// Stores backup files in a directory. All file system calls are synchronous on purpose. The server
+// makes them on a dedicated worker thread, whereas asynchronous calls to a hung network mount would
+// occupy the thread pool that also writes the WAL.
 
 import * as fs from "node:fs";
 import { dirname, join, resolve } from "node:path";
@@ -61,7 +61,8 @@ export async function* readLocalFile(path: string): AsyncGenerator<Uint8Array> {
       if (length === 0) throw new Error(`${path} was truncated while it was being read`);
       leftBytes -= length;
       yield chunk.subarray(0, length);
-      // Let segments be uploaded while a large full backup is copied.
+      // Yield, so that the worker can store continuous backup's segments while it copies a large
+      // full backup.
       await setImmediate();
     }
   } finally {

@@ -16,7 +16,10 @@ export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBad
   readonly tempDir?: string | undefined;
 }
 
-/** Calls `use` with the destination's timelines and a scratch directory, which is then deleted. */
+/**
+ * Calls `use` with the timelines (the archived cluster histories) in the destination and with a
+ * scratch directory. Deletes the scratch directory afterward.
+ */
 export async function withArchive<Result>(
   options: ArchiveOptions,
   use: (timelines: Timeline[], deps: RecoveryDeps) => Promise<Result>,
@@ -27,7 +30,7 @@ export async function withArchive<Result>(
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });
-  // The listeners go first, because the command's own signal handler kills the process.
+  // These listeners must run first, because the command's own signal handler kills the process.
   process
     .prependListener("SIGINT", cleanUp)
     .prependListener("SIGTERM", cleanUp)

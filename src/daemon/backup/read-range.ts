@@ -1,4 +1,4 @@
-// Reads a range of keys as it was at a past point, from the files of continuous backup.
+// Reads a range of keys as it was at an earlier time or revision, from continuous backup files.
 
 import { type RestoreTarget, selectTimeline } from "../../server/backup/archive-catalog.ts";
 import { recover } from "../../server/backup/recovery.ts";
@@ -10,10 +10,13 @@ import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
-  /** Undefined selects the only timeline that has the target. */
+  /**
+   * The archived cluster history to read. If undefined, the only timeline that contains `target` is
+   * used.
+   */
   readonly timeline: string | undefined;
   readonly target: RestoreTarget;
-  /** As in a RangeRequest. */
+  /** `key` and `rangeEnd` have the same meaning as in a RangeRequest. */
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array;
 }
@@ -24,12 +27,12 @@ export interface ArchivedRange {
   read(): Iterable<KeyValue>;
 }
 
-/** Keys that are held in memory at a time. */
+/** The number of keys that are read into memory at a time. */
 const STEP_KEYS = 100;
 
 /**
- * Calls `use` with the range, which is readable until the promise of `use` settles.
- * @throws Error that names the last recoverable point, and the first unusable file if any
+ * Calls `use` with the range, which is readable until the promise that `use` returns has settled.
+ * @throws Error that names the last recoverable point and, if there is one, the first unusable file
  */
 export function withArchivedRange<Result>(
   options: ArchivedRangeOptions,

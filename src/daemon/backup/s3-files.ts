@@ -1,4 +1,4 @@
-// Backup files in an S3 bucket, with the AWS SDK and its default credential chain.
+// Stores backup files in an S3 bucket, using the AWS SDK and its default credential chain.
 
 import { Readable } from "node:stream";
 import {
@@ -12,12 +12,14 @@ import type { FileStore } from "./file-store.ts";
 import type { S3Location } from "./location.ts";
 
 const CONNECT_TIMEOUT_MS = 5000;
-/** A request fails, and is retried, if its connection is silent for this long. */
+/** A request fails, and is retried, if its connection transfers no data within this timeout. */
 const IDLE_TIMEOUT_MS = 20_000;
-/** Limits the memory of an upload. S3 allows 10,000 parts, so a file can have 80 GiB. */
+/**
+ * The part size limits an upload's memory use. S3 allows 10,000 parts, so files can reach 80 GiB.
+ */
 const PART_BYTES = 8 << 20;
 const CONCURRENT_PARTS = 2;
-/** Servers other than Amazon's usually ignore the region, but the signature needs one. */
+/** Servers other than Amazon's usually ignore the region, but request signing requires a region. */
 const DEFAULT_REGION = "us-east-1";
 
 export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileStore {

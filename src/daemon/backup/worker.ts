@@ -14,12 +14,14 @@ export type StoreRequest =
 
 export interface StoreReply {
   readonly id: number;
-  /** The names for "list", and otherwise empty; or an error message. */
+  /**
+   * An error message if the request failed. Otherwise the file names for "list", or an empty array.
+   */
   readonly result: string[] | string;
 }
 
 const destination = openDestination(workerData as DestinationOptions);
-// Each request reports the failure.
+// If opening the destination fails, each request reports that error.
 destination.catch(() => {});
 
 async function execute(request: StoreRequest): Promise<string[]> {
@@ -44,7 +46,7 @@ async function* iterate(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Arra
 }
 
 parentPort!.on("message", async ({ id, request }: { id: number; request: StoreRequest }) => {
-  // A failure to connect to several addresses has a code but no message.
+  // When connecting to several addresses fails, Node's error has a code but no message.
   const result = await execute(request).catch((error) => `${error.message || error.code || error}`);
   parentPort!.postMessage({ id, result } satisfies StoreReply);
 });

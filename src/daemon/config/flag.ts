@@ -27,7 +27,9 @@ interface FlagType<Value> {
 
 export interface ServerFlag<Option = unknown> {
   readonly name: string;
-  /** Parses and formats values. `unknown` is safe, because `kind` only sees this flag's values. */
+  /**
+   * Parses and formats values. `unknown` is safe, because `kind` receives only this flag's values.
+   */
   readonly kind: FlagType<unknown>;
   readonly defaultValue: unknown;
   readonly help: string;
@@ -36,7 +38,10 @@ export interface ServerFlag<Option = unknown> {
   readonly isOnlyInFiles: boolean;
 }
 
-/** Defines a flag. The optional conversion `use` receives durations in milliseconds. */
+/**
+ * Defines a flag. `use` optionally converts the parsed value, and receives durations in
+ * milliseconds.
+ */
 export function flag<Value, Option = Value>(
   name: string,
   kind: FlagType<Value>,

@@ -1016,7 +1016,9 @@ export class FlagValues {
  */
 export type ConfigSource = "flags" | "file";
 
-/** Reads all rows, and resolves the options that depend on others. */
+/**
+ * Builds the configuration from the flags' values, and resolves options that depend on each other.
+ */
 export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfig {
   const {
     commonTls,

@@ -12,7 +12,7 @@ import { formatClusterUrls, isSocketFile, parseUrls } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 
-/** Resolves to a host's canonical addresses. Rejects if there are none. */
+/** Looks up a host's canonical addresses in DNS. Rejects if the host has no address. */
 export type Resolve = (hostname: string) => Promise<readonly string[]>;
 
 /** etcd's timeout and retry interval for resolving peer host names. */
@@ -44,7 +44,10 @@ export function withRetries(
   };
 }
 
-/** Resolves to true if both lists of URLs point to the same hosts, and otherwise to the reason. */
+/**
+ * Returns true if both lists of URLs point to the same hosts, and otherwise describes the
+ * difference.
+ */
 export async function sameUrls(
   a: readonly string[],
   b: readonly string[],

@@ -143,8 +143,9 @@ export function localAddress(
 }
 
 /**
- * A member without a certificate can still dial https peers, for example through TLS proxies. It
- * must then trust only the configured CA and names, not every public CA.
+ * Returns the TLS options for a member that has no peer certificate. Such a member can still dial
+ * https peers, for example through TLS proxies. It must then trust only the configured CA and
+ * names, not every public CA.
  */
 function dialOnlyOptions(tls: TlsConfig): PeerTlsOptions | undefined {
   const { trustedCaFile, allowedCns, allowedHostnames } = tls;

@@ -1,6 +1,6 @@
 // DNS discovery: finds the members of a new cluster in the SRV records
 // `_etcd-server-ssl._tcp.<domain>` (https) and `_etcd-server._tcp.<domain>` (http). The record that
-// points to this host gets this member's name, and the other records get numbers as names.
+// points to this host is given this member's name, and the other records are named 0, 1 and so on.
 
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";

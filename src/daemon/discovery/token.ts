@@ -5,7 +5,7 @@
 //   /_etcd/registry/<token>/_config/size           "3"
 //   /_etcd/registry/<token>/members/<id in hex>    "m1=http://10.0.0.1:2380"
 //
-// If more members register than the size allows, the latest (by create revision) are excluded.
+// If more members register than the size allows, those that registered last are excluded.
 // Failed requests are retried indefinitely with exponential backoff.
 
 import type { Fields, Logger } from "../../base/log.ts";

@@ -7,8 +7,9 @@ import { workerSource } from "../worker-source.ts";
 import type { PasswordReply, PasswordRequest } from "./worker.ts";
 
 /**
- * Timeout per request, because other requests queue behind it. Each cost increment doubles the
- * work: cost 10 takes 50 ms, and cost 31, which a stored hash may specify, takes a day.
+ * Each request has a timeout, because other requests queue behind it. Each increment of the bcrypt
+ * cost doubles the work: cost 10 takes 50 ms, and cost 31, which a stored hash may specify, takes a
+ * day.
  */
 const TIMEOUT_MS = 30_000;
 

@@ -21,7 +21,10 @@ export interface PasswordReply {
 
 const SALT_BYTES = 16;
 
-/** Favors the main thread. At niceness 5, logins took over 5 s when 12 other threads were busy. */
+/**
+ * The worker's nice value, which slightly favors the main thread. With a nice value of 5, logins
+ * took over 5 s when 12 other threads were busy.
+ */
 const NICENESS = 2;
 
 /** Lowers this thread's priority. On Linux, priorities are per thread and set by thread ID. */

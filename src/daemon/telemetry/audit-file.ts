@@ -14,7 +14,10 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 
-/** Bounds the write queue. This holds a few seconds of lines at 50,000 requests per second. */
+/**
+ * The size limit of the write queue, which holds a few seconds of lines at 50,000 requests per
+ * second.
+ */
 const MAX_QUEUE_CHARACTERS = 32 * 1024 * 1024;
 /** How often to check whether the file has been renamed. */
 const ROTATION_CHECK_MS = 1000;

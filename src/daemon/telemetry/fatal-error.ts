@@ -1,4 +1,5 @@
-// Formats a fatal error for the log, adding advice for the operator where there is any.
+// Formats a fatal error for the log. For common file system errors, it adds advice for the
+// operator.
 
 import { FileError } from "../../base/file-error.ts";
 

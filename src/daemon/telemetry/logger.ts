@@ -127,7 +127,10 @@ function openJournal(): LogSink {
 interface LogOutput {
   /** Lines below this rank are dropped. The default keeps all lines. */
   readonly minRank?: number;
-  /** `logMethod` is the method that the line's author called, for finding its source location. */
+  /**
+   * `logMethod` is the logger method that was called. It is used to find the caller's source
+   * location.
+   */
   write(
     line: { level: Level; logger: string; message: string; fields: Fields },
     logMethod: LogMethod,

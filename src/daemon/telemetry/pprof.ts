@@ -11,7 +11,7 @@ import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 
 const ROOT = "/debug/pprof/";
 const DEFAULT_SECONDS = 30;
-/** Maximum duration of a CPU profile, which holds about 100 KB of memory per minute. */
+/** Maximum duration of a CPU profile. Profiling uses about 100 KB of memory per minute. */
 const MAX_SECONDS = 600;
 
 const PAGES: Readonly<Record<string, string>> = {
@@ -108,7 +108,7 @@ function index(): string {
 
 /** The sampling period. Go uses 10 ms, but we can afford 5 ms because there is only one thread. */
 const CPU_PERIOD_US = 5000;
-/** Takes one heap sample per this many bytes allocated, as Go does. */
+/** The number of bytes allocated between two heap samples, the same as in Go. */
 const HEAP_PERIOD_BYTES = 512 * 1024;
 const CPU = { type: "cpu", unit: "nanoseconds" };
 const SPACE = { type: "inuse_space", unit: "bytes" };
@@ -146,7 +146,9 @@ class Profiler {
     }
   }
 
-  /** Takes a heap profile. With `collect`, garbage is collected first, which blocks the thread. */
+  /**
+   * Takes a heap profile. If `collect` is true, first collects garbage, which blocks the thread.
+   */
   async heap(collect: boolean): Promise<Uint8Array> {
     if (collect) await this.#post("HeapProfiler.collectGarbage");
     type Profiled = HeapProfiler.GetSamplingProfileReturnType;

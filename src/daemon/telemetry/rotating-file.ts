@@ -20,9 +20,9 @@ import { ParseError } from "../../cli/go-text.ts";
 
 export interface RotationConfig {
   readonly maxBytes: number;
-  /** Remove backups older than this; 0 keeps all. */
+  /** The age at which backups (rotated log files) are removed. 0 keeps all backups. */
   readonly maxAgeDays: number;
-  /** Keep at most this many backups and remove the oldest first; 0 keeps all. */
+  /** The maximum number of backups. The oldest are removed first, and 0 keeps all backups. */
   readonly maxBackups: number;
   /** Name backups by local time instead of UTC. */
   readonly isLocalTime: boolean;
@@ -175,7 +175,10 @@ export class RotatingFile {
     }
   }
 
-  /** Queues a cleanup after any that is running. If it fails, the next cleanup retries. */
+  /**
+   * Queues a cleanup of old files behind any cleanup in progress. If it fails, the next cleanup
+   * retries.
+   */
   #tidyLater(): void {
     this.#tidying = this.#tidying.then(() => this.#tidy()).catch(() => {});
   }

@@ -169,7 +169,10 @@ function logSizeLimits(config: EtcdConfig, log: Logger): void {
   });
 }
 
-/** Returns a logger for event-loop stalls. It logs the client and method, never keys or values. */
+/**
+ * Returns a function that logs event-loop stalls with their client and method, but never keys or
+ * values.
+ */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {
     log.warn("event loop stalled", {

@@ -73,7 +73,9 @@ const MILLION = 1e6;
 const MAX_ATTRIBUTE_LENGTH = 1024;
 /** Larger transactions get only the RPC span, because decoding them would take too long. */
 const MAX_TXN_ELEMENTS = 4000;
-/** Spans are encoded on the main thread, where the default batch of 512 would take 20 ms. */
+/**
+ * Spans per batch. They are encoded on the main thread, where the default of 512 would take 20 ms.
+ */
 const BATCH_SPANS = 64;
 const EXPORT_TIMEOUT_MS = 10_000;
 /** The collector's responses are ignored, so a small limit is enough. */
