@@ -67,7 +67,7 @@ export interface Command<Context> {
 /** A command with its parents, root first. */
 export type CommandPath<Context> = readonly [Command<Context>, ...Command<Context>[]];
 
-export function leafOf<Context>(path: CommandPath<Context>): Command<Context> {
+export function leafCommand<Context>(path: CommandPath<Context>): Command<Context> {
   return path[path.length - 1]!;
 }
 
@@ -110,7 +110,7 @@ export function firstPositional(words: readonly string[], flags: FlagSet): numbe
 
 /** Reports whether `word` resolves to the root's `help` command. */
 export function isHelp<Context>(root: Command<Context>, word: string): boolean {
-  return findChild(childrenOf([root]), word) === helpCommand;
+  return findChild(subcommands([root]), word) === helpCommand;
 }
 
 /** Finds a command by name, alias or unambiguous prefix, as etcdctl does. */
@@ -118,21 +118,22 @@ function findChild<Context>(
   commands: readonly Command<Context>[],
   name: string,
 ): Command<Context> | undefined {
-  const exact = commands.find((command) => namesOf(command).includes(name));
+  const exact = commands.find((command) => nameAndAliases(command).includes(name));
   if (exact !== undefined) return exact;
   const matches = commands.filter(
     (command) =>
-      command.needsFullName !== true && namesOf(command).some((full) => full.startsWith(name)),
+      command.needsFullName !== true &&
+      nameAndAliases(command).some((full) => full.startsWith(name)),
   );
   return matches.length === 1 ? matches[0] : undefined;
 }
 
-function childrenOf<Context>(path: CommandPath<Context>): Command<Context>[] {
-  const { commands = [] } = leafOf(path);
+function subcommands<Context>(path: CommandPath<Context>): Command<Context>[] {
+  const { commands = [] } = leafCommand(path);
   return path.length === 1 ? [...commands, helpCommand] : [...commands];
 }
 
-function namesOf<Context>({ name, aliases = [] }: Command<Context>): readonly string[] {
+function nameAndAliases<Context>({ name, aliases = [] }: Command<Context>): readonly string[] {
   return [name, ...aliases];
 }
 
@@ -146,7 +147,7 @@ export function findCommand<Context>(
     const flags = inheritedFlags(path);
     flags.boolean("help", false, "", { short: "h" });
     const at = firstPositional(rest, flags);
-    const next = at < 0 ? undefined : findChild(childrenOf(path), rest[at]!);
+    const next = at < 0 ? undefined : findChild(subcommands(path), rest[at]!);
     if (next === undefined || next === helpCommand) return { path, rest };
     path = [...path, next];
     rest = [...rest.slice(0, at), ...rest.slice(at + 1)];
@@ -165,8 +166,8 @@ export function commandName<Context>(root: Command<Context>, words: readonly str
  */
 export interface PreparedCommand<Context> {
   readonly body: CommandBody<Context>;
-  readonly own: FlagSet;
-  readonly all: FlagSet;
+  readonly ownFlags: FlagSet;
+  readonly allFlags: FlagSet;
   readonly run: (context: Context, args: string[]) => Promise<void>;
 }
 
@@ -177,17 +178,17 @@ const groupBody: CommandBody<unknown> = {
 export async function prepare<Context>(
   path: CommandPath<Context>,
 ): Promise<PreparedCommand<Context>> {
-  const command = leafOf(path);
+  const command = leafCommand(path);
   const body = command.load === undefined ? groupBody : await command.load();
-  const own = new FlagSet();
-  const parents = inheritedFlags(path);
-  const run = body.prepare(own);
-  if (command.persistent !== undefined && path.length > 1) own.addAll(command.persistent);
-  own.boolean("help", false, `help for ${command.name}`, { short: "h" });
-  const all = new FlagSet();
-  all.addAll(own);
-  all.addAll(parents);
-  return { body, own, all, run };
+  const ownFlags = new FlagSet();
+  const parentFlags = inheritedFlags(path);
+  const run = body.prepare(ownFlags);
+  if (command.persistent !== undefined && path.length > 1) ownFlags.addAll(command.persistent);
+  ownFlags.boolean("help", false, `help for ${command.name}`, { short: "h" });
+  const allFlags = new FlagSet();
+  allFlags.addAll(ownFlags);
+  allFlags.addAll(parentFlags);
+  return { body, ownFlags, allFlags, run };
 }
 
 /** The `help` command, which every root has. */
@@ -201,7 +202,7 @@ export const helpCommand: Command<unknown> = {
 
 /** Returns the visible subcommands sorted by name, including `help` at the root. */
 export function visibleCommands<Context>(path: CommandPath<Context>): Command<Context>[] {
-  const visible = (leafOf(path).commands ?? []).filter((command) => command.hidden !== true);
+  const visible = (leafCommand(path).commands ?? []).filter((command) => command.hidden !== true);
   const all: Command<Context>[] = path.length === 1 ? [...visible, helpCommand] : [...visible];
   return all.sort((a, b) => (a.name < b.name ? -1 : 1));
 }

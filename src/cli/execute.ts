@@ -9,7 +9,7 @@ import {
   helpCommand,
   inheritedFlags,
   isHelp,
-  leafOf,
+  leafCommand,
   type PreparedCommand,
   prepare,
   visibleCommands,
@@ -55,25 +55,25 @@ async function run<Context>(
   context: (path: CommandPath<Context>, flags: FlagSet) => Context,
 ): Promise<number> {
   const prepared = await prepare(path);
-  const { body, all } = prepared;
+  const { body, allFlags } = prepared;
   let problem: string | undefined;
   try {
-    all.parse(rest);
+    allFlags.parse(rest);
   } catch (error) {
     if (!(error instanceof FlagError)) throw error;
     problem = error.message;
   }
-  const runnable = leafOf(path).load !== undefined;
-  if (problem === undefined && (all.lookup("help")?.value === true || !runnable)) {
+  const runnable = leafCommand(path).load !== undefined;
+  if (problem === undefined && (allFlags.lookup("help")?.value === true || !runnable)) {
     streams.out(helpText(path, prepared));
     return 0;
   }
-  problem ??= body.validate?.(all.args, all);
+  problem ??= body.validate?.(allFlags.args, allFlags);
   if (problem !== undefined) {
     streams.err(`Error: ${problem}\n${usageText(path, prepared)}\n`);
     return body.usageExitCode ?? 1;
   }
-  await prepared.run(context(path, all), all.args);
+  await prepared.run(context(path, allFlags), allFlags.args);
   return 0;
 }
 
@@ -148,8 +148,8 @@ function unknownCommand<Context>(root: Command<Context>, name: string): string {
 // Shell completion, using cobra's protocol: one "candidate<TAB>description" per line, followed by a
 // directive. `:4` disables file name completion and `:0` allows it.
 
-const NO_FILES = ":4\n";
-const FILES = ":0\n";
+const NO_FILES_DIRECTIVE = ":4\n";
+const FILES_DIRECTIVE = ":0\n";
 
 function line(candidate: string, description: string): string {
   return `${candidate}\t${description.split("\n", 1)[0]}\n`;
@@ -177,14 +177,14 @@ export async function complete<Context>(
   const typed = words.at(-1) ?? "";
   const before = words.slice(0, -1);
   const { path, rest } = findCommand(root, before);
-  const { all, body } = await prepare<Context>(path);
-  const flags = all.sorted();
-  if (awaitsValue(rest.at(-1), flags)) return FILES;
-  if (typed.startsWith("-")) return flagLines(flags, typed) + NO_FILES;
+  const { allFlags, body } = await prepare<Context>(path);
+  const flags = allFlags.sorted();
+  if (awaitsValue(rest.at(-1), flags)) return FILES_DIRECTIVE;
+  if (typed.startsWith("-")) return flagLines(flags, typed) + NO_FILES_DIRECTIVE;
   const last = path[path.length - 1]!;
-  if (last.commands !== undefined) return commandLines(path, typed) + NO_FILES;
-  if (body.values === undefined) return FILES;
-  return `${body.values.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES}`;
+  if (last.commands !== undefined) return commandLines(path, typed) + NO_FILES_DIRECTIVE;
+  if (body.values === undefined) return FILES_DIRECTIVE;
+  return `${body.values.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES_DIRECTIVE}`;
 }
 
 function commandLines<Context>(path: CommandPath<Context>, typed: string): string {
@@ -263,14 +263,14 @@ export function usageText<Context>(
   if (example !== undefined) text += `\nExamples:\n${example}\n`;
   text += commandLists(path);
   const isVisible = (flag: Flag<unknown>): boolean => !flag.hidden;
-  const own = prepared.own.sorted();
-  const parents = prepared.all.sorted().filter((flag) => !own.includes(flag));
-  const shared = parents.filter(isVisible);
+  const ownFlags = prepared.ownFlags.sorted();
+  const parentFlags = prepared.allFlags.sorted().filter((flag) => !ownFlags.includes(flag));
+  const globalFlags = parentFlags.filter(isVisible);
   if (path.length > 1) {
-    text += `\nFlags:\n${flagTable(own.filter(isVisible))}`;
-    if (shared.length > 0) text += `\nGlobal Flags:\n${flagTable(shared)}`;
-  } else if (shared.length > 0) {
-    text += `\nFlags:\n${flagTable([...own, ...shared].filter(isVisible).sort(byName))}`;
+    text += `\nFlags:\n${flagTable(ownFlags.filter(isVisible))}`;
+    if (globalFlags.length > 0) text += `\nGlobal Flags:\n${flagTable(globalFlags)}`;
+  } else if (globalFlags.length > 0) {
+    text += `\nFlags:\n${flagTable([...ownFlags, ...globalFlags].filter(isVisible).sort(byName))}`;
   }
   if (command.commands !== undefined) {
     text += `\nUse "${name} [command] --help" for more information about a command.\n`;

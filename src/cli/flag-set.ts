@@ -51,7 +51,7 @@ export interface Flag<Value> {
 interface FlagType<Value> {
   readonly typeName: string;
   readonly implied: string;
-  readonly zero: (value: Value) => boolean;
+  readonly isZero: (value: Value) => boolean;
   readonly parse: (text: string, before: Value, changed: boolean) => Value;
   readonly show: (value: Value) => string;
   readonly showDefault: (value: Value) => string;
@@ -60,7 +60,7 @@ interface FlagType<Value> {
 const booleans: FlagType<boolean> = {
   typeName: "",
   implied: "true",
-  zero: (value) => !value,
+  isZero: (value) => !value,
   parse: parseBool,
   show: String,
   showDefault: String,
@@ -69,7 +69,7 @@ const booleans: FlagType<boolean> = {
 const strings: FlagType<string> = {
   typeName: "string",
   implied: "",
-  zero: (value) => value === "",
+  isZero: (value) => value === "",
   parse: (text) => text,
   show: (value) => value,
   showDefault: quote,
@@ -92,7 +92,7 @@ function splitList(text: string): string[] {
 const lists: FlagType<readonly string[]> = {
   typeName: "strings",
   implied: "",
-  zero: (value) => value.length === 0,
+  isZero: (value) => value.length === 0,
   // The first occurrence of the flag replaces the default. Later occurrences append to the list.
   parse: (text, before, changed) => (changed ? [...before, ...splitList(text)] : splitList(text)),
   show: (value) => `[${value.join(",")}]`,
@@ -102,7 +102,7 @@ const lists: FlagType<readonly string[]> = {
 const integers: FlagType<bigint> = {
   typeName: "int",
   implied: "",
-  zero: (value) => value === 0n,
+  isZero: (value) => value === 0n,
   parse: (text) => parseInt64(text, 0),
   show: String,
   showDefault: String,
@@ -118,7 +118,7 @@ const unsigned: FlagType<bigint> = {
 const durations: FlagType<number> = {
   typeName: "duration",
   implied: "",
-  zero: (value) => value === 0,
+  isZero: (value) => value === 0,
   parse: parseDuration,
   show: formatDuration,
   showDefault: formatDuration,
@@ -152,7 +152,7 @@ export class FlagSet {
       hidden: options.hidden ?? this.#hidden,
       typeName: kind.typeName,
       get defaultText() {
-        return kind.zero(value) ? "" : kind.showDefault(value);
+        return kind.isZero(value) ? "" : kind.showDefault(value);
       },
       implied: kind.implied,
       value,

@@ -12,15 +12,15 @@ export class ParseError extends Error {
 
 const BACKSLASH = 92;
 
-let printable: RegExp | undefined;
+let printablePattern: RegExp | undefined;
 
 /**
  * Implements Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII
  * space. The regular expression is built lazily because V8 takes milliseconds to compile it.
  */
 function isPrintable(character: string): boolean {
-  printable ??= /^[\p{L}\p{M}\p{N}\p{P}\p{S} ]$/u;
-  return printable.test(character);
+  printablePattern ??= /^[\p{L}\p{M}\p{N}\p{P}\p{S} ]$/u;
+  return printablePattern.test(character);
 }
 
 function quoteRune(rune: number, delimiter: number): string {
@@ -108,19 +108,19 @@ function appendToken(out: number[], match: RegExpExecArray): boolean {
 
 // Numbers.
 
-const digitsOf: Readonly<Record<number, RegExp>> = {
+const digitPatternByBase: Readonly<Record<number, RegExp>> = {
   2: /^[01]+$/,
   8: /^[0-7]+$/,
   10: /^[0-9]+$/,
   16: /^[0-9a-fA-F]+$/,
 };
-const prefixOf: Readonly<Record<number, string>> = { 2: "0b", 8: "0o", 10: "", 16: "0x" };
+const prefixByBase: Readonly<Record<number, string>> = { 2: "0b", 8: "0o", 10: "", 16: "0x" };
 
 /**
  * Parses an unsigned number. With base 0, as in Go, the prefix selects the base and underscores may
  * separate digits.
  */
-function magnitude(text: string, base: number): bigint | undefined {
+function parseMagnitude(text: string, base: number): bigint | undefined {
   let digits = text;
   let radix = base;
   if (base === 0) {
@@ -136,9 +136,9 @@ function magnitude(text: string, base: number): bigint | undefined {
       digits = digits.replaceAll("_", "");
     }
   }
-  if (!digitsOf[radix]!.test(digits)) return undefined;
+  if (!digitPatternByBase[radix]!.test(digits)) return undefined;
   // BigInt() accepts leading zeros only in base 10. Other bases need their prefix.
-  return BigInt(prefixOf[radix]! + digits);
+  return BigInt(prefixByBase[radix]! + digits);
 }
 
 function numberError(func: string, text: string, reason: string): ParseError {
@@ -148,7 +148,7 @@ function numberError(func: string, text: string, reason: string): ParseError {
 /** @throws ParseError `strconv.ParseInt: parsing "x": invalid syntax` */
 export function parseInt64(text: string, base = 10): bigint {
   const sign = text[0] === "-" || text[0] === "+" ? text[0] : "";
-  const value = magnitude(text.slice(sign.length), base);
+  const value = parseMagnitude(text.slice(sign.length), base);
   if (value === undefined) throw numberError("ParseInt", text, "invalid syntax");
   const signed = sign === "-" ? -value : value;
   if (BigInt.asIntN(64, signed) !== signed) {
@@ -159,7 +159,7 @@ export function parseInt64(text: string, base = 10): bigint {
 
 /** @throws ParseError `strconv.ParseUint: parsing "x": invalid syntax` */
 export function parseUint64(text: string, base = 10): bigint {
-  const value = magnitude(text, base);
+  const value = parseMagnitude(text, base);
   if (value === undefined) throw numberError("ParseUint", text, "invalid syntax");
   if (BigInt.asUintN(64, value) !== value) {
     throw numberError("ParseUint", text, "value out of range");

@@ -7,12 +7,14 @@ const USER = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
 /** A positional credential, as in `etcdctl user add NAME:PASSWORD`. */
 const NEW_USER = /^([^-:][^:]*):.+$/s;
 /** The password in a URL, as in `https://NAME:PASSWORD@host`. */
-const IN_URL = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
+const URL_PASSWORD = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
 /** Returns a copy of the command line with every password replaced by `***`. */
 export function redactSecrets(words: readonly string[]): string[] {
   const redacted = redactPasswords(words);
-  return redacted.map((word) => (word.includes("@") ? word.replace(IN_URL, "$1:***@") : word));
+  return redacted.map((word) =>
+    word.includes("@") ? word.replace(URL_PASSWORD, "$1:***@") : word,
+  );
 }
 
 /**
@@ -27,8 +29,8 @@ export function redactVariable(name: string, value: string | undefined): string 
 function redactPasswords(words: readonly string[]): string[] {
   // Most command lines have no secrets, and compiling the expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];
-  const isAdding = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";
-  const userAddArgsAt = words.findIndex((_, at) => isAdding(at - 2));
+  const isUserAddAt = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";
+  const userAddArgsAt = words.findIndex((_, at) => isUserAddAt(at - 2));
   return words.map((word, at) => {
     const previousWord = words[at - 1] ?? "";
     if (PASSWORD.test(previousWord) && !previousWord.includes("=")) return "***";

@@ -171,12 +171,12 @@ export class Revert {
 
   async *#changes(): AsyncGenerator<Change> {
     for await (const [old, current] of join(this.#store.readTarget(), this.#store.readBase())) {
-      const change = await this.#changeOf(old, current);
+      const change = await this.#planChange(old, current);
       if (change !== undefined) yield change;
     }
   }
 
-  async #changeOf(
+  async #planChange(
     old: KeyVersion | undefined,
     current: KeyVersion | undefined,
   ): Promise<Change | undefined> {

@@ -118,7 +118,7 @@ export class ClientPorts {
   /** The memory budget for client buffers, shared by all ports. */
   readonly bufferBudget: SharedBudget;
   /** Why the member cannot load its data yet, as reported to readiness probes. */
-  startupDelay: string | undefined;
+  startupDelayReason: string | undefined;
   readonly #disks: DiskMonitor;
   #metricsPortHandler: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
@@ -135,7 +135,11 @@ export class ClientPorts {
     const isLocal = backup !== undefined && !isS3Location(backup.directory);
     this.#disks = new DiskMonitor([dataDir, walDir, isLocal ? backup.directory : ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
-    this.#metricsPortHandler = startingHttpHandler(clock, this.#metrics, () => this.startupDelay);
+    this.#metricsPortHandler = startingHttpHandler(
+      clock,
+      this.#metrics,
+      () => this.startupDelayReason,
+    );
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
     this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(

@@ -26,9 +26,9 @@ const MIN_GROWTH_FLOOR_BYTES = 16 * 1024 * 1024;
  * Two collections that are at most this number of periods (`PERIOD_MS`) apart count as frequent,
  * and double the growth floor.
  */
-const FREQUENT_PERIODS = 2;
+const FREQUENT_COLLECTION_PERIODS = 2;
 /** The number of periods without a collection after which the growth floor is halved. */
-const RARE_PERIODS = 6;
+const RARE_COLLECTION_PERIODS = 6;
 /** With less allowed growth than this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
 /** How often to update the growth percentage. V8 reads it at the end of each collection. */
@@ -65,17 +65,17 @@ export class IdleCollection {
 export class HeapGrowth {
   #minBytes = MAX_GROWTH_FLOOR_BYTES;
   /** Periods since the last full collection. */
-  #periods = 0;
+  #periodsSinceCollection = 0;
 
   /** Call once per period, passing whether a full collection ran during it. */
   observe(hasCollected: boolean): void {
-    this.#periods++;
-    if (hasCollected && this.#periods <= FREQUENT_PERIODS) {
+    this.#periodsSinceCollection++;
+    if (hasCollected && this.#periodsSinceCollection <= FREQUENT_COLLECTION_PERIODS) {
       this.#minBytes = Math.min(MAX_GROWTH_FLOOR_BYTES, 2 * this.#minBytes);
-    } else if (this.#periods % RARE_PERIODS === 0) {
+    } else if (this.#periodsSinceCollection % RARE_COLLECTION_PERIODS === 0) {
       this.#minBytes = Math.max(MIN_GROWTH_FLOOR_BYTES, this.#minBytes / 2);
     }
-    if (hasCollected) this.#periods = 0;
+    if (hasCollected) this.#periodsSinceCollection = 0;
   }
 
   /** Returns the allowed growth as a percentage of the used heap. */
@@ -87,7 +87,7 @@ export class HeapGrowth {
 
 /** Starts a timer that keeps adjusting V8's settings for the lifetime of the process. */
 export function startGcTuning(): void {
-  const freed = new FreedMemory();
+  const freedMemory = new FreedMemory();
   const growth = new HeapGrowth();
   const collection = new IdleCollection();
   const setPercent = flagSetter("heap-growing-percent");
@@ -104,11 +104,11 @@ export function startGcTuning(): void {
     growth.observe(hasCollected);
     hasCollected = false;
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
-    freed.check(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
+    freedMemory.check(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
       BufferPool.clearAll();
       // `measureMemory` triggers an incremental collection within 20 s, whereas `gc()` would block.
-      void measureMemory().then(() => freed.forceTrim());
+      void measureMemory().then(() => freedMemory.forceTrim());
     }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
     setYoungFactor(cpuShare > BUSY_CPU_SHARE ? 2 : 1);

@@ -548,7 +548,7 @@ const DEFAULT_TTL_SECONDS = 300;
 
 const BCRYPT_COSTS = { min: 4, max: 31, fallback: 10 };
 
-function bcryptCostOf(cost: number, log: Logger): number {
+function bcryptCostOrDefault(cost: number, log: Logger): number {
   const { min, max, fallback } = BCRYPT_COSTS;
   if (cost >= min && cost <= max) return cost;
   log.warn("use default bcrypt cost instead of the invalid given cost", {
@@ -578,7 +578,7 @@ export function memberOptions(
       tokens,
       simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TTL_SECONDS) * 1000,
       clientCertAuth: config.tls.clientCertAuth,
-      bcryptCost: bcryptCostOf(config.bcryptCost, log),
+      bcryptCost: bcryptCostOrDefault(config.bcryptCost, log),
     },
     leaseCheckpoint: gateEnabled(config.featureGates, "LeaseCheckpoint"),
     compactHashCheckMs: gateEnabled(config.featureGates, "CompactHashCheck")

@@ -58,7 +58,7 @@ export async function prepareStart(
     }
     return { initialCluster: loaded.initialCluster, joined: undefined };
   }
-  const configuredMembers = membersOf(config, loaded.initialCluster);
+  const configuredMembers = buildInitialMembers(config, loaded.initialCluster);
   const query = { network: deps.network, log, name: config.name, members: configuredMembers };
   if (config.initialClusterState === "existing") {
     const resolve = withRetries(lookupHost, log, deps.clock);
@@ -120,7 +120,7 @@ async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
   }
 }
 
-function membersOf(config: EtcdConfig, cluster: ClusterUrls) {
+function buildInitialMembers(config: EtcdConfig, cluster: ClusterUrls) {
   return initialMembers({
     initialCluster: new Map([...cluster].map(([name, urls]) => [name, urlTexts(urls)])),
     initialClusterToken: config.initialClusterToken,

@@ -114,34 +114,34 @@ export class RunningMember {
   readonly #loaded: LoadedConfig;
   readonly #ports: Ports;
   readonly #clock: Clock;
-  readonly #clients: ClientPorts;
+  readonly #clientPorts: ClientPorts;
   #deps: MemberDeps;
   readonly #host: Host;
   readonly #backupStore: WorkerStore | undefined;
   #member: Member | undefined;
-  #profiles: HttpHandler | undefined;
+  #pprofHandler: HttpHandler | undefined;
   #tracing: Tracing | undefined;
   #lockedFile: LockedFile | undefined;
   /** Settles when the member is ready, has been stopped, or has failed. */
-  readonly #published: Promise<void>;
-  #settlePublished!: (failure?: unknown) => void;
-  #stopped: Promise<void> | undefined;
+  readonly #startupDone: Promise<void>;
+  #settleStartup!: (failure?: unknown) => void;
+  #stopPromise: Promise<void> | undefined;
 
   constructor(loaded: LoadedConfig, ports: Ports, resources: StartupResources) {
     const { network, clock, disk, prepared, host, security } = resources;
     const { log, config } = loaded;
     const { auditLog, backup } = config;
     stallMeter.onStall = logStall(log);
-    this.#published = new Promise((resolve, reject) => {
-      this.#settlePublished = (failure) => (failure === undefined ? resolve() : reject(failure));
+    this.#startupDone = new Promise((resolve, reject) => {
+      this.#settleStartup = (failure) => (failure === undefined ? resolve() : reject(failure));
     });
     // The member may fail before anything awaits this promise.
-    this.#published.catch(() => {});
+    this.#startupDone.catch(() => {});
     this.#loaded = loaded;
     this.#ports = ports;
     this.#clock = clock;
     this.#host = host;
-    this.#clients = new ClientPorts({
+    this.#clientPorts = new ClientPorts({
       loaded,
       ports,
       clock,
@@ -161,14 +161,14 @@ export class RunningMember {
       backupStore: this.#backupStore,
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: (hasher ??= new BcryptHasher()),
-      processStats: () => this.#clients.processStats(),
+      processStats: () => this.#clientPorts.processStats(),
       memory: {
         ...processMemory,
-        adjustClientBudget: (bytes) => this.#clients.bufferBudget.setHeadroom(bytes),
+        adjustClientBudget: (bytes) => this.#clientPorts.bufferBudget.setHeadroom(bytes),
       },
       onFatal: (error) => this.#fail(error),
-      onResponsesSent: () => this.#clients.flush(),
-      onReady: () => this.#settlePublished(),
+      onResponsesSent: () => this.#clientPorts.flush(),
+      onReady: () => this.#settleStartup(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
         // Removal is not an error, so the supervisor should not restart the member.
@@ -179,7 +179,7 @@ export class RunningMember {
 
   /** True as soon as the member begins to stop. */
   get isStopped(): boolean {
-    return this.#stopped !== undefined;
+    return this.#stopPromise !== undefined;
   }
 
   /**
@@ -197,13 +197,13 @@ export class RunningMember {
         peerUrls: urlTexts(config.advertisePeerUrls),
         mayBootstrap: config.initialClusterState === "new",
         onWaiting: (reason) => {
-          this.#clients.startupDelay = `waiting to join a cluster: ${reason}`;
+          this.#clientPorts.startupDelayReason = `waiting to join a cluster: ${reason}`;
         },
         onDecided,
       });
       joiner.start();
     });
-    this.#clients.startupDelay = undefined;
+    this.#clientPorts.startupDelayReason = undefined;
     this.#deps = { ...this.#deps, options: { ...options, joined } };
   }
 
@@ -213,7 +213,7 @@ export class RunningMember {
     if (config.enablePprof) {
       log.info("pprof is enabled", { path: "/debug/pprof" });
       const { pprofHandler } = await import("./telemetry/pprof.ts");
-      this.#profiles = pprofHandler(processInfo().commandLine);
+      this.#pprofHandler = pprofHandler(processInfo().commandLine);
     }
     if (config.tracing !== undefined) {
       const { Tracing } = await import("./telemetry/tracing.ts");
@@ -264,13 +264,13 @@ export class RunningMember {
     });
     for (const { address } of this.#ports.peer) log.info("serving peer traffic", { address });
     await this.#initialCorruptCheck();
-    if (this.isStopped) return this.#published;
+    if (this.isStopped) return this.#startupDone;
     member.start();
-    this.#clients.open(member, this.#profiles, this.#tracing);
-    await this.#published;
+    this.#clientPorts.open(member, this.#pprofHandler, this.#tracing);
+    await this.#startupDone;
     if (this.isStopped) return;
     log.info("ready to serve client requests");
-    this.#clients.serve();
+    this.#clientPorts.serve();
     log.info("grpc service status changed", { service: "", status: "SERVING" });
   }
 
@@ -293,12 +293,12 @@ export class RunningMember {
    * startup.
    */
   stop(): Promise<void> {
-    this.#stopped ??= this.#stop();
-    return this.#stopped;
+    this.#stopPromise ??= this.#stop();
+    return this.#stopPromise;
   }
 
   async #stop(): Promise<void> {
-    this.#settlePublished();
+    this.#settleStartup();
     const { config, log } = this.#loaded;
     const fields = {
       name: config.name,
@@ -307,7 +307,7 @@ export class RunningMember {
       "advertise-client-urls": urlTexts(config.advertiseClientUrls),
     };
     log.info("closing etcd server", fields);
-    await this.#clients.close(this.#member!.status.isQuarantined ? 0 : STOP_GRACE_MS);
+    await this.#clientPorts.close(this.#member!.status.isQuarantined ? 0 : STOP_GRACE_MS);
     await this.#tracing?.close();
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));
@@ -329,8 +329,8 @@ export class RunningMember {
         ...(isFileError(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
       });
     } catch (failure) {
-      this.#settlePublished(failure);
-      this.#stopped ??= this.#abandon();
+      this.#settleStartup(failure);
+      this.#stopPromise ??= this.#abandon();
     }
   }
 
@@ -339,7 +339,7 @@ export class RunningMember {
     this.#member?.abandon();
     this.#backupStore?.close();
     this.#deps.world.network?.close();
-    await this.#clients.close(0);
+    await this.#clientPorts.close(0);
     closePorts(this.#ports);
     this.#host.failed();
   }

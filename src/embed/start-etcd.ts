@@ -163,7 +163,7 @@ export class StartedMember implements EmbeddedMember {
   #running: RunningMember | undefined;
   #shouldRun = false;
   /** Resolves when a member that crashed or failed to start has closed its files. */
-  #released: Promise<void> | undefined;
+  #filesClosed: Promise<void> | undefined;
   /** Aborts the startup wait for the other members. */
   #stopWaiting: (() => Promise<void>) | undefined;
 
@@ -195,7 +195,7 @@ export class StartedMember implements EmbeddedMember {
     const running = this.#running;
     this.#running = undefined;
     await running?.stop();
-    await this.#released;
+    await this.#filesClosed;
   }
 
   async #start(): Promise<void> {
@@ -209,10 +209,10 @@ export class StartedMember implements EmbeddedMember {
     };
     // A crashed member may still be closing its files.
     await this.#running?.stop();
-    await this.#released;
+    await this.#filesClosed;
     const disk = new MemberDisk(this.#options.disk);
     const release = (): void => {
-      this.#released = disk.release();
+      this.#filesClosed = disk.release();
     };
     const host = embeddedHost(disk, {
       waiting: (stop) => {

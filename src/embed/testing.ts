@@ -22,14 +22,14 @@ export function useEtcd(options: StartOptions = {}): TestStore {
   const { beforeAll, afterAll, beforeEach } = findHooks();
   let cluster: EmbeddedCluster | undefined;
   let etcd: Etcd | undefined;
-  let tests = 0;
+  let testCount = 0;
   beforeAll(async () => {
     const isPersistent = options.dataDir !== undefined;
     cluster = await startEtcd({ memory: !isPersistent, ...options });
     etcd = await connect(cluster.endpoints);
   });
   beforeEach(() => {
-    tests++;
+    testCount++;
   });
   afterAll(async () => {
     etcd?.close();
@@ -38,7 +38,7 @@ export function useEtcd(options: StartOptions = {}): TestStore {
   return forwardingStore(
     () => {
       if (etcd === undefined) throw new Error("useEtcd: the store exists only while tests run");
-      return etcd.namespace(`test-${tests}/`);
+      return etcd.namespace(`test-${testCount}/`);
     },
     () => cluster,
   );

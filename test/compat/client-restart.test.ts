@@ -48,7 +48,7 @@ for (const [name, etcd] of Object.entries(servers)) {
       assert.deepEqual(rest, ["2", "3"]);
       watcher.close();
       const success = [{ requestPut: { key: bytes("owned"), value: bytes("x") } }];
-      const owned = await client.kv.txn({ compare: [lock.isFirst()], success });
+      const owned = await client.kv.txn({ compare: [lock.ownershipCondition()], success });
       assert.equal(owned.succeeded, true);
       assert.equal(session.signal.aborted, false);
       await lock.leave();

@@ -92,7 +92,10 @@ for (const [name, etcd] of Object.entries(servers)) {
           await lock.enter();
           const value = bytes(String((await numberAt(client, "counter")) + 1));
           const success = [{ requestPut: { key: bytes("counter"), value } }];
-          const { succeeded } = await client.kv.txn({ compare: [lock.isFirst()], success });
+          const { succeeded } = await client.kv.txn({
+            compare: [lock.ownershipCondition()],
+            success,
+          });
           assert.ok(succeeded);
           await lock.leave();
         }

@@ -3,7 +3,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { type CommandPath, leafOf, prepare, visibleCommands } from "../../src/cli/command.ts";
+import { type CommandPath, leafCommand, prepare, visibleCommands } from "../../src/cli/command.ts";
 import type { Flag } from "../../src/cli/flag-set.ts";
 import { rootCommand as etcdctl } from "../../src/cmd/etcdctl/root.ts";
 import { rootCommand as etcdutl } from "../../src/cmd/etcdutl/root.ts";
@@ -60,9 +60,9 @@ function flagsPage(): string[] {
 
 /** Describes a command and, recursively, its subcommands. */
 async function commandBlocks<Context>(path: CommandPath<Context>): Promise<string[]> {
-  const command = leafOf(path);
+  const command = leafCommand(path);
   const name = path.map((one) => one.name).join(" ");
-  const { body, own } = await prepare(path);
+  const { body, ownFlags: own } = await prepare(path);
   const children = visibleCommands(path).filter((child) => child.name !== "help");
   const usage = children.length > 0 ? "<command>" : (command.arguments ?? "");
   const details = [body.long ?? command.long, body.example ?? command.example];

@@ -21,11 +21,11 @@ const DRAIN_TIMEOUT_MS = 10_000;
 export class Balancer {
   readonly #routes: Route[] = [];
   readonly #clock: Clock;
-  readonly #waiting = new Set<() => void>();
+  readonly #waiters = new Set<() => void>();
   readonly #healthChecker: HealthChecker | undefined;
   #timer: Timer | undefined;
   #nextIndex = 0;
-  #opened = false;
+  #isOpen = false;
   /** If true, calls fail instead of waiting for a connection. */
   #rejectsWaiters = false;
   #isClosed = false;
@@ -47,7 +47,7 @@ export class Balancer {
       this.#routes.push(existing ?? new Route(connection));
       if (existing !== undefined) continue;
       connection.onChange(() => this.#wakeWaiters());
-      if (this.#opened) connection.connect();
+      if (this.#isOpen) connection.connect();
     }
     for (const { connection } of previousRoutes) {
       if (connections.includes(connection)) continue;
@@ -78,8 +78,8 @@ export class Balancer {
    * @throws RpcError if `timeoutMs` elapses, the signal aborts or the balancer is closed
    */
   async pick(timeoutMs: number, signal: AbortSignal | undefined): Promise<Route> {
-    if (!this.#opened) {
-      this.#opened = true;
+    if (!this.#isOpen) {
+      this.#isOpen = true;
       for (const { connection } of this.#routes) connection.connect();
     }
     const ready = this.#next();
@@ -93,13 +93,13 @@ export class Balancer {
       };
     });
     tryPick();
-    this.#waiting.add(tryPick);
+    this.#waiters.add(tryPick);
     this.#keepProcessAlive(true);
     try {
       return await withTimeout(this.#clock, found, timeoutMs, signal);
     } finally {
-      this.#waiting.delete(tryPick);
-      if (this.#waiting.size === 0) this.#keepProcessAlive(false);
+      this.#waiters.delete(tryPick);
+      if (this.#waiters.size === 0) this.#keepProcessAlive(false);
     }
   }
 
@@ -154,7 +154,7 @@ export class Balancer {
   }
 
   #wakeWaiters(): void {
-    for (const tryPick of this.#waiting) tryPick();
+    for (const tryPick of this.#waiters) tryPick();
   }
 }
 

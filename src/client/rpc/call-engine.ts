@@ -168,7 +168,7 @@ export class CallEngine {
   readonly leases: Set<{ close(): Promise<void> }> = new Set();
   #closePromise: Promise<void> | undefined;
   /** The number of in-flight unary calls. */
-  #openCalls = 0;
+  #openCallCount = 0;
   #onIdle: () => void = () => {};
   /**
    * The auth token. It is "" if calls need no token, and undefined if the next call must fetch one.
@@ -259,13 +259,13 @@ export class CallEngine {
   async #drain(): Promise<void> {
     // Calls started in this event-loop iteration may not have reached `unary` yet.
     await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
-    await this.#idle();
+    await this.#waitUntilIdle();
     await Promise.allSettled([...this.leases].map((lease) => lease.close()));
-    await this.#idle();
+    await this.#waitUntilIdle();
   }
 
-  #idle(): Promise<void> | undefined {
-    if (this.#openCalls === 0) return undefined;
+  #waitUntilIdle(): Promise<void> | undefined {
+    if (this.#openCallCount === 0) return undefined;
     return new Promise((resolve) => {
       this.#onIdle = resolve;
     });
@@ -297,18 +297,18 @@ export class CallEngine {
     options: CallOptions = {},
   ): Promise<Response> {
     const message = method.encode(request);
-    const ambiguous: RpcError[] = [];
-    this.#openCalls++;
+    const ambiguousErrors: RpcError[] = [];
+    this.#openCallCount++;
     try {
-      return await this.#callWithRetries(method, message, options, ambiguous);
+      return await this.#callWithRetries(method, message, options, ambiguousErrors);
     } catch (error) {
       // An earlier attempt may have been applied, so report its error, unless the last error states
       // conclusively whether the lease exists.
       const isConclusive =
         (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
-      throw isConclusive ? error : (ambiguous[0] ?? error);
+      throw isConclusive ? error : (ambiguousErrors[0] ?? error);
     } finally {
-      if (--this.#openCalls === 0) this.#onIdle();
+      if (--this.#openCallCount === 0) this.#onIdle();
     }
   }
 
@@ -317,13 +317,13 @@ export class CallEngine {
     method: UnaryMethod<Request, Response>,
     message: Uint8Array,
     options: CallOptions,
-    ambiguous: RpcError[],
+    ambiguousErrors: RpcError[],
   ): Promise<Response> {
     const deadlineMs = this.#deadlineMs(options);
     const idempotent = method.effect === "read" || options.idempotent === true;
     // A proposal is lost silently if it was forwarded to a leader that then fails, so each attempt
     // of an idempotent call has its own timeout.
-    let attemptMs = options.idempotent
+    let attemptTimeoutMs = options.idempotent
       ? ATTEMPT_TIMEOUT_MS + uploadMs(message.length)
       : Number.POSITIVE_INFINITY;
     let renewals = 0;
@@ -334,7 +334,7 @@ export class CallEngine {
       const token = this.#token;
       try {
         route = await this.#pickRoute(deadlineMs, options);
-        const timeoutMs = Math.min(this.#remainingMs(deadlineMs), attemptMs);
+        const timeoutMs = Math.min(this.#remainingMs(deadlineMs), attemptTimeoutMs);
         const attemptOptions = this.#attemptOptions(options, route, timeoutMs, idempotent);
         const { connection } = route;
         const response =
@@ -359,9 +359,9 @@ export class CallEngine {
           // If time is left, the per-attempt timeout expired rather than the call's deadline.
           const attemptTimedOut =
             error.code === Code.DeadlineExceeded && this.#remainingMs(deadlineMs) > 0;
-          if (attemptTimedOut && options.idempotent) attemptMs *= 2;
+          if (attemptTimedOut && options.idempotent) attemptTimeoutMs *= 2;
           else if (!idempotent || error.code !== Code.Unavailable) throw error;
-          if (method.effect === "write") ambiguous.push(error);
+          if (method.effect === "write") ambiguousErrors.push(error);
         }
         await this.#backOff(attempt, deadlineMs);
       }

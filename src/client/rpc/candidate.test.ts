@@ -182,13 +182,13 @@ test("leave can be retried after a failure, and is a no-op without the lock", as
   assert.equal(cluster.keys.size, 1);
 });
 
-test("a transaction that compares isFirst succeeds only for the owner", async (t) => {
+test("a transaction that includes ownershipCondition succeeds only for the owner", async (t) => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const lock = new Candidate(await open(t, client), "lock");
   const write = async (): Promise<boolean> => {
     const success = [{ requestPut: { key: bytes("k"), value: bytes("v") } }];
-    return (await client.kv.txn({ compare: [lock.isFirst()], success })).succeeded;
+    return (await client.kv.txn({ compare: [lock.ownershipCondition()], success })).succeeded;
   };
   assert.equal(await write(), false);
   await lock.enter();

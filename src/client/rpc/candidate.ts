@@ -73,7 +73,7 @@ export class Candidate {
   constructor(session: Session, name: string | Uint8Array) {
     this.#session = session;
     this.#kv = new Kv(session.engine);
-    this.#prefix = prefixOf(name);
+    this.#prefix = queuePrefix(name);
     this.key = Buffer.concat([this.#prefix, bytes(session.name)]);
   }
 
@@ -90,7 +90,7 @@ export class Candidate {
   }
 
   /** Returns a transaction condition that holds only while this session is the owner. */
-  isFirst(): CompareInit {
+  ownershipCondition(): CompareInit {
     // For a non-owner the condition must fail, and no key has create revision -1.
     return createdAt(this.key, this.#revision === 0 ? -1 : this.#revision);
   }
@@ -221,7 +221,8 @@ export async function firstInQueue(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): Promise<KeyValue | undefined> {
-  return (await readFirstKey(new Kv(client.engine), queueRangeRequest(prefixOf(name)), options)).kv;
+  return (await readFirstKey(new Kv(client.engine), queueRangeRequest(queuePrefix(name)), options))
+    .kv;
 }
 
 /**
@@ -234,7 +235,7 @@ export async function* observeElection(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): AsyncGenerator<QueueHead, void, undefined> {
-  const reader = new RemoteReader(engine, prefixOf(name), options);
+  const reader = new RemoteReader(engine, queuePrefix(name), options);
   let last: QueueHead | undefined;
   try {
     for (;;) {
@@ -338,7 +339,7 @@ async function readFirstKey(
   return { header: header ?? newResponseHeader(), kv: kvs[0] };
 }
 
-function prefixOf(name: string | Uint8Array): Uint8Array {
+function queuePrefix(name: string | Uint8Array): Uint8Array {
   return Buffer.concat([typeof name === "string" ? bytes(name) : name, bytes("/")]);
 }
 

@@ -105,38 +105,39 @@ async function sendHedged(
   const { clock, random } = engine;
   const deadlineMs = clock.monotonicMs() + (options.timeoutMs ?? Number.POSITIVE_INFINITY);
   const attempts = new Set<Promise<void>>();
-  let applied: TxnResponse | undefined;
-  let rejected: TxnResponse | undefined;
-  let ambiguous: RpcError | undefined;
-  let failure: unknown;
+  let successResponse: TxnResponse | undefined;
+  let failureResponse: TxnResponse | undefined;
+  let ambiguousError: RpcError | undefined;
+  let fatalError: unknown;
   const send = async (remainingMs: number): Promise<void> => {
     const timeoutMs = Number.isFinite(remainingMs) ? Math.max(1, remainingMs) : undefined;
     try {
       const response = await kv.txn(commit, { ...options, timeoutMs, idempotent: false });
-      if (response.succeeded) applied = response;
-      else rejected = response;
+      if (response.succeeded) successResponse = response;
+      else failureResponse = response;
     } catch (error) {
       const isRetryable = error instanceof RpcError && error.code === Code.Unavailable;
-      if (isRetryable && !(error instanceof Unreachable)) ambiguous = error;
-      else failure = error;
+      if (isRetryable && !(error instanceof Unreachable)) ambiguousError = error;
+      else fatalError = error;
       // This attempt may have been applied, regardless of how the others end.
-      if (error === CONTEXT_DEADLINE_EXCEEDED) ambiguous ??= CONTEXT_DEADLINE_EXCEEDED;
+      if (error === CONTEXT_DEADLINE_EXCEEDED) ambiguousError ??= CONTEXT_DEADLINE_EXCEEDED;
     }
   };
   for (let waitMs = firstWaitMs; ; waitMs *= 2) {
     const remainingMs = deadlineMs - clock.monotonicMs();
     // A false condition stays false, so another attempt would get the same result.
-    const isUndecided = rejected === undefined && failure === undefined;
-    if (isUndecided && (remainingMs > RETRY_MS || ambiguous === undefined)) {
+    const isUndecided = failureResponse === undefined && fatalError === undefined;
+    if (isUndecided && (remainingMs > RETRY_MS || ambiguousError === undefined)) {
       const attempt: Promise<void> = send(remainingMs).finally(() => attempts.delete(attempt));
       attempts.add(attempt);
     }
     await waitForAny(attempts, clock, isUndecided ? waitMs : undefined);
-    if (applied !== undefined) return applied;
+    if (successResponse !== undefined) return successResponse;
     if (attempts.size > 0) continue;
-    if (failure !== undefined) throw ambiguous ?? failure;
-    if (rejected !== undefined && ambiguous === undefined) return rejected;
-    if (rejected !== undefined || deadlineMs - clock.monotonicMs() <= RETRY_MS) throw ambiguous;
+    if (fatalError !== undefined) throw ambiguousError ?? fatalError;
+    if (failureResponse !== undefined && ambiguousError === undefined) return failureResponse;
+    if (failureResponse !== undefined || deadlineMs - clock.monotonicMs() <= RETRY_MS)
+      throw ambiguousError;
     await waitForAny([], clock, random.below(RETRY_MS) + 1);
   }
 }

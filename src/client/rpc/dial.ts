@@ -118,7 +118,7 @@ interface Endpoint {
   readonly tls: "never" | "always" | "configured";
 }
 
-const tlsOf: Readonly<Record<string, Endpoint["tls"]>> = {
+const tlsModeByScheme: Readonly<Record<string, Endpoint["tls"]>> = {
   http: "never",
   https: "always",
   unix: "configured",
@@ -151,7 +151,7 @@ export function parseEndpoint(text: string): Endpoint {
   }
   const scheme = match[1]!;
   const rest = match[2]!;
-  const tls = tlsOf[scheme]!;
+  const tls = tlsModeByScheme[scheme]!;
   if (scheme.startsWith("unix")) {
     return { text, address: { kind: "unix", path: rest }, authority: "localhost", tls };
   }

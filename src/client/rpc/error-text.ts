@@ -10,7 +10,7 @@ import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
 
 /** Server errors that etcd's clients do not recognize, and therefore print with their gRPC code. */
-const unrecognized: ReadonlySet<ErrorName> = new Set<ErrorName>([
+const unrecognizedErrors: ReadonlySet<ErrorName> = new Set<ErrorName>([
   "Canceled",
   "WatchCanceled",
   "DeadlineExceeded",
@@ -21,7 +21,7 @@ const unrecognized: ReadonlySet<ErrorName> = new Set<ErrorName>([
 
 const knownMessages: ReadonlySet<string> = new Set(
   Object.entries(Errors)
-    .filter(([name]) => !unrecognized.has(name as ErrorName))
+    .filter(([name]) => !unrecognizedErrors.has(name as ErrorName))
     .map(([, error]) => error.message),
 );
 

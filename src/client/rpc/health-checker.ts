@@ -73,17 +73,17 @@ export class Route {
 class ProbeState {
   /** The pending probe, if any. */
   readonly probes: Set<OpenCall> = new Set();
-  probedMs: number = Number.NEGATIVE_INFINITY;
+  lastProbeSentMs: number = Number.NEGATIVE_INFINITY;
   /** The last value of `Connection.progress`, and when it was first seen. */
   progress: number | undefined;
-  progressMs = 0;
+  lastProgressMs = 0;
   /** When the member became unhealthy. */
   unhealthySinceMs = 0;
   /** When the member last reported that it has a leader. */
-  healthyMs: number = Number.NEGATIVE_INFINITY;
+  lastHealthyMs: number = Number.NEGATIVE_INFINITY;
   /** When the last probe completed or timed out. */
-  evaluatedMs = 0;
-  reconnectedMs: number = Number.NEGATIVE_INFINITY;
+  lastProbeEndedMs = 0;
+  lastReconnectMs: number = Number.NEGATIVE_INFINITY;
   /** How long to wait before reconnecting to this member while no other member is healthy. */
   backoffMs = 0;
 }
@@ -107,7 +107,7 @@ export class HealthChecker {
     const hasUnhealthy = this.#routes.some(({ healthError }) => healthError !== undefined);
     for (const route of this.#routes) {
       // A pending probe would keep the process alive.
-      if (isIdle) abortAll(this.#stateOf(route).probes, CONTEXT_CANCELED);
+      if (isIdle) abortAll(this.#probeState(route).probes, CONTEXT_CANCELED);
       else this.#check(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
       if (!isIdle && route.healthError !== undefined)
         this.#failOver(route, this.#clock.monotonicMs());
@@ -120,13 +120,13 @@ export class HealthChecker {
     const candidates = this.#routes.filter(({ isReady, healthError }) => isReady || healthError);
     if (candidates.length === 0 || candidates.some(({ healthError }) => !healthError)) return 0;
     const lastMs = candidates.reduce(
-      (ms, route) => Math.max(ms, this.#stateOf(route).unhealthySinceMs),
+      (ms, route) => Math.max(ms, this.#probeState(route).unhealthySinceMs),
       0,
     );
     return this.#clock.monotonicMs() - lastMs;
   }
 
-  #stateOf(route: Route): ProbeState {
+  #probeState(route: Route): ProbeState {
     let state = this.#probeStates.get(route);
     if (state === undefined) {
       state = new ProbeState();
@@ -152,9 +152,9 @@ export class HealthChecker {
    */
   #check(route: Route, intervalMs: number): void {
     if (!route.isReady) return;
-    const state = this.#stateOf(route);
+    const state = this.#probeState(route);
     if (state.probes.size === 0) {
-      if (this.#ageMs(state.probedMs) >= intervalMs) void this.#probe(route);
+      if (this.#ageMs(state.lastProbeSentMs) >= intervalMs) void this.#probe(route);
     } else if (this.#hasTimedOut(route)) {
       // If the event loop was blocked, the response may already be in the socket buffer.
       this.#clock.endOfTurn(() => {
@@ -164,15 +164,15 @@ export class HealthChecker {
   }
 
   #hasTimedOut(route: Route): boolean {
-    const state = this.#stateOf(route);
+    const state = this.#probeState(route);
     if (state.progress !== route.connection.progress) this.#recordProgress(route);
-    return this.#ageMs(state.progressMs) >= PROBE_TIMEOUT_MS;
+    return this.#ageMs(state.lastProgressMs) >= PROBE_TIMEOUT_MS;
   }
 
   #recordProgress(route: Route): void {
-    const state = this.#stateOf(route);
+    const state = this.#probeState(route);
     state.progress = route.connection.progress;
-    state.progressMs = this.#clock.monotonicMs();
+    state.lastProgressMs = this.#clock.monotonicMs();
   }
 
   /**
@@ -184,9 +184,9 @@ export class HealthChecker {
   }
 
   async #probe(route: Route): Promise<void> {
-    const state = this.#stateOf(route);
+    const state = this.#probeState(route);
     const options = { metadata: LEADER_REQUIRED, openCalls: state.probes };
-    state.probedMs = this.#clock.monotonicMs();
+    state.lastProbeSentMs = this.#clock.monotonicMs();
     this.#recordProgress(route);
     let healthError: RpcError | undefined;
     try {
@@ -199,16 +199,16 @@ export class HealthChecker {
         healthError = error as RpcError;
     }
     const nowMs = this.#clock.monotonicMs();
-    state.evaluatedMs = nowMs;
+    state.lastProbeEndedMs = nowMs;
     if (healthError === undefined) {
-      state.healthyMs = nowMs;
+      state.lastHealthyMs = nowMs;
       // The member is healthy, so the problem was the previous connection.
       if (route.healthError === UNRESPONSIVE) route.connection.endRenewed?.();
     } else if (route.healthError === undefined) {
       state.unhealthySinceMs = nowMs;
       // The connection may be half-open, in which case reconnecting helps immediately.
       const mayBeHalfOpen =
-        healthError === UNRESPONSIVE && nowMs - state.reconnectedMs > OVERLOAD_WINDOW_MS;
+        healthError === UNRESPONSIVE && nowMs - state.lastReconnectMs > OVERLOAD_WINDOW_MS;
       state.backoffMs = mayBeHalfOpen ? TICK_MS / 2 : RECONNECT_BACKOFF_MS;
     }
     const isNew = route.healthError !== healthError;
@@ -223,12 +223,18 @@ export class HealthChecker {
   /** Fails over the calls to an unhealthy member, and reconnects if that may help. */
   #failOver(route: Route, nowMs: number): void {
     const { connection, calls, healthError } = route;
-    const state = this.#stateOf(route);
-    const { probes, unhealthySinceMs, reconnectedMs, evaluatedMs, backoffMs } = state;
+    const state = this.#probeState(route);
+    const {
+      probes,
+      unhealthySinceMs,
+      lastReconnectMs: reconnectedMs,
+      lastProbeEndedMs: evaluatedMs,
+      backoffMs,
+    } = state;
     const isAlternative = (other: Route): boolean =>
       other.isReady &&
       other.healthError === undefined &&
-      this.#stateOf(other).healthyMs >= unhealthySinceMs;
+      this.#probeState(other).lastHealthyMs >= unhealthySinceMs;
     const hasNoAlternative = !this.#routes.some(isAlternative);
     const sinceMs = Math.max(unhealthySinceMs, reconnectedMs);
     // Do nothing if the error was observed on the previous connection.
@@ -246,7 +252,7 @@ export class HealthChecker {
       (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
       nowMs - reconnectedMs >= RECONNECT_BACKOFF_MS
     ) {
-      state.reconnectedMs = nowMs;
+      state.lastReconnectMs = nowMs;
       abortAll(probes, CONTEXT_CANCELED);
       connection.renew?.(healthError!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
     }

@@ -57,16 +57,16 @@ export class Session {
   readonly #service: Lease;
   readonly #ended = new AbortController();
   #wake: () => void = () => {};
-  #expiresMs: number;
-  #closed: Promise<void> | undefined;
+  #expiresAtMs: number;
+  #closePromise: Promise<void> | undefined;
 
   private constructor(engine: CallEngine, lease: bigint, ttlSeconds: number, sinceMs: number) {
     this.lease = lease;
     this.engine = engine;
     this.ttlSeconds = ttlSeconds;
     this.#service = new Lease(engine);
-    this.#expiresMs = sinceMs + ttlSeconds * 1000;
-    this.lost = this.#renew();
+    this.#expiresAtMs = sinceMs + ttlSeconds * 1000;
+    this.lost = this.#runKeepAliveLoop();
     engine.leases.add(this);
   }
 
@@ -99,7 +99,7 @@ export class Session {
 
   /** A lower bound on the lease's remaining TTL. */
   get leftMs(): number {
-    return this.#expiresMs - this.engine.clock.monotonicMs();
+    return this.#expiresAtMs - this.engine.clock.monotonicMs();
   }
 
   /** Prevents the client from revoking the lease when it closes. */
@@ -120,8 +120,8 @@ export class Session {
    * @throws RpcError
    */
   close(): Promise<void> {
-    this.#closed ??= this.#revoke();
-    return this.#closed;
+    this.#closePromise ??= this.#revoke();
+    return this.#closePromise;
   }
 
   async #revoke(): Promise<void> {
@@ -141,7 +141,7 @@ export class Session {
     }
   }
 
-  async #renew(): Promise<void> {
+  async #runKeepAliveLoop(): Promise<void> {
     const { clock, closed } = this.engine;
     const wake = (): void => this.#wake();
     onAbort(closed, wake);
@@ -150,13 +150,13 @@ export class Session {
     while (exists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
       const sentMs = clock.monotonicMs();
       const timeoutMs = Math.min(
-        this.#expiresMs - sentMs,
+        this.#expiresAtMs - sentMs,
         (this.ttlSeconds * 1000) / TIMEOUTS_PER_TTL,
       );
       try {
         const options = { timeoutMs, signal: this.signal };
         const { ttl } = await this.#service.leaseKeepAliveOnce(this.lease, options);
-        this.#expiresMs = sentMs + ttl * 1000;
+        this.#expiresAtMs = sentMs + ttl * 1000;
         await this.#sleep((ttl * 1000) / RENEWALS_PER_TTL);
       } catch (error) {
         if (!(error instanceof RpcError)) throw error;

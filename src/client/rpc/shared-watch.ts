@@ -18,7 +18,7 @@ import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
 import type { WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
 import type { CallEngine } from "./call-engine.ts";
-import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
+import { parseTokenError, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
 /**
  * The maximum size of a watcher's unread responses. It equals the flow-control window of a
@@ -97,7 +97,7 @@ export class WatchSubscription {
       });
     }
     const response = this.#buffer.shift();
-    this.#bufferedBytes -= sizeOf(response);
+    this.#bufferedBytes -= estimateResponseBytes(response);
     this.#stream.wake();
     return response;
   }
@@ -106,7 +106,7 @@ export class WatchSubscription {
 
   push(response: WatchResponse): void {
     this.#buffer.push(response);
-    this.#bufferedBytes += sizeOf(response);
+    this.#bufferedBytes += estimateResponseBytes(response);
     this.#wake();
   }
 
@@ -130,9 +130,9 @@ class SharedStream {
   readonly #closed = new AbortController();
   readonly #subscriptions = new Set<WatchSubscription>();
   readonly #byWatchId = new Map<number, WatchSubscription>();
-  readonly #unsent = new Set<WatchSubscription>();
+  readonly #unsentCreates = new Set<WatchSubscription>();
   /** Create requests that await a response, even if their subscription has ended. */
-  readonly #inFlight = new Fifo<WatchSubscription>();
+  readonly #inFlightCreates = new Fifo<WatchSubscription>();
   #maxInFlight = 1;
   #nextWatchId = FIRST_WATCH_ID;
   #stream: WatchStream | undefined;
@@ -148,7 +148,7 @@ class SharedStream {
 
   add(subscription: WatchSubscription): void {
     this.#subscriptions.add(subscription);
-    this.#unsent.add(subscription);
+    this.#unsentCreates.add(subscription);
     this.#sendCreates();
     this.wake();
   }
@@ -156,7 +156,7 @@ class SharedStream {
   remove(subscription: WatchSubscription): void {
     if (this.#closed.signal.aborted) return;
     this.#subscriptions.delete(subscription);
-    this.#unsent.delete(subscription);
+    this.#unsentCreates.delete(subscription);
     if (this.#subscriptions.size === 0) this.#close();
     else if (subscription.watchId !== undefined) this.#cancel(subscription.watchId);
   }
@@ -189,18 +189,18 @@ class SharedStream {
   }
 
   #sendCreates(): void {
-    for (const subscription of this.#unsent) {
-      if (this.#stream === undefined || this.#inFlight.length >= this.#maxInFlight) return;
-      this.#unsent.delete(subscription);
-      this.#inFlight.push(subscription);
+    for (const subscription of this.#unsentCreates) {
+      if (this.#stream === undefined || this.#inFlightCreates.length >= this.#maxInFlight) return;
+      this.#unsentCreates.delete(subscription);
+      this.#inFlightCreates.push(subscription);
       const watchId = this.#nextWatchId++;
       this.#stream.send({ createRequest: { ...subscription.create, watchId } });
     }
   }
 
   #onCreated(response: WatchResponse): void {
-    if (this.#inFlight.length === 0) return;
-    const subscription = this.#inFlight.shift();
+    if (this.#inFlightCreates.length === 0) return;
+    const subscription = this.#inFlightCreates.shift();
     const { watchId, canceled, cancelReason } = response;
     if (watchId >= FIRST_WATCH_ID) this.#maxInFlight = MAX_PIPELINED_CREATES;
     if (!this.#subscriptions.has(subscription)) {
@@ -210,7 +210,7 @@ class SharedStream {
       if (!canceled) {
         subscription.watchId = watchId;
         this.#byWatchId.set(watchId, subscription);
-      } else if (this.#engine.isTokenError(tokenErrorOf(cancelReason))) this.#retire();
+      } else if (this.#engine.isTokenError(parseTokenError(cancelReason))) this.#retire();
     }
     this.#sendCreates();
   }
@@ -241,7 +241,7 @@ class SharedStream {
   }
 }
 
-function sizeOf({ events }: WatchResponse): number {
+function estimateResponseBytes({ events }: WatchResponse): number {
   let bytes = RESPONSE_OVERHEAD_BYTES;
   for (const { kv, prevKv } of events) {
     bytes += EVENT_OVERHEAD_BYTES + (kv?.key.length ?? 0) + (kv?.value.length ?? 0);

@@ -89,24 +89,24 @@ export async function transact<Result>(
   apply: (stm: Stm) => Promise<Result> | Result,
   options: TransactOptions = {},
 ): Promise<TransactResult<Result>> {
-  let known: ReadSet = new Map();
+  let rereadValues: ReadSet = new Map();
   for (;;) {
-    const attempt = new Attempt(client.engine, options, known);
+    const attempt = new Attempt(client.engine, options, rereadValues);
     try {
       if (options.prefetch !== undefined) await attempt.getMany(options.prefetch);
       const result = await apply(attempt);
       const response = await attempt.commit();
       if (response.succeeded) return { header: response.header ?? newResponseHeader(), result };
-      known = attempt.rereadValues(response);
+      rereadValues = attempt.rereadValues(response);
       if (options.onConflict !== undefined) {
-        const key = attempt.conflictingKey(known);
-        known = new Map();
+        const key = attempt.conflictingKey(rereadValues);
+        rereadValues = new Map();
         await options.onConflict(key);
       }
     } catch (error) {
       // The revision of the first read was compacted, so restart at the current revision.
       if (!isError(error, Errors.Compacted) || !attempt.isPinned) throw error;
-      known = new Map();
+      rereadValues = new Map();
     }
   }
 }
@@ -153,12 +153,12 @@ class Attempt implements Stm {
   /** The first read while it is in flight. Other reads wait for its revision. */
   #firstRead: Promise<void> | undefined;
 
-  constructor(engine: CallEngine, options: TransactOptions, known: ReadSet) {
+  constructor(engine: CallEngine, options: TransactOptions, rereadValues: ReadSet) {
     this.#engine = engine;
     this.#kv = new Kv(engine);
     this.#options = options;
     this.#isolation = options.isolation ?? "serializable snapshot";
-    this.#rereadValues = known;
+    this.#rereadValues = rereadValues;
   }
 
   /** Reports whether reads use the revision of the first read. */
@@ -207,13 +207,13 @@ class Attempt implements Stm {
   }
 
   commit(): Promise<TxnResponse> {
-    const conflicts = this.#conflicts();
+    const conflictChecks = this.#conflictChecks();
     // On a conflict, the failure branch reads the keys again, which saves a round trip.
     const failure =
-      this.#isSerializable && conflicts.length > 0 && this.#reads.size <= MAX_TXN_OPS
+      this.#isSerializable && conflictChecks.length > 0 && this.#reads.size <= MAX_TXN_OPS
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
         : [];
-    const compare = [...(this.#options.guards?.() ?? []), ...conflicts];
+    const compare = [...(this.#options.guards?.() ?? []), ...conflictChecks];
     const success = [...this.#writes.values()].map(({ op }) => op);
     return commitOnce(this.#engine, { compare, success, failure }, this.#options);
   }
@@ -284,7 +284,7 @@ class Attempt implements Stm {
     return this.isPinned ? { revision: this.#firstRevision } : {};
   }
 
-  #conflicts(): CompareInit[] {
+  #conflictChecks(): CompareInit[] {
     // A transaction that writes nothing and reads at a single revision needs no conditions.
     const isSnapshot = this.isPinned && this.#writes.size === 0;
     if (this.#isolation === "read committed" || isSnapshot) return [];

@@ -29,7 +29,7 @@ export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"],
 export type WatchStream = MessageStream<WatchRequestInit, WatchResponse>;
 
 /** Returns the token error that caused a cancellation, if any. */
-export function tokenErrorOf(reason: string): RpcError | undefined {
+export function parseTokenError(reason: string): RpcError | undefined {
   return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
 }
 

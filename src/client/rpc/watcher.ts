@@ -16,7 +16,7 @@ import { Code, isError, RpcError } from "../../wire/status.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { errorText } from "./error-text.ts";
 import { WatchSubscription } from "./shared-watch.ts";
-import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
+import { parseTokenError, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
 interface WatcherOptions extends CallOptions {
   /**
@@ -39,7 +39,7 @@ const MAX_SHARED_KEY_BYTES = 64 * 1024;
 const MAX_TOKEN_REJECTIONS = 5;
 
 /** Backoff before a lost stream is reopened. */
-const REOPEN_MS = 100;
+const REOPEN_BACKOFF_MS = 100;
 
 /**
  * Reports whether a new stream could succeed: the error concerns the connection, not the request.
@@ -66,7 +66,7 @@ export class Watcher {
   #wantsProgress = false;
   /** When the watcher was last known to be up to date. A new stream alone does not prove that. */
   #staleSinceMs: number;
-  #ended = false;
+  #isClosed = false;
   /** Consecutive streams that were rejected because of their token. */
   #tokenRejections = 0;
   #fragments: Event[] = [];
@@ -104,19 +104,21 @@ export class Watcher {
    * stream error is also reported as `canceled`. Returns undefined when the client is closed.
    */
   async next(): Promise<WatchResponse | undefined> {
-    while (!this.#ended) {
+    while (!this.#isClosed) {
       try {
         this.#stream ??= await this.#open();
-        if (this.#ended) break;
+        if (this.#isClosed) break;
         const response = await this.#stream.next();
         if (response === undefined) this.#dropStream();
         else if (this.#reassemble(response) && this.#process(response)) return response;
       } catch (error) {
         this.#dropStream();
-        if (this.#ended || this.#engine.closed.aborted) break;
-        const isRetryable = isTransient(error, this.#options) || this.#isRenewable(error);
+        if (this.#isClosed || this.#engine.closed.aborted) break;
+        const isRetryable = isTransient(error, this.#options) || this.#shouldRenewToken(error);
         if (!isRetryable && !this.#engine.isRetryableRejection(error)) return this.#fail(error);
-        await new Promise<void>((resolve) => void this.#engine.clock.after(REOPEN_MS, resolve));
+        await new Promise<void>(
+          (resolve) => void this.#engine.clock.after(REOPEN_BACKOFF_MS, resolve),
+        );
       }
     }
     this.#stream?.cancel();
@@ -143,7 +145,7 @@ export class Watcher {
 
   /** Ends the watch. */
   readonly close = (): void => {
-    this.#ended = true;
+    this.#isClosed = true;
     this.#stream?.cancel();
     offAbort(this.#engine.closed, this.close);
   };
@@ -189,7 +191,7 @@ export class Watcher {
   }
 
   /** Reports whether the token has expired and the next stream can use a new one. */
-  #isRenewable(error: unknown): boolean {
+  #shouldRenewToken(error: unknown): boolean {
     return this.#engine.isTokenError(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS;
   }
 
@@ -206,8 +208,8 @@ export class Watcher {
   /** Updates the state of the watcher; reports whether to return the response to the caller. */
   #process(response: WatchResponse): boolean {
     if (response.canceled) {
-      const tokenError = response.created ? tokenErrorOf(response.cancelReason) : undefined;
-      if (tokenError !== undefined && this.#isRenewable(tokenError)) {
+      const tokenError = response.created ? parseTokenError(response.cancelReason) : undefined;
+      if (tokenError !== undefined && this.#shouldRenewToken(tokenError)) {
         this.#dropStream();
         return false;
       }

@@ -13,7 +13,7 @@ import {
   type Scope,
   type WriteOptions,
 } from "./scope.ts";
-import { type Pairs, pairsOf, Writes } from "./writes.ts";
+import { iteratePairs, type Pairs, Writes } from "./writes.ts";
 
 /** Options for `Store.getMany`. */
 export interface GetManyOptions extends ReadOptions, DecodeOptions {}
@@ -86,7 +86,7 @@ async function writeAll<Value, Input>(
     options.onProgress?.(written);
   };
   try {
-    for await (const batch of batchesOf(scope, pairs, options.signal)) {
+    for await (const batch of groupIntoBatches(scope, pairs, options.signal)) {
       // Two transactions with a common key must be applied in order.
       const overlapping = [...inFlight].filter(([other]) => other.sharesKeyWith(batch));
       await Promise.all(overlapping.map(([, done]) => done));
@@ -104,13 +104,13 @@ async function writeAll<Value, Input>(
 }
 
 /** Groups the pairs into transactions that servers accept. */
-async function* batchesOf<Value, Input>(
+async function* groupIntoBatches<Value, Input>(
   scope: Scope<Value, Input>,
   pairs: Pairs<Input>,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<Batch, void, undefined> {
   let batch: Batch | undefined;
-  for await (const [key, input] of pairsOf(pairs)) {
+  for await (const [key, input] of iteratePairs(pairs)) {
     signal?.throwIfAborted();
     const request = { key: scope.key(key), value: scope.encode(key, input) };
     const name = Buffer.from(request.key).toString("latin1");

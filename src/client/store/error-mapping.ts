@@ -7,7 +7,7 @@ import { isError, RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
 import { EtcdError, type EtcdErrorCode } from "./etcd-error.ts";
 
-const nameOfMessage = new Map<string, ErrorName>(
+const errorNameByMessage = new Map<string, ErrorName>(
   Object.entries(Errors).map(([name, error]) => [error.message, name as ErrorName]),
 );
 
@@ -38,17 +38,17 @@ export function toEtcdError(thrown: unknown, operation: string, effect: "read" |
   if (isError(thrown, CLIENT_IS_CLOSING)) {
     return new EtcdError("Closed", `${operation}: the client is closed`, { cause: thrown });
   }
-  const code = nameOfMessage.get(thrown.message) ?? (codeName(thrown.code) as EtcdErrorCode);
+  const code = errorNameByMessage.get(thrown.message) ?? (codeName(thrown.code) as EtcdErrorCode);
   const cause = Errors[code as ErrorName] ?? thrown;
   const wasSent = !(thrown instanceof Unreachable);
   const outcomeUnknown = effect === "write" && wasSent && AMBIGUOUS_CODES.has(code);
   const hint = outcomeUnknown ? " (the write may have been applied)" : "";
-  const text = wasSent ? thrown.message : reasonOf(thrown);
+  const text = wasSent ? thrown.message : dialErrorReason(thrown);
   return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, outcomeUnknown });
 }
 
 /** Strips gRPC's wrapper from a dial error, leaving a reason like "connect: connection refused". */
-function reasonOf({ message }: RpcError): string {
+function dialErrorReason({ message }: RpcError): string {
   const wrapped = /desc = "(?:transport: )?(?:Error while dialing: )?(.*)"$/s.exec(message);
   return wrapped?.[1] ?? message;
 }

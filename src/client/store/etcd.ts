@@ -199,7 +199,7 @@ function createEngine(
   }
   return dial({
     endpoints: list,
-    tls: tlsOf(options),
+    tls: tlsOptionsIfSet(options),
     username,
     password,
     token,
@@ -221,7 +221,7 @@ function createEngine(
 
 /** @throws TypeError for credentials or TLS options that would be ignored */
 function checkSecurity(endpoints: readonly string[], options: ConnectOptions): void {
-  const tls = tlsOf(options);
+  const tls = tlsOptionsIfSet(options);
   for (const endpoint of endpoints) {
     if (endpoint.includes("@") && !endpoint.trim().startsWith("unix")) {
       throw new TypeError(
@@ -243,6 +243,6 @@ function checkSecurity(endpoints: readonly string[], options: ConnectOptions): v
 const TLS_OPTIONS = ["ca", "cert", "key", "servername", "rejectUnauthorized"] as const;
 
 /** Returns `options` if any TLS option is set. */
-function tlsOf(options: ClientTls): ClientTls | undefined {
+function tlsOptionsIfSet(options: ClientTls): ClientTls | undefined {
   return TLS_OPTIONS.some((name) => options[name] !== undefined) ? options : undefined;
 }

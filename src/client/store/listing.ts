@@ -49,7 +49,7 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
   /** @throws EtcdError `Compacted` if the revision is compacted during iteration */
   async *[Symbol.asyncIterator](): AsyncGenerator<Entry<Value>, void, undefined> {
     const options = { ...this.#options, revision: this.#revision };
-    for await (const { revision, kvs } of pagesOf(this.#scope, this.#prefix, options)) {
+    for await (const { revision, kvs } of readPages(this.#scope, this.#prefix, options)) {
       this.#revision = revision;
       for (const entry of this.#scope.entries(kvs, options)) yield entry;
     }
@@ -95,7 +95,7 @@ interface Page {
   readonly kvs: readonly KeyValue[];
 }
 
-export async function* pagesOf<Value>(
+export async function* readPages<Value>(
   scope: Scope<Value, never>,
   prefix: Key,
   options: ListOptions,
@@ -119,7 +119,7 @@ export async function* pagesOf<Value>(
     next = undefined;
     if (more && remaining > 0) {
       range = rangeAfter(range, kvs.at(-1)!.key, isDescending);
-      next = read(Math.min(pageKeys(kvs), remaining));
+      next = read(Math.min(nextPageLimit(kvs), remaining));
       // Avoid an unhandled rejection if the caller stops iterating and the prefetch fails.
       next.catch(() => {});
     }
@@ -146,7 +146,7 @@ function isUnbounded(rangeEnd: Uint8Array): boolean {
   return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }
 
-function pageKeys(kvs: readonly KeyValue[]): number {
+function nextPageLimit(kvs: readonly KeyValue[]): number {
   const bytes = kvs.reduce((sum, kv) => sum + kv.key.length + kv.value.length, 0);
   return Math.max(1, Math.min(MAX_PAGE_KEYS, Math.floor((PAGE_BYTES * kvs.length) / (bytes + 1))));
 }

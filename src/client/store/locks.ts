@@ -73,7 +73,11 @@ export class Ownership<Value = string, Input = Value> {
     this.throwIfLost = () => {
       if (session.signal.aborted || session.leftMs <= 0) throw lostError();
     };
-    const guard = { key: candidate.key, token: this.token, compare: candidate.isFirst() };
+    const guard = {
+      key: candidate.key,
+      token: this.token,
+      compare: candidate.ownershipCondition(),
+    };
     this.store = makeStore(new Scope({ ...scope.options, guard }));
   }
 

@@ -17,7 +17,7 @@ import type { Change } from "./change-stream.ts";
 import { Emitter } from "./emitter.ts";
 import { watchCancelError } from "./error-mapping.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import { pagesOf } from "./listing.ts";
+import { readPages } from "./listing.ts";
 import { anySignal, type DecodeOptions, type OnInvalid, quote, type Scope } from "./scope.ts";
 
 /** Options for `Store.mirror`. */
@@ -254,10 +254,10 @@ export class Mirror<Value = string>
     const puts: RawChange[] = [];
     const missing = new Set(this.#cache.keys());
     let revision = 0;
-    for await (const page of pagesOf(this.#scope, this.#prefix, { signal: this.#signal })) {
+    for await (const page of readPages(this.#scope, this.#prefix, { signal: this.#signal })) {
       revision = page.revision;
       for (const kv of page.kvs) {
-        const key = this.#nameOf(kv);
+        const key = this.#tryDecodeKey(kv);
         if (key !== undefined) missing.delete(key);
         const cached = key === undefined ? undefined : this.#cache.get(key);
         if (cached?.revision !== kv.modRevision) puts.push({ type: EventType.PUT, kv });
@@ -273,7 +273,7 @@ export class Mirror<Value = string>
   /**
    * Decodes a key. Returns undefined if the key is not valid UTF-8; `#apply` reports that error.
    */
-  #nameOf({ key }: KeyValue): string | undefined {
+  #tryDecodeKey({ key }: KeyValue): string | undefined {
     try {
       return this.#scope.name(key);
     } catch {

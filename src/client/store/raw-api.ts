@@ -107,17 +107,19 @@ function wrapError(
 
 /** Adds a non-enumerable `toJSON` to the response. */
 function withToJson<Result>(response: Result): Result {
-  const toJSON = (): unknown => jsonOf({ ...response });
+  const toJSON = (): unknown => toJsonValue({ ...response });
   return Object.defineProperty(response, "toJSON", { value: toJSON, enumerable: false });
 }
 
 /**
  * Converts a value as the JSON gateway does: 64-bit integers become strings, bytes become base64.
  */
-function jsonOf(value: unknown): unknown {
+function toJsonValue(value: unknown): unknown {
   if (typeof value === "bigint") return value.toString();
   if (value instanceof Uint8Array) return Buffer.from(value).toString("base64");
-  if (Array.isArray(value)) return value.map(jsonOf);
+  if (Array.isArray(value)) return value.map(toJsonValue);
   if (typeof value !== "object" || value === null) return value;
-  return Object.fromEntries(Object.entries(value).map(([name, field]) => [name, jsonOf(field)]));
+  return Object.fromEntries(
+    Object.entries(value).map(([name, field]) => [name, toJsonValue(field)]),
+  );
 }

@@ -32,7 +32,7 @@ const DEFAULT_TTL_SECONDS = 15;
 /** Maximum backoff between attempts to re-register. */
 const RETRY_MS = 1_000;
 /** Backoff after a failed watch. It is long because the user may have only write permission. */
-const REWATCH_MS = 5_000;
+const WATCH_RETRY_MS = 5_000;
 /** How often `update` polls for re-registration. */
 const UPDATE_POLL_MS = 50;
 
@@ -160,7 +160,7 @@ export class Registration<Input = string> {
       }
       // Keep retrying, because the credentials or the read permission may become valid again.
       await new Promise<void>((resolve) => {
-        session.engine.clock.after(REWATCH_MS, resolve).unref?.();
+        session.engine.clock.after(WATCH_RETRY_MS, resolve).unref?.();
       });
     }
     return false;

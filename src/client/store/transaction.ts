@@ -43,7 +43,7 @@ class Invocation {
    * The scopes of the fenced stores (see `Ownership.store`) that the callback has used, indexed by
    * their fencing conditions.
    */
-  readonly guarded: Map<CompareInit, Scope<unknown, never>> = new Map();
+  readonly fencedScopes: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
   #hasReturned = false;
   #pendingReads = 0;
@@ -93,7 +93,7 @@ export class Transaction<Value = string, Input = Value> {
     this.#scope = scope;
     this.#invocation = run;
     const { guard } = scope.options;
-    if (guard !== undefined) run.guarded.set(guard.compare, scope);
+    if (guard !== undefined) run.fencedScopes.set(guard.compare, scope);
   }
 
   /**
@@ -172,8 +172,8 @@ export async function transaction<Value, Input, Result>(
   const onConflict = async (key: Uint8Array): Promise<void> => {
     leaveQueue();
     // Distinguish a lost lock from a conflict: an empty fenced write throws `LockLost`.
-    for (const guarded of current.guarded.values()) {
-      await new Writes(guarded).write("transaction in", prefix, [], [], {
+    for (const fencedScope of current.fencedScopes.values()) {
+      await new Writes(fencedScope).write("transaction in", prefix, [], [], {
         ...options,
         ...deadline.remaining(),
       });
@@ -201,7 +201,7 @@ export async function transaction<Value, Input, Result>(
       },
       isolation,
       onConflict,
-      guards: () => [...current.guarded.keys()],
+      guards: () => [...current.fencedScopes.keys()],
     };
     const apply = async (stm: Stm): Promise<Result> => {
       current = new Invocation(stm);

@@ -130,11 +130,11 @@ export class Writes<Value, Input> {
     options: PutOptions | undefined,
   ): Promise<boolean> {
     const compare: CompareInit[] = [];
-    for await (const [key, revision] of pairsOf(revisions)) {
+    for await (const [key, revision] of iteratePairs(revisions)) {
       compare.push(unchangedSince(this.#scope.key(key), revision));
     }
     const puts: PutRequest[] = [];
-    for await (const [key, value] of pairsOf(changes.put ?? {})) {
+    for await (const [key, value] of iteratePairs(changes.put ?? {})) {
       puts.push(this.#putRequest(key, value));
     }
     const deletes = (changes.delete ?? []).map((key) => ({
@@ -283,7 +283,7 @@ export class Writes<Value, Input> {
 }
 
 /** Normalizes `Pairs` to an iterable. */
-export function pairsOf<Input>(
+export function iteratePairs<Input>(
   pairs: Pairs<Input>,
 ): Iterable<readonly [Key, Input]> | AsyncIterable<readonly [Key, Input]> {
   if (Symbol.iterator in pairs || Symbol.asyncIterator in pairs) {
@@ -299,7 +299,7 @@ interface KeyQueue {
   /** Resolves when the last queued writer finishes. */
   last: Promise<void> | undefined;
   /** When a writer last finished. */
-  advancedMs: number;
+  lastAdvanceMs: number;
 }
 
 /** The queues, by client and key. */
@@ -325,7 +325,7 @@ export async function enterKeyQueue(
   const clientQueues = queues.get(engine) ?? new Map<string, KeyQueue>();
   queues.set(engine, clientQueues);
   const name = Buffer.from(key).toString("latin1");
-  const queue = clientQueues.get(name) ?? { last: undefined, advancedMs: 0 };
+  const queue = clientQueues.get(name) ?? { last: undefined, lastAdvanceMs: 0 };
   clientQueues.set(name, queue);
   const predecessor = queue.last;
   let end: () => void = () => {};
@@ -344,7 +344,7 @@ export async function enterKeyQueue(
         resolve();
       };
       const checkTimeout = (): void => {
-        const stallDeadlineMs = Math.max(sinceMs, queue.advancedMs) + STALL_TIMEOUT_MS;
+        const stallDeadlineMs = Math.max(sinceMs, queue.lastAdvanceMs) + STALL_TIMEOUT_MS;
         const leftMs = Math.min(stallDeadlineMs, sinceMs + timeoutMs) - clock.monotonicMs();
         if (leftMs <= 0) proceed();
         else timer = clock.after(leftMs, checkTimeout);
@@ -356,7 +356,7 @@ export async function enterKeyQueue(
   }
   return () => {
     end();
-    queue.advancedMs = clock.monotonicMs();
+    queue.lastAdvanceMs = clock.monotonicMs();
     if (queue.last === last) clientQueues.delete(name);
   };
 }

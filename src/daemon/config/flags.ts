@@ -927,28 +927,31 @@ function isFlag(row: ServerFlag | Table): row is ServerFlag {
   return "kind" in row;
 }
 
-function rowsOf(table: Table): ServerFlag[] {
-  return Object.values(table).flatMap((row) => (isFlag(row) ? [row] : rowsOf(row)));
+function flattenTable(table: Table): ServerFlag[] {
+  return Object.values(table).flatMap((row) => (isFlag(row) ? [row] : flattenTable(row)));
 }
 
 export const FLAG_SECTIONS: readonly (readonly [string, readonly ServerFlag[]])[] = Object.entries(
   SECTIONS,
-).map(([title, table]) => [title, rowsOf(table).filter((definition) => !definition.isOnlyInFiles)]);
+).map(([title, table]) => [
+  title,
+  flattenTable(table).filter((definition) => !definition.isOnlyInFiles),
+]);
 
 /** Sorted by name. */
 export const FLAGS: readonly ServerFlag[] = FLAG_SECTIONS.flatMap(([, flags]) => flags).sort(
   (a, b) => (a.name < b.name ? -1 : 1),
 );
 
-const byName = mapOf(FLAGS);
-const settingsByName = mapOf(rowsOf(SECTIONS));
+const flagsByName = indexByName(FLAGS);
+const settingsByName = indexByName(flattenTable(SECTIONS));
 
-function mapOf(flags: readonly ServerFlag[]): ReadonlyMap<string, ServerFlag> {
+function indexByName(flags: readonly ServerFlag[]): ReadonlyMap<string, ServerFlag> {
   return new Map(flags.map((definition) => [definition.name, definition]));
 }
 
 export function findFlag(name: string): ServerFlag | undefined {
-  return byName.get(name);
+  return flagsByName.get(name);
 }
 
 /** Returns a flag, or a setting that exists only in configuration files. */

@@ -33,7 +33,7 @@ export class AuditFile implements AuditSink {
   readonly #maxQueueCharacters: number;
   readonly #flushAtExit = (): void => this.#flush();
   #descriptor: number;
-  #checkedMs: number;
+  #lastRotationCheckMs: number;
   #lines: string[] = [];
   #characters = 0;
   /** Lines dropped since the last count was written to the log. */
@@ -55,7 +55,7 @@ export class AuditFile implements AuditSink {
     this.#log = log;
     this.#maxQueueCharacters = maxQueueCharacters;
     this.#descriptor = openSync(path, FLAGS, PERMISSIONS);
-    this.#checkedMs = clock.monotonicMs();
+    this.#lastRotationCheckMs = clock.monotonicMs();
     process.on("exit", this.#flushAtExit);
   }
 
@@ -137,8 +137,8 @@ export class AuditFile implements AuditSink {
 
   #followRotation(): void {
     const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#checkedMs < ROTATION_CHECK_MS) return;
-    this.#checkedMs = nowMs;
+    if (nowMs - this.#lastRotationCheckMs < ROTATION_CHECK_MS) return;
+    this.#lastRotationCheckMs = nowMs;
     try {
       const { ino } = fstatSync(this.#descriptor);
       if (statSync(this.#path, { throwIfNoEntry: false })?.ino === ino) return;

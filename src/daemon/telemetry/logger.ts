@@ -51,7 +51,7 @@ export function createLogger(options: LoggerOptions): ProcessLogger {
         level,
         wallMs: Date.now(),
         logger,
-        caller: callerOf(logMethod),
+        caller: callerLocation(logMethod),
         message,
         fields:
           typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
@@ -216,7 +216,7 @@ type LogMethod = (message: string, fields?: Fields) => unknown;
  * Returns `folder/file.ts:line` of the code that called `logMethod`. Capturing one stack frame
  * takes a few microseconds, which is acceptable because successful requests log nothing.
  */
-function callerOf(logMethod: LogMethod): string {
+function callerLocation(logMethod: LogMethod): string {
   const limit = Error.stackTraceLimit;
   Error.stackTraceLimit = 1;
   const holder: { stack?: string } = {};
@@ -260,8 +260,8 @@ class FileSink implements LogSink {
   #pendingBytes = 0;
   #lines: string[] = [];
   #lineCharacters = 0;
-  #scheduled = false;
-  #dropped = 0;
+  #isDrainScheduled = false;
+  #droppedLineCount = 0;
 
   constructor(target: LogTarget) {
     this.#target = target;
@@ -270,14 +270,14 @@ class FileSink implements LogSink {
 
   write(line: string): void {
     if (this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES) {
-      this.#dropped++;
+      this.#droppedLineCount++;
       return;
     }
     this.#lines.push(line);
     this.#lineCharacters += line.length;
     if (this.#lineCharacters > MAX_BATCH_CHARACTERS) this.#writePending();
-    if (this.#scheduled) return;
-    this.#scheduled = true;
+    if (this.#isDrainScheduled) return;
+    this.#isDrainScheduled = true;
     setImmediate(() => this.#drain());
   }
 
@@ -289,9 +289,9 @@ class FileSink implements LogSink {
   }
 
   #drain(): void {
-    this.#scheduled = false;
+    this.#isDrainScheduled = false;
     if (this.#writePending()) return;
-    this.#scheduled = true;
+    this.#isDrainScheduled = true;
     // Unref'd: the retry need not keep the process alive, because pending lines are also flushed at
     // exit.
     setTimeout(() => this.#drain(), RETRY_MS).unref();
@@ -316,9 +316,11 @@ class FileSink implements LogSink {
 
   #collect(): void {
     if (this.#pending.length > 0 && this.#lines.length === 0) return;
-    if (this.#dropped > 0 && this.#pendingBytes === 0) {
-      this.#lines.push(`{"level":"warn","msg":"dropped log lines","count":${this.#dropped}}\n`);
-      this.#dropped = 0;
+    if (this.#droppedLineCount > 0 && this.#pendingBytes === 0) {
+      this.#lines.push(
+        `{"level":"warn","msg":"dropped log lines","count":${this.#droppedLineCount}}\n`,
+      );
+      this.#droppedLineCount = 0;
     }
     if (this.#lines.length === 0) return;
     const bytes = Buffer.from(this.#lines.join(""));
@@ -339,7 +341,7 @@ class FileSink implements LogSink {
   }
 }
 
-function targetOf(descriptor: number): LogTarget {
+function descriptorTarget(descriptor: number): LogTarget {
   return { write: (bytes) => writeSync(descriptor, bytes) };
 }
 
@@ -349,7 +351,7 @@ const standardSinks = new Map<number, LogSink>();
 function standardSink(descriptor: 1 | 2): LogSink {
   let sink = standardSinks.get(descriptor);
   if (sink === undefined) {
-    sink = new FileSink(targetOf(reopenNonBlocking(descriptor)));
+    sink = new FileSink(descriptorTarget(reopenNonBlocking(descriptor)));
     standardSinks.set(descriptor, sink);
   }
   return sink;
@@ -358,7 +360,7 @@ function standardSink(descriptor: 1 | 2): LogSink {
 /** Opens a log file for appending. @throws Error from the file system */
 function openFileSink(path: string): LogSink {
   const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_CREAT;
-  return new FileSink(targetOf(openSync(path, flags, 0o666)));
+  return new FileSink(descriptorTarget(openSync(path, flags, 0o666)));
 }
 
 /**

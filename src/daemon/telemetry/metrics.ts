@@ -212,7 +212,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
         "Unix time at which the certificate in a file expires. For a bundle, this is the earliest expiry among the certificates in use. 0 if the file has no certificate.",
-        () => expiry.files().map(sampleOf),
+        () => expiry.files().map(expirySample),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [
         "Earliest expiry among the certificates of connected clients.",
@@ -236,6 +236,6 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
   ];
 }
 
-function sampleOf({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
+function expirySample({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
   return { labels: { port, file: source }, value: expiresUnixMs / 1000 || 0 };
 }

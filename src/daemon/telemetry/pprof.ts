@@ -44,7 +44,7 @@ export function pprofHandler(commandLine: readonly string[]): HttpHandler {
       case "symbol":
         return plainText(200, "num_symbols: 1\n");
       case "profile":
-        return cpuPage(profiler, secondsOf(request));
+        return cpuPage(profiler, requestedSeconds(request));
       case "heap":
         return profiler
           .heap(Number(request.query.get("gc")) > 0)
@@ -60,7 +60,7 @@ function unsupported(name: string): HttpResponse {
   return failure(404, `${name}: ${reason}`);
 }
 
-function secondsOf({ query }: HttpRequest): number {
+function requestedSeconds({ query }: HttpRequest): number {
   const seconds = Number(query.get("seconds"));
   return Number.isInteger(seconds) && seconds > 0 ? seconds : DEFAULT_SECONDS;
 }
@@ -151,8 +151,8 @@ class Profiler {
    */
   async heap(collect: boolean): Promise<Uint8Array> {
     if (collect) await this.#post("HeapProfiler.collectGarbage");
-    type Profiled = HeapProfiler.GetSamplingProfileReturnType;
-    const { profile } = await this.#post<Profiled>("HeapProfiler.getSamplingProfile");
+    type HeapProfileResult = HeapProfiler.GetSamplingProfileReturnType;
+    const { profile } = await this.#post<HeapProfileResult>("HeapProfiler.getSamplingProfile");
     return heapProfile(profile, process.memoryUsage().arrayBuffers, Date.now());
   }
 

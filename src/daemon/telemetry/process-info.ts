@@ -69,7 +69,7 @@ export function filePagesBytes(): number {
 }
 
 export function processMetrics(): Metric[] {
-  const started = Date.now() / 1000 - process.uptime();
+  const startUnixSeconds = Date.now() / 1000 - process.uptime();
   const virtualBytes = (): number =>
     Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
   return [
@@ -80,12 +80,15 @@ export function processMetrics(): Metric[] {
       promhttp_metric_handler_requests_total: ["Total scrapes, by HTTP status code.", scrapes()],
     }),
     ...gauges({
-      process_start_time_seconds: ["Unix time at which the process started.", () => started],
+      process_start_time_seconds: [
+        "Unix time at which the process started.",
+        () => startUnixSeconds,
+      ],
       process_resident_memory_bytes: ["Resident memory.", () => process.memoryUsage.rss()],
       process_virtual_memory_bytes: ["Virtual memory.", virtualBytes],
       process_virtual_memory_max_bytes: [
         "Virtual memory limit.",
-        () => limitOf("Max address space"),
+        () => readResourceLimit("Max address space"),
       ],
       process_open_fds: ["Open file descriptors.", openFiles],
       process_max_fds: ["Open file descriptor limit.", openFilesLimit],
@@ -122,10 +125,10 @@ function openFiles(): number {
 }
 
 function openFilesLimit(): number {
-  return limitOf("Max open files");
+  return readResourceLimit("Max open files");
 }
 
-function limitOf(name: string): number {
+function readResourceLimit(name: string): number {
   const line = new RegExp(`^${name}\\s+(\\S+)`, "m").exec(readOrEmpty("/proc/self/limits"));
   const text = line?.[1] ?? "0";
   return text === "unlimited" ? 2 ** 64 : Number(text);

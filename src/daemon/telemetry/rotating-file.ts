@@ -41,8 +41,8 @@ export function parseRotation(json: string, outputs: readonly string[]): Rotatio
     );
   }
   const settings = parseObject(json);
-  const number = (name: string): number => settingOf(settings, name, "number", "int") ?? 0;
-  const flag = (name: string): boolean => settingOf(settings, name, "boolean", "bool") ?? false;
+  const number = (name: string): number => readSetting(settings, name, "number", "int") ?? 0;
+  const flag = (name: string): boolean => readSetting(settings, name, "boolean", "bool") ?? false;
   const maxMib = number("maxsize");
   if (maxMib < 0) {
     // etcd accepts a negative value and then fails to write every line.
@@ -77,7 +77,7 @@ function parseObject(json: string): Readonly<Record<string, unknown>> {
 }
 
 /** Returns a setting. Like Go's decoder, it ignores the case of the name. */
-function settingOf<T>(
+function readSetting<T>(
   settings: Readonly<Record<string, unknown>>,
   name: string,
   type: "number" | "boolean",
@@ -109,7 +109,7 @@ function goName(value: unknown): string {
 
 const PERMISSIONS = 0o600;
 const DAY_MS = 24 * 3600 * 1000;
-const COMPRESSED = ".gz";
+const GZIP_SUFFIX = ".gz";
 
 interface Backup {
   readonly name: string;
@@ -171,7 +171,7 @@ export class RotatingFile {
   #unusedBackupPath(): string {
     for (let wallMs = this.#wallMs(); ; wallMs++) {
       const path = backupPath(this.#path, wallMs, this.#config.isLocalTime);
-      if (!existsSync(path) && !existsSync(path + COMPRESSED)) return path;
+      if (!existsSync(path) && !existsSync(path + GZIP_SUFFIX)) return path;
     }
   }
 
@@ -199,7 +199,7 @@ export class RotatingFile {
     for (const [at, { name, wallMs }] of backups.entries()) {
       const path = join(folder, name);
       if (at >= maxCount || wallMs < oldestMs) await rm(path, { force: true });
-      else if (isCompressed && !name.endsWith(COMPRESSED)) await compress(path);
+      else if (isCompressed && !name.endsWith(GZIP_SUFFIX)) await compress(path);
     }
   }
 }
@@ -207,10 +207,10 @@ export class RotatingFile {
 /** Compresses a file. The .gz name appears only when the file is complete. */
 async function compress(path: string): Promise<void> {
   const { createGzip } = createRequire(import.meta.url)("node:zlib") as typeof import("node:zlib");
-  const partial = `${path}${COMPRESSED}.tmp`;
+  const partial = `${path}${GZIP_SUFFIX}.tmp`;
   const target = createWriteStream(partial, { mode: PERMISSIONS });
   await pipeline(createReadStream(path), createGzip(), target);
-  await rename(partial, path + COMPRESSED);
+  await rename(partial, path + GZIP_SUFFIX);
   await rm(path);
 }
 
@@ -227,7 +227,7 @@ function backupPath(path: string, wallMs: number, isLocalTime: boolean): string 
 function backupTime(path: string, name: string, isLocalTime: boolean): number | undefined {
   const extension = extname(path);
   const stem = `${basename(path, extension)}-`;
-  const plain = name.endsWith(COMPRESSED) ? name.slice(0, -COMPRESSED.length) : name;
+  const plain = name.endsWith(GZIP_SUFFIX) ? name.slice(0, -GZIP_SUFFIX.length) : name;
   if (!plain.startsWith(stem) || !plain.endsWith(extension)) return undefined;
   const time = /^(\d{4}-\d\d-\d\dT)(\d\d)-(\d\d)-(\d\d\.\d{3})$/.exec(
     plain.slice(stem.length, plain.length - extension.length),

@@ -127,12 +127,12 @@ const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string
 /** Without discovery, the fields show the defaults of their flags. */
 function discoveryFields({ discovery }: EtcdConfig) {
   const fields = Object.entries(DISCOVERY_FIELDS).map(([name, show]) => {
-    return [name, discovery === undefined ? defaultOf(name) : show(discovery)];
+    return [name, discovery === undefined ? flagDefault(name) : show(discovery)];
   });
   return Object.fromEntries(fields);
 }
 
-function defaultOf(name: string): unknown {
+function flagDefault(name: string): unknown {
   const { kind, defaultValue } = findFlag(name)!;
   return kind.goType === "bool" ? defaultValue : kind.format(defaultValue);
 }

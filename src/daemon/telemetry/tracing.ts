@@ -119,7 +119,7 @@ export class Tracing {
 
   /** Returns the methods with spans around their calls. */
   trace(methods: MethodTable): MethodTable {
-    return new Map([...methods].map(([path, method]) => [path, this.#traced(path, method)]));
+    return new Map([...methods].map(([path, method]) => [path, this.#traceMethod(path, method)]));
   }
 
   /** Flushes the remaining spans. */
@@ -128,7 +128,7 @@ export class Tracing {
     await Promise.race([sent, new Promise((done) => setTimeout(done, CLOSE_TIMEOUT_MS).unref())]);
   }
 
-  #traced(path: string, method: Method): Method {
+  #traceMethod(path: string, method: Method): Method {
     switch (method.kind) {
       case "unary":
         return {
@@ -218,7 +218,11 @@ export class Tracing {
       get: (from, name) => from.metadata(name),
     });
     const method = path.slice(1);
-    const attributes = { "rpc.method": method, "rpc.system.name": "grpc", ...serverOf(call) };
+    const attributes = {
+      "rpc.method": method,
+      "rpc.system.name": "grpc",
+      ...serverAttributes(call),
+    };
     const span = this.#rpcTracer.startSpan(method, { kind: SpanKind.SERVER, attributes }, parent);
     return span.isRecording() ? span : null;
   }
@@ -275,7 +279,7 @@ function conventionalName(error: RpcError | null): string {
 }
 
 /** Returns the server address that the client dialed, from :authority. */
-function serverOf(call: Caller): Attributes {
+function serverAttributes(call: Caller): Attributes {
   const parts = /^\[?([^\]]+?)\]?:(\d+)$/.exec(call.metadata(":authority") ?? "");
   if (parts === null) return {};
   return { "server.address": parts[1]!, "server.port": Number(parts[2]) };
@@ -291,10 +295,11 @@ interface Operation {
 
 const utf8 = new TextDecoder();
 /** Truncates before decoding, because a substring would keep the whole string in memory. */
-const textOf = (bytes: Uint8Array): string => utf8.decode(bytes.subarray(0, MAX_ATTRIBUTE_LENGTH));
+const keyAttribute = (bytes: Uint8Array): string =>
+  utf8.decode(bytes.subarray(0, MAX_ATTRIBUTE_LENGTH));
 
 /** Returns the 64-bit ID as a number if that is exact, and otherwise as a string. */
-function idOf(id: bigint): number | string {
+function idAttribute(id: bigint): number | string {
   const number = Number(id);
   return Number.isSafeInteger(number) ? number : id.toString();
 }
@@ -302,8 +307,8 @@ function idOf(id: bigint): number | string {
 function describeRange(bytes: Uint8Array, start: number, end: number): Attributes {
   const range = decodeRangeRequest(bytes, start, end);
   return {
-    range_begin: textOf(range.key),
-    range_end: textOf(range.rangeEnd),
+    range_begin: keyAttribute(range.key),
+    range_end: keyAttribute(range.rangeEnd),
     rev: range.revision,
     limit: range.limit,
     count_only: range.countOnly,
@@ -317,10 +322,12 @@ function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes 
   const first = success.map(typeAndKeyOf).find(({ key }) => key.length > 0);
   const put = success.find(({ requestPut }) => requestPut !== undefined)?.requestPut;
   return {
-    compare_first_key: textOf(compare.find(({ key }) => key.length > 0)?.key ?? new Uint8Array()),
-    success_first_key: textOf(first?.key ?? new Uint8Array()),
+    compare_first_key: keyAttribute(
+      compare.find(({ key }) => key.length > 0)?.key ?? new Uint8Array(),
+    ),
+    success_first_key: keyAttribute(first?.key ?? new Uint8Array()),
     success_first_type: success[0] === undefined ? "" : typeAndKeyOf(success[0]).type,
-    success_first_lease: put === undefined ? -1 : idOf(put.lease),
+    success_first_lease: put === undefined ? -1 : idAttribute(put.lease),
     compare_len: compare.length,
     success_len: success.length,
     failure_len: failure.length,
@@ -347,13 +354,13 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
   [Paths.KV.RangeStream]: { name: "range_streaming", describe: describeRange },
   [Paths.KV.Put]: {
     name: "put",
-    describe: (...request) => ({ key: textOf(decodePutRequest(...request).key) }),
+    describe: (...request) => ({ key: keyAttribute(decodePutRequest(...request).key) }),
   },
   [Paths.KV.DeleteRange]: {
     name: "delete_range",
     describe(...request) {
       const { key, rangeEnd } = decodeDeleteRangeRequest(...request);
-      return { range_begin: textOf(key), range_end: textOf(rangeEnd) };
+      return { range_begin: keyAttribute(key), range_end: keyAttribute(rangeEnd) };
     },
   },
   [Paths.KV.Txn]: { name: "txn", describe: describeTxn },
@@ -368,24 +375,24 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
     name: "lease_grant",
     describe(...request) {
       const { id, ttl } = decodeLeaseGrantRequest(...request);
-      return { id: idOf(id), ttl };
+      return { id: idAttribute(id), ttl };
     },
   },
   [Paths.Lease.LeaseRevoke]: {
     name: "lease_revoke",
-    describe: (...request) => ({ id: idOf(decodeLeaseRevokeRequest(...request).id) }),
+    describe: (...request) => ({ id: idAttribute(decodeLeaseRevokeRequest(...request).id) }),
   },
   [Paths.Lease.LeaseKeepAlive]: {
     name: "lease_renew",
-    describe: (...request) => ({ id: idOf(decodeLeaseKeepAliveRequest(...request).id) }),
+    describe: (...request) => ({ id: idAttribute(decodeLeaseKeepAliveRequest(...request).id) }),
   },
   [Paths.Watch.Watch]: {
     name: "watch",
     describe(...request) {
       const watch = parseWatchRequest(...request).createRequest!;
       return {
-        key: textOf(watch.key),
-        range_end: textOf(watch.rangeEnd),
+        key: keyAttribute(watch.key),
+        range_end: keyAttribute(watch.rangeEnd),
         start_rev: watch.startRevision,
         progress_notify: watch.progressNotify,
         prev_kv: watch.prevKv,
