@@ -74,7 +74,7 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
   restore: ["Restore", "deleted since then"],
   overwrite: ["Overwrite", "changed since then"],
   delete: ["DELETE", "created since then"],
-  excluded: ["Keep", "whose action you did not select"],
+  excluded: ["Keep", "because you did not select the action"],
   leaseExpired: ["Skip", "whose lease has expired or was revoked"],
   conflict: ["Skipped", "that another client changed after the plan was made"],
   tooLarge: ["Skipped", "too large for a transaction"],

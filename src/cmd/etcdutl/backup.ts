@@ -132,7 +132,7 @@ ${LOCATION_HELP}`,
 
 export const verifyCommand: CommandBody<UtlSession> = {
   long: `Downloads and checks every file, and replays all archived changes. Exits with status 1 if a
-file is missing or corrupted, even if another member's files can replace it.
+file is missing or corrupted, even if a restore could use another member's files instead.
 
 ${LOCATION_HELP}`,
   prepare(flags) {
@@ -170,6 +170,7 @@ default is the newest recoverable point.
 With --output, the command writes a snapshot file that "snapshot restore" of Quorate or etcd
 accepts. With --data-dir, it creates one member's data directory. To restore several members, write
 one snapshot file and restore that file on every host, so that all members get identical data.
+
 ${LOCATION_HELP}`,
   example: `  etcdutl backup restore /var/backups/etcd --to-time 10m --output snapshot.db
   etcdutl backup restore s3://backups/prod --to-revision 4711 --data-dir /var/lib/etcd`,

@@ -129,7 +129,7 @@ export class JoinService {
     predecessor: MemberRecord | undefined,
   ): Error | undefined {
     const { members } = this.#deps;
-    if (members.isRemoved(id)) return new JoinRejection(STATUS_REMOVED, "its ID was removed");
+    if (members.isRemoved(id)) return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
     if (!(compareMinor(version, clusterVersion) >= 0)) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);
@@ -167,7 +167,7 @@ export class JoinService {
     });
     membership.remove(predecessor.id, (result) => {
       if (result instanceof RpcError)
-        done(new Error(`failed to remove its old ID: ${result.message}`));
+        done(new Error(`failed to remove the old member: ${result.message}`));
       else this.#addLearner(joiner, done);
     });
   }

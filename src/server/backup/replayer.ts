@@ -112,7 +112,7 @@ export class Replayer {
       state.applyConfChange(index, term, changeOf(entry), () => NO_CONF_STATE);
     }
     if (checksum !== 0 && checksum !== state.mvcc.checksums.sum) {
-      throw new Error(`entry ${index} does not produce the data that the member had`);
+      throw new Error(`checksum mismatch after replaying entry ${index}`);
     }
     this.unixMs = entry.unixMs;
     // Without compaction, a day of history might not fit in memory or within the quota.

@@ -89,7 +89,7 @@ async function findMember(
       );
     }
     if (header?.memberId !== target.id) return { cluster, members, target };
-    failures.push(`${endpoint}: this is the member to replace`);
+    failures.push(`${endpoint}: this endpoint belongs to the member being replaced`);
   }
   throw new Exit(
     ExitCode.Error,

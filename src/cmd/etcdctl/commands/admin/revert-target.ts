@@ -146,7 +146,7 @@ function reachableLocation(archives: readonly ArchiveHealth[]): string {
   }
   throw new Error(
     first === ""
-      ? "only administrators can see their location; pass --backup-dir"
+      ? "only administrators can see the backup location; pass --backup-dir"
       : `${first} is not on this host; run the command on a member's host, or pass --backup-dir`,
   );
 }

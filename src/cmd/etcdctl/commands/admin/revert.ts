@@ -217,8 +217,8 @@ If another client changes a key after the plan was made, the key keeps that clie
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
 again. If the lease no longer exists, the key is skipped.
 
-The old values come from the live history. If that has been compacted, they come from the files of
---backup-continuous, whose location the members report.
+The old values come from the cluster's live history. If the revision has been compacted, they come
+from continuous backup (--backup-continuous). The members report where those backups are stored.
 
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,
@@ -256,7 +256,7 @@ It requires permission to read and write the prefix.`,
     const timeline = flags.string(
       "timeline",
       "",
-      "timeline in --backup-dir, if it is not the cluster's current one",
+      "timeline to read from --backup-dir (default: the cluster's current timeline)",
     );
     const identityFiles = flags.strings("age-identity", [], "identity files for encrypted backups");
     const limit = flags.unsigned("limit", 20n, "number of keys to list per action; 0 lists all");
