@@ -48,10 +48,10 @@ backup:
   # The time between full backups, and the number of full backups that each member keeps.
   interval: 24h
   keep: 7
-  # Encrypt the backups for these age public keys.
+  # The age public keys with which to encrypt the backups.
   ageRecipients: []
 
-# Starts a new release from the backups above. Only `helm install` reads these values.
+# Restores the backups configured above into a new release. Only `helm install` reads these values.
 restore:
   enabled: false
   # An RFC 3339 time, or a revision in quotes. Default: the latest recoverable point.

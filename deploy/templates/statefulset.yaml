@@ -65,6 +65,7 @@ spec:
             - --peer-trusted-ca-file=/etc/etcd/member/ca.crt
             - --peer-client-cert-auth
             # The same CA signs client certificates, which must not give access to the peer port.
+            # Only the wildcard certificate that all members share is valid for this name.
             - --peer-cert-allowed-hostname={{ .Release.Name }}-0.{{ $domain }}
             - --listen-client-urls=https://0.0.0.0:2379
             - --advertise-client-urls=https://$(POD_NAME).{{ $domain }}:2379

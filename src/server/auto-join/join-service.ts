@@ -129,7 +129,8 @@ export class JoinService {
     predecessor: MemberRecord | undefined,
   ): Error | undefined {
     const { members } = this.#deps;
-    if (members.isRemoved(id)) return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
+    if (members.isRemoved(id))
+      return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
     if (!(compareMinor(version, clusterVersion) >= 0)) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);

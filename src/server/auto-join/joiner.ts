@@ -142,7 +142,9 @@ export class Joiner {
           const peer = peers[at]!;
           if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
           else if (state.isEmpty && state.members[0]!.name !== peer.name) {
-            failures.push(`${peer.name}: its peer URL is served by the member ${state.members[0]!.name}`);
+            failures.push(
+              `${peer.name}: its peer URL is served by the member ${state.members[0]!.name}`,
+            );
           } else probed.push({ peer, state });
         });
         this.#evaluate(probed, failures);

@@ -163,7 +163,8 @@ export function selectTimeline(
   const candidates = matching.length > 0 ? matching : timelines;
   if (candidates.length === 1) return candidates[0]!;
   const ids = candidates.map((timeline) => timeline.id).join(", ");
-  const problem = matching.length > 0 ? "several timelines match" : "no timeline covers this time or revision";
+  const problem =
+    matching.length > 0 ? "several timelines match" : "no timeline covers this time or revision";
   throw new Error(`${problem}; run "etcdutl backup list" and set --timeline to one of ${ids}`);
 }
 

@@ -313,7 +313,10 @@ export class Archiver {
       if (last !== undefined) {
         // An archived entry was durable, so it can be missing only from an old copy of the log.
         if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {
-          log.warn("the data directory is older than this member's archive; starting a new timeline", { timeline });
+          log.warn(
+            "the data directory is older than this member's archive; starting a new timeline",
+            { timeline },
+          );
           this.#startTimeline();
           return;
         }
