@@ -199,14 +199,16 @@ test("--kubernetes-namespace selects a namespace's keys under every resource", a
   ];
   const others = ["example.com/shop/a", "namespaces/shop2", "pods/other/shop", "shop/a"];
   let revision = 0;
+  await put("/registry-staging/pods/shop/a", "");
   for (const key of [...selected, ...others]) revision = await put(`/registry/${key}`, "");
   for (const prefix of ["/registry", "/registry/"]) {
-    await remove("/registry/");
+    await remove("/registry");
     await revert(`${prefix} --kubernetes-namespace=shop --to-revision=${revision} --yes`);
     assert.deepEqual(
       await list("/registry/"),
       selected.map((key) => `${key}=`),
     );
+    assert.deepEqual(await list("/registry-"), [], "another API server's keys were reverted");
   }
 });
 

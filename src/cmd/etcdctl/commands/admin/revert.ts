@@ -170,9 +170,11 @@ async function* selectKeys(
  */
 function namespaceFilter(prefix: string, namespace: string): (key: string) => boolean {
   const pattern = new RegExp(
-    `^/?(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`,
+    `^(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`,
   );
-  return (key) => pattern.test(key.slice(prefix.length));
+  // Without the slash, "/registry" would also select another API server's "/registry-staging".
+  const root = prefix.endsWith("/") ? prefix : `${prefix}/`;
+  return (key) => key.startsWith(root) && pattern.test(key.slice(root.length));
 }
 
 function guardedTxn({ key: keyText, modRevision, put }: GuardedWrite): RequestOpInit {
