@@ -144,7 +144,8 @@ function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
 /**
  * Returns the timeline with this ID or, without an ID, the only one that can contain the target.
  * The newest timeline is not the default, because it may be an empty cluster that was started by
- * mistake after a disaster.
+ * mistake after a disaster. The target never decides between clusters, because it may be just
+ * outside the range of the intended one.
  *
  * @throws Error if there is no such timeline, or more than one
  */
@@ -159,13 +160,38 @@ export function selectTimeline(
     if (timeline !== undefined) return timeline;
     throw new Error(`found no backups of timeline ${id} at this location`);
   }
+  if (timelines.some(({ clusterId }) => clusterId !== timelines[0]!.clusterId)) {
+    throw ambiguity("this location has backups of several clusters", timelines);
+  }
   const matching = timelines.filter((timeline) => spans(timeline, target));
   const candidates = matching.length > 0 ? matching : timelines;
   if (candidates.length === 1) return candidates[0]!;
-  const ids = candidates.map((timeline) => timeline.id).join(", ");
   const problem =
     matching.length > 0 ? "several timelines match" : "no timeline covers this time or revision";
-  throw new Error(`${problem}; run "etcdutl backup list" and set --timeline to one of ${ids}`);
+  throw ambiguity(problem, candidates);
+}
+
+function ambiguity(problem: string, candidates: readonly Timeline[]): Error {
+  const ids = candidates.map((timeline) => timeline.id).join(", ");
+  return new Error(`${problem}; run "etcdutl backup list" and set --timeline to one of ${ids}`);
+}
+
+/**
+ * Returns a description of the problem if the segments cannot come from one Raft log, in which
+ * terms never decrease. A member keeps its timeline if it does not notice that the cluster was
+ * rolled back or cloned, and each branch then passes all checksums.
+ */
+export function findFork({ id, segments }: Timeline): string | undefined {
+  const sorted = segments
+    .filter(({ fromIndex, toIndex }) => toIndex > fromIndex)
+    .sort((a, b) => a.toIndex - b.toIndex || b.term - a.term);
+  const at = sorted.findIndex(({ term }, at) => at > 0 && term < sorted[at - 1]!.term);
+  if (at < 0) return undefined;
+  return (
+    `timeline ${id} contains two histories, because data directories were rolled back or copied: ` +
+    `${sorted[at - 1]!.path} contradicts ${sorted[at]!.path}; ` +
+    "copy the files of one history to another location, and restore from there"
+  );
 }
 
 /** Gaps are included, so that a missing file cannot redirect a restore to another timeline. */

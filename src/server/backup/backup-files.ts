@@ -75,13 +75,23 @@ export function oldestFirst(files: readonly BackupFile[], wallMs: number): Backu
  * A faithful backup of a cluster that has lost its data is not a good backup. So two more files are
  * kept regardless of their age: the newest one that has any keys, in case all keys were deleted,
  * and the one with the highest revision, in case the cluster was recreated or rolled back.
+ *
+ * The newest `keepCount` backups that are at least `spacingMs` apart are also kept, so that a burst
+ * of unscheduled backups cannot displace the older ones.
  */
-export function expiredBackups(files: readonly BackupFile[], keepCount: number): BackupFile[] {
+export function expiredBackups(
+  files: readonly BackupFile[],
+  keepCount: number,
+  spacingMs = 0,
+): BackupFile[] {
   if (keepCount === 0) return [];
+  const spaced: BackupFile[] = [];
+  for (const file of files) {
+    if (Math.abs(file.unixMs - (spaced.at(-1)?.unixMs ?? Infinity)) >= spacingMs) spaced.push(file);
+  }
   const highestRevision = files.reduce((max, { revision }) => Math.max(max, revision), 0);
   const newestWithKeys = files.findLast(({ keyCount }) => keyCount > 0);
   const newestAtHighestRevision = files.findLast(({ revision }) => revision === highestRevision);
-  return files
-    .slice(0, -keepCount)
-    .filter((file) => file !== newestWithKeys && file !== newestAtHighestRevision);
+  const kept = new Set([newestWithKeys, newestAtHighestRevision, ...spaced.slice(-keepCount)]);
+  return files.slice(0, -keepCount).filter((file) => !kept.has(file));
 }

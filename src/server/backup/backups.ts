@@ -296,7 +296,9 @@ export class Backups {
 
   #deleteExpired(names: string[], files: readonly BackupFile[], newest: BackupFile): void {
     const { log, options, archiver } = this.#deps;
-    const expired = expiredBackups(files, options.keepCount).filter(
+    // Every gap in the archive causes a full backup, and a runaway client can cause many gaps.
+    const spacingMs = archiver === undefined ? 0 : options.intervalMs;
+    const expired = expiredBackups(files, options.keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,
     );
     const interruptedUploads = names.filter(

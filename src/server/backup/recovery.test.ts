@@ -11,6 +11,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
 import { recover, verifyTimeline } from "./recovery.ts";
 import { decodeSegment, SegmentWriter } from "./segment.ts";
+import { SegmentRecorder } from "./segment-recorder.ts";
 
 /** Overwrites one key five times and waits for the archive, so the key count triggers no backup. */
 function writeRound(cluster: ArchivedCluster, value = "value"): void {
@@ -132,6 +133,71 @@ test("a restore to a time is exact, and ignores the late times of a partitioned 
   await cluster.restore({ revision: 22 });
 });
 
+test("a restore to a time fails if a member with a slow clock would add later writes", async () => {
+  const cluster = new ArchivedCluster(1, 3);
+  cluster.kill(3);
+  cluster.world.machine(3n).wallSkewMs = -30_000;
+  cluster.start(3);
+  assert.ok(cluster.awaitReady());
+  cluster.world.runFor(10_000);
+  const unixMs = cluster.member(1).clock.wallMs();
+  cluster.world.runFor(25_000);
+  writeRound(cluster);
+  cluster.world.runFor(15_000);
+  await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
+});
+
+test("a confirmation that took too long does not make a member's times reliable", () => {
+  const { clock, backend, mvcc } = new ArchivedCluster(1, 1).member(1);
+  const raft = { entryAt: () => undefined };
+  const windowEnds: number[] = [];
+  const recorder = new SegmentRecorder({ clock, raft, backend, mvcc }, ({ info }) => {
+    windowEnds.push(info.toMs);
+  });
+  for (const ageMs of [60_000, 100]) {
+    recorder.confirm(clock.wallMs() - ageMs);
+    recorder.seal();
+    assert.deepEqual(windowEnds, ageMs === 100 ? [clock.wallMs()] : []);
+  }
+});
+
+test("a restore continues with the other members' segments if one member has diverged", async () => {
+  const cluster = archived(3);
+  const { files } = cluster.bucket;
+  const { segments } = (await readCatalog(cluster.bucket))[0]!;
+  const { memberId } = await segmentAt(cluster, 11);
+  for (const segment of segments) {
+    if (segment.memberId !== memberId || segment.revision < 11) continue;
+    const writer = new SegmentWriter();
+    for (const entry of decodeSegment(segment, files.get(segment.path)!)) {
+      writer.append(entry, entry.unixMs, entry.checksum + 1);
+    }
+    files.set(segment.path, Buffer.concat(writer.finish()(segment)));
+  }
+  assert.equal(await cluster.restore(), 21);
+  assert.deepEqual([...cluster.badFiles], [(await segmentAt(cluster, 11)).path]);
+});
+
+test("a timeline that has forked is not restored", async () => {
+  // With the same seed, the second cluster is like a copy of the first one's data directory.
+  const [cluster, copy] = [new ArchivedCluster(1, 1), new ArchivedCluster(1, 1)];
+  for (let round = 0; round < 2; round++) writeRound(cluster, "old");
+  copy.kill(1);
+  copy.start(1);
+  assert.ok(copy.awaitReady());
+  writeRound(copy, "new");
+  for (const [path, bytes] of copy.bucket.files) cluster.bucket.files.set(path, bytes);
+  await assert.rejects(cluster.restore({ revision: 4 }), /contains two histories/);
+  assert.match((await verify(cluster)).join(), /contains two histories/);
+});
+
+test("a restore does not select another cluster that shares the destination", async () => {
+  const cluster = archived(1);
+  const { files } = cluster.bucket;
+  files.set("abc-def-20260101T000000Z-r5-k1-t0123456789ab-i9-c1.db", new Uint8Array(0));
+  await assert.rejects(cluster.restore({ revision: 20 }), /backups of several clusters/);
+});
+
 test("a member that is killed just after a WAL snapshot continues its chain", async () => {
   const cluster = new ArchivedCluster(1, 1, { snapshotCount: 3 });
   for (const delayMs of [20, 50, 100, 400]) {
@@ -192,6 +258,27 @@ test("retention deletes only segments that precede the oldest full backup", asyn
   assert.deepEqual(await verify(cluster), []);
   await cluster.restore({ revision: oldest!.revision + 1 });
   await assert.rejects(cluster.restore({ revision: 2 }), /the first recoverable point is revision/);
+});
+
+test("full backups after gaps do not displace the scheduled ones", async () => {
+  const backup = { ...CONTINUOUS_BACKUP, keepCount: 2 };
+  const cluster = new ArchivedCluster(1, 1, { backup, archiveQueueBytes: 200 });
+  writeRound(cluster);
+  for (let gap = 0; gap < 3; gap++) {
+    cluster.bucket.status = "down";
+    for (let count = 0; count < 10; count++) cluster.put(cluster.leader!, "key", "value");
+    cluster.world.runFor(5000);
+    cluster.put(cluster.leader!, "key", "value");
+    assert.ok(cluster.awaitResponses());
+    // This seals a second segment, which overflows the queue.
+    cluster.member(1).archiver!.onSnapshotInstalled();
+    cluster.bucket.status = "up";
+    cluster.awaitArchived();
+  }
+  cluster.world.runFor(5000);
+  assert.equal(cluster.member(1).archiver!.overflows.value, 3);
+  assert.equal((await readCatalog(cluster.bucket))[0]!.backups.length, 3);
+  await cluster.restore({ revision: 4 });
 });
 
 test("login tokens are not archived", () => {

@@ -9,6 +9,7 @@ import { isoTime } from "../../io/system-clock.ts";
 import {
   type ArchiveSource,
   type FullBackup,
+  findFork,
   pathFrom,
   pointText,
   type RestoreTarget,
@@ -18,6 +19,7 @@ import {
 } from "./archive-catalog.ts";
 import { type ReplayDeps, Replayer } from "./replayer.ts";
 import { type ArchivedEntry, decodeSegment } from "./segment.ts";
+import { MAX_CONFIRMATION_AGE_MS } from "./segment-recorder.ts";
 
 /** Segments that are downloaded concurrently. Most are small, so latency dominates. */
 const READ_AHEAD = 16;
@@ -35,6 +37,16 @@ interface Goal {
   readonly text: string;
 }
 
+/** An intact segment whose entries do not produce the data that its member had. */
+class ReplayMismatch extends Error {
+  readonly segment: Segment;
+
+  constructor(message: string, segment: Segment, cause: Error) {
+    super(message, { cause });
+    this.segment = segment;
+  }
+}
+
 /**
  * Rebuilds the state at `target`, or the newest state of the timeline. The caller must close the
  * result.
@@ -46,7 +58,12 @@ export async function recover(
   timeline: Timeline,
   target: RestoreTarget | undefined,
 ): Promise<Replayer> {
-  const goal = await goalOf(deps, timeline, target);
+  const fork = findFork(timeline);
+  if (fork !== undefined) throw new Error(fork);
+  return recoverTo(deps, timeline, await goalOf(deps, timeline, target));
+}
+
+async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Promise<Replayer> {
   const candidates = timeline.backups.filter((backup) => backup[goal.by] <= goal.value);
   for (const backup of candidates.sort((a, b) => a[goal.by] - b[goal.by]).reverse()) {
     const replayer = await openBackup(deps, backup);
@@ -56,7 +73,15 @@ export async function recover(
       return replayer;
     } catch (error) {
       await replayer.close();
-      throw error;
+      if (!(error instanceof ReplayMismatch)) throw error;
+      // The member may have diverged, so start again without the rest of its segments.
+      const bad = error.segment;
+      const segments = timeline.segments.filter(
+        ({ memberId, toIndex }) => memberId !== bad.memberId || toIndex <= bad.fromIndex,
+      );
+      if (pathFrom(segments, bad.fromIndex).length === 0) throw error;
+      deps.onBadFile(bad.path, error.cause as Error);
+      return recoverTo(deps, { ...timeline, segments }, goal);
     }
   }
   const next = timeline.backups.find((backup) => backup[goal.by] > goal.value);
@@ -86,6 +111,8 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
     else segments.push(segment);
   }
   const problems = missingSegments(timeline);
+  const fork = findFork(timeline);
+  if (fork !== undefined) problems.push(fork);
   const ranges = recoverableRanges({ ...timeline, backups, segments });
   for (const { first, toIndex, toRevision } of ranges) {
     if (toIndex === first.index) continue;
@@ -153,10 +180,42 @@ async function goalOf(
       index = Math.max(index, last?.index ?? segment.fromIndex);
     }
   }
-  if (index >= 0) return { by: "index", value: index, text };
+  if (index >= 0) {
+    const conflict = await findClockConflict(deps, timeline, index, unixMs);
+    if (conflict === undefined) return { by: "index", value: index, text };
+    throw new Error(`cannot restore ${text}: ${conflict}; restore to a revision instead`);
+  }
   const segments = timeline.segments.filter((segment) => !covering.includes(segment));
   const advice = nearestTimesText({ ...timeline, segments }, unixMs);
   throw new Error(`cannot restore ${text}: the archive does not cover that time; ${advice}`);
+}
+
+/**
+ * A member whose clock is slow dates later writes before `unixMs`. Returns a description of the
+ * problem if a member that was up to date applied the entry at `index` much later than that.
+ */
+async function findClockConflict(
+  { source, onBadFile }: RecoveryDeps,
+  { segments }: Timeline,
+  index: number,
+  unixMs: number,
+): Promise<string | undefined> {
+  const latestMs = unixMs + MAX_CONFIRMATION_AGE_MS;
+  const candidates = segments.filter(
+    ({ fromIndex, toIndex, toMs }) => fromIndex < index && index <= toIndex && toMs > latestMs,
+  );
+  for await (const { segment, entries } of readAhead(source, candidates)) {
+    if (entries instanceof Error) {
+      onBadFile(segment.path, entries);
+      continue;
+    }
+    const appliedMs = entries[index - segment.fromIndex - 1]!.unixMs;
+    if (appliedMs > Math.max(latestMs, segment.fromMs)) {
+      const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedMs)}`;
+      return `the members' clocks disagree (${evidence})`;
+    }
+  }
+  return undefined;
 }
 
 function nearestTimesText(timeline: Timeline, unixMs: number): string {
@@ -184,18 +243,17 @@ async function replay(
   const isAtGoal = (): boolean => replayer[goal.by] === goal.value;
   const start = replayer[goal.by];
   let { revision, unixMs } = replayer;
-  const failure = (reason: string): Error => {
+  const failureText = (reason: string): string => {
     const point = pointText(revision, unixMs);
-    return new Error(
-      `cannot restore ${goal.text}: ${reason}; the last recoverable point is ${point}`,
-    );
+    return `cannot restore ${goal.text}: ${reason}; the last recoverable point is ${point}`;
   };
   let segments = allSegments;
   while (!isAtGoal()) {
     const path = pathFrom(segments, replayer.index);
     if (path.length === 0) {
       const hasMore = allSegments.some(({ toIndex }) => toIndex > replayer.index);
-      throw failure(hasMore ? "a segment is missing or unusable" : "the archive ends before it");
+      const reason = hasMore ? "a segment is missing or unusable" : "the archive ends before it";
+      throw new Error(failureText(reason));
     }
     for await (const { segment, entries } of readAhead(deps.source, path)) {
       if (entries instanceof Error) {
@@ -207,7 +265,12 @@ async function replay(
         try {
           await replayer.apply(entry);
         } catch (error) {
-          throw failure(`${segment.path}: ${(error as Error).message}`);
+          const cause = error as Error;
+          throw new ReplayMismatch(
+            failureText(`${segment.path}: ${cause.message}`),
+            segment,
+            cause,
+          );
         }
         if (isAtGoal()) return;
         ({ revision, unixMs } = replayer);

@@ -16,7 +16,7 @@ import { Proposal, RequestField, readProposal } from "../../wire/internal-raft-r
 import { type SegmentInfo, SegmentWriter } from "./segment.ts";
 
 /** Bounds the error of a restore to a time. Long enough to span a leader election. */
-const MAX_CONFIRMATION_AGE_MS = 10_000;
+export const MAX_CONFIRMATION_AGE_MS = 10_000;
 /** Handing a segment of this size to the worker thread takes about 2 ms. */
 const MAX_SEGMENT_BYTES = 4 << 20;
 
@@ -86,11 +86,13 @@ export class SegmentRecorder {
     const nowMs = Math.floor(this.#deps.clock.wallMs());
     this.#closeWindowIfStale(nowMs);
     const window = this.#window;
-    if (window === undefined) {
-      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs: nowMs, sealedMs: 0 };
-    } else {
-      window.confirmedMs = Math.floor(unixMs);
-      window.toMs = Math.max(window.toMs, window.confirmedMs);
+    const confirmedMs = Math.floor(unixMs);
+    if (window !== undefined) {
+      window.confirmedMs = confirmedMs;
+      window.toMs = Math.max(window.toMs, confirmedMs);
+    } else if (confirmedMs <= nowMs && nowMs - confirmedMs <= MAX_CONFIRMATION_AGE_MS) {
+      // A member that took longer to catch up may be behind again.
+      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs, sealedMs: 0 };
     }
   }
 

@@ -169,9 +169,7 @@ async function* selectKeys(
  * A cluster-scoped GROUP/RESOURCE/NAME also has three segments, but a group always contains a dot.
  */
 function namespaceFilter(prefix: string, namespace: string): (key: string) => boolean {
-  const pattern = new RegExp(
-    `^(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`,
-  );
+  const pattern = new RegExp(`^(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`);
   // Without the slash, "/registry" would also select another API server's "/registry-staging".
   const root = prefix.endsWith("/") ? prefix : `${prefix}/`;
   return (key) => key.startsWith(root) && pattern.test(key.slice(root.length));
