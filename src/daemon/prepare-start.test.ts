@@ -49,3 +49,15 @@ test("new members that start together do not wait for each other", async (t) => 
   assert.equal(failures.length, 6);
   assert.ok(!failures.includes("i/o timeout"), failures.join("\n"));
 });
+
+test("a restarted --auto-join member that is not a founder still knows the founders", async (t) => {
+  const config = { name: "b", autoJoin: true, initialCluster: "a=http://a:2380" };
+  const loaded = { config, log: silentLogger, memberInitialized: true };
+  const { initialCluster } = await prepareStart(loaded as unknown as LoadedConfig, {
+    network: fakeNetwork(t, []),
+    clock: new NodeClock(),
+    disk: new NodeDisk(),
+    peerPort: [],
+  });
+  assert.deepEqual([...initialCluster.keys()], ["a"]);
+});

@@ -27,7 +27,7 @@ import type { LoadedConfig } from "./load-config.ts";
 export interface PreparedStart {
   /**
    * The members to bootstrap with. For a member that has data, this is empty unless the
-   * configuration still describes a valid new cluster.
+   * configuration still describes a valid new cluster, or lists the founders for --auto-join.
    */
   readonly initialCluster: ClusterUrls;
   readonly joined: JoinedCluster | undefined;
@@ -109,9 +109,11 @@ function parseDiscoveredCluster(found: string): ClusterUrls {
  * bootstrap again if the first startup was interrupted before anything was committed.
  */
 async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
-  if (config.initialClusterState !== "new") return new Map();
   try {
     const cluster = parseClusterUrls(config.initialCluster);
+    // With --auto-join, a member that is not a founder announces itself to the founders.
+    if (config.autoJoin && !cluster.has(config.name)) return cluster;
+    if (config.initialClusterState !== "new") return new Map();
     const problem = await checkNewCluster(config, cluster, lookupHost);
     return problem === undefined ? cluster : new Map();
   } catch (error) {

@@ -26,6 +26,8 @@ import {
 
 /** The interval of announcements and of attempts at promotion. */
 const PERIOD_MS = 1000;
+/** A learner logs why it was not promoted each time that this many attempts have failed. */
+const ATTEMPTS_PER_WARNING = 10;
 
 const NO_QUORUM =
   "the cluster has no quorum; if a majority of the members has lost its data, an operator must " +
@@ -34,7 +36,7 @@ const NO_QUORUM =
 interface JoinServiceDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly options: Pick<MemberOptions, "autoJoin" | "electionMs" | "maxLearners">;
+  readonly options: Pick<MemberOptions, "autoJoin" | "electionMs" | "initialCluster" | "maxLearners">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly network: Pick<Network, "request" | "activeSinceMs">;
@@ -54,6 +56,7 @@ export class JoinService {
   #timer: Timer | undefined;
   #isAdmitting = false;
   #isPromoting = false;
+  #failedPromotions = 0;
 
   constructor(deps: JoinServiceDeps) {
     this.#deps = deps;
@@ -93,10 +96,17 @@ export class JoinService {
 
   /** Lets empty founders find the cluster through a member that is not in their configuration. */
   #announce(self: MemberRecord): void {
-    const { members, network } = this.#deps;
-    for (const { id, peerUrls } of members.all()) {
-      if (id === self.id || network.activeSinceMs(id) !== undefined) continue;
-      this.#channel.send(peerUrls, { action: "announce", members: [self] }, () => {});
+    const { members, network, options } = this.#deps;
+    const all = members.all();
+    const targets = all
+      .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
+      .map(({ peerUrls }) => peerUrls);
+    // If all founders have been removed, even briefly for a replacement, they could otherwise
+    // bootstrap a second cluster.
+    const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
+    if (!hasFounder) targets.push(...options.initialCluster.values());
+    for (const urls of targets) {
+      this.#channel.send(urls, { action: "announce", members: [self] }, () => {});
     }
   }
 
@@ -192,16 +202,24 @@ export class JoinService {
    */
   #promoteIfCaughtUp(): void {
     if (this.#isPromoting) return;
-    const { clock, members, membership, memberId, options } = this.#deps;
+    const { clock, log, members, membership, memberId, options } = this.#deps;
     const deadlineMs = clock.monotonicMs() + options.electionMs;
-    const finish = (): void => {
+    const finish = (reason?: string): void => {
       this.#isPromoting = false;
+      if (reason !== undefined && ++this.#failedPromotions % ATTEMPTS_PER_WARNING === 0) {
+        log.warn("waiting to be promoted", { reason });
+      }
     };
     this.#isPromoting = true;
     this.#catchUp((error) => {
-      const isCaughtUp = error === undefined && clock.monotonicMs() <= deadlineMs;
-      if (isCaughtUp && members.find(memberId)?.isLearner) membership.promote(memberId, finish);
-      else finish();
+      if (!members.find(memberId)?.isLearner) finish();
+      else if (error !== undefined) finish(error.message);
+      else if (clock.monotonicMs() > deadlineMs) finish("it lags by more than an election timeout");
+      else {
+        membership.promote(memberId, (result) =>
+          finish(result instanceof RpcError ? result.message : undefined),
+        );
+      }
     });
   }
 

@@ -76,7 +76,7 @@ export class Joiner {
   readonly #peers: MemberRecord[];
   readonly #startedMs: number;
   #identity: JoinIdentity;
-  /** True if the latest round found that all peers are empty. */
+  /** True if the latest round found that all peers are empty, and no peer was added since. */
   #areAllEmpty = false;
   #isDecided = false;
   #admissionAttempts = 0;
@@ -147,6 +147,9 @@ export class Joiner {
             );
           } else probed.push({ peer, state });
         });
+        for (const { name } of this.#peers.slice(peers.length)) {
+          failures.push(`${name}: it has just announced itself`);
+        }
         this.#evaluate(probed, failures);
       },
     );
@@ -156,10 +159,16 @@ export class Joiner {
     const running = probed.filter(({ state }) => !state.isEmpty);
     const clusterIds = new Set(running.map(({ state }) => state.clusterId));
     this.#areAllEmpty = running.length === 0 && failures.length === 0;
+    // If this founder was removed before it started, it needs a new ID. A peer that has just
+    // bootstrapped lists no members yet.
+    const isListed = running.every(
+      ({ state: { members } }) =>
+        members.length === 0 || members.some(({ id }) => id === this.#identity.id),
+    );
     if (clusterIds.size > 1) {
       const list = running.map(({ peer, state }) => `${peer.name}: ${idText(state.clusterId)}`);
       this.#wait(`the peers belong to different clusters (${list.join("; ")})`);
-    } else if (clusterIds.has(this.#preparedId)) this.#decide(undefined);
+    } else if (clusterIds.has(this.#preparedId) && isListed) this.#decide(undefined);
     else if (running.length > 0) {
       // Ask the members in rotation, because one of them may be cut off from the quorum.
       this.#requestAdmission(running[this.#admissionAttempts++ % running.length]!.peer);
@@ -218,6 +227,7 @@ export class Joiner {
       },
       (results) => {
         const failures = results.filter((failure) => failure !== undefined);
+        if (!this.#areAllEmpty) failures.push("a running member has announced itself");
         if (failures.length === 0) this.#decide(undefined);
         else this.#wait(`not all initial members are ready to bootstrap (${failures.join("; ")})`);
       },
@@ -263,7 +273,9 @@ export class Joiner {
 
   #addPeer(announced: MemberRecord): void {
     const isKnown = this.#peers.some((peer) => haveSameUrls(peer, announced));
-    if (!isKnown && this.#peers.length < MAX_PEERS) this.#peers.push(announced);
+    if (isKnown || this.#peers.length >= MAX_PEERS) return;
+    this.#peers.push(announced);
+    this.#areAllEmpty = false;
   }
 
   /** Returns why this member does not prepare the cluster of `founders`, or undefined. */

@@ -251,8 +251,8 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const isRepairing = loaded === undefined;
   loaded ??= yield* loadPlaceholder(deps, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
   const { backend, state } = loaded;
-  const identityFile = options.autoJoin && new IdentityFile(world.disk, options);
-  const identity = identityFile?.read();
+  const identityFile = new IdentityFile(world.disk, options);
+  const identity = options.autoJoin && identityFile.read();
   const founders = identity?.founders ?? initialMembers(options);
   const founderId = founders.find(({ name }) => name === options.name)?.id;
   const isRestart =
@@ -261,7 +261,8 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
-  identityFile?.markUsed();
+  // A file from an earlier start with --auto-join must not mark this directory as empty later.
+  if (options.autoJoin || identityFile.readUnused()) identityFile.markUsed();
   return {
     ...booted,
     ...loaded,

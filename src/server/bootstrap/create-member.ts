@@ -109,12 +109,13 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
 
   // --- Proposals and reads
 
+  const unguardedNetwork = deps.world.network ?? NO_NETWORK;
   const network = guardIncarnation({
     ...env,
     disk,
     dataDir,
     members,
-    network: deps.world.network ?? NO_NETWORK,
+    network: unguardedNetwork,
     isJustRestored: booted.restored?.index === raft.lastIndex,
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
@@ -334,7 +335,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   const { isAutoJoined } = booted;
   const joinService =
     options.autoJoin &&
-    new JoinService({ ...env, network, raft, members, membership, confirmRead, isAutoJoined });
+    new JoinService({
+      ...env,
+      // The guard would discard the response of an empty member that was left out of a restore.
+      network: unguardedNetwork,
+      raft,
+      members,
+      membership,
+      confirmRead,
+      isAutoJoined,
+    });
 
   // --- Maintenance, backups and health
 

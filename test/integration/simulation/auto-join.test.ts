@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { silentLogger } from "../../../src/base/log.ts";
 import { JoinChannel } from "../../../src/server/auto-join/protocol.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import { type Host, JoinCluster, Rule } from "../../simulation/auto-join/join-cluster.ts";
+import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 
 type Hosts = readonly [Host, Host, Host, Host];
@@ -208,4 +210,89 @@ test("a member that has lost only its WAL does not count as empty", () => {
   const [cluster, m1] = bootstrapped(1);
   m1.wipe([memberPaths(m1.options).wal]);
   assert.throws(() => cluster.start(m1), /there is a database at .*, but no write-ahead log/);
+});
+
+test("an identity file that predates a start without the flag does not hide a database", () => {
+  const cluster = new JoinCluster(1, 1);
+  const [m1] = cluster.hosts as Hosts;
+  const { options } = m1;
+  cluster.start(m1);
+  m1.kill();
+  m1.options = { ...options, autoJoin: undefined };
+  cluster.start(m1);
+  assertHeals(cluster);
+  m1.wipe([memberPaths(options).wal]);
+  m1.options = options;
+  assert.throws(() => cluster.start(m1), /there is a database at .*, but no write-ahead log/);
+});
+
+test("a sole founder that was removed and wiped does not bootstrap a second cluster", () => {
+  const [cluster, m1, m2] = bootstrapped(1, 2);
+  cluster.startAll();
+  assertHeals(cluster);
+  const { id } = m1.member!;
+  m1.wipe();
+  cluster.world.runFor(6000);
+  m2.member!.membership.remove(id, () => {});
+  assert.ok(cluster.awaitHealed());
+  cluster.start(m1);
+  cluster.world.runFor(6000);
+  assert.equal(m1.clusterId, m2.clusterId);
+  assertHeals(cluster);
+});
+
+test("an announcement prevents a bootstrap even before its sender has been probed", () => {
+  const cluster = new JoinCluster(1, 2, 1);
+  const [m1, m2, m3] = cluster.hosts as Hosts;
+  const { world } = cluster;
+  cluster.start(m1);
+  cluster.start(m2);
+  world.runFor(4500);
+  const channel = new JoinChannel(m3.machine.start().network, m3.options.autoJoin!.secret);
+  const members = [{ id: 3n, name: "m3", peerUrls: [urlOf(3n)], isLearner: false, clientUrls: [] }];
+  let isDelivered = false;
+  channel.send([urlOf(2n)], { action: "announce", members }, (result) => {
+    isDelivered = !(result instanceof Error);
+  });
+  assert.ok(world.runUntil(() => isDelivered, 400));
+  // m2's probe of m3 is still pending when m1 asks m2 to prepare.
+  world.network.isolate(3n);
+  assertWaits(cluster, m1, /m2: it has not confirmed that none of its peers has data/);
+});
+
+test("a founder that was removed between preparing and starting joins under a new ID", () => {
+  const cluster = new JoinCluster(1, 3);
+  const [m1, , m3] = cluster.hosts as Hosts;
+  cluster.startAll();
+  assert.ok(cluster.world.runUntil(() => m1.member !== undefined, 10_000));
+  m3.kill();
+  assert.ok(!m3.hasWal);
+  cluster.world.runFor(6000);
+  const { members, membership } = m1.member!;
+  membership.remove(members.all().find(({ name }) => name === "m3")!.id, () => {});
+  assert.ok(cluster.awaitHealed());
+  cluster.start(m3);
+  assertHeals(cluster);
+});
+
+test("an empty member joins a cluster that was restored on the other hosts", () => {
+  const cluster = new JoinCluster(1, 3);
+  const backup = backupOf(3);
+  for (const { machine, options } of cluster.hosts.slice(0, 2)) {
+    restoreMember(cluster.world, machine, backup, options);
+  }
+  cluster.startAll();
+  assertHeals(cluster);
+});
+
+test("a learner that cannot be promoted logs the reason", () => {
+  const [cluster, , m2] = bootstrapped(1, 1);
+  const warnings: string[] = [];
+  cluster.loggerOf = () => ({ ...silentLogger, warn: (text) => void warnings.push(text) });
+  cluster.start(m2);
+  const self = () => m2.member?.members.find(m2.member.id);
+  assert.ok(cluster.world.runUntil(() => self()?.name === "m2", 20_000));
+  assert.ok(self()!.isLearner);
+  cluster.world.network.isolate(2n);
+  assert.ok(cluster.world.runUntil(() => warnings.includes("waiting to be promoted"), 120_000));
 });

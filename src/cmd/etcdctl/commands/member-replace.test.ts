@@ -52,6 +52,7 @@ test("member replace changes nothing without consent, a match and another endpoi
   for (const [args, error] of [
     [["m2"], /Remove member b2 \(m2\).*confirmation required/s],
     [["m9", "--yes"], /no member has the name or ID m9/],
+    [["m2", "--yes", "--peer-urls=http://m1:2380"], /--peer-urls conflicts with member a1/],
     [["m1", "--yes"], /--endpoints must include another member/],
   ] as const) {
     const result = await run(["member", "replace", ...args], endpoint());

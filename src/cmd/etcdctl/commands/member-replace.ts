@@ -30,6 +30,17 @@ do not need this command.`,
       const newUrls = urls.value === "" ? undefined : peerUrls(urls.value);
       const { cluster, members, target } = await findMember(session, args[0]!);
       const peerURLs = newUrls ?? target.peerURLs;
+      // The server would report this conflict only after the removal, which cannot be undone.
+      const owner = members.find(
+        (member) => member !== target && member.peerURLs.some((url) => peerURLs.includes(url)),
+      );
+      if (owner !== undefined) {
+        throw new Exit(
+          ExitCode.Error,
+          `--peer-urls conflicts with member ${owner.id.toString(16)} (${owner.peerURLs}); ` +
+            "nothing was changed",
+        );
+      }
       const voters = members.filter((member) => !member.isLearner && member !== target).length;
       // An unstarted member has no name yet.
       const name = target.name || "NAME";
