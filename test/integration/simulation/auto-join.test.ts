@@ -82,7 +82,7 @@ test("stale reports that all founders are empty do not cause a second bootstrap"
   cluster.start(m3);
   m1.waitReason = "";
   world.runUntil(() => m1.waitReason !== "", 10_000);
-  assert.match(m1.waitReason, /not all founders are ready .*m2: it is a member of a cluster/);
+  assert.match(m1.waitReason, /ready to bootstrap \(m2: it is a member of a cluster/);
   assert.deepEqual([...cluster.violations], []);
 });
 
