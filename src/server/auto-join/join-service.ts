@@ -36,7 +36,10 @@ const NO_QUORUM =
 interface JoinServiceDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly options: Pick<MemberOptions, "autoJoin" | "electionMs" | "initialCluster" | "maxLearners">;
+  readonly options: Pick<
+    MemberOptions,
+    "autoJoin" | "electionMs" | "initialCluster" | "maxLearners"
+  >;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly network: Pick<Network, "request" | "activeSinceMs">;
@@ -98,14 +101,14 @@ export class JoinService {
   #announce(self: MemberRecord): void {
     const { members, network, options } = this.#deps;
     const all = members.all();
-    const targets = all
+    const disconnected = all
       .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
       .map(({ peerUrls }) => peerUrls);
     // If all founders have been removed, even briefly for a replacement, they could otherwise
     // bootstrap a second cluster.
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
-    if (!hasFounder) targets.push(...options.initialCluster.values());
-    for (const urls of targets) {
+    const founders = hasFounder ? [] : options.initialCluster.values();
+    for (const urls of [...disconnected, ...founders]) {
       this.#channel.send(urls, { action: "announce", members: [self] }, () => {});
     }
   }
