@@ -71,7 +71,10 @@ export interface AutoJoinOptions {
   readonly secret: string | undefined;
 }
 
-/** Reading this much of the database at startup takes less than a second. */
+/**
+ * The number of database bytes that startup may have to read. Reading them takes less than a
+ * second.
+ */
 export const READ_AT_START_BYTES: number = 64 << 20;
 
 /** Limits that have no flag, but that tests can lower. */
@@ -165,7 +168,7 @@ export interface MemberOptions extends TestOptions {
   readonly downgradeCheckMs: number;
 }
 
-/** Queue limits apply in full to members with at least this much memory. */
+/** The amount of memory below which queue limits are scaled down. */
 const AMPLE_MEMORY_BYTES = 4 * 1024 ** 3;
 
 /** Scales a queue's limit down proportionally if the member has less than 4 GiB of memory. */

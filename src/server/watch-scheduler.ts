@@ -47,7 +47,7 @@ export class WatchScheduler {
   readonly #progressMs: number;
   #timer: Timer | undefined;
   #pauseTimer: Timer | undefined;
-  /** Until this time changes are collected instead of sent. */
+  /** The end of the current pause. Until then, changes are collected instead of sent. */
   #pausedUntilMs = 0;
   /** True if the continuation of a delivery is scheduled. */
   #isContinuing = false;
@@ -76,7 +76,10 @@ export class WatchScheduler {
     this.#progressMs = deps.progressNotifyMs;
   }
 
-  /** Sends the events of a batch of applied entries to their watchers, or collects more first. */
+  /**
+   * Sends the events of a batch of applied entries to their watchers. During a pause or an
+   * unfinished delivery, the events are held for the next delivery.
+   */
   deliver(): void {
     const store = this.#store;
     if (store.isDelivering) {

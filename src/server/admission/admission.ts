@@ -5,7 +5,7 @@
 //
 //   checkCall       every RPC, before its request is decoded    called by api/guard.ts
 //   write           writes, once the request is validated       called by the handlers
-//   checkProposal   every log entry, including our own          called by Proposals.propose
+//   checkProposal   every log entry, even an internal one       called by Proposals.propose
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
 // per-member settings and load. Admitting a request allocates nothing unless caller limits or
@@ -235,8 +235,8 @@ export class Admission {
     return false;
   }
 
-  // The two methods below hold the closures of the rejection paths. V8 would otherwise allocate a
-  // context for the captured variables on every request.
+  // The rejection paths are separate methods because they create closures. If the closures were in
+  // the callers, V8 would allocate a context for the captured variables on every request.
 
   #rejectNoSpace(request: Rejectable): void {
     this.#deps.spaceAlarm.raiseThen(() => request.fail(Errors.NoSpace));

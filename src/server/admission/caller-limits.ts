@@ -12,7 +12,7 @@ import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { CallerLimits, MemberOptions } from "../options.ts";
 
-/** Idle users are evicted once this many users are tracked. */
+/** Maximum number of tracked users before the idle users are evicted. */
 const MAX_TRACKED_USERS = 1000;
 
 /** The in-flight requests and the token bucket of one connection or user. */

@@ -9,8 +9,8 @@
 // well.
 //
 // The same watermarks apply to V8's heap limit. Garbage can be half of a small member's memory, so
-// a full GC (about 30 ms) runs before a watermark is crossed. This is skipped on members with more
-// than about 1 GB, where garbage matters less and a collection takes longer.
+// a full GC (about 30 ms) runs before the member acts on a crossed watermark. The GC is skipped on
+// members with more than about 1 GB, where garbage matters less and a collection takes longer.
 //
 // Client buffers may use only the remaining headroom. Clients that send partial requests or do not
 // read their responses are therefore evicted before any new key is rejected.
@@ -34,20 +34,24 @@ const REJECTION_WATERMARK = 0.9;
 /** Hysteresis: clear a state only 5% below its watermark, to avoid flapping and log spam. */
 const HYSTERESIS = 0.05;
 /**
- * Reserved for unreferenced buffers, which V8 collects only after they have grown by this much. The
- * reserve is capped at a quarter of the memory in small containers.
+ * Memory that is reserved for unreferenced buffers, which V8 collects only after they have grown by
+ * 64 MiB. In small containers, the reserve is capped at a quarter of the memory.
  */
 const RESERVED_BYTES: number = 64 << 20;
-/** The fraction of memory allowed for old revisions under pressure, and the bytes per revision. */
+/** The fraction of memory that old revisions may use above the warning watermark. */
 const HISTORY_MEMORY_RATIO = 0.025;
+/** The memory that one old revision uses. */
 const HISTORY_RECORD_BYTES = 20;
-/** Leases without keys may use this fraction of memory before their grants are limited. */
+/** The fraction of memory that leases without keys may use before lease grants are limited. */
 const EMPTY_LEASE_MEMORY_RATIO = 0.15;
 /** Heap held by a lease without keys, including its expiry timer on the leader. */
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast memory fills when clients create keys at peak throughput. */
 const FILLED_BYTES_PER_MS = 20_000;
-/** Long keys exceed `FILLED_BYTES_PER_MS`, so this much index growth forces a measurement. */
+/**
+ * The growth of the key index that forces an early measurement, because long keys fill memory
+ * faster than `FILLED_BYTES_PER_MS`.
+ */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
 const MIN_PERIOD_MS = 500;
 const MAX_PERIOD_MS = 10_000;
@@ -122,9 +126,12 @@ export class MemoryAdmission {
   isExhausted = false;
   /** The maximum number of old revisions that auto-maintenance should keep. */
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
-  /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
+  /**
+   * The number of leases without keys above which api/leases/empty-lease-limit.ts limits each
+   * caller.
+   */
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;
-  /** While memory is exhausted, all puts are rejected once there are this many old revisions. */
+  /** The number of old revisions at which all puts are rejected while memory is exhausted. */
   #rejectAtRecords = 0;
   /** The number of old revisions at the last tick on which memory was exhausted. */
   #historyRecords = 0;
@@ -259,8 +266,9 @@ export class MemoryAdmission {
 
   /** Returns why a request cannot be proposed, or null. */
   checkProposal(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    // A huge deletion would OOM-kill every member that applies it, and again on each replay. Such
-    // deletions are rare in transactions, so those are checked only when memory is nearly full.
+    // A huge deletion would OOM-kill every member that applies it, and would do so again on each
+    // replay. Such deletions are rare in transactions, so transactions are checked only when memory
+    // is nearly full.
     const isDeletion = field === RequestField.DeleteRange;
     if (isDeletion || (this.#isWarned && field === RequestField.Txn)) {
       if (this.#deletesTooMuch(isDeletion, bytes, start, end)) return deletionTooLarge;

@@ -100,8 +100,8 @@ const KV_WRITE_METHODS: ReadonlySet<string> = new Set(
   ),
 );
 
-// In etcd, the lock and election services are in-process clients of the member and pass on only the
-// message of the member's errors. All their errors therefore have the code Unknown.
+// In etcd, the lock and election services are in-process clients of the member. They forward the
+// message of an error but not its code, so all their errors have the code Unknown.
 
 const LOCK_SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
 

@@ -208,8 +208,9 @@ export class QuotaReservation implements Waiter {
   }
 }
 
-// Tracks a prefix's usage of its quota. Keys are counted in the index, and bytes come from the
-// space accounting. Puts that have been proposed but not yet applied count too.
+// Tracks a prefix's usage of its quota. Keys are counted in the key index. Bytes come from the
+// space accounting, a tree of per-prefix counters (state/accounting). Puts that have been proposed
+// but not yet applied count too.
 
 /**
  * How long to cache a prefix's size. This member's puts are added to the cached value meanwhile.

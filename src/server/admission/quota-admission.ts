@@ -23,7 +23,7 @@ import type { MemberOptions } from "../options.ts";
 
 /**
  * How long a write waits for a compaction before it may exceed the quota. A compaction can take a
- * second on a busy host. At this delay, a client that writes 100 KB values adds only 400 KB/s.
+ * second on a busy host. This delay slows a client that writes 100 KB values to 400 KB/s.
  */
 const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */

@@ -24,7 +24,7 @@ export class SettingKeys {
   readonly #mvcc: Mvcc;
   readonly #prefix: string;
   readonly #maxCount: number;
-  /** Replaced, together with its counters, when a snapshot is installed. */
+  /** The per-prefix counters at the last read. Installing a snapshot replaces this object. */
   #space: SpaceUsage | undefined;
   #changeCount = -1;
 

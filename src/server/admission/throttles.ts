@@ -61,7 +61,8 @@ export class Throttles {
 
   constructor(deps: ThrottlesDeps) {
     this.#deps = deps;
-    // The margin is for expired keys, and for additions that race on different members.
+    // Read more than `MAX_THROTTLES` keys, because some may have expired, and because concurrent
+    // additions on different members can exceed the limit.
     this.#keys = new SettingKeys(deps.state.mvcc, THROTTLE_PREFIX, 2 * MAX_THROTTLES);
     this.refresh();
   }

@@ -1,7 +1,7 @@
 // Verifies and hashes passwords with bcrypt, which is deliberately slow (50 ms or more). To keep
 // logins from delaying other requests, bcrypt runs off the main thread (`PasswordHasher`), one job
-// at a time, behind a bounded queue (base/fair-queue.ts). Hosts are served round-robin, so that a
-// client that guesses passwords delays only its own host.
+// at a time, behind a bounded queue (base/fair-queue.ts). Client hosts are served round-robin, so
+// that a client that guesses passwords delays only the logins from its own host.
 //
 // A verified password is cached as a keyed hash, so repeated logins take microseconds. Identical
 // concurrent checks share one bcrypt run.

@@ -7,13 +7,16 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
  * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
- * many tokens as there are free slots, so at most half of this limit. Beyond that, a login evicts
- * the same user's least recently used token, never another user's.
+ * many tokens as there are free slots, so one user can fill at most half of the table. Beyond that,
+ * a login evicts the same user's least recently used token, and never another user's token.
  */
 const MAX_TOKENS = 400_000;
 /** The number of tokens that a user may always hold, even if the table is full. */
 const MIN_TOKENS_PER_USER = 100;
-/** Maximum number of expired tokens removed per login: more than a login adds, and little work. */
+/**
+ * Maximum number of expired tokens to remove per login. Removal outpaces the one token that a login
+ * adds, but stays cheap.
+ */
 const REMOVED_PER_LOGIN = 8;
 
 /** A user's tokens since the last password change, as a linked list in LRU order. */

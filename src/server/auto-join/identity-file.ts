@@ -14,7 +14,7 @@ import { MAX_MEMBERS_BYTES } from "./protocol.ts";
 
 export interface JoinIdentity {
   readonly id: bigint;
-  /** The founders of the cluster that this member has prepared to bootstrap; empty if none. */
+  /** The initial members of the cluster that this member has agreed to bootstrap, if any. */
   readonly founders: readonly MemberRecord[];
 }
 
@@ -66,7 +66,7 @@ export class IdentityFile {
     this.#disk.syncDirectory(this.#directory);
   }
 
-  /** Treats a corrupted file as missing, which at worst makes an empty member draw a new ID. */
+  /** Treats a corrupted file as missing, which at worst makes an empty member generate a new ID. */
   #read(path: string): JoinIdentity | undefined {
     if (!this.#disk.exists(path)) return undefined;
     const [id = "", founders = ""] = readSmall(this.#disk, path, 2 * MAX_MEMBERS_BYTES).split("\n");

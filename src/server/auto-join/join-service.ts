@@ -1,5 +1,6 @@
-// The part of --auto-join that runs in a member with data. It admits empty members, announces
-// itself to disconnected ones, and promotes this member if it has joined as a learner.
+// The part of --auto-join that runs in a member with data. It admits empty members (those without
+// data), announces itself to disconnected peers, and promotes this member if it has joined as a
+// learner. A joiner's predecessor is the existing member with the same peer URLs.
 //
 //   admit ─► linearizable read ─► find the predecessor ─► probe the URL ─► remove ─► add a learner
 //
@@ -97,7 +98,10 @@ export class JoinService {
     });
   }
 
-  /** Lets empty founders find the cluster through a member that is not in their configuration. */
+  /**
+   * Announces this member to disconnected peers, so that an empty peer can find the cluster even if
+   * its --initial-cluster does not list this member.
+   */
   #announce(self: MemberRecord): void {
     const { members, network, options } = this.#deps;
     const all = members.all();
@@ -120,7 +124,8 @@ export class JoinService {
         done(readError);
         return;
       }
-      // Find the predecessor before the probe, which then proves that its disk is gone.
+      // Find the predecessor first. If the probe then reaches the empty joiner at the same URLs,
+      // the predecessor's disk must be gone.
       const predecessor = members.all().find((member) => haveSameUrls(member, joiner));
       const obstacle = this.#checkJoiner(joiner, version, predecessor);
       if (obstacle !== undefined) {

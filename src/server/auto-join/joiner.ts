@@ -1,4 +1,6 @@
-// Decides how an empty member with --auto-join starts. It probes its peers in rounds:
+// Decides how a member with --auto-join starts when it is empty (has no data). The founders are the
+// members in --initial-cluster, and the coordinator is the first founder by name. A founder
+// prepares a cluster by saving the IDs of all founders. The member probes its peers in rounds:
 //
 //   a peer runs the cluster that this member has prepared   bootstrap
 //   a peer runs another cluster                             ask that peer to admit this member
@@ -182,7 +184,7 @@ export class Joiner {
       action: "admit",
       members: [this.#self],
       query: { version: ETCD_VERSION },
-      // Outlast the peer's own timeout, in order to learn its reason.
+      // Wait longer than the peer's own timeout, so that the peer's error arrives.
       timeoutMs: requestTimeoutMs(this.#deps.options) + PROBE_TIMEOUT_MS,
     } as const;
     this.#channel.send(peerUrls, request, (result) => {
@@ -211,7 +213,7 @@ export class Joiner {
     } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
   }
 
-  /** Bootstraps the cluster if all `others`, the other founders, prepare it. */
+  /** Asks the other founders to prepare the cluster, and bootstraps it if all of them do. */
   #prepare(others: readonly ProbedPeer[]): void {
     const founders = [this.#self, ...others.map(({ state }) => state.members[0]!)];
     this.#identity = this.#file.save({ id: this.#identity.id, founders });

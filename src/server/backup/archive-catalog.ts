@@ -1,8 +1,9 @@
 // Works out from file names alone what a backup destination can restore.
 //
-// The members of a timeline have the same log, so their files are interchangeable: a restore can
-// start from one member's full backup and continue with another member's segments. Files of
-// different timelines are never combined.
+// A timeline is one history of a cluster (timeline.ts), and a segment is a file of archived Raft
+// entries. The members of a timeline have the same log, so their files are interchangeable: a
+// restore can start from one member's full backup and continue with another member's segments.
+// Files of different timelines are never combined.
 
 import { isoTime } from "../../io/system-clock.ts";
 import { type BackupFile, parseBackupName } from "./backup-files.ts";
@@ -48,7 +49,9 @@ export interface RecoverableRange {
   readonly first: FullBackup;
   readonly toIndex: number;
   readonly toRevision: number;
-  /** The times that can be restored, in order. Between them, no member was known to be current. */
+  /**
+   * The periods that can be restored, in order. In the gaps, no member was known to be up to date.
+   */
   readonly periods: readonly Period[];
   /** The members whose files the range consists of. */
   readonly memberIds: readonly string[];
@@ -91,7 +94,10 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
   return [...timelines.values()].sort((a, b) => startMs(a) - startMs(b));
 }
 
-/** Returns the fewest of the sorted `segments` that lead as far as possible from `index`. */
+/**
+ * Returns the shortest sequence of segments that extends the log as far as possible beyond `index`.
+ * `segments` must be sorted by `fromIndex`.
+ */
 export function pathFrom(segments: readonly Segment[], index: number): Segment[] {
   const path: Segment[] = [];
   for (let at = 0, reached = index; ; ) {
@@ -194,7 +200,10 @@ export function findFork({ id, segments }: Timeline): string | undefined {
   );
 }
 
-/** Gaps are included, so that a missing file cannot redirect a restore to another timeline. */
+/**
+ * Reports whether the target lies between the timeline's first and last point. Gaps count as part
+ * of the timeline, so that a missing file cannot redirect a restore to another timeline.
+ */
 function spans({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
   if (target === undefined) return true;
   const [wanted, values] =

@@ -6,7 +6,7 @@ import type { BackupFile } from "./backup-files.ts";
 import type { BackupStore } from "./backup-store.ts";
 import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
 
-/** One S3 request. Parsing this many names takes about 1 ms. */
+/** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
 
 /** Finds the last segment of a timeline, unless it ends before `minIndex`. */

@@ -14,7 +14,10 @@ import {
   type WhenReachable,
 } from "./backups.ts";
 
-/** The segments that may wait for the destination, before scaling to the member's memory. */
+/**
+ * Maximum size of the log segments that are waiting for upload. The limit is scaled down on members
+ * with little memory.
+ */
 const MAX_ARCHIVE_QUEUE_BYTES = 64 << 20;
 
 /** What backups need from the process that runs the member. */

@@ -64,7 +64,7 @@ export class BackupSource {
     else if (confirmRead({ ready: done, fail: retry })) done();
   }
 
-  /** Pins a snapshot. `expected` comes from the in-memory index at exactly the same log entry. */
+  /** Pins a snapshot. `expected` summarizes the in-memory index at exactly the same log entry. */
   snapshot(
     ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void,
     failed: (error: Error) => void,

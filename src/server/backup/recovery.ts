@@ -295,7 +295,8 @@ async function* readAhead(
 }
 
 async function readSegment(source: ArchiveSource, segment: Segment): Promise<ArchivedEntry[]> {
-  // An empty segment has only its name to offer, and a running member may have replaced it.
+  // All information about an empty segment is in its name. Do not read the file, because a running
+  // member may have replaced it.
   if (segment.fromIndex === segment.toIndex) return [];
   const chunks: Uint8Array[] = [];
   for await (const chunk of source.read(segment.path)) chunks.push(chunk);

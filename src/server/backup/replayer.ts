@@ -18,7 +18,10 @@ import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
 import { writeSnapshot } from "./backups.ts";
 import type { ArchivedEntry } from "./segment.ts";
 
-/** The replay commits by size, so the limits of the backend are set out of reach. */
+/**
+ * The replay commits every `MAX_UNCOMMITTED_BYTES`, so the backend's own limits are set too high to
+ * trigger a commit.
+ */
 const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
 const COMPACTION_BATCH_LIMIT = 10_000;
@@ -49,7 +52,7 @@ export class Replayer {
   readonly #disk: Disk;
   readonly #path: string;
   readonly #backend: Backend;
-  /** Rejects if a commit fails, whose callback is then never called. */
+  /** Rejects if a commit fails, because the backend never calls the callback of a failed commit. */
   readonly #failure: Promise<never>;
   #hasFailed = false;
 
@@ -78,7 +81,8 @@ export class Replayer {
     this.unixMs = unixMs;
     const log = silentLogger;
     this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
-    // The limits of the member are not known. They only reject requests or apply again on load.
+    // The member's limits are not known, and the replay does not need them. They either only reject
+    // requests, or take effect again when the restored database is loaded.
     this.state = State.open({
       records: this.#backend,
       log,

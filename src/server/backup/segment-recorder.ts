@@ -1,11 +1,12 @@
 // Collects a member's applied entries into segments, and decides for which periods their times can
 // be trusted.
 //
-// A member stamps an entry when it applies it. That is usually milliseconds after the commit, but
-// much later on a member that was down or partitioned. Silence is ambiguous too: the cluster may be
-// idle, or this member may be cut off. So the member regularly confirms with a ReadIndex request
-// that it is up to date, and a segment claims only the window in which those confirmations were at
-// most `MAX_CONFIRMATION_AGE_MS` apart. On an idle cluster, an empty segment carries the window.
+// A member timestamps an entry when it applies the entry. That is usually milliseconds after the
+// commit, but much later on a member that was down or partitioned. An absence of entries is
+// ambiguous too: the cluster may be idle, or this member may be cut off. So the member regularly
+// confirms with a ReadIndex request that it is up to date. Each segment records the time window in
+// which those confirmations were at most `MAX_CONFIRMATION_AGE_MS` apart. On an idle cluster, the
+// member writes an empty segment just to record the window.
 
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -15,7 +16,10 @@ import type { Backend } from "../../storage/backend.ts";
 import { Proposal, RequestField, readProposal } from "../../wire/internal-raft-request.ts";
 import { type SegmentInfo, SegmentWriter } from "./segment.ts";
 
-/** Bounds the error of a restore to a time. Long enough to span a leader election. */
+/**
+ * Bounds how far a point-in-time restore can be from the requested time. It is long enough to span
+ * a leader election.
+ */
 export const MAX_CONFIRMATION_AGE_MS = 10_000;
 /** Handing a segment of this size to the worker thread takes about 2 ms. */
 const MAX_SEGMENT_BYTES = 4 << 20;

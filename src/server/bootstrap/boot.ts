@@ -10,7 +10,7 @@
 // It is never behind the snapshot record, because the database is committed first.
 //
 // If the database is corrupted and there are peers to repair it from, or if it was quarantined
-// earlier, the member starts on a placeholder (placeholder.ts).
+// earlier, the member starts on an empty placeholder database (placeholder.ts).
 
 import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
@@ -127,7 +127,10 @@ export interface Booted {
   readonly dataDir: DataDir;
   /** The index of the newest snapshot record. */
   readonly snapshotIndex: number;
-  /** Members of the cluster to join. The log will add them. */
+  /**
+   * The members of the existing cluster that this member joins. Log entries add them to the state
+   * later.
+   */
   readonly remotes: readonly MemberRecord[];
   /** Members of a new cluster, including this one. */
   readonly founders: readonly MemberRecord[];
@@ -433,8 +436,8 @@ function* restoreWith(
       log.info("restoring kvstore", fields);
       if (loader.recordCount > 0) forecast?.update(tookMs / (tookMs + leftMs));
     }
-    // Checkpoint only if that is faster than finishing. Small keys take as long to write as to
-    // read.
+    // Write a checkpoint only if that is faster than finishing the load. For small keys, writing
+    // the checkpoint takes as long as reading the records did.
     const checkpointMs = Math.min(tookMs, CHECKPOINT_MS_PER_KEY * loader.state.mvcc.index.keyCount);
     if (tookMs >= saveAtMs && leftMs > checkpointMs && loader.canCheckpoint) {
       yield* writePartialCheckpoint(loader, { ...deps, disk, random });
@@ -479,7 +482,7 @@ function* canBootstrapAgain(
   snapshotRecords: readonly WalSnapshot[],
 ): Generator<undefined, boolean> {
   if (backend.appliedIndex > 0) return false;
-  // The log may begin with a leader's snapshot, and then it cannot be read from the start.
+  // The log may begin with a leader's snapshot, in which case it cannot be read from the start.
   if ((snapshotRecords.at(-1)?.index ?? 0) > 0) return false;
   const { contents } = yield* readLogSteps(disk, directory, NO_SNAPSHOT);
   const { metadata, hardState, snapshots } = contents;
@@ -655,9 +658,10 @@ function newRaft(
   });
 }
 
-// Records the state that a member was restored to, for the lifetime of its data directory. Members
-// compare it, because members restored from different backups must not form a cluster. It is a
-// separate file, because later backups would include it if it were in the database.
+// Records a checksum of the state that a member was restored to, for the lifetime of its data
+// directory. Members compare these checksums, because members restored from different backups must
+// not form a cluster. The checksum is in a separate file, because later backups would include it if
+// it were in the database.
 
 const RESTORED_FILE_NAME = "quorate-restored";
 const { alarm, auth, authRoles, authUsers, lease } = Bucket;

@@ -70,7 +70,7 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   return { memberId, clusterId: cluster.clusterId, members: cluster.members };
 }
 
-/** Rejects with an Error if the others know that this member has run before. */
+/** Rejects with an Error if the other members know that this member has run before. */
 export async function checkNotBootstrapped(
   deps: Pick<JoinDeps, "network" | "name" | "members">,
 ): Promise<void> {

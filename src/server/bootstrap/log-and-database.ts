@@ -154,9 +154,9 @@ function isForeign({ members }: State, id: bigint): boolean {
 }
 
 /**
- * How long startup waits for the freelist scan. The scan's progress is lost if the process is
- * killed, so a long one continues in the background. Until it ends, the size of the records
- * approximates the bytes in use.
+ * How long startup waits for the scan that finds the database's free pages. The scan's progress is
+ * lost if the process is killed, so a long scan continues in the background. Until the scan ends,
+ * the size of the records approximates the bytes in use.
  */
 const FREELIST_SCAN_WAIT_MS = 5000;
 

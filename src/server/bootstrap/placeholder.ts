@@ -1,6 +1,7 @@
-// The database of a quarantined member (health/quarantine.ts). Raft and the peer transport need
-// the membership, which normally comes from the database. The placeholder gets it from the `.snap`
-// file at which the log begins; the log then replays the later changes. It has no other content.
+// The placeholder database on which a quarantined member runs (health/quarantine.ts). Raft and the
+// peer transport need the membership, which normally comes from the database. The placeholder
+// contains only the membership, taken from the `.snap` file at which the log begins. Replaying the
+// log then applies the later membership changes.
 
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";

@@ -1,4 +1,5 @@
-// Keeps members of a cluster's previous incarnation out of a restored or forced cluster.
+// Keeps members of a cluster's previous incarnation out of the cluster. A new incarnation begins
+// with each restore from a backup and each --force-new-cluster.
 //
 // Member and cluster IDs are derived from the peer URLs and the token, so a restore with the old
 // token reproduces them, and --force-new-cluster keeps them. A host that missed the recovery then
@@ -7,8 +8,8 @@
 //
 // A new ID or an extra header would shut out stock etcd members restored from the same file. So we
 // use something that etcd already exposes: a restore erases all client URLs from the membership,
-// and each member publishes its own through the log when it starts. A peer whose GET /members shows
-// it as published, although our log has no such entry, took part in some other log.
+// and each member publishes its URLs through the log when it starts. If a peer's GET /members shows
+// that the peer has published, but our log has no such entry, the peer took part in another log.
 //
 //   peer                                  admitted when
 //   restored with us, not yet published   it lists itself as unpublished; or we were restored late
@@ -20,9 +21,9 @@
 // joined while we were down. The drawback is that we must then reach one admitted peer before we
 // can follow those members.
 //
-// Only members that were restored or forced have this guard. It has one blind spot: if this member
-// never started in the old incarnation, it cannot recognize an old member until it has published
-// itself.
+// Only members that were restored or started with --force-new-cluster have this guard. The guard
+// has one blind spot: if this member never started in the old incarnation, it cannot recognize an
+// old member until it has published its own client URLs.
 
 import { dirname } from "node:path/posix";
 import type { Logger } from "../../base/log.ts";
@@ -105,7 +106,7 @@ class IncarnationGuard implements Network {
   readonly #peers = new Map<bigint, readonly string[]>();
   /** Admitted peers, including vouched-for members whose addition we have not applied yet. */
   readonly #admitted = new Set<bigint>();
-  /** The last sender since the previous probe that is not in our membership. */
+  /** The latest sender of a message, since the previous probe, that is not in our membership. */
   #unknownSender: bigint | undefined;
   #nextWarningMs = 0;
   /** Set from the time a probe is scheduled until it has finished. */
@@ -140,8 +141,8 @@ class IncarnationGuard implements Network {
     });
   }
 
-  // Do not dial a peer before it is admitted, because an old one could respond that we have been
-  // removed, which would stop this member.
+  // Do not dial a peer before it is admitted, because a peer from the old incarnation could respond
+  // that we have been removed, which would stop this member.
   addPeer(id: bigint, urls: readonly string[]): void {
     this.#peers.set(id, urls);
     if (this.#admissions.unverified.has(id)) this.#scheduleProbe(0);

@@ -116,8 +116,8 @@ export class Leadership {
 
   /**
    * Transfers leadership before shutdown, to the voter that has been connected the longest. If that
-   * voter also shuts down, tries the next, so that stopping a whole cluster does not wait for a
-   * timeout.
+   * voter also shuts down, the next voter is tried, so that stopping a whole cluster does not wait
+   * for a timeout.
    */
   transferForShutdown(done: () => void): void {
     const { clock, log, raft, members, memberId, options } = this.#deps;
@@ -146,7 +146,8 @@ export class Leadership {
       done();
     };
     const moveToNext = (): void => {
-      // The quarantine may have ended since the last contact, so such a voter is a last resort.
+      // Prefer voters that are not quarantined. A quarantined voter is still tried as a last
+      // resort, because its quarantine may have ended since the last contact.
       const healthy = voters.filter((id) => !this.#deps.isQuarantined(id));
       const target = this.#longestConnected(healthy) ?? this.#longestConnected(voters);
       if (target === undefined) finish(Errors.Unhealthy);

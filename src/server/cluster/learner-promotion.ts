@@ -34,7 +34,7 @@ interface ForwardedPromotion {
   readonly token: string | undefined;
   readonly untilMs: number;
   readonly done: MembersDone;
-  /** The member was a learner when the client asked for its promotion. */
+  /** True if the member was a learner when the client asked for its promotion. */
   readonly wasLearner: boolean;
   /** True after an attempt without a usable response, which may have succeeded. */
   isInDoubt: boolean;

@@ -120,7 +120,7 @@ export class Membership {
     this.#propose("ConfChangeAddNode", id, encodePromotion(id), done);
   }
 
-  // --- called by the loop
+  // --- Called by the Ready loop
 
   /** Prepares the response to an applied or rejected change, if this member proposed it. */
   settle(outcome: ConfChangeOutcome): void {
@@ -156,7 +156,10 @@ export class Membership {
     for (const respond of responses) respond();
   }
 
-  /** Called on every tick: retries, and fails requests that have timed out. */
+  /**
+   * Called on every tick. Proposes the changes that Raft has not accepted yet, and fails the
+   * requests that have timed out.
+   */
   expire(): void {
     const before = this.#deps.clock.monotonicMs() - this.#timeoutMs;
     for (const [idLow, pending] of this.#pending) {

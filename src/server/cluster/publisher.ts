@@ -34,7 +34,8 @@ interface PublisherDeps {
 }
 
 /**
- * Delay before retrying a failed proposal. Each attempt adds this much, up to an election timeout.
+ * Delay before retrying a failed proposal. It is multiplied by the number of attempts, up to an
+ * election timeout.
  */
 const RETRY_MS = 100;
 /** Delay before the first resend, in election timeouts. It doubles with each resend. */

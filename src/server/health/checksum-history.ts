@@ -16,8 +16,8 @@ export interface ChecksumSample {
 export const CHECKSUM_FORMAT = 2;
 const SAMPLE_INTERVAL = 64;
 /**
- * The number of entries by which `settled` trails the newest sample. That is tens of milliseconds
- * at peak throughput.
+ * The number of entries by which `laggingSample` trails the newest sample. That is tens of
+ * milliseconds at peak throughput.
  */
 const SETTLED_LAG = 16 * SAMPLE_INTERVAL;
 /** Covers 262,144 entries, which is five seconds at peak throughput. */

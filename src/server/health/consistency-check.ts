@@ -1,13 +1,14 @@
 // The default consistency check. Members that have applied the same log must have the same data,
 // but Raft cannot detect a restore from a different backup, a copied data directory or a bug in
-// apply. Neither can the scrubber, because such a database is internally consistent.
+// apply. The scrubber (the background check of the database file) cannot either, because such a
+// database is internally consistent.
 //
 //   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recently sampled index
 //                ◄─ revision and checksum now, at its newest sample, and at n
 //
-// Almost always, one of these log indexes is known to all members, and divergence.ts evaluates the
-// checksums at that index. Members that are slow or down are compared later. A peer that runs etcd
-// responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound its cost.
+// Almost always, all members have a sample at one of these log indexes, and divergence.ts evaluates
+// the checksums at that index. Members that are slow or down are compared later. A peer that runs
+// etcd responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound its cost.
 //
 // A member that was just restored from a backup compares itself with its peers before it joins Raft
 // (`compareRestored`). Every member remembers the state it was restored to, so that members that
@@ -72,6 +73,7 @@ interface ChecksumResponse {
   readonly cluster: string;
   readonly restored?: ChecksumSample | undefined;
   readonly isQuarantined: boolean;
+  /** The peer's checksum samples. */
   readonly marks: readonly ChecksumSample[];
   readonly report?: string;
 }
@@ -129,7 +131,10 @@ export class ConsistencyCheck {
     return this.#checksumDetector.suspects(memberId) || this.#hashKvDetector.suspects(memberId);
   }
 
-  /** Reports whether two comparisons in a row have found a member outside the majority. */
+  /**
+   * Reports whether two consecutive comparisons have found that a member's data differs from the
+   * majority's.
+   */
   hasDiverged(id: bigint): boolean {
     return this.#checksumDetector.hasDiverged(id) || this.#hashKvDetector.hasDiverged(id);
   }
@@ -285,7 +290,7 @@ export class ConsistencyCheck {
     });
   }
 
-  /** Returns the revisions and checksums at the log index that most members know. */
+  /** Returns the revisions and checksums at the log index for which most members have a sample. */
   #checksumsOf(results: readonly ProbeResult[], before: ChecksumSample | undefined): Digests {
     const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
     for (const { member, response } of results) {

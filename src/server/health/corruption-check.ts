@@ -213,7 +213,7 @@ export class CorruptionCheck {
 
   get #canCompare(): boolean {
     const { mvcc, compaction } = this.#deps.state;
-    // The live count of a half-applied transaction does not belong to any revision.
+    // While a transaction is partially applied, the count of live keys matches no revision.
     return !mvcc.isPaused && compaction.current === undefined && this.#isHashStable;
   }
 

@@ -1,4 +1,4 @@
-// Serves the time series, event log and client activity of any member through any member.
+// Lets a client fetch one member's time series, event log and client activity through any member.
 //
 // A browser can usually reach only the member that served the console, because of its content
 // security policy and the other members' certificates. That member therefore fetches the data over

@@ -175,7 +175,10 @@ export class Health {
     return Buffer.from(encodeMemberReport(this.localReport())).toString("base64");
   }
 
-  /** Returns the resources of this member. Prefix quotas reveal key names, so they are optional. */
+  /**
+   * Returns the resources of this member. Prefix quotas are optional, because they reveal key
+   * names.
+   */
   resources(includePrefixQuotas: boolean): Resource[] {
     const memberResources = this.#resources(this.#deps.processStats?.());
     return includePrefixQuotas ? [...memberResources, ...this.#prefixQuotas()] : memberResources;
@@ -434,7 +437,7 @@ function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | un
 const ANONYMOUS_ERROR =
   /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
 
-/** The error of a backup can contain key names, checksums and the location. */
+/** Hides the error of a backup, because it can contain key names, checksums and the location. */
 function withoutError<Status extends { readonly lastError: string }>(status: Status): Status {
   return status.lastError ? { ...status, lastError: "visible to administrators only" } : status;
 }

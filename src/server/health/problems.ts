@@ -60,7 +60,7 @@ interface Cluster extends ClusterObservation {
   readonly reporter: string;
   readonly voters: readonly MemberHealth[];
   readonly hasQuorum: boolean;
-  /** The members that responded with a report. Reports of the others are stale. */
+  /** The members that responded with a report. The reports of the other members are stale. */
   readonly reporting: readonly ReportingMember[];
 }
 
@@ -312,7 +312,7 @@ function replicationProblems(cluster: Cluster): Problem[] {
 }
 
 function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] {
-  // A single member is a deliberate choice. Two are less available than one.
+  // Running one member is a deliberate choice, but two members are less available than one.
   if (voters.length !== 2 || !hasQuorum) return [];
   const learner = members.find(({ role }) => role === "learner");
   return [

@@ -25,8 +25,8 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 
 /**
- * For this many ticks, a former leader keeps forwarding the proposals that followers still send to
- * it.
+ * The number of ticks for which a former leader keeps forwarding the proposals that followers still
+ * send to it.
  */
 const FORWARDING_TICKS = 2;
 

@@ -6,12 +6,12 @@
 // Raft never sends a snapshot to a member whose log is up to date, and faking an outdated log would
 // violate the guarantee that acknowledged entries are kept. So the snapshot bypasses Raft. It uses
 // the normal transfer, with verification at both ends, but its MsgSnap has term 0, and any Quorate
-// peer can send it. The peer pushes it to the member's registered URL, so the endpoint discloses no
-// data to its caller.
+// peer can send it. The peer pushes the snapshot to the member's registered URL, so the endpoint
+// discloses no data to its caller.
 //
-// The log is not touched. Startup accepts any database that lies between the log's last snapshot
-// record and its last entry. The copy is therefore put in place only once the log has durably
-// caught up with the copy, and no snapshot records are written in the meantime.
+// The repair does not change the log. Startup accepts any database whose applied index lies between
+// the log's last snapshot record and its last entry. The copy is therefore put in place only once
+// the log has durably caught up with the copy, and no snapshot records are written in the meantime.
 
 import type { Logger } from "../../base/log.ts";
 import {
@@ -176,7 +176,7 @@ export class Repair {
   }
 }
 
-/** Handles a quarantined member's request on a healthy one. */
+/** Runs on a healthy member, and handles a quarantined member's request for a snapshot. */
 export function handleRepairRequest(
   { method, path }: PeerRequest,
   deps: {

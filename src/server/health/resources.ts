@@ -66,7 +66,8 @@ function severityOf({ kind, used, limit }: Measurement, exhaustedInMs: number): 
   const isWithin = (seconds: number): boolean =>
     exhaustedInMs >= 0 && exhaustedInMs < 1000 * seconds;
   const isCritical =
-    // A full prefix is the quota working as intended, and other clients are not affected.
+    // A full prefix is never critical, because its quota is working as intended and other clients
+    // are not affected.
     kind !== "prefix-quota" &&
     isWithin(THRESHOLDS.exhaustionCriticalSeconds) &&
     used >= THRESHOLDS.exhaustionCriticalMinRatio * limit;

@@ -2,9 +2,10 @@
 // do. Startup does not read every record (state/mvcc/index-checkpoint.ts), and clients may not read
 // a corrupted page for months, by which time the other replicas could be corrupted too.
 //
-// A pass pins one committed state and verifies it (storage/verify.ts); the backend reports what it
-// finds. The first pass begins at startup. It is rate-limited by pausing between steps, rather than
-// run in the member's JobQueue, which would give it half of the thread.
+// A pass pins one committed state and verifies it (storage/verify.ts). The backend reports any
+// corruption that the pass finds. The first pass begins at startup. A pass is rate-limited by
+// pauses between its steps. It does not run in the member's JobQueue, which would give it half of
+// the thread.
 //
 // A pinned state keeps the file from shrinking, so a defragmentation cancels the pass, which starts
 // over afterwards.
@@ -19,7 +20,7 @@ import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
 
 /** About a tenth of one core with 256-byte values. A 2 GiB database takes under a minute. */
 const MAX_BYTES_PER_SECOND = 64 << 20;
-/** Between two passes, wait at least this many times as long as the last one took. */
+/** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
 /** Delay before retrying a pass that was canceled by a defragmentation. */
 const RETRY_MS = 1000;
@@ -97,7 +98,7 @@ export class Scrubber {
     }
     job.whenReady(() => {
       if (this.#pass !== pass) return;
-      // A step that ended at a disk read has already waited.
+      // Do not pause after a step that ended early at a disk read, because the read was a pause.
       this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
     });
   }

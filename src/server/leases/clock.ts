@@ -8,9 +8,9 @@
 //                                                                ├ rejected: retry after a delay
 //                                                                └ timed out: never retry
 //
-// A revoke that timed out is in this leader's log. Either it is applied eventually, or this member
-// loses leadership and drops all timers. Proposing it again could revoke a new lease that was
-// granted with the same ID in between.
+// A revoke that timed out is in this leader's log. Either the revoke is applied eventually, or this
+// member loses leadership and drops all timers. Proposing it again could revoke a new lease that
+// was granted with the same ID in between.
 //
 // Revokes are rate-limited to leave capacity for client requests. A new leader also staggers the
 // expiry times if many leases would expire together.
@@ -93,8 +93,9 @@ export class LeaseClock implements LeaseListener {
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
   #isPrimary = false;
-  /** The revokes in flight, with the number of keys that each deletes, and the total. */
+  /** The revokes in flight, with the number of keys that each deletes. */
   readonly #outstanding = new Map<LeaseTimer, number>();
+  /** The total number of keys that the revokes in flight delete. */
   #outstandingKeys = 0;
   #timer: Timer | undefined;
   #timerAtMs = Number.POSITIVE_INFINITY;
@@ -212,7 +213,7 @@ export class LeaseClock implements LeaseListener {
   }
 
   checkpointed(lease: Lease): void {
-    // A previous leader may have proposed this checkpoint before this one renewed the lease.
+    // A previous leader may have proposed this checkpoint before this leader renewed the lease.
     const timer = this.#timers.find(lease.id);
     if (lease.remainingTtl > 0 && timer?.isCheckpointed === false) timer.checkpointCount++;
   }
@@ -270,7 +271,7 @@ export class LeaseClock implements LeaseListener {
       this.#outstandingKeys += timer.lease.slots.size;
     }
     if (expired.length > 0) this.#confirmAndRevoke(expired);
-    // At the limit, the next response to a revoke arms the timer.
+    // If no more revokes may be in flight, the next completed revoke arms the timer instead.
     if (this.#mayRevoke) this.#arm();
   };
 
@@ -335,7 +336,8 @@ export class LeaseClock implements LeaseListener {
 }
 
 /**
- * Caps a timer's delay, because longer ones overflow the runtime's timers. The timer is rearmed.
+ * Maximum delay of a timer, because a longer delay overflows the runtime's timers. A timer that
+ * fires early because of this limit is rearmed.
  */
 const MAX_TIMER_MS = 24 * 3600 * 1000;
 
@@ -345,8 +347,9 @@ function leaseText(id: bigint): string {
 }
 
 // Starts the timers of all leases incrementally when a member becomes the leader. A cluster can
-// have a million leases, and a leader that blocked for seconds would be replaced by another that
-// does the same. A lease that is renewed in the meantime has its timer started immediately.
+// have a million leases. A leader that started all timers in one step would block for seconds and
+// be replaced, and so would its successor. A lease that is renewed in the meantime has its timer
+// started immediately.
 
 /** Leases per step, which takes about 0.5 ms. */
 const STEP_LEASES = 250;
@@ -356,7 +359,8 @@ const STEP_LEASES = 250;
  */
 const FIRST_CHECKPOINT_DELAY_MS = 2000;
 /**
- * Minimum delay per existing lease, so that checkpoints for a million leases do not flood the log.
+ * Minimum delay of the first checkpoint, per existing lease, so that the checkpoints of a million
+ * leases do not flood the log.
  */
 const CHECKPOINT_DELAY_MS_PER_LEASE = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
@@ -481,7 +485,8 @@ interface CheckpointDeps {
 class LeaseCheckpoints {
   readonly #deps: CheckpointDeps;
   /**
-   * One item per lease that needs checkpoints. Items made stale by a renewal are fixed up lazily.
+   * One item per lease that needs checkpoints. An item whose time is outdated after a renewal is
+   * corrected when it is popped.
    */
   readonly #heap = new Heap<ScheduledCheckpoint>((a, b) => a.atMs < b.atMs);
   #lastRunMs = Number.NEGATIVE_INFINITY;
@@ -535,7 +540,7 @@ class LeaseCheckpoints {
       timer.checkpointCount++;
       checkpoints.push({ id: timer.lease.id, remainingTTL });
     }
-    // If this fails, the next leader gives these leases more time than necessary.
+    // If the write fails, the next leader only gives these leases more time than necessary.
     if (checkpoints.length === 0) return;
     const { sharesCheckpoints } = this.#deps;
     this.#write(

@@ -7,7 +7,7 @@
 // All numbers are signed 64-bit little-endian integers.
 
 export const RENEWAL_BATCH_PATH = "/quorate/leases";
-/** Maximum leases per request. The leader renews this many in about a millisecond. */
+/** Maximum number of leases per request. The leader renews a full batch in about a millisecond. */
 export const MAX_RENEWAL_BATCH_SIZE = 1024;
 /** The leader could not complete this renewal in time, or is no longer the leader. */
 export const RETRY_TTL = -1n;

@@ -386,7 +386,8 @@ export class WriteRate {
   }
 }
 
-// Before the leader compacts, it queries its peers for the history that their clients still need.
+// Before the leader compacts, it queries its peers for the history that their clients still need. A
+// compaction is urgent if the quota or memory is about to run out.
 //
 //   peer                          normal compaction           urgent compaction
 //   reports its needs             up to what its clients need up to what its unsynced watchers need
@@ -410,7 +411,7 @@ interface RetentionNeeds {
 
 /** The combined needs of all peers that reported them. */
 export interface PeerRetentionNeeds extends RetentionNeeds {
-  /** Why the result may be incomplete; null if every peer is accounted for. */
+  /** The reason why the needs of some peer are unknown, or null if every peer is accounted for. */
   readonly unknown: string | null;
 }
 

@@ -1,10 +1,10 @@
 // Runs scheduled compactions in the background. The work (state/mvcc/compaction.ts) is divided into
 // time slices with pauses in between, to limit the impact on request latency.
 //
-// `--compaction-sleep-interval` is the minimum pause per batch of records. It is divided among the
-// batch's slices, because five slices in a row would noticeably delay requests. Deletions reach the
-// disk with the backend's next regular commit. etcd commits after each batch, which blocks the log
-// for two syncs every few milliseconds.
+// `--compaction-sleep-interval` is the minimum pause per batch of records. The pause is divided
+// among the batch's slices, because five slices in a row would noticeably delay requests. Deletions
+// reach the disk with the backend's next regular commit. In contrast, etcd commits after each
+// batch, which blocks the log for two syncs every few milliseconds.
 
 import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
@@ -37,7 +37,9 @@ const FALLING_BEHIND_RATIO = 1 / 32;
 const MAX_PAUSE_MS = 50;
 /** Retry delay while readers or the index checkpoint still need the revisions. */
 const BLOCKED_RETRY_MS = 10;
-/** Limits the bytes that one commit deletes, because it holds the affected pages in memory. */
+/**
+ * Limits the bytes that one commit deletes, because a commit holds the affected pages in memory.
+ */
 const MAX_COMMIT_BYTES = 4 << 20;
 
 class CompactionMetrics {

@@ -1,5 +1,6 @@
-// The auto-maintenance policy: a pure function from measurements to the next action. That makes
-// every case one row of a table-driven test, and lets the simulator run the production code.
+// The auto-maintenance policy: a pure function from measurements to the next action. Because the
+// function is pure, every case is one row of a table-driven test, and the simulator can run the
+// production code.
 //
 // The priorities are, in order: accept writes, keep five minutes of history, keep the file small.
 //
@@ -42,15 +43,15 @@ const RESERVE_FACTOR = 2;
  * How much history to keep above the low watermark. Kubernetes informers reconnect within minutes.
  */
 export const HISTORY_WINDOW_MS: number = 5 * 60_000;
-/** A high write rate counts as a flood only after this long, which excludes bursts. */
+/** Minimum duration of a high write rate before it counts as a flood. It excludes short bursts. */
 const MIN_FLOOD_MS = 60_000;
 /** The fraction of the quota that the history window may occupy during a flood. */
 const FLOOD_WINDOW_RATIO = 0.25;
 /** A compaction is worthwhile only if it reclaims this fraction of the quota. */
 const MIN_COMPACTION_GAIN = 0.05;
 /**
- * Defragment when the file is this many times the bytes in use. Allowing for partially filled
- * pages, this keeps the file below twice the size of its records.
+ * The ratio of the file size to the bytes in use at which the file is defragmented. Allowing for
+ * partially filled pages, this keeps the file below twice the size of its records.
  */
 const MAX_BLOAT = 1.5;
 /** A defragmentation is worthwhile only if it reclaims this fraction of the quota. */
@@ -217,8 +218,8 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   );
   const goalRevision = Math.min(retainedRevision, revisionToReclaim(inputs, goalBytes));
   const target = isUrgent ? Math.max(oldestRecentRevision, goalRevision) : oldestRecentRevision;
-  // The gain is only an estimate, so just before writes are rejected, compact everything that the
-  // retention flag allows.
+  // The reclaimable space is only an estimate, so just before writes are rejected, compact
+  // everything that the retention flag allows.
   const isLastResort = usage >= CRITICAL_WATERMARK;
   const minRevision = Math.min(
     revisionToReclaim(inputs, minGainBytes),
@@ -305,10 +306,9 @@ interface Sample {
 
 /**
  * Tracks which history counts as recent: the last five minutes, or less during a write flood. A
- * flood is when clients have continuously written half of the quota, at a rate at which five
- * minutes of history would not fit. Keeping as much as fits would gain only a few seconds of
- * history, and would hold the store so close to its quota that any delay in compaction stalls
- * writes.
+ * flood means that clients have continuously written half of the quota, so fast that five minutes
+ * of history would not fit. Keeping as much history as fits would gain only a few seconds, and
+ * would hold the store so close to its quota that any delay in compaction stalls writes.
  */
 export class HistoryWindow {
   readonly #quotaBytes: number;

@@ -3,7 +3,7 @@
 //
 //   normally        every 10 s; every second while the NOSPACE alarm is active
 //   under pressure  also after applied entries, at most every 100 ms. Pressure means that the file
-//                   is above the low watermark or that NOSPACE is active.
+//                   is larger than half of the quota or that NOSPACE is active.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";

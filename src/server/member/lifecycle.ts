@@ -3,7 +3,8 @@
 //   start   listen to peers ─► verify a restored backup ─► tick ─► start services ─► campaign
 //   stop    transfer leadership ─► stop services ─► drain the loop ─► checkpoint ─► close files
 //
-// Consensus outlives the services: a quarantined member stops all services but keeps voting.
+// Services are the components with background activity. Raft is not one of them, so a quarantined
+// member (one whose database is corrupted) stops all services but keeps voting.
 
 import { BufferPool } from "../../base/buffer-pool.ts";
 import type { CorruptionError } from "../../base/corruption-error.ts";
@@ -104,7 +105,8 @@ export class Lifecycle {
     peers.isParticipating = true;
     this.#tick = every(clock, tickMs, onTick);
     if (this.#isQuarantined) {
-      // There is nothing to publish: the member is ready to report that it is unavailable.
+      // A quarantined member does not publish its client URLs. It is ready now, so that it can
+      // report that it is unavailable.
       repair?.start();
       loop.wake();
       owner.onReady();
@@ -152,8 +154,8 @@ export class Lifecycle {
       loop.stop(() => checkpointer.saveFinal(close));
       return;
     }
-    // Do not wait for the loop: an error may have interrupted it, or it may be waiting for a
-    // snapshot that the next startup installs.
+    // Do not wait for the loop, because an error may have interrupted it, or it may be waiting for
+    // a snapshot that only the next startup installs.
     loop.stop(() => {});
     const closeWhenIdle = (): void => {
       if (wal.isIdle) close();

@@ -41,9 +41,9 @@ import type { PeerRequests } from "./peer-requests.ts";
 import type { MemberStatus } from "./status.ts";
 
 /**
- * A wired member, as returned by `createMember`. It is for the code that owns the member: the
- * daemon, `api/api.ts`, the metrics and tests. Handlers and components never receive it; they
- * declare an interface for what they need.
+ * A member with all its components connected, as returned by `createMember`. This interface is for
+ * the code that owns the member: the daemon, `api/api.ts`, the metrics and tests. Handlers and
+ * components never receive it, and instead declare an interface for what they need.
  */
 export interface Member {
   /** See `Lifecycle` for `start`, `stop` and `abandon`. */
@@ -103,6 +103,6 @@ export interface Member {
   readonly consistency: ConsistencyCheck;
   readonly corruption: CorruptionCheck;
   readonly scrubber: Scrubber;
-  /** Set only while the member runs on a placeholder database. */
+  /** Set only while the member is quarantined and is waiting for a copy of a peer's database. */
   readonly repair: Repair | undefined;
 }

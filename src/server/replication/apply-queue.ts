@@ -41,7 +41,7 @@ export interface ApplyHooks {
    * if it needed none. Between entries, it also waits until the backend is no longer overloaded.
    */
   whenReady(task: () => void): void;
-  /** The monotonic clock as read after the last entry. */
+  /** The reading of the monotonic clock after the last entry was applied. */
   readonly nowMs: number;
 }
 

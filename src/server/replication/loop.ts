@@ -58,8 +58,8 @@ export interface LoopHooks extends ApplyHooks {
 }
 
 /**
- * A leader transfers leadership if a follower's disk has been ahead of its own for this many
- * election timeouts. An election on slow disks takes about as long.
+ * How long a follower's disk must be ahead of the leader's, in election timeouts, before the leader
+ * transfers leadership. An election on slow disks takes about as long.
  */
 const OUTPACED_TIMEOUTS = 2;
 /**
@@ -78,7 +78,7 @@ export class Loop {
   readonly #commitDeferral: CommitDeferral;
   readonly #queue: ApplyQueue;
   #currentReady: Ready | undefined;
-  /** How many of `#current.committed` were given to the apply queue. */
+  /** The number of entries in `#currentReady.committed` that were passed to the apply queue. */
   #appliedCount = 0;
   #durableIndex: number;
   #submittedCommit = 0;
@@ -148,7 +148,7 @@ export class Loop {
     });
   }
 
-  /** Calls the callback of `stop` if no work is in progress. */
+  /** Calls the callback that was passed to `stop`, if no work is in progress. */
   #checkIdle(): void {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#currentReady === undefined || this.#whenDrained !== undefined;
@@ -380,7 +380,8 @@ function isConfChange(entry: Entry): boolean {
 //      └─ ≤ 5 ms apart ─┘    └ piggybacked          └──── 5 ms ────┘
 
 /**
- * Maximum delay of a commit index. The leader is under load if entries are at most this far apart.
+ * Maximum time for which a new commit index is deferred. The leader also counts as under load if
+ * its batches of entries are no further apart than this.
  */
 const MAX_COMMIT_DELAY_MS = 5;
 

@@ -346,8 +346,8 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
 /**
- * Exceeds what followers forward during an election, because each sends one message per Ready
- * cycle.
+ * Maximum number of held messages. Followers forward fewer during an election, because each
+ * follower sends only one message per Ready cycle.
  */
 const MAX_HELD_MESSAGES = 1000;
 

@@ -57,7 +57,7 @@ type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
  * requests are rejected immediately.
  */
 const MAX_HELD_PROPOSALS = 5000;
-/** How often to check for free space. A compaction frees some with each commit. */
+/** How often to check for free space. A compaction frees some space with each commit. */
 const SPACE_RETRY_MS = 5;
 /** How long a write may wait for space. etcdctl times out after five seconds. */
 const MAX_SPACE_WAIT_MS = 4000;
@@ -68,7 +68,7 @@ const MAX_SPACE_WAIT_MS = 4000;
  */
 const LOST_GRACE_ELECTIONS = 0.5;
 
-/** The leader's log has too many uncommitted entries. */
+/** The error for a proposal that Raft drops because the leader has too many uncommitted entries. */
 export const proposalDropped: RpcError = new RpcError(Code.Unknown, "raft proposal dropped");
 
 const timeouts: readonly RpcError[] = [
@@ -160,8 +160,9 @@ export class Proposals implements Proposer, ProposalLoad {
   #spaceTimer: Timer | undefined;
   /** The term of the leader that receives new proposals. */
   #term = 0;
-  /** Requests that were proposed to an earlier leader, and the time at which they count as lost. */
+  /** The IDs of the pending requests that were proposed to an earlier leader. */
   #inDoubt: readonly number[] = [];
+  /** The time at which the requests in `#inDoubt` count as lost. */
   #lostMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
@@ -426,10 +427,14 @@ export class Proposals implements Proposer, ProposalLoad {
 //
 //   slot of an ID = ID mod size        tail ─► … □ ■ □ ■ ■ ■ ◄─ newest
 //
-// A Map accounted for 5% of the time of a put. Every ID from `tail` to the newest occupies a slot,
-// so one slow request keeps all later slots in use. The request timeout bounds that.
+// With a Map, these lookups took 5% of the time of a put. The drawback of the ring is that every ID
+// from `tail` to the newest occupies a slot, so one slow request keeps all later slots in use until
+// it times out.
 
-/** Initial number of slots, more than a busy member has clients. The ring grows by doubling. */
+/**
+ * Initial number of slots. It exceeds a busy member's number of clients. The ring grows by
+ * doubling.
+ */
 const INITIAL_SLOTS = 1024;
 
 export class WaiterRing<Waiter> {

@@ -1,6 +1,7 @@
 // Linearizable reads (ReadIndex, Raft dissertation §6.4). A read may be served once the leader has
 // confirmed its leadership and this member has applied everything that was committed when the read
-// arrived. Reads are batched: all that arrive before a round starts share it.
+// arrived. Reads are batched: all reads that arrive before a ReadIndex round starts share that
+// round.
 //
 //   confirm() ──► next ──(round starts)──► raft.readIndex(id) ──► read index known
 //                                                └──► waiting for appliedIndex ≥ it ──► ready

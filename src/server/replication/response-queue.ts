@@ -6,7 +6,7 @@ import type { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 
-/** Sending this many responses takes up to 0.5 ms. */
+/** The number of responses to send per step, which takes up to 0.5 ms. */
 export const RESPONSES_PER_STEP = 256;
 
 interface Group<Item> {

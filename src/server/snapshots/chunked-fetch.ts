@@ -4,10 +4,10 @@
 //                            the key index by reading every record
 //   GET /quorate/database    the rest of the database, to resume after a broken connection
 //
-// Both are optimizations. The database identifies its checkpoint, and the checkpoint is
-// checksummed, so on any error the follower just continues without it. An etcd leader responds with
-// 404. An etcd follower never sends these requests, so the leader does not keep a failed transfer
-// open for it.
+// Both are optimizations. The database stores the ID of its checkpoint, and the checkpoint is
+// checksummed, so on any error the follower just continues without the checkpoint. An etcd leader
+// responds with 404. An etcd follower never sends these requests, so the leader does not keep a
+// failed transfer open for an etcd follower.
 //
 // The peer port may have no TLS, and the database holds every value and password hash. Each
 // transfer therefore has a random secret, which the leader sends only to the follower's peer URL,
@@ -54,7 +54,10 @@ const RESUME_TIMEOUT_MS = 7000;
 const IDLE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 const MAX_RETRIES = 40;
-/** How long a complete database waits for its checkpoint. The leader times out after a minute. */
+/**
+ * How long a follower that has the whole database waits for the checkpoint. The leader times out
+ * after a minute.
+ */
 const CHECKPOINT_TIMEOUT_MS = 20_000;
 /** Leaves the last free disk space to the WAL and the database itself. */
 const MIN_FREE_BYTES = 4 * WAL_RESERVE_BYTES;

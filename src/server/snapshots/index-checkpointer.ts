@@ -1,6 +1,6 @@
 // Writes checkpoints of the key index next to the database (state/mvcc/index-checkpoint.ts), so
-// that startup need not read every record. A checkpoint is written at shutdown, periodically in
-// case of a crash, and before the database is sent to a follower.
+// that startup need not read every record. A checkpoint is written at shutdown, before the database
+// is sent to a follower, and periodically to speed up the restart after a crash.
 //
 //   write and sync the file ─► commit its ID in the database ─► remove the previous file
 //
@@ -30,7 +30,10 @@ import { READ_AT_START_BYTES } from "../options.ts";
 
 const PREFIX = "quorate-index-";
 const ID_RANGE = 2 ** 48;
-/** At shutdown and before a transfer, the checkpoint threshold is divided by this factor. */
+/**
+ * A checkpoint is due when the records that it would cover exceed a size threshold. At shutdown and
+ * before a transfer to a follower, that threshold is divided by this factor.
+ */
 const FINAL_THRESHOLD_DIVISOR = 64;
 /** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
@@ -44,8 +47,8 @@ const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const KEY_BYTES = 150;
 /**
- * Raises the threshold before a transfer, because checkpointing a key takes longer than it takes a
- * follower to read this many bytes of records.
+ * The bytes of records that a follower can read in less time than it takes to checkpoint one key.
+ * Before a transfer, the threshold is raised by this amount per key.
  */
 const READ_BYTES_PER_KEY = 16;
 
@@ -131,8 +134,8 @@ export class IndexCheckpointer {
 
   /**
    * Reports whether a compaction may continue its scan of the keys, which would invalidate a
-   * running checkpoint. If no checkpoint exists, starts one first, because a compaction can take a
-   * long time.
+   * checkpoint that is being written. If no checkpoint exists, this method starts one first,
+   * because a compaction can take a long time.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { savedIndex, sizeInUseBytes } = this.#deps.backend;

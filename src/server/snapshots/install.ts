@@ -13,10 +13,11 @@
 // both indexes are in memory for a while. The leader's index checkpoint arrives long before a large
 // database does, and is preloaded as soon as it arrives.
 //
-// Time-sliced reads finish before the replacement, and synced watchers catch up from history.
-// `Backend`, `State` and their components keep their identity. Code that holds their data across
-// event-loop iterations therefore needs a pin (`mvcc.pins`), and any component of `State` that
-// caches data needs a method to clear it, which `State.replace` must call.
+// Reads that run in time slices finish before the replacement, and synced watchers catch up from
+// the new history. The `Backend` and `State` objects and their components are reused, and only
+// their data is replaced. Code that holds that data across event-loop iterations therefore needs a
+// pin (`mvcc.pins`), and any component of `State` that caches data needs a method to clear the
+// cache, which `State.replace` must call.
 
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";

@@ -32,8 +32,8 @@ const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
 const MAX_CATCHUP_BYTES = 512 * 1024 * 1024;
 /**
  * A follower that is receiving a snapshot needs every entry written during the transfer, which can
- * take minutes. Otherwise it would need another snapshot, indefinitely. Those entries may use this
- * fraction of memory, up to 2 GiB because V8's heap has its own limit.
+ * take minutes. Without those entries, it would need one snapshot after another. The entries may
+ * use this fraction of memory, up to 2 GiB because V8's heap has its own limit.
  */
 const RESTORING_MEMORY_RATIO = 1 / 8;
 const MAX_RESTORING_BYTES = 2 * 1024 ** 3;
@@ -65,7 +65,10 @@ export interface LogSnapshotDeps {
   readonly metrics: ServerMetrics;
   readonly options: LogSnapshotOptions;
   readonly snapshotIndex: number;
-  /** Lets continuous backup delay the snapshot, after which a restart reads no earlier entries. */
+  /**
+   * Lets continuous backup delay a snapshot, because a restart cannot read the entries before the
+   * snapshot.
+   */
   readonly beforeTruncation?: (index: number, proceed: () => void) => void;
   readonly fatal: (error: Error) => void;
 }

@@ -1,7 +1,7 @@
 // Reconstructs the membership from the WAL, to correct the copy in the database.
 //
-// Up to 3.5, etcd loads the membership from the v2 store in the `.snap` file and the entries after
-// it. It never read the copy in the database, so bugs in that copy went unnoticed:
+// Up to 3.5, etcd loads the membership from the v2 store in the `.snap` file and from the later log
+// entries. Those versions never read the copy in the database, so bugs in that copy went unnoticed:
 //
 //   3.4             did not delete removed members. They would count as voters, which can prevent
 //                   the cluster from electing a leader (etcd #13196, #20967).

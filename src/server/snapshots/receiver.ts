@@ -27,8 +27,8 @@ import type { SnapshotInstaller } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * Sync after this many bytes, which takes tens of milliseconds. The same amount can be received
- * during the sync, so that disk and network I/O overlap.
+ * The number of bytes between two syncs. A sync takes tens of milliseconds. The same amount can be
+ * received during the sync, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 

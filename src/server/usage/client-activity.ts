@@ -2,9 +2,9 @@
 // is identified as in writers.ts: by user, certificate, address and user agent.
 //
 // A read costs two WeakMap lookups and a few additions, and allocates only for the first read on a
-// connection. Unlike writers.ts, a new client never evicts another one, because with more clients
-// than rows that would cost a table scan on most reads. Clients beyond the limit share one overflow
-// row until `evictIdle` frees some rows.
+// connection. In contrast to writers.ts, a new client never evicts another client, because with
+// more clients than rows, eviction would cost a table scan on most reads. Clients beyond the limit
+// share one overflow row until `evictIdle` frees some rows.
 //
 // Slow and expensive requests are aggregated by client, method and key range, so that one client
 // that repeats a request cannot push out all others. Watchers are counted only on demand.
@@ -25,12 +25,12 @@ import { hostOf, lastWriteUser, truncateName } from "./writers.ts";
 
 export const MAX_CLIENTS = 256;
 export const MAX_COSTLY_REQUESTS = 100;
-/** A read is expensive if it returns more than this many keys or bytes. */
+/** A read is expensive if its response exceeds either of these limits. */
 export const EXPENSIVE_KEYS = 1000;
 export const EXPENSIVE_BYTES: number = 1024 * 1024;
 /** Longer keys are truncated. */
 const MAX_KEY_BYTES = 256;
-/** Grouping this many streams takes about a millisecond. */
+/** The number of watch streams to group per step, which takes about a millisecond. */
 const STREAMS_PER_STEP = 2000;
 
 /** The bounds of a range, with one character per byte. */

@@ -1,5 +1,5 @@
-// An in-memory log of the events that explain a change in the charts: restarts, elections,
-// membership changes, compactions and backups.
+// An in-memory log of the events that explain a change in the console's charts: restarts,
+// elections, membership changes, compactions and backups.
 //
 // Each kind has its own limit, because Kubernetes compacts every five minutes and would otherwise
 // push out the one election that an operator is looking for. Events contain no key names, except

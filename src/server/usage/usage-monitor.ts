@@ -20,10 +20,13 @@ import { Writers } from "./writers.ts";
 
 /** How often to check which prefixes have gained keys. */
 const COUNT_INTERVAL_MS = 60_000;
-/** Minimum time to cache a key survey (usage.ts), because `etcdctl top` polls every second. */
+/**
+ * Minimum time to cache the result of a key scan (usage.ts), because `etcdctl top` polls every
+ * second.
+ */
 const MIN_SURVEY_CACHE_MS = 5000;
 /**
- * Larger stores cache the survey for longer (a minute per million keys), so that open consoles
+ * Larger stores cache the result for longer (a minute per million keys), so that open web consoles
  * cannot keep the member busy. Totals per prefix are not cached.
  */
 const SURVEY_CACHE_MS_PER_KEY = 0.06;
@@ -94,11 +97,12 @@ export class UsageMonitor {
   }
 
   /**
-   * Returns the number of consecutive minutes in which keys were created directly under a prefix.
+   * Returns the number of consecutive minutes in which keys were created directly under a node of
+   * the prefix tree.
    */
   readonly intervalsOf = (node: number): number => this.#intervals[node]!;
 
-  /** Calls `done` with a recent key survey. */
+  /** Calls `done` with a recent scan for the largest and the most frequently written keys. */
   survey(done: (survey: KeySurvey) => void): void {
     const cached = this.#survey;
     const { liveCount } = this.#deps.state.mvcc.index;

@@ -93,7 +93,7 @@ export function largestPrefixesText(space: SpaceUsage): string {
     .join(", ");
 }
 
-// The key survey scans all keys for the largest values, overall and per prefix, and for the most
+// `TopKeysScan` scans all keys for the largest values, overall and per prefix, and for the most
 // frequently written keys. Maintaining these statistics incrementally would slow down every put. A
 // scan of a million keys takes a few milliseconds, is time-sliced, and runs only on request.
 
@@ -227,7 +227,7 @@ const MIN_EVENTS = 1000;
  * leased.
  */
 const MAX_MODIFIED_EVENTS_RATIO = 0.05;
-/** Minimum number of consecutive intervals with new keys, which excludes one-time imports. */
+/** Minimum number of consecutive minutes with new keys, which excludes one-time imports. */
 const MIN_EVENTS_INTERVALS = 30;
 
 interface PatternInput {
@@ -237,7 +237,9 @@ interface PatternInput {
   readonly mostWritten: readonly SurveyedKey[];
   readonly leaseCount: number;
   readonly emptyLeaseCount: number;
-  /** Returns the number of consecutive intervals in which keys were created under a node. */
+  /**
+   * Returns the number of consecutive minutes in which keys were created under a prefix tree node.
+   */
   readonly intervalsOf: (node: number) => number;
 }
 
