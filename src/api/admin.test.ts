@@ -65,7 +65,7 @@ class Harness {
 
   usage(prefix = "", depth = 0) {
     const request = encodeUsageRequest({ prefix: Buffer.from(prefix), depth });
-    // Wait until the cached key survey has expired.
+    // Wait until the cached key scan has expired.
     this.world.runFor(6000);
     return this.served.invoke("/quoratepb.Admin/Usage", request, decodeUsageResponse);
   }

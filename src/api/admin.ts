@@ -14,10 +14,10 @@ import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts"
 import { estimateDefragmentedBytes } from "../server/maintenance/policy.ts";
 import {
   findPatterns,
-  type KeySurvey,
   type PrefixRow,
   prefixRows,
-  type SurveyedKey,
+  type ScannedKey,
+  type TopKeysScan,
   timeToLimitMs,
 } from "../server/usage/usage.ts";
 import type { UsageMonitor } from "../server/usage/usage-monitor.ts";
@@ -64,8 +64,8 @@ const HOUR_MS = 3600_000;
 export function adminMethods(member: AdminBackend): [string, Method][] {
   return [
     unaryRpc(Paths.Admin.Usage, (call, { prefix, depth }, respond) => {
-      member.usage.survey((survey) => {
-        const response = usageResponse(member, latin1(prefix), depth, survey);
+      member.usage.scanTopKeys((scan) => {
+        const response = usageResponse(member, latin1(prefix), depth, scan);
         if (response instanceof RpcError) call.fail(response);
         else respond(response);
       });
@@ -102,11 +102,11 @@ function usageResponse(
   member: AdminBackend,
   prefix: string,
   depth: number,
-  survey: KeySurvey,
+  scan: TopKeysScan,
 ): UsageResponseInit | RpcError {
   const { mvcc, backend, usage } = member;
   const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
-  const rows = prefixRows(mvcc.space, prefix, maxDepth, survey);
+  const rows = prefixRows(mvcc.space, prefix, maxDepth, scan);
   if (rows === undefined) {
     const trackedPrefix = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
     const message =
@@ -114,12 +114,12 @@ function usageResponse(
       `it is included in ${JSON.stringify(trackedPrefix)}`;
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
-  const mostWritten = survey.mostWritten();
+  const mostWritten = scan.mostWritten();
   return {
     header: member.headers.at(),
     uptimeMs: Math.round(usage.uptimeMs),
     prefixes: rows.map(prefixUsage),
-    largest: survey.largest().map(keyUsage),
+    largest: scan.largest().map(keyUsage),
     mostWritten: mostWritten.map(keyUsage),
     findings: findings(member, mostWritten),
     dbSize: backend.sizeBytes,
@@ -149,11 +149,11 @@ function prefixUsage(row: PrefixRow): PrefixUsageInit {
   };
 }
 
-function keyUsage({ key, bytes, version, createRevision, modRevision }: SurveyedKey): KeyUsageInit {
+function keyUsage({ key, bytes, version, createRevision, modRevision }: ScannedKey): KeyUsageInit {
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: AdminBackend, mostWritten: readonly SurveyedKey[]): FindingInit[] {
+function findings(member: AdminBackend, mostWritten: readonly ScannedKey[]): FindingInit[] {
   const { mvcc, state, usage } = member;
   return findPatterns({
     space: mvcc.space,
@@ -162,7 +162,7 @@ function findings(member: AdminBackend, mostWritten: readonly SurveyedKey[]): Fi
     mostWritten,
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
-    intervalsOf: usage.intervalsOf,
+    consecutiveGrowthMinutes: usage.consecutiveGrowthMinutes,
   }).map((finding) => ({ ...finding, subject: latin1Bytes(finding.subject) }));
 }
 
@@ -231,7 +231,7 @@ function revisionAt(
 
 function forecast(member: AdminBackend): ForecastResponseInit {
   const { usage, state } = member;
-  const now = usage.now();
+  const now = usage.currentSizes();
   const rates = usage.timeSeries.rates(now);
   const { quotaBytes } = state.quota;
   const inputs = member.autoMaintenance.inputs();

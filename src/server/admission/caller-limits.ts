@@ -95,7 +95,7 @@ export class CallerLimiter {
   /** Grants the permit and returns true if the connection and user are within their limits. */
   acquire(call: Caller, permit: Permit): boolean {
     const nowMs = this.#deps.clock.monotonicMs();
-    const callers = this.#callersOf(call, nowMs);
+    const callers = this.#usagesFor(call, nowMs);
     if (!callers.every((usage) => usage.canAdmit(permit.sizeBytes, nowMs))) {
       this.rejected.add();
       return false;
@@ -105,7 +105,7 @@ export class CallerLimiter {
     return true;
   }
 
-  #callersOf(call: Caller, nowMs: number): CallerUsage[] {
+  #usagesFor(call: Caller, nowMs: number): CallerUsage[] {
     const { connectionLimits, userLimits } = this.#deps.options;
     const callers: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
@@ -120,12 +120,12 @@ export class CallerLimiter {
     if (!isLimited(userLimits)) return callers;
     const authInfo = this.#deps.auth.identify(call);
     if (!(authInfo instanceof RpcError) && authInfo.username !== "") {
-      callers.push(this.#userOf(authInfo.username, userLimits, nowMs));
+      callers.push(this.#usageForUser(authInfo.username, userLimits, nowMs));
     }
     return callers;
   }
 
-  #userOf(name: string, limits: CallerLimits, nowMs: number): CallerUsage {
+  #usageForUser(name: string, limits: CallerLimits, nowMs: number): CallerUsage {
     let usage = this.#users.get(name);
     if (usage === undefined) {
       if (this.#users.size >= MAX_TRACKED_USERS) {

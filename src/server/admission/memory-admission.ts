@@ -47,14 +47,14 @@ const EMPTY_LEASE_MEMORY_RATIO = 0.15;
 /** Heap held by a lease without keys, including its expiry timer on the leader. */
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast memory fills when clients create keys at peak throughput. */
-const FILLED_BYTES_PER_MS = 20_000;
+const PEAK_GROWTH_BYTES_PER_MS = 20_000;
 /**
  * The growth of the key index that forces an early measurement, because long keys fill memory
- * faster than `FILLED_BYTES_PER_MS`.
+ * faster than `PEAK_GROWTH_BYTES_PER_MS`.
  */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
-const MIN_PERIOD_MS = 500;
-const MAX_PERIOD_MS = 10_000;
+const MIN_MEASUREMENT_INTERVAL_MS = 500;
+const MAX_MEASUREMENT_INTERVAL_MS = 10_000;
 /** The time to allow for evicted client buffers to become garbage. */
 const EVICTION_DELAY_MS = 200;
 
@@ -143,7 +143,7 @@ export class MemoryAdmission {
   #freeBytes = Number.POSITIVE_INFINITY;
   /** True if the previous measurement evicted client buffers. */
   #hasEvicted = false;
-  #nextMs = Number.NEGATIVE_INFINITY;
+  #nextMeasurementMs = Number.NEGATIVE_INFINITY;
   /** The size of the index at the last measurement. */
   #measuredIndexBytes = 0;
 
@@ -194,7 +194,7 @@ export class MemoryAdmission {
     // Once new keys are rejected, further growth comes from other members and changes nothing.
     const hasGrown =
       !this.isExhausted && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
-    if (memory === undefined || (nowMs < this.#nextMs && !hasGrown)) return;
+    if (memory === undefined || (nowMs < this.#nextMeasurementMs && !hasGrown)) return;
     this.#measuredIndexBytes = indexBytes;
     let usage = this.measure()!;
     const usableBytes = usableBytesOf(usage.limitBytes);
@@ -211,15 +211,17 @@ export class MemoryAdmission {
       : Math.max(0, headroomBytes);
     if (!this.#hasEvicted && memory.adjustClientBudget?.(clientBudgetBytes)) {
       this.#hasEvicted = true;
-      this.#nextMs = nowMs + EVICTION_DELAY_MS;
+      this.#nextMeasurementMs = nowMs + EVICTION_DELAY_MS;
       return;
     }
     this.#hasEvicted = false;
     const ratio = utilizationOf(usage);
     this.#updateState(ratio, usage);
-    const leftMs = ((REJECTION_WATERMARK - ratio) * usableBytes) / FILLED_BYTES_PER_MS;
-    const periodMs = this.isExhausted ? MAX_PERIOD_MS : Math.max(MIN_PERIOD_MS, leftMs);
-    this.#nextMs = nowMs + Math.min(MAX_PERIOD_MS, periodMs);
+    const leftMs = ((REJECTION_WATERMARK - ratio) * usableBytes) / PEAK_GROWTH_BYTES_PER_MS;
+    const periodMs = this.isExhausted
+      ? MAX_MEASUREMENT_INTERVAL_MS
+      : Math.max(MIN_MEASUREMENT_INTERVAL_MS, leftMs);
+    this.#nextMeasurementMs = nowMs + Math.min(MAX_MEASUREMENT_INTERVAL_MS, periodMs);
   }
 
   #mayChangePressure(usage: MemoryUsage): boolean {

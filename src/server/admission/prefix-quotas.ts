@@ -31,7 +31,7 @@ import { type Setting, SettingKeys } from "./setting-keys.ts";
  */
 const MAX_QUOTAS_LISTED: number = 2 * MAX_QUOTAS;
 /** Reservations to release per step, which takes about 0.1 ms. */
-const RELEASED_PER_STEP = 512;
+const RELEASES_PER_STEP = 512;
 
 const put = new PutView();
 
@@ -196,7 +196,7 @@ export class QuotaReservation implements Waiter {
     const reservedPuts = this.#reservedPuts;
     this.#reservedPuts = [];
     const step = (): boolean => {
-      for (const { tracker, key } of reservedPuts.splice(-RELEASED_PER_STEP))
+      for (const { tracker, key } of reservedPuts.splice(-RELEASES_PER_STEP))
         tracker.release(key, isApplied);
       return reservedPuts.length === 0;
     };

@@ -27,9 +27,9 @@ import type { MemberOptions } from "../options.ts";
  */
 const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */
-const EXCESS_FACTOR = 2;
+const MAX_QUOTA_MULTIPLE = 2;
 /** The quota may be exceeded only if reclaimable history is at least this fraction of the quota. */
-const MIN_EXCESS_HISTORY = 0.05;
+const MIN_RECLAIMABLE_HISTORY_RATIO = 0.05;
 
 interface QuotaAdmissionDeps {
   readonly state: State;
@@ -40,13 +40,13 @@ interface QuotaAdmissionDeps {
 export class QuotaAdmission {
   readonly #state: State;
   readonly #backend: Backend;
-  readonly #isManaged: boolean;
+  readonly #hasAutoMaintenance: boolean;
   readonly #hasRetention: boolean;
 
   constructor({ state, backend, options }: QuotaAdmissionDeps) {
     this.#state = state;
     this.#backend = backend;
-    this.#isManaged = options.autoMaintenance === "on";
+    this.#hasAutoMaintenance = options.autoMaintenance === "on";
     this.#hasRetention = options.autoCompaction !== undefined;
   }
 
@@ -60,15 +60,15 @@ export class QuotaAdmission {
     const { quota, mvcc, alarms, compaction } = this.#state;
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
-    if (!this.#isManaged || neededBytes < quotaBytes) return true;
+    if (!this.#hasAutoMaintenance || neededBytes < quotaBytes) return true;
     // While the alarm is active, the put is rejected at apply time anyway.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;
     const historyBytes = mvcc.space.total(Column.HistoryBytes);
     return (
-      historyBytes >= MIN_EXCESS_HISTORY * quotaBytes &&
-      neededBytes + this.#backend.pinnedBytes < EXCESS_FACTOR * quotaBytes
+      historyBytes >= MIN_RECLAIMABLE_HISTORY_RATIO * quotaBytes &&
+      neededBytes + this.#backend.pinnedBytes < MAX_QUOTA_MULTIPLE * quotaBytes
     );
   }
 }

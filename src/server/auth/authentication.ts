@@ -30,7 +30,7 @@ type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
 };
 
 const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-const TOKEN_LETTERS = 16;
+const TOKEN_LENGTH = 16;
 const BEARER = "Bearer ";
 /**
  * Maximum attempts per login. A login is retried if the password changes while it is being checked.
@@ -207,14 +207,14 @@ export class Authentication implements AuthStoreListener {
         done(error);
         return;
       }
-      const verifiedHash = this.#hashOf(name);
+      const verifiedHash = this.#storedPasswordHash(name);
       const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
       const body = encodeInternalAuthenticateRequest({ name, simpleToken });
       proposals.propose(RequestField.Authenticate, body, 0, body.length, {
         settle: ({ error: rejection, index, revision }) => {
           const authInfo = { username: name, authRevision: authStore.revision };
           if (rejection !== null) done(rejection);
-          else if (this.#hashOf(name) !== verifiedHash) {
+          else if (this.#storedPasswordHash(name) !== verifiedHash) {
             if (attempt === MAX_LOGIN_ATTEMPTS) done(Errors.AuthFailed);
             else this.logIn(call, name, password, done, attempt + 1);
           } else if (simpleToken !== "") {
@@ -256,14 +256,14 @@ export class Authentication implements AuthStoreListener {
     return this.#simpleTokens.find(token, state.authStore.revision, clock.monotonicMs());
   }
 
-  #hashOf(name: string): string {
+  #storedPasswordHash(name: string): string {
     const { password = [] } = this.#deps.state.authStore.user(name) ?? {};
     return Buffer.from(password).toString("latin1");
   }
 
   #randomLetters(): string {
     const pick = (): string => LETTERS[this.#random.below(LETTERS.length)]!;
-    return Array.from({ length: TOKEN_LETTERS }, pick).join("");
+    return Array.from({ length: TOKEN_LENGTH }, pick).join("");
   }
 }
 

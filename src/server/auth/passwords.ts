@@ -80,7 +80,7 @@ export class Passwords {
       return;
     }
     const hash = user === undefined ? this.#dummyHash() : Buffer.from(user.password).toString();
-    const key = this.#keyOf(username, password, hash);
+    const key = this.#cacheKey(username, password, hash);
     if (this.#verified.get(username) === key) {
       done(null);
       return;
@@ -136,7 +136,7 @@ export class Passwords {
    * Returns a keyed hash, which reveals nothing about the password without the key. It changes when
    * the user's stored hash changes.
    */
-  #keyOf(username: string, password: string, hash: string): string {
+  #cacheKey(username: string, password: string, hash: string): string {
     const hmac = createHmac("sha256", this.#key);
     return hmac.update(JSON.stringify([username, password, hash])).digest("base64");
   }

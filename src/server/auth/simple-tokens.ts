@@ -17,7 +17,7 @@ const MIN_TOKENS_PER_USER = 100;
  * Maximum number of expired tokens to remove per login. Removal outpaces the one token that a login
  * adds, but stays cheap.
  */
-const REMOVED_PER_LOGIN = 8;
+const MAX_REMOVALS_PER_LOGIN = 8;
 
 /** A user's tokens since the last password change, as a linked list in LRU order. */
 interface Session {
@@ -120,7 +120,7 @@ export class SimpleTokens {
   }
 
   #removeExpired(nowMs: number): void {
-    for (let i = 0; i < REMOVED_PER_LOGIN; i++) {
+    for (let i = 0; i < MAX_REMOVALS_PER_LOGIN; i++) {
       const first = this.#heap.peek();
       if (first === undefined || first.dueMs > nowMs) return;
       this.#heap.pop();

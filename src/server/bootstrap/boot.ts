@@ -102,9 +102,9 @@ const CORRUPTION_SYMPTOMS = [
   TypeError,
 ];
 /** Records to read before yielding, which takes a few milliseconds. */
-const STEP_RECORDS = 5000;
+const RECORDS_PER_STEP = 5000;
 /** Time between two log lines about the progress of a restore. */
-const PROGRESS_MS = 1000;
+const PROGRESS_LOG_INTERVAL_MS = 1000;
 /**
  * When to write the first partial index checkpoint. A supervisor may kill a slow startup, and the
  * next startup then resumes from the checkpoint. Writing the checkpoint can take as long as the
@@ -236,7 +236,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const wasInstalled = installReceivedDatabase(walOptions, dataDir, snapshotRecords);
   if (!wasInstalled && !dataDir.isQuarantined) checkHasDatabase(dataDir, snapshotRecords);
   const snapshot = snapshotRecords.at(-1);
-  let loaded: Loaded | undefined;
+  let loaded: LoadedDatabase | undefined;
   try {
     if (!dataDir.isQuarantined)
       loaded = yield* loadDatabase(deps, hooks, dataDir, snapshot?.index ?? 0);
@@ -280,7 +280,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   };
 }
 
-type Loaded = Pick<Booted, "backend" | "state" | "readBytes">;
+type LoadedDatabase = Pick<Booted, "backend" | "state" | "readBytes">;
 
 function openBackend(
   { world, log, options }: BootDeps,
@@ -303,7 +303,7 @@ function* loadDatabase(
   hooks: BootHooks,
   dataDir: DataDir,
   snapshotIndex: number,
-): Generator<undefined, Loaded> {
+): Generator<undefined, LoadedDatabase> {
   const { options, log } = deps;
   const backend = yield* openBackend(deps, hooks, dataDir.databasePath);
   try {
@@ -334,7 +334,7 @@ function* loadPlaceholder(
   hooks: BootHooks,
   dataDir: DataDir,
   snapshot: WalSnapshot,
-): Generator<undefined, Loaded> {
+): Generator<undefined, LoadedDatabase> {
   deps.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
     "corrupted-database": dataDir.corruptedPath,
   });
@@ -383,12 +383,12 @@ interface RestoreDeps extends Pick<BootDeps, "world" | "log" | "memory"> {
   readonly state: StateOptions;
 }
 
-type StateRead = Pick<Booted, "state" | "readBytes">;
+type LoadedState = Pick<Booted, "state" | "readBytes">;
 
 /**
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
  */
-function* restore(deps: RestoreDeps): Generator<undefined, StateRead> {
+function* restore(deps: RestoreDeps): Generator<undefined, LoadedState> {
   const { world, log, backend, dataDir } = deps;
   const checkpoint = openCheckpoint(world.disk, dataDir, backend.savedIndex);
   if (checkpoint !== undefined) {
@@ -409,7 +409,7 @@ function* restore(deps: RestoreDeps): Generator<undefined, StateRead> {
 function* restoreWith(
   deps: RestoreDeps,
   checkpoint: CheckpointSource | undefined,
-): Generator<undefined, StateRead> {
+): Generator<undefined, LoadedState> {
   const { world, log, backend, state, memory } = deps;
   const { clock, disk, random } = world;
   const loader = State.startLoading(state, checkpoint);
@@ -418,14 +418,14 @@ function* restoreWith(
   let loggedMs = beganMs;
   let saveAtMs = FIRST_CHECKPOINT_MS;
   let firstRevision = 0;
-  while (!loader.step(STEP_RECORDS)) {
+  while (!loader.step(RECORDS_PER_STEP)) {
     const nowMs = clock.monotonicMs();
     const tookMs = nowMs - beganMs;
     const revision = loader.state.mvcc.currentRevision;
     if (loader.recordCount === 0) firstRevision = revision;
     const leftMs =
       (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - firstRevision);
-    if (nowMs - loggedMs >= PROGRESS_MS) {
+    if (nowMs - loggedMs >= PROGRESS_LOG_INTERVAL_MS) {
       loggedMs = nowMs;
       // Take the lower of two estimates. The one based on revisions is too high after an import of
       // large values, and the one based on bytes is too high after an import of small values.
@@ -695,7 +695,7 @@ function restoredChecksum(
       format: CHECKSUM_FORMAT,
       index: state.appliedIndex,
       revision,
-      fingerprint: hashOf(state),
+      fingerprint: hashRestoredState(state),
     };
     if (disk.exists(path)) disk.remove(path);
     writeSmall(disk, path, `${JSON.stringify(sample)}\n`);
@@ -706,7 +706,7 @@ function restoredChecksum(
 }
 
 /** Hashes everything that comes from the backup: keys, leases, users, roles and alarms. */
-function hashOf({ mvcc, records }: State): number {
+function hashRestoredState({ mvcc, records }: State): number {
   let hash = crc32c(uint64Bytes(mvcc.checksums.sum));
   for (const bucket of RESTORED_BUCKETS) {
     records.forEach(bucket, (key, value) => {

@@ -274,7 +274,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     watch,
     snapshots,
     replaced: (index) => {
-      consistency.marks.clear();
+      consistency.history.clear();
       scrubber.start();
       checkpointer.onSnapshotInstalled();
       snapshots.onSnapshotInstalled(index);
@@ -482,7 +482,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     wake,
     tickMs: options.tickMs,
     electionMs: options.electionMs,
-    ownUrls: options.initialCluster.get(options.name) ?? [],
+    configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing: booted.isRepairing,
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: () => lifecycle.removed(),
@@ -547,7 +547,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         try {
           watchScheduler.deliver();
         } catch (error) {
-          callbacks.contain(error);
+          callbacks.quarantineOrRethrow(error);
         }
         prefixQuotas.refresh();
         throttles.refresh();

@@ -26,15 +26,15 @@ type DataPaths = Pick<DataDir, "databasePath" | "walDirectory">;
 
 /**
  * Finishes installing a snapshot from the leader if a crash interrupted it after the WAL was reset.
- * Returns false if there is nothing to install. `recorded` lists the WAL's snapshot records, and is
- * empty if there is no WAL.
+ * Returns false if there is nothing to install. `snapshotRecords` lists the WAL's snapshot records,
+ * and is empty if there is no WAL.
  */
 export function installReceivedDatabase(
   { disk, log }: WalOptions,
   dataDir: DataDir,
-  recorded: readonly WalSnapshot[],
+  snapshotRecords: readonly WalSnapshot[],
 ): boolean {
-  const index = recorded.at(-1)?.index ?? 0;
+  const index = snapshotRecords.at(-1)?.index ?? 0;
   if (index === 0 || !disk.exists(dataDir.receivedDatabasePath(index))) return false;
   const path = dataDir.databasePath;
   const appliedIndex = dataDir.hadDatabase ? readAppliedIndex({ disk, path }) : 0;
@@ -56,9 +56,9 @@ const ETCD_ERROR_MESSAGE =
  * @throws UnusableDataError if the database is missing and the WAL does not start at the first
  * entry
  */
-export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapshot[]): void {
+export function checkHasDatabase(dataDir: DataDir, snapshotRecords: readonly WalSnapshot[]): void {
   if (!dataDir.hasWal || dataDir.hadDatabase) return;
-  const snapshot = recorded.at(-1);
+  const snapshot = snapshotRecords.at(-1);
   if (snapshot === undefined || snapshot.index === 0) return;
   throw new UnusableDataError(
     `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
@@ -83,12 +83,12 @@ export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }:
  * @throws UnusableDataError if there is none, or if the database is older than it
  */
 export function checkWalStart(
-  recorded: readonly WalSnapshot[],
+  snapshotRecords: readonly WalSnapshot[],
   appliedIndex: number,
   state: State,
   { databasePath, walDirectory }: DataPaths,
 ): WalSnapshot {
-  const snapshot = recorded.at(-1);
+  const snapshot = snapshotRecords.at(-1);
   if (snapshot === undefined) {
     throw new UnusableDataError(
       `the log in ${walDirectory} has no valid snapshot record, not even the initial one`,

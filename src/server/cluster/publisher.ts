@@ -39,7 +39,7 @@ interface PublisherDeps {
  */
 const RETRY_MS = 100;
 /** Delay before the first resend, in election timeouts. It doubles with each resend. */
-const REPEAT_ELECTIONS = 1 / 2;
+const FIRST_RESEND_ELECTION_TIMEOUTS = 1 / 2;
 
 export class Publisher {
   readonly #deps: PublisherDeps;
@@ -85,11 +85,11 @@ export class Publisher {
     this.#monitor.stop();
   }
 
-  #publish(repeatMs = this.#deps.options.electionMs * REPEAT_ELECTIONS): void {
+  #publish(resendMs = this.#deps.options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS): void {
     const { options, memberId, proposals, log } = this.#deps;
     this.#state = "publishing";
     const attempt = ++this.#attempt;
-    this.#publishLater(repeatMs, 2 * repeatMs);
+    this.#publishLater(resendMs, 2 * resendMs);
     const body = encodeClusterMemberAttrSetRequest({
       memberID: memberId,
       memberAttributes: { name: options.name, clientUrls: options.clientUrls },
@@ -131,8 +131,8 @@ export class Publisher {
     return local?.name === options.name && local.clientUrls.join() === options.clientUrls.join();
   }
 
-  #publishLater(delayMs: number, repeatMs?: number): void {
+  #publishLater(delayMs: number, resendMs?: number): void {
     this.#retry?.cancel();
-    this.#retry = this.#deps.clock.after(delayMs, () => this.#publish(repeatMs));
+    this.#retry = this.#deps.clock.after(delayMs, () => this.#publish(resendMs));
   }
 }

@@ -12,7 +12,7 @@ import type { RpcError } from "../../wire/status.ts";
 /**
  * How long a connection must have lasted for its member to count as healthy (etcd: HealthInterval).
  */
-const HEALTHY_MS = 5000;
+const MIN_CONNECTED_MS = 5000;
 
 interface ReconfigCheckDeps {
   readonly clock: Clock;
@@ -87,7 +87,7 @@ export class ReconfigCheck {
   /** Returns how many of `members` are healthy, including this one. */
   #countConnected(members: readonly MemberRecord[]): number {
     const { clock, network, memberId } = this.#deps;
-    const beforeMs = clock.monotonicMs() - HEALTHY_MS;
+    const beforeMs = clock.monotonicMs() - MIN_CONNECTED_MS;
     const isConnected = ({ id }: MemberRecord): boolean => {
       const sinceMs = network.activeSinceMs(id);
       return id === memberId || (sinceMs !== undefined && sinceMs < beforeMs);

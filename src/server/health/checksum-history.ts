@@ -19,7 +19,7 @@ const SAMPLE_INTERVAL = 64;
  * The number of entries by which `laggingSample` trails the newest sample. That is tens of
  * milliseconds at peak throughput.
  */
-const SETTLED_LAG = 16 * SAMPLE_INTERVAL;
+const SAMPLE_LAG_ENTRIES = 16 * SAMPLE_INTERVAL;
 /** Covers 262,144 entries, which is five seconds at peak throughput. */
 const CAPACITY = 4096;
 
@@ -52,8 +52,8 @@ export class ChecksumHistory {
   }
 
   /** A recent sample that slightly lagging members are likely to have too. */
-  get settled(): ChecksumSample | undefined {
-    return this.at(Math.max(this.#first, this.#last - SETTLED_LAG));
+  get laggingSample(): ChecksumSample | undefined {
+    return this.at(Math.max(this.#first, this.#last - SAMPLE_LAG_ENTRIES));
   }
 
   /** Called when a snapshot from the leader has replaced this member's data. */

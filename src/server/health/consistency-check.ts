@@ -40,9 +40,9 @@ export const CHECKSUMS_PATH = "/quorate/checksums";
 const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
 /** Delay before the comparison that confirms a mismatch. */
-const CONFIRM_MS = 1000;
+const CONFIRMATION_DELAY_MS = 1000;
 /** Timeout of a restored member's requests to its peers. */
-const FIRST_CONTACT_MS = 1000;
+const FIRST_CONTACT_TIMEOUT_MS = 1000;
 const FIRST_CONTACT_RETRY_MS = 200;
 
 interface ConsistencyCheckDeps {
@@ -91,7 +91,7 @@ interface ProbeResult {
 }
 
 export class ConsistencyCheck {
-  readonly marks: ChecksumHistory = new ChecksumHistory();
+  readonly history: ChecksumHistory = new ChecksumHistory();
   /** The latest response from each peer, by member ID. */
   readonly lastResponses: Map<bigint, PeerChecksumReport> = new Map();
   /**
@@ -150,7 +150,7 @@ export class ConsistencyCheck {
     if (intervalMs === 0 || this.#isStopped) return;
     const isUrgent =
       this.#checksumDetector.needsConfirmation || this.#hashKvDetector.needsConfirmation;
-    const delayMs = isUrgent ? Math.min(intervalMs, CONFIRM_MS) : intervalMs;
+    const delayMs = isUrgent ? Math.min(intervalMs, CONFIRMATION_DELAY_MS) : intervalMs;
     this.#timer = clock.after(delayMs, () => this.#compare(() => this.start()));
   }
 
@@ -162,7 +162,7 @@ export class ConsistencyCheck {
   /** Called after each applied entry. */
   onApplied(): void {
     const { appliedIndex, mvcc } = this.#deps.state;
-    this.marks.record(appliedIndex, mvcc);
+    this.history.record(appliedIndex, mvcc);
   }
 
   handleRequest({ path }: PeerRequest): PeerResponse {
@@ -183,8 +183,8 @@ export class ConsistencyCheck {
     if (this.#deps.quarantine.phase !== undefined) return [];
     const samples = [
       this.#currentChecksum(),
-      this.marks.newest,
-      ...indexes.map((index) => this.marks.at(index)),
+      this.history.newest,
+      ...indexes.map((index) => this.history.at(index)),
     ];
     return samples.filter((candidate) => candidate !== undefined);
   }
@@ -207,7 +207,7 @@ export class ConsistencyCheck {
       done(null);
       return;
     }
-    this.#probe(this.#peers(), FIRST_CONTACT_MS, (results) => {
+    this.#probe(this.#peers(), FIRST_CONTACT_TIMEOUT_MS, (results) => {
       const different = findDifferent(results, restored);
       if (different !== undefined) {
         done(restoreMismatchMessage(memberId, different.member));
@@ -252,7 +252,7 @@ export class ConsistencyCheck {
     const read = (response: PeerResponse): { body?: ChecksumResponse } =>
       parseChecksumResponse(response, clusterId);
     const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
-    const path = `${CHECKSUMS_PATH}?index=${this.marks.settled?.index ?? 0}`;
+    const path = `${CHECKSUMS_PATH}?index=${this.history.laggingSample?.index ?? 0}`;
     const request = { method: "GET", path, timeoutMs } as const;
     const probeOne = (member: MemberRecord, onResponse: (result: ProbeResult) => void): void =>
       requestPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {

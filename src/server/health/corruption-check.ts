@@ -316,14 +316,14 @@ export class CorruptionCheck {
       });
       corruptedId = memberId;
     }
-    let checked = 0;
+    let checkedCount = 0;
     for (const { id, response } of peers) {
       if (response instanceof RpcError || response instanceof Error) continue;
-      checked++;
+      checkedCount++;
       if (this.#isCorrupted(id, response, first, leader)) corruptedId ??= id;
     }
     if (corruptedId !== undefined) this.raise(corruptedId);
-    log.info("finished peer corruption check", { "number-of-peers-checked": checked });
+    log.info("finished peer corruption check", { checkedCount: checkedCount });
   }
 
   /**
@@ -425,7 +425,7 @@ class CompactHashCheck {
   #checkNext(hashes: readonly KeyValueHash[], at: number, done: () => void): void {
     const { log, fetchHashes } = this.#deps;
     const finish = (count: number): void => {
-      log.info("finished compaction hash check", { "number-of-hashes-checked": count });
+      log.info("finished compaction hash check", { checkedCount: count });
       done();
     };
     const local = hashes[at];
@@ -446,16 +446,16 @@ class CompactHashCheck {
   #isConclusive(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
     const { memberId } = this.#deps;
     const byHash = new Map<number, bigint[]>([[local.hash, [memberId]]]);
-    let checked = 0;
+    let checkedCount = 0;
     for (const peer of peers) {
       const hash = this.#comparableHash(local, peer, peers.length);
       if (hash === undefined) continue;
-      checked++;
+      checkedCount++;
       const members = byHash.get(hash) ?? [];
       members.push(peer.id);
       byHash.set(hash, members);
     }
-    if (byHash.size === 1) return this.#isComplete(local, checked, peers.length);
+    if (byHash.size === 1) return this.#isComplete(local, checkedCount, peers.length);
     this.#logMismatch(local, byHash, peers.length + 1);
     return true;
   }
@@ -476,17 +476,17 @@ class CompactHashCheck {
     return undefined;
   }
 
-  #isComplete(local: KeyValueHash, checked: number, peers: number): boolean {
+  #isComplete(local: KeyValueHash, checkedCount: number, peers: number): boolean {
     const { log } = this.#deps;
     const revisions = { revision: local.revision, compactRevision: local.compactRevision };
-    if (checked < peers) {
+    if (checkedCount < peers) {
       const text = "skipped revision in compaction hash check; was not able to check all peers";
-      const counts = { "number-of-peers-checked": checked, "number-of-peers": peers };
+      const counts = { checkedCount: checkedCount, "number-of-peers": peers };
       log.warn(text, { ...counts, ...revisions });
       return false;
     }
     const text = "successfully checked hash on whole cluster";
-    log.info(text, { "number-of-peers-checked": checked, ...revisions });
+    log.info(text, { checkedCount: checkedCount, ...revisions });
     this.#lastCheckedRevision = Math.max(this.#lastCheckedRevision, local.revision);
     return true;
   }

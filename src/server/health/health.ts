@@ -82,7 +82,7 @@ interface HealthDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
-  readonly usage: Pick<UsageMonitor, "timeSeries" | "now" | "uptimeMs">;
+  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
   readonly throttles: Pick<Throttles, "active">;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
   readonly backups: BackupStatus | undefined;
@@ -367,7 +367,7 @@ export class Health {
    */
   #backendQuota(): Resource {
     const { usage, state, options } = this.#deps;
-    const now = usage.now();
+    const now = usage.currentSizes();
     const rates = usage.timeSeries.rates(now);
     const isMaintained = options.autoMaintenance === "on" && options.autoCompaction === undefined;
     const isCompacted = isMaintained || state.mvcc.compactRevision > 0;

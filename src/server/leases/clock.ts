@@ -55,8 +55,8 @@ const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
 /**
  * Minimum time between two checks for expired leases, so that several revokes share a WAL write.
  */
-const REVOKE_PACE_MS = 20;
-const REVOKES_PER_PACE: number = (REVOKES_PER_SECOND * REVOKE_PACE_MS) / 1000;
+const REVOKE_BATCH_INTERVAL_MS = 20;
+const MAX_REVOKES_PER_BATCH: number = (REVOKES_PER_SECOND * REVOKE_BATCH_INTERVAL_MS) / 1000;
 
 class LeaseMetrics {
   readonly granted: Counter = new Counter();
@@ -99,7 +99,7 @@ export class LeaseClock implements LeaseListener {
   #outstandingKeys = 0;
   #timer: Timer | undefined;
   #timerAtMs = Number.POSITIVE_INFINITY;
-  #lastPaceMs = Number.NEGATIVE_INFINITY;
+  #lastBatchMs = Number.NEGATIVE_INFINITY;
   #isStopped = false;
 
   constructor(deps: LeaseClockDeps) {
@@ -123,7 +123,7 @@ export class LeaseClock implements LeaseListener {
   promote(): void {
     this.demote();
     this.#isPrimary = true;
-    if (this.#leases.count > 0) this.#checkpoints.declare();
+    if (this.#leases.count > 0) this.#checkpoints.announceResetSupport();
     const firstMs = this.#clock.monotonicMs() + this.#deps.electionMs;
     const start = new LeaseTimerStarter(this.#leases, this.#timers, firstMs, (timer) =>
       this.#add(timer),
@@ -249,7 +249,7 @@ export class LeaseClock implements LeaseListener {
   #arm(): void {
     if (!this.#isPrimary || this.#isStopped) return;
     const dueMs = Math.min(this.#timers.nextMs, this.#checkpoints.nextMs);
-    const atMs = Math.max(dueMs, this.#lastPaceMs + REVOKE_PACE_MS);
+    const atMs = Math.max(dueMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
     if (atMs >= this.#timerAtMs) return;
     this.#timer?.cancel();
     this.#timerAtMs = atMs;
@@ -260,10 +260,10 @@ export class LeaseClock implements LeaseListener {
   readonly #run = (): void => {
     this.#timerAtMs = Number.POSITIVE_INFINITY;
     const nowMs = this.#clock.monotonicMs();
-    this.#lastPaceMs = nowMs;
+    this.#lastBatchMs = nowMs;
     if (this.isPrimary) this.#checkpoints.run(nowMs);
     const expired: LeaseTimer[] = [];
-    while (expired.length < REVOKES_PER_PACE && this.#mayRevoke) {
+    while (expired.length < MAX_REVOKES_PER_BATCH && this.#mayRevoke) {
       const [timer] = this.#timers.takeExpired(nowMs, 1);
       if (timer === undefined) break;
       expired.push(timer);
@@ -352,7 +352,7 @@ function leaseText(id: bigint): string {
 // started immediately.
 
 /** Leases per step, which takes about 0.5 ms. */
-const STEP_LEASES = 250;
+const LEASES_PER_STEP = 250;
 /**
  * Delay of a lease's first checkpoint after this member becomes the leader. The delay doubles with
  * each further checkpoint. This lets a lease expire even if leaders change frequently.
@@ -395,7 +395,7 @@ export class LeaseTimerStarter implements Job {
   }
 
   step(): boolean {
-    for (let left = STEP_LEASES; left > 0; left--) {
+    for (let left = LEASES_PER_STEP; left > 0; left--) {
       const { value: lease, done } = this.#remaining.next();
       if (done === true) return true;
       // The lease may have been revoked since the iteration began, or started already.
@@ -408,7 +408,7 @@ export class LeaseTimerStarter implements Job {
   /** Starts the timer of a lease that has none. */
   start(lease: Lease): LeaseTimer {
     const expiryMs = this.#earliestExpiryMs + this.#leases.remainingSeconds(lease) * 1000;
-    const timer = new LeaseTimer(lease, this.#spread(expiryMs));
+    const timer = new LeaseTimer(lease, this.#staggerExpiry(expiryMs));
     timer.checkpointGapMs = Math.max(
       FIRST_CHECKPOINT_DELAY_MS,
       CHECKPOINT_DELAY_MS_PER_LEASE * this.#leases.count,
@@ -418,7 +418,7 @@ export class LeaseTimerStarter implements Job {
   }
 
   /** Postpones an expiry so that no second has more than `EXPIRIES_PER_SECOND` of them. */
-  #spread(expiryMs: number): number {
+  #staggerExpiry(expiryMs: number): number {
     const requested = Math.floor(expiryMs / 1000);
     let second = requested;
     for (
@@ -457,12 +457,12 @@ export class LeaseTimerStarter implements Job {
 // not write with default flags.
 
 /** Maximum interval between shared checkpoints, which etcd members also apply. */
-const SHARED_INTERVAL_MS = 300_000;
+const MAX_SHARED_CHECKPOINT_INTERVAL_MS = 300_000;
 /** Minimum interval between checkpoints. Leases with less time left are not checkpointed. */
 const MIN_CHECKPOINT_INTERVAL_MS = 2000;
 const MAX_CHECKPOINTS_PER_ENTRY = 1000;
 /** Minimum time between two batches, so that several checkpoints go into one log entry. */
-const CHECKPOINT_PACE_MS = 500;
+const CHECKPOINT_BATCH_INTERVAL_MS = 500;
 
 interface ScheduledCheckpoint {
   readonly atMs: number;
@@ -498,11 +498,11 @@ class LeaseCheckpoints {
   get nextMs(): number {
     const due = this.#heap.peek();
     if (due === undefined) return Number.POSITIVE_INFINITY;
-    return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_PACE_MS);
+    return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_BATCH_INTERVAL_MS);
   }
 
   /** Records in the log that this term's leader resets checkpoints on renewal. */
-  declare(): void {
+  announceResetSupport(): void {
     this.#write({}, () => {});
   }
 
@@ -510,7 +510,9 @@ class LeaseCheckpoints {
   schedule(timer: LeaseTimer, nowMs: number): void {
     const isScheduled = timer.checkpointMs > 0;
     const leftMs = timer.expiryMs - nowMs;
-    const longestMs = this.#deps.sharesCheckpoints ? SHARED_INTERVAL_MS : Number.POSITIVE_INFINITY;
+    const longestMs = this.#deps.sharesCheckpoints
+      ? MAX_SHARED_CHECKPOINT_INTERVAL_MS
+      : Number.POSITIVE_INFINITY;
     const gapMs = Math.max(leftMs / 2, MIN_CHECKPOINT_INTERVAL_MS);
     const atMs = nowMs + Math.min(gapMs, timer.checkpointGapMs, longestMs);
     timer.checkpointMs = atMs < timer.expiryMs ? atMs : 0;

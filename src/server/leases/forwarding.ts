@@ -52,7 +52,7 @@ const RETRY_MS = 50;
  * The timeout of one attempt, in election timeouts, after which the leader may have changed.
  * Renewals and time-to-live requests are idempotent, so retrying is safe.
  */
-const ATTEMPT_ELECTIONS = 2;
+const ELECTION_TIMEOUTS_PER_ATTEMPT = 2;
 
 export interface LeaseForwardingDeps {
   readonly clock: Clock;
@@ -65,18 +65,18 @@ export interface LeaseForwardingDeps {
   readonly isPrimary: () => boolean;
 }
 
-interface Forwarded {
+interface ForwardedRequest {
   readonly id: bigint;
   readonly client: string;
   readonly deadlineMs: number;
 }
 
-interface ForwardedRenewal extends Forwarded {
+interface ForwardedRenewal extends ForwardedRequest {
   readonly kind: "renew";
   readonly caller: RemoteRenewal;
 }
 
-interface ForwardedTimeToLive extends Forwarded {
+interface ForwardedTimeToLive extends ForwardedRequest {
   readonly kind: "timeToLive";
   readonly keys: boolean;
   readonly caller: RemoteTimeToLive;
@@ -225,7 +225,7 @@ export class LeaseForwarding {
     } else if (leader.id !== memberId) {
       const { path, body, read } = exchangeFor(live);
       const headers = { "content-type": "application/protobuf" };
-      const timeoutMs = Math.min(leftMs, ATTEMPT_ELECTIONS * options.electionMs);
+      const timeoutMs = Math.min(leftMs, ELECTION_TIMEOUTS_PER_ATTEMPT * options.electionMs);
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
       requestPeer(
         { network, urls: leader.peerUrls, request, read },

@@ -53,7 +53,7 @@ const URGENT_RETRY_FIRST_MS = 200;
 const MAX_RETRY_MS = 3600_000;
 
 /** The backoff key for urgent compactions. */
-const URGENT = "compact urgently";
+const URGENT_BACKOFF_KEY = "compact urgently";
 
 interface MaintenanceEvent {
   readonly unixMs: number;
@@ -150,7 +150,7 @@ export class AutoMaintenance {
         this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
       compactionMs: this.#compactionMs,
       isCompactionBlocked: this.#isBlocked("compact"),
-      isUrgentCompactionBlocked: this.#isBlocked(URGENT),
+      isUrgentCompactionBlocked: this.#isBlocked(URGENT_BACKOFF_KEY),
       isDefragmentationBlocked: this.#isBlocked("defragment"),
     });
   }
@@ -229,7 +229,7 @@ export class AutoMaintenance {
 
   #backOff(action: string): void {
     const last = this.#backoff.get(action);
-    const firstMs = action === URGENT ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
+    const firstMs = action === URGENT_BACKOFF_KEY ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
     const retryMs = last === undefined ? firstMs : Math.min(2 * last.retryMs, MAX_RETRY_MS);
     this.#backoff.set(action, { untilMs: this.#deps.clock.monotonicMs() + retryMs, retryMs });
   }
@@ -346,7 +346,7 @@ export class AutoMaintenance {
  * of a normal compaction does not delay them.
  */
 function backoffKeyOf(decision: Exclude<Decision, { action: "none" }>): string {
-  return decision.action === "compact" && decision.isUrgent ? URGENT : decision.action;
+  return decision.action === "compact" && decision.isUrgent ? URGENT_BACKOFF_KEY : decision.action;
 }
 
 function eventOf(decision: Exclude<Decision, { action: "none" }>) {
@@ -358,7 +358,7 @@ function eventOf(decision: Exclude<Decision, { action: "none" }>) {
 // exhausted. Unlike the hourly rates used for forecasts, it decays quickly after a burst.
 
 /** Samples per window. */
-const SAMPLES = 20;
+const SAMPLES_PER_WINDOW = 20;
 
 export class WriteRate {
   /** Bytes written within the window, measured from the last sample before it. */
@@ -378,7 +378,7 @@ export class WriteRate {
     while (samples.length > 1 && atMs - samples[1]!.atMs >= this.#windowMs) samples.shift();
     const oldest = samples[0];
     const newest = samples.at(-1);
-    const stepMs = this.#windowMs / SAMPLES;
+    const stepMs = this.#windowMs / SAMPLES_PER_WINDOW;
     if (newest === undefined || atMs - newest.atMs >= stepMs) samples.push({ atMs, bytes });
     this.writtenBytes = Math.max(0, bytes - (oldest?.bytes ?? bytes));
     if (oldest === undefined || atMs - oldest.atMs < stepMs) return 0;

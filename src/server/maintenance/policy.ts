@@ -33,7 +33,7 @@ const URGENT_RECLAIM_RATIO = 0.2;
  * The initial estimate of a compaction's duration, used until one has been measured. It covers the
  * 100 ms between decisions, the query to the peers, and the scan of the key index.
  */
-const COMPACTION_MS = 500;
+const COMPACTION_BASE_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
 /** A compaction hashes all values at about 100 MB/s, given its 11% share of the main thread. */
 const COMPACTION_MS_PER_BYTE = 1e-5;
@@ -53,14 +53,16 @@ const MIN_COMPACTION_GAIN = 0.05;
  * The ratio of the file size to the bytes in use at which the file is defragmented. Allowing for
  * partially filled pages, this keeps the file below twice the size of its records.
  */
-const MAX_BLOAT = 1.5;
+const MAX_BLOAT_FACTOR = 1.5;
 /** A defragmentation is worthwhile only if it reclaims this fraction of the quota. */
 const MIN_DEFRAGMENTATION_GAIN = 1 / 256;
-/** A file above this fraction of the quota is defragmented even if it is below `MAX_BLOAT`. */
+/**
+ * A file above this fraction of the quota is defragmented even if it is below `MAX_BLOAT_FACTOR`.
+ */
 const FILE_WATERMARK = 0.85;
 const MIN_NEAR_QUOTA_GAIN = 0.05;
 /** Disarm NOSPACE when less than this fraction of the quota is in use. */
-const DISARM_BELOW = 0.9;
+const DISARM_WATERMARK = 0.9;
 /** The quota to assume for the watermarks when none is set: etcd's default. */
 const QUOTA_ASSUMED_BYTES: number = 2 * 1024 ** 3;
 /** Bytes that a record takes in a page besides its key and value. */
@@ -159,9 +161,9 @@ function quotaOf({ quotaBytes }: Pick<PolicyInputs, "quotaBytes">): number {
 
 function decideDisarm(inputs: PolicyInputs): Decision {
   const { inUseBytes, isNoSpaceLocal } = inputs;
-  const limit = DISARM_BELOW * quotaOf(inputs);
+  const limit = DISARM_WATERMARK * quotaOf(inputs);
   if (!isNoSpaceLocal || inUseBytes >= limit) return NO_ACTION;
-  const reason = `usage has dropped below ${percent(DISARM_BELOW)} of the quota`;
+  const reason = `usage has dropped below ${percent(DISARM_WATERMARK)} of the quota`;
   return { action: "disarm", reason };
 }
 
@@ -259,7 +261,7 @@ function decideForQuota(inputs: PolicyInputs): Decision {
 function reserveRatioOf(inputs: PolicyInputs): number {
   const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = inputs;
   const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
-  const expectedMs = compactionMs || COMPACTION_MS + readMs;
+  const expectedMs = compactionMs || COMPACTION_BASE_MS + readMs;
   const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(inputs);
   return Math.min(1 - LOW_WATERMARK, Math.max(1 - CRITICAL_WATERMARK, share));
 }
@@ -286,7 +288,7 @@ function decideDefragmentation(inputs: PolicyInputs): Decision {
     return NO_ACTION;
   const freeBytes = fileBytes - inUseBytes;
   const isBloated =
-    fileBytes >= MAX_BLOAT * inUseBytes && freeBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
+    fileBytes >= MAX_BLOAT_FACTOR * inUseBytes && freeBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
   const isNear = fileBytes >= FILE_WATERMARK * quota && freeBytes >= MIN_NEAR_QUOTA_GAIN * quota;
   if (!isBloated && !isNear) return NO_ACTION;
   const free = `${percent(freeBytes / fileBytes)} of the file is reclaimable`;

@@ -46,7 +46,7 @@ interface SchedulerDeps {
   readonly backend: Backend;
   readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
   readonly proposals: Proposer;
-  readonly usage: Pick<UsageMonitor, "now">;
+  readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;
   /** Called before each periodic check, for housekeeping that shares this timer. */
@@ -153,7 +153,7 @@ export class MaintenanceScheduler {
   #policyInputs(tracked: TrackedInputs): PolicyInputs {
     const { state, backend, quotaAdmission, watch, raft, memberId } = this.#deps;
     const { mvcc, alarms } = state;
-    const now = this.#deps.usage.now();
+    const now = this.#deps.usage.currentSizes();
     this.#lastMinuteWrites.record(backend.writtenBytes, now.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
     const historyRecords = mvcc.space.total(Column.HistoryRecords);

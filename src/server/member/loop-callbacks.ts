@@ -97,7 +97,7 @@ export class LoopCallbacks implements LoopHooks {
       return isDone;
     } catch (error) {
       // Keep the loop running, because a leader still has to transfer leadership.
-      this.contain(error);
+      this.quarantineOrRethrow(error);
       // Hide the half-applied entry from reads that are already in progress.
       this.#deps.state.mvcc.pause();
       return true;
@@ -105,7 +105,7 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   /** Quarantines the member if `error` is a CorruptionError, and rethrows it otherwise. */
-  contain(error: unknown): void {
+  quarantineOrRethrow(error: unknown): void {
     if (!(error instanceof CorruptionError)) throw error;
     this.#deps.quarantine.enter(error);
   }

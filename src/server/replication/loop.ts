@@ -61,7 +61,7 @@ export interface LoopHooks extends ApplyHooks {
  * How long a follower's disk must be ahead of the leader's, in election timeouts, before the leader
  * transfers leadership. An election on slow disks takes about as long.
  */
-const OUTPACED_TIMEOUTS = 2;
+const MAX_DISK_LAG_ELECTION_TIMEOUTS = 2;
 /**
  * Maximum size of the entries stored while a snapshot is being installed. At this limit, the member
  * stops acknowledging entries until it can apply them.
@@ -90,7 +90,7 @@ export class Loop {
   #isWritten = true;
   #isInAppend = false;
   /** When a follower was first seen to have stored entries that this leader is still writing. */
-  #outpacedMs = 0;
+  #diskLagSinceMs = 0;
   /** True while a recorded snapshot is being installed. */
   #isReplacing = false;
   /** The size of the entries stored since the installation began. */
@@ -193,7 +193,7 @@ export class Loop {
     const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.begin();
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
-    if (this.#isLeader) this.#commitDeferral.taken(false);
+    if (this.#isLeader) this.#commitDeferral.onMessagesTaken(false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
     if (readStates.length > 0) this.#hooks.onRaftUpdate({ softState: undefined, readStates });
@@ -209,9 +209,9 @@ export class Loop {
     if (nowMs - writeStartMs <= this.#electionMs) return;
     const fasterVoter = this.#raft.fasterVoter;
     if (fasterVoter === 0n) return;
-    if (this.#outpacedMs < writeStartMs) this.#outpacedMs = nowMs;
-    else if (nowMs - this.#outpacedMs > OUTPACED_TIMEOUTS * this.#electionMs) {
-      this.#outpacedMs = nowMs;
+    if (this.#diskLagSinceMs < writeStartMs) this.#diskLagSinceMs = nowMs;
+    else if (nowMs - this.#diskLagSinceMs > MAX_DISK_LAG_ELECTION_TIMEOUTS * this.#electionMs) {
+      this.#diskLagSinceMs = nowMs;
       this.#raft.transferLeadership(fasterVoter);
     }
   }
@@ -228,7 +228,7 @@ export class Loop {
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#appliedCount = 0;
-      if (this.#isLeader) this.#commitDeferral.taken(ready.entries.length > 0);
+      if (this.#isLeader) this.#commitDeferral.onMessagesTaken(ready.entries.length > 0);
       if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
       if (ready.softState !== undefined || ready.readStates.length > 0)
         this.#hooks.onRaftUpdate(ready);
@@ -409,7 +409,7 @@ class CommitDeferral {
   }
 
   /** Called after the loop has taken a leader's messages. */
-  taken(hadEntries: boolean): void {
+  onMessagesTaken(hadEntries: boolean): void {
     if (hadEntries) {
       const nowMs = this.#clock.monotonicMs();
       this.#isUnderLoad = nowMs - this.#lastMs <= MAX_COMMIT_DELAY_MS;

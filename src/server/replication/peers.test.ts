@@ -54,7 +54,7 @@ class Fixture {
       clusterId: 7n,
       tickMs: 100,
       electionMs: 1000,
-      ownUrls: ["http://own"],
+      configuredPeerUrls: ["http://own"],
       wake: () => {},
       receiver: { stop: () => {} } as never,
       sender: { send: (message: Message) => void this.snapshots.push(message) } as never,

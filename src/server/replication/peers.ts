@@ -36,7 +36,7 @@ export interface PeersDeps {
   readonly tickMs: number;
   readonly electionMs: number;
   /** This member's peer URLs as configured, used until its own addition is applied. */
-  readonly ownUrls: readonly string[];
+  readonly configuredPeerUrls: readonly string[];
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
   readonly receiver: SnapshotReceiver;
@@ -271,7 +271,7 @@ export class Peers implements PeerHandlers {
   // Called by the transport.
 
   peerUrls(): readonly string[] {
-    return this.#members.find(this.memberId)?.peerUrls ?? this.#deps.ownUrls;
+    return this.#members.find(this.memberId)?.peerUrls ?? this.#deps.configuredPeerUrls;
   }
 
   isRemoved(id: bigint): boolean {

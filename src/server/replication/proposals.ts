@@ -66,7 +66,7 @@ const MAX_SPACE_WAIT_MS = 4000;
  * Grace period, in election timeouts, before a proposal that is missing from a new leader's log is
  * considered lost. After a leadership transfer, the old leader may still be forwarding it.
  */
-const LOST_GRACE_ELECTIONS = 0.5;
+const LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS = 0.5;
 
 /** The error for a proposal that Raft drops because the leader has too many uncommitted entries. */
 export const proposalDropped: RpcError = new RpcError(Code.Unknown, "raft proposal dropped");
@@ -161,8 +161,8 @@ export class Proposals implements Proposer, ProposalLoad {
   /** The term of the leader that receives new proposals. */
   #term = 0;
   /** The IDs of the pending requests that were proposed to an earlier leader. */
-  #inDoubt: readonly number[] = [];
-  /** The time at which the requests in `#inDoubt` count as lost. */
+  #inDoubtIds: readonly number[] = [];
+  /** The time at which the requests in `#inDoubtIds` count as lost. */
   #lostMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
@@ -330,7 +330,7 @@ export class Proposals implements Proposer, ProposalLoad {
       const unproposedIds = new Set(
         [...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low),
       );
-      this.#inDoubt = this.#waiting.ids().filter((low) => !unproposedIds.has(low));
+      this.#inDoubtIds = this.#waiting.ids().filter((low) => !unproposedIds.has(low));
       this.#lostMs = Number.POSITIVE_INFINITY;
     }
     if (this.#awaitingLeader.length === 0) return;
@@ -347,7 +347,8 @@ export class Proposals implements Proposer, ProposalLoad {
    */
   firstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostMs !== Number.POSITIVE_INFINITY) return;
-    this.#lostMs = this.#clock.monotonicMs() + LOST_GRACE_ELECTIONS * this.#electionMs;
+    this.#lostMs =
+      this.#clock.monotonicMs() + LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS * this.#electionMs;
   }
 
   /** Passes the result to the waiting caller, if the entry was proposed by this member. */
@@ -397,11 +398,11 @@ export class Proposals implements Proposer, ProposalLoad {
       failures.push({ waiter, error });
     }
     if (this.#clock.monotonicMs() >= this.#lostMs) {
-      for (const low of this.#inDoubt) {
+      for (const low of this.#inDoubtIds) {
         const waiter = this.#take(low);
         if (waiter !== undefined) failures.push({ waiter, error: Errors.TimeoutDueToLeaderFail });
       }
-      this.#inDoubt = [];
+      this.#inDoubtIds = [];
     }
     this.#metrics.proposalsFailed.add(failures.length);
     this.#failures.add(failures, ({ waiter, error }) => waiter.fail(error));

@@ -66,7 +66,7 @@ const PARTIAL_SUFFIX = ".part";
 
 // The leader's side.
 
-interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch"> {
+interface TransferFile extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch"> {
   readonly number: number;
 }
 
@@ -77,7 +77,7 @@ export class OutgoingSnapshot {
   readonly #clock: Clock;
   readonly #database: BackendSnapshot;
   readonly #secret: Uint8Array;
-  readonly #readable: Map<string, Readable>;
+  readonly #files: Map<string, TransferFile>;
   readonly #index: File | undefined;
   readonly #done: (isOk: boolean) => void;
   #timer: Timer | undefined;
@@ -101,7 +101,7 @@ export class OutgoingSnapshot {
     const prefetch = database.prefetch.bind(database);
     const read = database.read.bind(database);
     const { txid, sizeBytes, savedIndex } = database;
-    this.#readable = new Map([[DATABASE_PATH, { number: txid, sizeBytes, read, prefetch }]]);
+    this.#files = new Map([[DATABASE_PATH, { number: txid, sizeBytes, read, prefetch }]]);
     this.source = {
       sizeBytes,
       prefetch,
@@ -114,7 +114,7 @@ export class OutgoingSnapshot {
     try {
       const file = disk.open(checkpointPath(dataDir, savedIndex), { mode: "read" });
       this.#index = file;
-      this.#readable.set(INDEX_PATH, {
+      this.#files.set(INDEX_PATH, {
         number: savedIndex,
         sizeBytes: file.sizeBytes(),
         prefetch: file.prefetch.bind(file),
@@ -146,7 +146,7 @@ export class OutgoingSnapshot {
       return;
     }
     this.#canResume = true;
-    const file = this.#readable.get(name);
+    const file = this.#files.get(name);
     if (this.#isFinished || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
       respond(plainText(404, "404 page not found"));
       return;
@@ -182,7 +182,7 @@ export class OutgoingSnapshot {
   }
 }
 
-function readChunk(file: Readable, from: number): PeerResponse {
+function readChunk(file: TransferFile, from: number): PeerResponse {
   try {
     const chunk = new Uint8Array(Math.min(CHUNK_BYTES, file.sizeBytes - from));
     const body = chunk.subarray(0, file.read(from, chunk));

@@ -123,7 +123,7 @@ export class IndexCheckpointer {
     this.#timer = clock.after(INTERVAL_MS, () => {
       this.#schedule();
       if (this.#isSaving || !this.#hasPaused(PAUSE_FACTOR)) return;
-      if (this.#missingBytes >= this.#thresholdBytes) this.#save();
+      if (this.#uncheckpointedBytes >= this.#thresholdBytes) this.#save();
     });
   }
 
@@ -191,13 +191,13 @@ export class IndexCheckpointer {
   }
 
   /**
-   * Writes a checkpoint if more than `missingBytes` of records are newer than the current
+   * Writes a checkpoint if more than `thresholdBytes` of records are newer than the current
    * checkpoint. A checkpoint that is being written may be far behind or become invalid, so the
    * condition is checked after that write completes.
    */
-  #saveAbove(missingBytes: number, done: () => void): void {
+  #saveAbove(thresholdBytes: number, done: () => void): void {
     this.#afterSaving(() => {
-      if (!this.#isSaving && this.#missingBytes > missingBytes) this.#save();
+      if (!this.#isSaving && this.#uncheckpointedBytes > thresholdBytes) this.#save();
       this.#afterSaving(done);
     });
   }
@@ -208,7 +208,7 @@ export class IndexCheckpointer {
   }
 
   /** The size of the records that startup would have to read now. */
-  get #missingBytes(): number {
+  get #uncheckpointedBytes(): number {
     const { savedIndex, sizeInUseBytes, writtenBytes } = this.#deps.backend;
     return savedIndex === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
   }

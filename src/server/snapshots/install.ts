@@ -39,7 +39,7 @@ import type { LogSnapshots } from "./log-snapshots.ts";
 import { correctMembers } from "./logged-members.ts";
 
 /** Records read per step: about half a millisecond. */
-const STEP_RECORDS = 250;
+const RECORDS_PER_STEP = 250;
 /** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
 const PRELOAD_TTL_MS = 60_000;
 const PURPOSE = { operation: "snapshot installation", peer: null };
@@ -227,7 +227,7 @@ export class SnapshotInstaller {
         if (store === undefined) return false;
         incoming ??= this.#incomingIndexOf(store);
         incoming.store = store;
-        return incoming.keys.step(options.sliceKeys ?? STEP_RECORDS);
+        return incoming.keys.step(options.sliceKeys ?? RECORDS_PER_STEP);
       } catch (error) {
         if (incoming !== undefined && incoming.savedIndex !== 0 && !this.#isStopped) {
           log.warn("failed to load the leader's index checkpoint", { error });

@@ -15,24 +15,24 @@ import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { NO_REQUESTS, type RequestTotals } from "./request-window.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
-import { KeySurvey } from "./usage.ts";
+import { TopKeysScan } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
 /** How often to check which prefixes have gained keys. */
-const COUNT_INTERVAL_MS = 60_000;
+const GROWTH_CHECK_INTERVAL_MS = 60_000;
 /**
  * Minimum time to cache the result of a key scan (usage.ts), because `etcdctl top` polls every
  * second.
  */
-const MIN_SURVEY_CACHE_MS = 5000;
+const MIN_SCAN_CACHE_MS = 5000;
 /**
  * Larger stores cache the result for longer (a minute per million keys), so that open web consoles
  * cannot keep the member busy. Totals per prefix are not cached.
  */
-const SURVEY_CACHE_MS_PER_KEY = 0.06;
-const MAX_SURVEY_CACHE_MS = 300_000;
+const SCAN_CACHE_MS_PER_KEY = 0.06;
+const MAX_SCAN_CACHE_MS = 300_000;
 /** Keys to scan per step. This takes about 0.5 ms with a cold CPU cache. */
-const SURVEY_STEP_KEYS = 5000;
+const KEYS_PER_SCAN_STEP = 5000;
 
 /** The measurements of the process that are recorded as time series. */
 interface ProcessSample {
@@ -62,10 +62,10 @@ export class UsageMonitor {
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
   readonly #createsBefore = new Float64Array(MAX_PREFIX_NODES);
-  readonly #intervals = new Uint16Array(MAX_PREFIX_NODES);
-  #countedMs = Number.NEGATIVE_INFINITY;
-  #survey: { readonly result: KeySurvey; readonly atMs: number } | undefined;
-  #surveyWaiters: ((survey: KeySurvey) => void)[] = [];
+  readonly #growthMinutes = new Uint16Array(MAX_PREFIX_NODES);
+  #lastGrowthCheckMs = Number.NEGATIVE_INFINITY;
+  #cachedScan: { readonly result: TopKeysScan; readonly atMs: number } | undefined;
+  #scanWaiters: ((scan: TopKeysScan) => void)[] = [];
   #isStopped = false;
 
   constructor(deps: UsageMonitorDeps) {
@@ -83,7 +83,7 @@ export class UsageMonitor {
   }
 
   /** Returns the current sizes for the forecast. */
-  now(): SizeSample {
+  currentSizes(): SizeSample {
     const { state, backend, clock } = this.#deps;
     const { space } = state.mvcc;
     return {
@@ -100,31 +100,29 @@ export class UsageMonitor {
    * Returns the number of consecutive minutes in which keys were created directly under a node of
    * the prefix tree.
    */
-  readonly intervalsOf = (node: number): number => this.#intervals[node]!;
+  readonly consecutiveGrowthMinutes = (node: number): number => this.#growthMinutes[node]!;
 
   /** Calls `done` with a recent scan for the largest and the most frequently written keys. */
-  survey(done: (survey: KeySurvey) => void): void {
-    const cached = this.#survey;
+  scanTopKeys(done: (scan: TopKeysScan) => void): void {
+    const cached = this.#cachedScan;
     const { liveCount } = this.#deps.state.mvcc.index;
     const reuseMs = Math.min(
-      MAX_SURVEY_CACHE_MS,
-      Math.max(MIN_SURVEY_CACHE_MS, SURVEY_CACHE_MS_PER_KEY * liveCount),
+      MAX_SCAN_CACHE_MS,
+      Math.max(MIN_SCAN_CACHE_MS, SCAN_CACHE_MS_PER_KEY * liveCount),
     );
     if (cached !== undefined && this.#deps.clock.monotonicMs() - cached.atMs < reuseMs) {
       done(cached.result);
       return;
     }
-    this.#surveyWaiters.push(done);
-    if (this.#surveyWaiters.length > 1) return;
-    const survey = new KeySurvey(this.#deps.state.mvcc);
+    this.#scanWaiters.push(done);
+    if (this.#scanWaiters.length > 1) return;
+    const scan = new TopKeysScan(this.#deps.state.mvcc);
     const { clock } = this.#deps;
-    const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
+    const job = { step: () => this.#isStopped || scan.step(KEYS_PER_SCAN_STEP) };
     clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
       if (this.#isStopped) return;
-      this.#survey = { result: survey, atMs: clock.monotonicMs() };
-      const responses = Job.of(
-        this.#surveyWaiters.splice(0).map((task) => () => void task(survey)),
-      );
+      this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
+      const responses = Job.of(this.#scanWaiters.splice(0).map((task) => () => void task(scan)));
       clock.jobs.internal.run(
         responses,
         { operation: "key usage responses", peer: null },
@@ -137,7 +135,7 @@ export class UsageMonitor {
   sample(stats: ProcessSample | undefined, isStale: boolean): void {
     const { state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
-    const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.now();
+    const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
     const { rssBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = stats ?? {};
     const requests = stats?.requests ?? NO_REQUESTS;
     const writes = [...metrics.requestSeconds.family.children()].filter(
@@ -171,19 +169,19 @@ export class UsageMonitor {
         wal_fsync_p99_us: [wal.metrics.syncSeconds],
       },
     });
-    if (atMs - this.#countedMs >= COUNT_INTERVAL_MS) {
-      this.#countedMs = atMs;
-      this.#countIntervals();
+    if (atMs - this.#lastGrowthCheckMs >= GROWTH_CHECK_INTERVAL_MS) {
+      this.#lastGrowthCheckMs = atMs;
+      this.#updateGrowthMinutes();
       this.activity.evictIdle();
     }
   }
 
-  #countIntervals(): void {
+  #updateGrowthMinutes(): void {
     const { counters, idEnd } = this.#deps.state.mvcc.space.tree;
     for (let node = 0; node < idEnd; node++) {
       const creates = counters[node * COLUMNS + Column.Creates]!;
       const grew = creates > this.#createsBefore[node]!;
-      this.#intervals[node] = grew ? Math.min(0xffff, this.#intervals[node]! + 1) : 0;
+      this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;
       this.#createsBefore[node] = creates;
     }
   }

@@ -30,7 +30,7 @@ export function prefixRows(
   space: SpaceUsage,
   prefix: string,
   maxDepth: number,
-  survey: KeySurvey | undefined,
+  scan: TopKeysScan | undefined,
 ): PrefixRow[] | undefined {
   const node = prefix === "" ? ROOT : space.tree.at(prefix);
   if (node === undefined) return undefined;
@@ -39,12 +39,12 @@ export function prefixRows(
     if (row.depth <= maxDepth) rows.push(row);
     for (const child of space.tree.childrenOf(row.node)) {
       const path = row.prefix + space.tree.nameOf(child);
-      const childRow = newRow(space, child, path, row.depth + 1, survey);
+      const childRow = newRow(space, child, path, row.depth + 1, scan);
       visit(childRow);
       addTo(row, childRow);
     }
   };
-  visit(newRow(space, node, prefix, 0, survey));
+  visit(newRow(space, node, prefix, 0, scan));
   // Omit prefixes that are always tracked but have never had a key.
   return rows.filter(({ depth, sums }) => depth === 0 || sums.some((sum) => sum > 0));
 }
@@ -55,15 +55,15 @@ function newRow(
   node: number,
   prefix: string,
   depth: number,
-  survey: KeySurvey | undefined,
+  scan: TopKeysScan | undefined,
 ): PrefixRow {
   return {
     node,
     prefix,
     depth,
     sums: tree.counters.slice(node * COLUMNS, (node + 1) * COLUMNS),
-    largestBytes: survey?.largestBytes[node] ?? 0,
-    largestKey: survey?.largestKeyOf(node) ?? "",
+    largestBytes: scan?.largestBytes[node] ?? 0,
+    largestKey: scan?.largestKeyOf(node) ?? "",
     isTruncated: tree.isClosed(node),
   };
 }
@@ -100,7 +100,7 @@ export function largestPrefixesText(space: SpaceUsage): string {
 /** Length of the lists of largest and most frequently written keys. */
 const TOP_KEY_COUNT = 20;
 
-export interface SurveyedKey {
+export interface ScannedKey {
   readonly key: string;
   readonly bytes: number;
   readonly version: number;
@@ -113,7 +113,7 @@ interface Candidate {
   readonly weight: number;
 }
 
-export class KeySurvey {
+export class TopKeysScan {
   /** Indexed by prefix tree node: the size of the largest value directly in that node. */
   readonly largestBytes: Uint32Array = new Uint32Array(MAX_PREFIX_NODES);
   readonly #largestSlot = new Uint32Array(MAX_PREFIX_NODES);
@@ -148,11 +148,11 @@ export class KeySurvey {
   }
 
   /** Returns the keys with the largest values, largest first. */
-  largest(): SurveyedKey[] {
+  largest(): ScannedKey[] {
     return this.#resolve(this.#largest);
   }
 
-  mostWritten(): SurveyedKey[] {
+  mostWritten(): ScannedKey[] {
     return this.#resolve(this.#mostWritten);
   }
 
@@ -161,9 +161,9 @@ export class KeySurvey {
     return this.largestBytes[node] === 0 ? "" : this.#mvcc.index.keyOf(slot);
   }
 
-  #resolve(heap: Heap<Candidate>): SurveyedKey[] {
+  #resolve(heap: Heap<Candidate>): ScannedKey[] {
     const { space, index } = this.#mvcc;
-    const result: SurveyedKey[] = [];
+    const result: ScannedKey[] = [];
     for (const candidate of sortedCandidates(heap)) {
       const { slot } = candidate;
       // The key may have been deleted after the scan passed it.
@@ -228,19 +228,19 @@ const MIN_EVENTS = 1000;
  */
 const MAX_MODIFIED_EVENTS_RATIO = 0.05;
 /** Minimum number of consecutive minutes with new keys, which excludes one-time imports. */
-const MIN_EVENTS_INTERVALS = 30;
+const MIN_EVENT_STREAM_MINUTES = 30;
 
 interface PatternInput {
   readonly space: SpaceUsage;
   readonly currentRevision: number;
   readonly compactRevision: number;
-  readonly mostWritten: readonly SurveyedKey[];
+  readonly mostWritten: readonly ScannedKey[];
   readonly leaseCount: number;
   readonly emptyLeaseCount: number;
   /**
    * Returns the number of consecutive minutes in which keys were created under a prefix tree node.
    */
-  readonly intervalsOf: (node: number) => number;
+  readonly consecutiveGrowthMinutes: (node: number) => number;
 }
 
 export function findPatterns(input: PatternInput): Finding[] {
@@ -272,7 +272,7 @@ function rewrittenKeys(input: PatternInput): Finding[] {
     });
 }
 
-function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
+function prefixPatterns({ space, consecutiveGrowthMinutes }: PatternInput): Finding[] {
   const { tree } = space;
   const findings: Finding[] = [];
   const visit = (node: number): void => {
@@ -289,7 +289,10 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
           "a client is polling for a lock",
         advice: "wait with Lock instead of TryLock in a loop, or poll by reading the key",
       });
-    } else if (isEventStream(counterOf) && intervalsOf(node) >= MIN_EVENTS_INTERVALS) {
+    } else if (
+      isEventStream(counterOf) &&
+      consecutiveGrowthMinutes(node) >= MIN_EVENT_STREAM_MINUTES
+    ) {
       findings.push({
         pattern: "unexpired-events",
         subject: prefix,
