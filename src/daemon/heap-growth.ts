@@ -1,4 +1,4 @@
-// Tunes V8's garbage collector for a server workload. There are four adjustments:
+// Tunes V8's garbage collector for a server workload. There are five adjustments:
 //
 // 1. The heap may double between full collections, like Go's GOGC=100. By default V8 collects after
 //    a few megabytes of garbage. With a large database, that meant a 20 to 40 ms pause every two
@@ -12,13 +12,16 @@
 // 4. Freed memory is returned to the kernel only under low load, since a busy member would soon
 //    need it again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also
 //    requests a collection.
+// 5. Large values allocate many buffers but few objects, so minor collections become rare, and dead
+//    buffers trigger several full collections per second. While that happens, we request a minor
+//    collection for every 8 MiB of new buffers.
 
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { measureMemory } from "node:vm";
 import { BufferPool } from "../base/buffer-pool.ts";
 import { trimMemory } from "../io/libc.ts";
-import { processMemory } from "./telemetry/process-info.ts";
+import { collectYoungGeneration, processMemory } from "./telemetry/process-info.ts";
 
 const MAX_GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
 const MIN_GROWTH_FLOOR_BYTES = 16 * 1024 * 1024;
@@ -46,6 +49,55 @@ const MIN_TRIM_BYTES = 16 * 1024 * 1024;
  * times the cost of a collection.
  */
 const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
+
+/**
+ * The growth of buffer memory that triggers a minor collection. V8 runs a full one after 64 MiB.
+ */
+const YOUNG_BUFFER_BYTES = 8 * 1024 * 1024;
+const BUFFER_POLL_MS = 10;
+/**
+ * Polling stops after this long without a minor collection, so an idle member has no extra timer.
+ */
+const BUFFER_POLL_TIMEOUT_MS = 1000;
+
+/** Frees short-lived buffers before they add up to a full collection. */
+export class BufferCollector {
+  readonly #readBufferBytes: () => number;
+  readonly #collect: () => void;
+  #timer: NodeJS.Timeout | undefined;
+  /** The lowest buffer memory since the last collection. V8 frees buffers in the background. */
+  #minBytes = 0;
+  #idleMs = 0;
+
+  constructor(readBufferBytes: () => number, collect: () => void) {
+    this.#readBufferBytes = readBufferBytes;
+    this.#collect = collect;
+  }
+
+  /** Polls until buffer memory stops growing. Call it after every full collection. */
+  start(): void {
+    this.#minBytes = Number.POSITIVE_INFINITY;
+    this.#idleMs = 0;
+    if (this.#timer === undefined) this.#schedulePoll();
+  }
+
+  #schedulePoll(): void {
+    this.#timer = setTimeout(() => this.#poll(), BUFFER_POLL_MS).unref();
+  }
+
+  #poll(): void {
+    const bytes = this.#readBufferBytes();
+    this.#minBytes = Math.min(this.#minBytes, bytes);
+    this.#idleMs += BUFFER_POLL_MS;
+    if (bytes - this.#minBytes >= YOUNG_BUFFER_BYTES) {
+      this.#collect();
+      this.#minBytes = bytes;
+      this.#idleMs = 0;
+    }
+    if (this.#idleMs < BUFFER_POLL_TIMEOUT_MS) this.#schedulePoll();
+    else this.#timer = undefined;
+  }
+}
 
 /** Decides when an idle member should request a garbage collection. */
 export class IdleCollection {
@@ -92,9 +144,12 @@ export function startGcTuning(): void {
   const collection = new IdleCollection();
   const setPercent = flagSetter("heap-growing-percent");
   const setYoungFactor = flagSetter("semi-space-growth-factor");
+  const readBufferBytes = (): number => getHeapStatistics().external_memory;
+  const buffers = new BufferCollector(readBufferBytes, collectYoungGeneration);
   let hasCollected = false;
   onFullCollection(() => {
     hasCollected = true;
+    buffers.start();
   });
   let cpuMs = 0;
   const update = (): void => {

@@ -43,16 +43,25 @@ export const processMemory: ProcessMemory = {
     return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
-    if (collect === undefined) {
-      setFlagsFromString("--expose-gc");
-      collect = runInNewContext("gc") as Collect;
-    }
-    collect();
+    garbageCollector()();
     // Dead buffers are freed on background threads. A second, minor collection waits for them.
-    collect({ type: "minor" });
+    collectYoungGeneration();
     trimMemory();
   },
 };
+
+/** Runs a minor collection, which takes a millisecond or two. */
+export function collectYoungGeneration(): void {
+  garbageCollector()({ type: "minor" });
+}
+
+function garbageCollector(): Collect {
+  if (collect === undefined) {
+    setFlagsFromString("--expose-gc");
+    collect = runInNewContext("gc") as Collect;
+  }
+  return collect;
+}
 
 type Collect = (options?: { readonly type: "minor" }) => void;
 let collect: Collect | undefined;
