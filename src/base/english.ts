@@ -11,8 +11,10 @@ export function countOf(count: number, singular: string, plural = `${singular}s`
 }
 
 /** Joins names: "a", "a and b", "a, b and c". */
-export function listOf(names: readonly string[]): string {
-  return names.length < 2 ? names.join("") : `${names.slice(0, -1).join(", ")} and ${names.at(-1)}`;
+export function listOf(names: readonly string[], conjunction: "and" | "or" = "and"): string {
+  return names.length < 2
+    ? names.join("")
+    : `${names.slice(0, -1).join(", ")} ${conjunction} ${names.at(-1)}`;
 }
 
 /** Formats a ratio as a whole percentage: "67%". */

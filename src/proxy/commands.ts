@@ -282,7 +282,11 @@ function connectionFlags(flags: FlagSet) {
   };
   // This flag is accepted only for compatibility, because our connections always allow pings
   // without an active call.
-  flags.boolean("permit-without-stream", false, "ping members even when no call is active");
+  flags.boolean(
+    "permit-without-stream",
+    false,
+    "ignored; the proxy always pings members, even when no call is active",
+  );
   return () => ({
     maxRequestBytes: Number(maxSend.value),
     maxResponseBytes: Number(maxReceive.value),

@@ -40,8 +40,16 @@ function locationOf(args: readonly string[]): string {
  * opens the archive.
  */
 function defineArchiveFlags(flags: FlagSet) {
-  const identities = flags.strings("age-identity", [], "age identity file for encrypted backups");
-  const timeline = flags.string("timeline", "", 'timeline to use, as shown by "backup list"');
+  const identities = flags.strings(
+    "age-identity",
+    [],
+    "private key files, in the format of the age tool, for decrypting backups",
+  );
+  const timeline = flags.string(
+    "timeline",
+    "",
+    'ID of the cluster history to read, from the TIMELINE column of "backup list"',
+  );
   const tempDir = flags.string(
     "temp-dir",
     "",
@@ -112,8 +120,11 @@ function rangesView(timelines: readonly Timeline[]): View {
 
 export const listCommand: CommandBody<UtlSession> = {
   long: `Lists the revisions and times that can be restored. It reads only file names, so it needs no
-age identity; "backup verify" checks the content. MEMBERS counts the members whose files are at
+decryption key; "backup verify" checks the content. MEMBERS counts the members whose files are at
 this location. A row without an end time can be restored only by revision.
+
+A timeline is one history of a cluster. Every restore and every --force-new-cluster starts a new
+timeline, because revision numbers may repeat afterwards.
 
 ${LOCATION_HELP}`,
   prepare: () => async (session, args) => {

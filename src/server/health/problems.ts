@@ -229,7 +229,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   }
   problem.details.push(
     probeError.includes("connection refused")
-      ? `Either ${name} is not running, which is more likely, or a firewall is rejecting the connection.`
+      ? `${name} is probably not running. A firewall could also be rejecting the connection.`
       : `The cause is not known. ${name} may be down, overloaded or cut off by the network.`,
   );
   problem.checks = serviceCommand(cluster, member, "status");
@@ -342,7 +342,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       memberId: member.id,
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
-        "It rejects client requests and cannot become the leader, but it still votes.",
+        "The member rejects client requests and cannot become the leader, but it still votes.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",
@@ -462,12 +462,17 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
     summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
   }
+  const noun = kind === "connections" ? "connection" : "key";
+  const usage =
+    resource.unit === "count"
+      ? `${numberText(used)} of ${countOf(limit, noun)}`
+      : usageText(resource);
   const diskCheck = kind === "disk" && member ? [onHost(`df -h ${shellWord(scope)}`, member)] : [];
   return newProblem(kind, {
     severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
     memberId: member?.id ?? 0n,
     summary,
-    details: [`Usage is ${usageText(resource)}.`, ...(advice ? [advice.impact] : [])],
+    details: [`Usage is ${usage}.`, ...(advice ? [advice.impact] : [])],
     checks: [...diskCheck, ...(advice?.checks ?? [])],
     runbook: advice?.runbook,
   });
@@ -574,7 +579,7 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
   return throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => {
     const client = selector === undefined ? "a client" : selectorText(selector);
     const effect = writesPerSecond === 0 ? "blocking" : "limiting";
-    const rate = `Each member admits ${countOf(writesPerSecond, "write")} per second.`;
+    const rate = `The throttle limits matching clients to a total of ${countOf(writesPerSecond, "write")} per second on each member.`;
     const expiry = expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`;
     return newProblem("throttle-active", {
       severity: "WARNING",
@@ -625,7 +630,7 @@ function latencyProblems(cluster: Cluster): Problem[] {
           ...common,
           summary: `${name}'s disk is slow`,
           details: [
-            `Its p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for several minutes.`,
+            `The p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for several minutes.`,
           ],
           checks: [onHost("iostat -x 1 5", member)],
           runbook: "slow-disk",

@@ -120,12 +120,14 @@ function usageView(response: UsageResponse, levels?: number): View {
 
 export const duCommand: CommandBody<CtlSession> = {
   long: `Shows storage usage under a prefix as a tree, like du(1): live data, history, keys, revisions,
-tombstones and the largest value. The prefix must end with a slash. Without a prefix, the command
-covers all keys.
+tombstones and the largest value. Live data is the current value of each key, and history is what a
+compaction would discard. The prefix must end with a slash. Without a prefix, the command covers
+all keys.
 
-By default, the command shows two levels of the tree, and skips a prefix that contains nothing but one
-other prefix. JSON and protobuf output include all levels. Sizes exclude page overhead. If the member
-has detected write patterns that make the database grow, they are listed after the tree.`,
+By default, the command shows two levels of the tree. If all keys under a prefix share a longer
+prefix, only the longer prefix gets a line. JSON and protobuf output include all levels. Sizes
+exclude page overhead. If the member has detected write patterns that make the database grow, they
+are listed after the tree.`,
   prepare(flags) {
     const depth = flags.unsigned("depth", DEFAULT_DEPTH, "number of levels to show; 0 shows all");
     return async (session, args) => {

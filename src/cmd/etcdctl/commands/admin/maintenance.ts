@@ -136,7 +136,8 @@ export const forecastCommand: CommandBody<CtlSession> = {
   long: `Projects when the database will reach its quota, based on its growth over the last hour.
 
 The "in use" row assumes that nothing is compacted. The "live" row assumes that all history is
-compacted. Once live data reaches the quota, you must delete keys or raise the quota.`,
+compacted, which leaves only the current value of each key.
+Once live data reaches the quota, you must delete keys or raise the quota.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(

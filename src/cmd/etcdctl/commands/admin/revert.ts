@@ -217,8 +217,9 @@ If another client changes a key after the plan was made, the key keeps that clie
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
 again. If the lease no longer exists, the key is skipped.
 
-The old values come from the cluster's live history. If the revision has been compacted, they come
-from continuous backup (--backup-continuous). The members report where those backups are stored.
+The old values come from the cluster's live history, which is the revisions that have not been
+compacted. Older values come from continuous backup (--backup-continuous). The command gets the
+backup location from the members.
 
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,
@@ -251,14 +252,18 @@ It requires permission to read and write the prefix.`,
     const backupDir = flags.string(
       "backup-dir",
       "",
-      "read the old values from this directory or s3:// URL instead of the live history",
+      "read the old values from this directory or s3:// URL instead of the cluster",
     );
     const timeline = flags.string(
       "timeline",
       "",
-      "timeline to read from --backup-dir (default: the cluster's current timeline)",
+      'ID of the cluster history to read from --backup-dir, as shown by "etcdutl backup list" (default: the current history)',
     );
-    const identityFiles = flags.strings("age-identity", [], "identity files for encrypted backups");
+    const identityFiles = flags.strings(
+      "age-identity",
+      [],
+      "private key files, in the format of the age tool, for decrypting backups",
+    );
     const limit = flags.unsigned("limit", 20n, "number of keys to list per action; 0 lists all");
     const dryRun = flags.boolean("dry-run", false, "show the plan and exit");
     const yes = flags.boolean("yes", false, "do not ask for confirmation");

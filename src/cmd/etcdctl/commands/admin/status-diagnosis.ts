@@ -336,13 +336,13 @@ function refineNoQuorum(
         failure.kind === "connection" && memberAt(best, endpoint) === member,
     );
   if (!votersWithoutReport.every(wasTried)) return problem;
-  const names = listOf(votersWithoutReport.map(displayName));
+  const names = votersWithoutReport.map(displayName);
   return {
     ...problem,
-    summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${names} either`,
+    summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")} either`,
     details: [
       ...problem.details,
-      `${names} may be down, or still serving behind a network partition. Confirm that they are stopped before you force a recovery.`,
+      `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you force a recovery.`,
     ],
     checks: [],
   };

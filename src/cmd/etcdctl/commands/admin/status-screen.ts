@@ -104,7 +104,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     usageText(item),
     fullIn(item.exhaustedInMs),
   ]);
-  return alignedTable(["resource", "member", "usage", "full in"], rows);
+  return alignedTable(["resource", "fullest member", "usage", "full in"], rows);
 }
 
 function summaryLines(report: HealthReport): string {
@@ -113,10 +113,7 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
-    [
-      "Report:",
-      `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`,
-    ],
+    ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
   return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
 }

@@ -46,7 +46,7 @@ export async function explainTlsFailure(
   if (client === undefined) {
     return {
       summary: "the server closed the TLS connection",
-      advice: "It probably requires a client certificate. Pass --cert and --key.",
+      advice: "The server probably requires a client certificate. Pass --cert and --key.",
     };
   }
   const name = `the client certificate ${quoted(client.subject)}`;
@@ -79,7 +79,7 @@ function explainServerCertificate(
         : `which is not in ${caFile}.`;
     return {
       summary: `${name} is not trusted`,
-      advice: `It was issued by ${quoted(server.issuer)}, ${source}`,
+      advice: `The certificate was issued by ${quoted(server.issuer)}, ${source}`,
     };
   }
   if (!error.includes("has expired")) {
@@ -91,7 +91,7 @@ function explainServerCertificate(
   if (isExpired(server)) {
     return {
       summary: `${name} has expired`,
-      advice: `It expired at ${expiryText(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
+      advice: `The certificate expired at ${expiryText(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
     };
   }
   const ca = readCertificates(caFile).find(
@@ -100,7 +100,7 @@ function explainServerCertificate(
   if (ca !== undefined) {
     return {
       summary: `the CA certificate ${quoted(ca.subject)} has expired`,
-      advice: `It is in ${caFile} and expired at ${expiryText(ca)}.`,
+      advice: `The certificate is in ${caFile} and expired at ${expiryText(ca)}.`,
     };
   }
   return {

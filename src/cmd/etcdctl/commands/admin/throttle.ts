@@ -72,7 +72,11 @@ renewals are not throttled.`,
   # no writes for 10 minutes
   etcdctl throttle add cn=batch-job address=10.0.0.7 --block --for 10m`,
   prepare(flags) {
-    const rate = flags.unsigned("rate", 0n, "writes per second that each member admits");
+    const rate = flags.unsigned(
+      "rate",
+      0n,
+      "maximum writes per second from the client to each member",
+    );
     const block = flags.boolean("block", false, "reject all writes");
     const duration = flags.durationNs(
       "for",
