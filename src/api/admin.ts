@@ -44,7 +44,10 @@ import type { ServiceContext } from "./common/context.ts";
 import { runForCall } from "./common/run-for-call.ts";
 import { unaryRpc } from "./common/send.ts";
 
-/** What the Admin service needs from the member. See throttles.ts for its throttle methods. */
+/**
+ * What the Admin service needs from the member. The service's throttle RPCs are implemented in
+ * throttles.ts.
+ */
 interface AdminBackend extends ServiceContext {
   readonly auth: Authentication;
   readonly state: Pick<State, "leases" | "mvcc" | "quota">;
@@ -206,7 +209,8 @@ function revisionAt(
     const message = `the time is ${spanText(unixMs - nowUnixMs)} in the future on the member's clock`;
     return new RpcError(Code.OutOfRange, `etcdserver: ${message}`);
   }
-  // Samples carry monotonic times, so they stay valid when the wall clock is corrected.
+  // The member periodically samples its current revision. The samples carry monotonic times, so
+  // that they stay valid when the wall clock is corrected. This offset converts them to Unix time.
   const offsetMs = nowUnixMs - clock.monotonicMs();
   const samples = usage.timeSeries.revisions();
   const index = samples.findLastIndex(({ atMs }) => atMs + offsetMs <= unixMs);

@@ -1,11 +1,12 @@
-// Formats requests for the audit log: keys, users, roles, leases and members.
+// Formats requests as JSON for the audit log, showing the keys, users, roles, leases and members
+// that they refer to. For example:
 //
 //   Put   {"key":"a"}          Txn   {"success":[{"request_put":{"key":"a"}}]}
 //
-// The log prints the decoded message and never parses the wire format itself. Protobuf allows a
-// field to repeat, and a second parser that disagrees about which copy counts lets a client log one
-// key while it deletes another. Only allowlisted fields are printed, so values, passwords and
-// tokens stay out of the log even if etcd adds fields.
+// This module prints the decoded message and has no protobuf parser of its own. Protobuf allows a
+// field to occur more than once. If a second parser disagreed with the server about which
+// occurrence counts, a client could delete one key while the log shows another. Only allowlisted
+// fields are printed, so values, passwords and tokens stay out of the log even if etcd adds fields.
 
 import { isUtf8 } from "node:buffer";
 import { isLargeTxn, parseWatchRequest } from "../wire/element-limits.ts";
@@ -54,7 +55,10 @@ const LOGGED_FIELDS: ReadonlySet<string> = new Set([
 export interface FormatLimits {
   /** Longer keys and strings are truncated, and their size is logged as `<name>_bytes`. */
   readonly textBytes: number;
-  /** If a request's JSON is longer than this limit, its lists are split across several parts. */
+  /**
+   * If a request's JSON is longer than this limit, it is split into several JSON objects (parts),
+   * each with some of the elements of its lists.
+   */
   readonly partCharacters: number;
   /** A transaction is not decoded if its number of compares and operations exceeds this limit. */
   readonly txnElements: number;
@@ -134,7 +138,8 @@ function addText(json: Json, name: string, value: Uint8Array | string, textBytes
       : Buffer.from(value.buffer, value.byteOffset, value.length);
   const bytes = whole.subarray(0, textBytes);
   if (whole.length > textBytes) json[`${name}_bytes`] = whole.length;
-  // A single NUL is the usual range_end for "all keys from here on".
+  // A single byte counts as text even if it is a control character, because NUL is the usual
+  // range_end for "all keys from here on".
   const isText = isUtf8(bytes) && (bytes.length === 1 || bytes.every((byte) => byte >= 0x20));
   if (isText) json[name] = bytes.toString();
   else json[`${name}_base64`] = bytes.toString("base64");
@@ -163,8 +168,9 @@ function split(json: Json, partCharacters: number): string[] {
 }
 
 /**
- * Collects the elements of all lists. A nested transaction may not fit into one part, so its
- * operations are listed under the outermost `branch` that contains it.
+ * Appends the elements of all lists to `elements`, each with the name of its list. A nested
+ * transaction might be too large for one part, so it is flattened: its compares go to the "compare"
+ * list, and its operations go to the top-level `branch` ("success" or "failure") that contains it.
  */
 function flatten(json: Json, branch: string | undefined, elements: [string, unknown][]): void {
   for (const [name, list] of Object.entries(json)) {

@@ -4,10 +4,11 @@
 //   {"time":"2026-12-01T10:00:00.000Z","user":"ann","certificate":"ann","address":"10.0.0.7:40112",
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
-// Lines have a bounded size. A request that may have run is logged completely, in several lines
-// with "part" and "parts" if necessary, so that a client cannot hide an operation by padding its
-// request. A rejected request gets one short line, with "truncated" if something is missing, so
-// that clients without permissions cannot fill the disk or push other lines out of the write queue.
+// Lines have a bounded size. A request that may have run is logged completely, so that a client
+// cannot hide an operation by padding its request. If necessary, it is split into several lines,
+// which are numbered by the fields "part" and "parts". A rejected request gets one short line, so
+// that clients without permissions cannot fill the disk or push other lines out of the queue of
+// lines waiting to be written. That line has the field "truncated" if it omits part of the request.
 //
 // Methods are wrapped only if auditing is enabled, so a disabled audit log costs nothing.
 
@@ -36,13 +37,16 @@ const SUCCESS_LIMITS: FormatLimits = {
   partCharacters: 64 * 1024,
   txnElements: Number.POSITIVE_INFINITY,
 };
-/** For requests with an unknown outcome. `txnElements` matches the Txn handler's limit. */
+/**
+ * For requests that failed but may still have taken effect. `txnElements`, the maximum number of
+ * compares and operations, matches the Txn handler's limit.
+ */
 const UNKNOWN_OUTCOME_LIMITS: FormatLimits = { ...SUCCESS_LIMITS, txnElements: 40_000 };
 /** For rejected requests and unauthenticated clients. Only the first part is logged. */
 const BRIEF_LIMITS: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
 /**
  * Maximum size of an unauthenticated request that is decoded for the log. The limit is low because
- * the server would otherwise not decode such a request at all.
+ * the decoding is extra work: without auditing, the server would not decode such a request at all.
  */
 const MAX_ANONYMOUS_BYTES = 16 * 1024;
 /** Error messages are truncated to this length, because they may quote the request. */
@@ -99,7 +103,10 @@ export class Audit {
   }
 }
 
-/** Captures a request for the log. Without `bytes`, the result represents the call as a whole. */
+/**
+ * Captures a request for the log. Omit `bytes` for a line that describes the call as a whole, such
+ * as the end of a stream, rather than one request message.
+ */
 type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
 
 /**
@@ -188,8 +195,9 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
       if (path === Paths.Health.Check) return [path, method] as const;
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
         const view = bytes.subarray(start, end);
-        // The view is only valid during the call. Stream messages are formatted now instead of
-        // copied, because a client can queue many large messages, and their JSON is small.
+        // The transport reuses the memory of `view` after this function returns. Messages on a
+        // bidirectional stream are formatted now instead of copied, because a client can queue many
+        // large messages, and their JSON is small.
         const isStream = method.kind === "bidi-stream";
         const request = isStream
           ? formatRequest(path, view, SUCCESS_LIMITS)!

@@ -56,6 +56,7 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
     unaryRpc(Paths.Cluster.MemberPromote, (call, { id }, respond) => {
       const token = call.metadata("token") ?? call.metadata("authorization");
       // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
+      // A client without a token must therefore send the request to the leader.
       if (token === undefined && member.promotionNeedsToken()) call.fail(Errors.NotLeader);
       else member.promote(id, sendMembers(call, respond), token);
     }),
@@ -80,8 +81,8 @@ function toMessage({ id, name, peerUrls, clientUrls, isLearner }: MemberRecord):
 }
 
 /**
- * Maximum total length of a member's peer URLs. While the member is down, its peers try and log
- * every URL. A real member needs a few dozen characters.
+ * Maximum total length of a member's peer URLs. It is limited because, while the member is down,
+ * its peers dial every URL and log each failure. A real member needs a few dozen characters.
  */
 const MAX_URLS_LENGTH = 16 * 1024;
 const MAX_REQUEST_BYTES: number = 2 * MAX_URLS_LENGTH;

@@ -20,7 +20,9 @@ export function diagnosticsMethods(
         call.fail(response);
         return;
       }
-      // The header is field 1 of all three responses, and concatenated protobuf messages merge.
+      // `response` has no header, so prepend a message that contains only the header. Concatenated
+      // protobuf messages merge, and the header is field 1 of all three response types, so an
+      // EventsResponse works for each of them.
       sendBytes(call, Buffer.concat([encodeEventsResponse({ header: headers.at() }), response]));
     });
   };

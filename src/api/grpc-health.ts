@@ -38,7 +38,8 @@ export function healthMethods(
 ): readonly [string, Method][] {
   return [
     // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
-    // requires a leader, the check therefore also requires recent contact with the leader.
+    // sends the "hasleader" metadata, the check therefore fails unless this member has had recent
+    // contact with the leader.
     unaryRpc(Paths.Health.Check, (call, { service }, respond) => {
       const needsLeader = call.metadata("hasleader") === "true";
       if (service !== "") call.fail(unknownService);

@@ -149,7 +149,11 @@ export class Guard {
     return noStream;
   }
 
-  /** Waits for a read barrier, repeats the admission check, and then handles the call. */
+  /**
+   * Handles a call that failed its permission check, possibly because this member's auth state is
+   * stale. Waits until the member has caught up as for a linearizable read (a read barrier),
+   * repeats the admission check, and then handles the call.
+   */
   #afterReadBarrier<Call extends UnaryCall | StreamCall>(
     policy: MethodPolicy,
     call: Call,
@@ -255,17 +259,20 @@ type ServerStreamHandler = Extract<Method, { kind: "server-stream" }>["handle"];
 
 const noStream: Cancelable = { onCancel() {} };
 
-/** Returns a call that releases the permit when it ends. */
+/**
+ * Wraps a call so that its permit is released when it ends. A permit is the share of the
+ * connection's and the user's limits that a request holds while it is in flight.
+ */
 function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
   return new ObservedUnaryCall(call, () => permit.release());
 }
 
 /**
- * The streams are closed after this number of consecutive checks that find no leader. One check
- * runs per election timeout.
+ * Streams that require a leader are closed after this number of consecutive checks that find no
+ * leader. One check runs per election timeout.
  */
 const MAX_LEADERLESS_CHECKS = 3;
-/** Streams closed per step (about 0.5 ms). */
+/** The number of streams that one job step checks. Closing all of them takes about 0.5 ms. */
 const STREAMS_PER_STEP = 200;
 
 interface Stream {

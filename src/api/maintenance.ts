@@ -61,8 +61,9 @@ interface MaintenanceBackend extends ServiceContext, Proposer {
 }
 
 /**
- * Maximum active alarms. Clients can raise alarms for nonexistent member IDs, and every Status
- * response lists them all. A real cluster has at most a few dozen.
+ * The maximum number of active alarms. A limit is needed because clients can raise alarms for
+ * nonexistent member IDs, and every Status response lists them all. A real cluster has at most a
+ * few dozen.
  */
 const MAX_ALARMS = 1000;
 
@@ -158,15 +159,16 @@ function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWai
 }
 
 // Maintenance.Snapshot streams the database in 32 KiB blobs, followed by a message with their
-// SHA-256. It reads from a point-in-time snapshot, so writes continue meanwhile, and it applies
-// backpressure from the client.
+// SHA-256. It reads from a point-in-time snapshot, so writes continue meanwhile, and it pauses when
+// the client reads slowly.
 
 const BLOB_BYTES = 32 * 1024;
 /** The stream stops reading the snapshot while its unsent messages exceed this size. */
 const MAX_QUEUED_BYTES = 512 * 1024;
 /**
- * Blobs sent before yielding to other requests. They usually take under 1 ms, but the deadline is
- * also checked after each blob, because any of them may trigger a garbage collection.
+ * The maximum number of blobs to send before yielding to other requests. Sending them usually takes
+ * under 1 ms. The stream also checks the elapsed time after each blob and may yield earlier,
+ * because any blob may trigger a garbage collection.
  */
 const BLOBS_PER_SLICE = 16;
 

@@ -51,8 +51,8 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
   }
 
   /**
-   * Reading this property reports a canceled call as completed, because a handler that sees the
-   * cancellation sends no response.
+   * If the call was canceled, reading this property also reports its end to `onEnded`. A handler
+   * that sees the cancellation sends no response, so nothing else would report it.
    */
   get isCanceled(): boolean {
     const { isCanceled } = this.inner;
@@ -119,7 +119,10 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   #start = 0;
   #end = 0;
 
-  /** `onMessage` sees each message before it is sent, except for chunked messages. */
+  /**
+   * `onMessage` sees each response message before it is sent, except for those sent with
+   * `sendMessageChunks`.
+   */
   constructor(
     inner: StreamCall,
     onEnded: OnEnded,

@@ -110,8 +110,9 @@ function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Ui
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
   const { throttles } = member;
-  // Reload the throttles now, because the member reloads them only after applying a whole batch of
-  // entries, and the current batch may still be in progress.
+  // Reload the throttles from their keys now. Otherwise the list could be outdated, because the
+  // member reloads them only after it has applied a whole batch of Raft entries, and the current
+  // batch may still be in progress.
   throttles.refresh();
   const header = member.headers.at();
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));
@@ -127,7 +128,10 @@ function throttleKey(selector: ClientSelector): Uint8Array {
   return latin1Bytes(THROTTLE_PREFIX + encodeSelector(selector));
 }
 
-/** Validates a selector, and rewrites its address to the form that connections report. */
+/**
+ * Validates a selector, and rewrites its address to the form in which the server records client
+ * addresses, so that the two can be compared.
+ */
 function normalize(selector: ClientSelector | undefined): ClientSelector | RpcError {
   const sizeBytes = selector === undefined ? 0 : encodeSelector(selector).length;
   if (selector === undefined || sizeBytes === 0) {

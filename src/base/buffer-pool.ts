@@ -4,11 +4,11 @@
 
 import { allocUninitialized } from "./alloc.ts";
 
-/** Maximum number of buffers per pool. Eight are enough for a commit of 10,000 records. */
+/** Maximum buffers per pool. Eight are enough for a database commit of 10,000 records. */
 const MAX_POOLED_BUFFERS = 8;
 /**
- * Larger buffers are not pooled. This size fits the events of the largest transaction allowed by
- * the default limits, including previous values.
+ * Buffers above this size are not pooled. This size fits the watch events of the largest
+ * transaction allowed by the default limits, including previous values.
  */
 const MAX_POOLED_BUFFER_BYTES = 4 << 20;
 

@@ -4,7 +4,10 @@
 
 const POLYNOMIAL = 0x82f63b78;
 
-/** Input length at which a DataView is worth allocating. Reading whole words is 1.7x faster. */
+/**
+ * The minimum input length for slicing-by-16. It reads 32-bit words through a DataView, which is
+ * 1.7x faster, but allocating the DataView pays off only for long inputs.
+ */
 const SLICE_16_MIN_BYTES = 512;
 
 /** 16 consecutive tables of 256 words. The words are signed so that V8 does not box them. */
@@ -57,7 +60,10 @@ function addWords(view: DataView, before: number): number {
   return crc;
 }
 
-/** Returns the CRC contribution of one word. `table` is the table offset for its last byte. */
+/**
+ * Returns the CRC contribution of one word. `table` is the offset in `tables` of the table for the
+ * word's last byte.
+ */
 function wordContribution(word: number, table: number): number {
   const t = tables;
   return (

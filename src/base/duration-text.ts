@@ -1,13 +1,15 @@
 // Duration formatting: Go's format, which etcd's logs and tools use, and a short form for status
 // output.
 
-/** Formats a fractional part of `digits` digits, such as ".25". Returns "" for zero. */
+/**
+ * Formats `value` / 10^`digits` as a decimal fraction: (250, 3) gives ".25". Returns "" for zero.
+ */
 function fraction(value: number, digits: number): string {
   const text = String(value).padStart(digits, "0").replace(/0+$/, "");
   return text === "" ? "" : `.${text}`;
 }
 
-/** Formats like Duration.String(): `1.5ms`, `2m0s`, `0s`. */
+/** Formats like Go's Duration.String(): `1.5ms`, `2m0s`, `0s`. */
 export function formatDuration(ns: number): string {
   const sign = ns < 0 ? "-" : "";
   const value = Math.abs(Math.round(ns));

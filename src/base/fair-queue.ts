@@ -71,8 +71,8 @@ export class FairQueue<Item> {
   }
 
   /**
-   * Removes and returns the newest item of the owner with the most items. In a tie, the item is
-   * taken from `owner`.
+   * Removes and returns the newest item of the owner with the most items. If the given `owner` is
+   * tied for the most items, the item is taken from that owner.
    */
   evictNewest(owner: string): Item | undefined {
     const [longest, queue] = this.#longest();

@@ -3,8 +3,9 @@
 // the numbers in deploy/alerts.yml are generated from them
 // (test/integration/operate/alerts.test.ts).
 //
-// Memory pressure is not listed because it is a state of admission control, which has its own
-// watermarks (server/admission/memory-admission.ts). Health reports and alerts read that state.
+// Memory pressure has no threshold here. Admission control decides when a member is under memory
+// pressure, using its own limits (server/admission/memory-admission.ts). Health reports and alerts
+// only read that decision.
 
 const HOUR_SECONDS = 3600;
 const DAY_SECONDS = 24 * HOUR_SECONDS;
@@ -12,9 +13,15 @@ const DAY_SECONDS = 24 * HOUR_SECONDS;
 interface HealthThresholds {
   /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
   readonly usageWarningRatio: number;
-  /** Warning if exhaustion is projected within this time, which covers a long weekend. */
+  /**
+   * Triggers a warning if a resource is projected to run out within this time. The value is long
+   * enough to cover a long weekend.
+   */
   readonly exhaustionWarningSeconds: number;
-  /** Critical if exhaustion is projected within this time. See `exhaustionCriticalMinRatio`. */
+  /**
+   * The status is critical if a resource is projected to run out within this time, and its usage is
+   * above `exhaustionCriticalMinRatio`.
+   */
   readonly exhaustionCriticalSeconds: number;
   /**
    * Projected exhaustion is critical only above this usage, so that a short burst, such as an
@@ -26,7 +33,10 @@ interface HealthThresholds {
    * have to issue the new certificate.
    */
   readonly certificateWarningSeconds: number;
-  /** The remaining certificate lifetime at which renewal cannot wait for the next working day. */
+  /**
+   * The remaining certificate lifetime that is critical, because renewal can no longer wait for the
+   * next working day.
+   */
   readonly certificateCriticalSeconds: number;
   /** The follower lag that triggers a warning. Catching up on it takes about a second. */
   readonly raftLagWarningEntries: number;
@@ -35,18 +45,21 @@ interface HealthThresholds {
    * interval.
    */
   readonly walFsyncWarningSeconds: number;
-  /** The duration of the longest event-loop stall that triggers a warning if it is sustained. */
+  /** Triggers a warning if the longest recent event-loop stall stays above this duration. */
   readonly stallWarningSeconds: number;
   /**
-   * The maximum number of leader changes in the window that does not trigger a warning. A rolling
-   * restart causes up to 3.
+   * More than this number of leader changes within `leaderChangesWindowMinutes` triggers a warning.
+   * A rolling restart causes up to 3.
    */
   readonly leaderChangesWarningCount: number;
   readonly leaderChangesWindowMinutes: number;
   /** Thresholds for the fraction of failed requests. Reads and writes are evaluated separately. */
   readonly failedRequestsWarningRatio: number;
   readonly failedRequestsCriticalRatio: number;
-  /** The minimum number of failures to report, because a ratio means little on an idle cluster. */
+  /**
+   * Failed requests are reported only if there are at least this many, because a ratio means little
+   * on an idle cluster.
+   */
   readonly failedRequestsMinCount: number;
 }
 

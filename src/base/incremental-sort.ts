@@ -12,7 +12,10 @@ const INITIAL_RUN_LENGTH = 8;
 /** Comparisons and moves per step: about 0.5 ms if every access is a cache miss. */
 const MOVES_PER_STEP = 4096;
 
-/** The work remaining in the current step. A comparator may subtract more for long values. */
+/**
+ * The number of comparisons and moves that the current `step` call may still do. A comparator may
+ * subtract extra units when it compares long values.
+ */
 export class StepBudget {
   remaining = 0;
 

@@ -2,7 +2,7 @@
 // ordered by (from, to). Each node stores the maximum `to` in its subtree, which lets a search
 // prune whole subtrees. A `to` of undefined means unbounded (∞).
 //
-//            [c, f) max ∞                 find("k") prunes the left subtree, whose maximum is e.
+//            [c, f) max ∞                 find("k") skips the left subtree, because e < k.
 //           /            \                In the right subtree, [h, n) matches and [m, ∞) starts
 //    [a, d) max e     [h, n) max ∞        after the key.
 //           \                \

@@ -14,7 +14,8 @@ export abstract class Job {
   whenReady?(task: () => void): void;
 
   /**
-   * Chains phases into one job. Each step calls one phase, which repeats while it returns false.
+   * Chains phases into one job. Each step calls the current phase once. If the phase returns false,
+   * the next step calls it again. Otherwise the job moves on to the next phase.
    */
   static of(phases: readonly (() => boolean | undefined)[]): Job {
     let at = 0;

@@ -2,8 +2,8 @@
 // flooding. With an unkeyed hash, a client could send thousands of colliding keys and make every
 // lookup O(n).
 //
-// Unlike SipHash, it needs only 32-bit arithmetic, which JavaScript supports natively. A 48-byte
-// key takes about 50 ns longer than with a simple multiplicative hash.
+// Unlike SipHash, it needs only 32-bit arithmetic, which JavaScript supports natively. Hashing a
+// 48-byte input takes about 50 ns longer than with a simple multiplicative hash.
 
 /** The secret key: two random 32-bit words, generated per process. */
 export interface HashKey {

@@ -1,5 +1,6 @@
-// Conversions between bytes and latin1 strings (one character per byte). Keys are stored this way
-// because the strings sort in byte order, compare with memcmp, and take one byte per character.
+// Conversions between bytes and latin1 strings (one character per byte). Keys are held in memory as
+// such strings because the strings sort in byte order, compare with memcmp, and take one byte per
+// character.
 
 interface Latin1Methods {
   latin1Slice(this: Uint8Array, start: number, end: number): string;

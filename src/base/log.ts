@@ -7,7 +7,9 @@ export type Level = "debug" | "info" | "warn" | "error" | "panic" | "fatal";
 /** A bigint is logged as a JSON number, a Uint8Array as base64, an Error as its message. */
 export type Fields = Readonly<Record<string, unknown>>;
 
-/** A log sink. Any object with these methods works, such as `console` extended with `named`. */
+/**
+ * A log sink. Any object with these methods works, such as `console` with an added `named` method.
+ */
 export interface Logger {
   /** Diagnostics for developers. */
   debug(message: string, fields?: Fields): void;

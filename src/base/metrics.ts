@@ -52,13 +52,16 @@ export function exponentialBounds(start: number, factor: number, count: number):
 }
 
 /**
- * Maximum label cardinality of a family. Every series stays in memory and appears in every scrape,
- * and some label values are chosen by clients.
+ * Maximum number of series (combinations of label values) in a `Family`. Every series stays in
+ * memory and appears in every scrape, and some label values are chosen by clients.
  */
 const MAX_CHILDREN = 1000;
 /** Maximum length of a label value, which bounds the memory used per series. */
 const MAX_LABEL_LENGTH = 256;
-/** The label value of the overflow series. */
+/**
+ * The label value of the overflow series, which collects everything that exceeds the two limits
+ * above.
+ */
 const OTHER = "other";
 
 /** A metric (counter, gauge or histogram) for each combination of label values. */

@@ -1,7 +1,7 @@
 // A sharded Map that grows without long pauses. A Map with a million entries blocks the event loop
 // for about 100 ms when it rehashes. This class starts as a single Map and splits into
-// `SHARD_COUNT` shards above `SPLIT_THRESHOLD` entries. The distribution is deliberately skewed,
-// with the last shard twice as large as the first, so that shards rehash at different times.
+// `SHARD_COUNT` shards above `SPLIT_THRESHOLD` entries. Keys are deliberately distributed unevenly,
+// with twice as many in the last shard as in the first, so that shards rehash at different times.
 
 import { maxOf } from "./lists.ts";
 

@@ -10,13 +10,18 @@ interface LineTable {
   readonly files: readonly string[];
   /**
    * One row per bundle line, separated by semicolons. A row is a space-separated list of
-   * `columnDelta[,lineDelta[,file]]` in base 36. Deltas start from 0 in each row. `lineDelta`
-   * defaults to 1, and `file`, an index into `files`, to the previous entry's. Line 0 is unknown.
+   * `columnDelta[,lineDelta[,file]]` in base 36. Each entry gives the bundle column at which a
+   * source line begins. The column and the source line are relative to the previous entry, and both
+   * start from 0 in each row. `lineDelta` defaults to 1. `file` is an index into `files`, and
+   * defaults to the previous entry's file. Source line 0 means that the line is unknown.
    */
   readonly rows: string;
 }
 
-/** Key on `globalThis` of the line tables by bundle name. A stack can span several bundles. */
+/**
+ * The property of `globalThis` that maps bundle names to their line tables. It is global because a
+ * stack trace can span several bundles.
+ */
 export const LINE_TABLES: unique symbol = Symbol.for("quorate.lineTables");
 
 type Registry = { [LINE_TABLES]?: Record<string, () => LineTable> };

@@ -24,6 +24,7 @@ export class UnusableDataError extends Error {
     this.advise(GENERAL_ADVICE);
   }
 
+  /** Replaces the advice at the end of the error message. */
   advise(advice: string): void {
     this.message = `${this.problem}; ${this.#preferredRemedy}${advice}`;
   }

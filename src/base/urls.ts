@@ -1,6 +1,6 @@
-// Parses and prints URLs like Go's net/url. etcd stores member URLs in this form and hashes them
-// into member IDs. The WHATWG URL parser is unsuitable because it drops default ports and rejects
-// some ports that Go accepts.
+// Parses and prints URLs like Go's net/url. etcd stores member URLs as Go prints them, and hashes
+// them into member IDs. The WHATWG URL parser is unsuitable because it drops default ports and
+// rejects some ports that Go accepts.
 //
 //   scheme://user@host:port/path?query#fragment        scheme:opaque
 
@@ -100,7 +100,10 @@ function checkHost(host: string, scheme: string): void {
   }
 }
 
-/** Rejects percent escapes in a host name, except for non-ASCII bytes. */
+/**
+ * Rejects invalid characters and percent escapes in a host name. Only %25 and escapes of non-ASCII
+ * bytes are allowed.
+ */
 function checkName(name: string): void {
   for (const percent of name.match(/%.{0,2}/gs) ?? []) {
     if (/^%([89A-Fa-f][0-9A-Fa-f]|25)$/.test(percent)) continue;
@@ -160,7 +163,7 @@ function encode(bytes: string, escapes: RegExp): string {
 // connects.
 
 export interface EtcdUrl {
-  /** The URL as Go prints it. This text is advertised, hashed into ids, and compared. */
+  /** The URL as Go prints it. This text is advertised, hashed into member IDs, and compared. */
   readonly text: string;
   readonly scheme: "http" | "https" | "unix" | "unixs";
   /** `host:port`, with brackets for IPv6. For Unix sockets, the part before the path. */

@@ -16,7 +16,7 @@ export function compareUtf8(a: string, b: string): number {
   return a.length - b.length;
 }
 
-/** Moves surrogates after all other units. */
+/** Returns a sort key for a UTF-16 code unit that puts surrogates after all other code units. */
 function rank(unit: number): number {
   return unit >= FIRST_SURROGATE && unit <= LAST_SURROGATE ? unit + 0x10000 : unit;
 }

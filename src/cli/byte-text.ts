@@ -30,7 +30,10 @@ export function byteText(bytes: Uint8Array): string {
   return decoded;
 }
 
-/** Encodes a string as UTF-8, mapping escape surrogates back to their original bytes. */
+/**
+ * Encodes a string as UTF-8, mapping the lone surrogates from `byteText` back to their original
+ * bytes.
+ */
 export function bytesOf(text: string): Uint8Array {
   if (!ESCAPED_BYTE.test(text)) return utf8(text);
   // The pattern has a capture group, so the surrogates end up at the odd indexes.

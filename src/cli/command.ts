@@ -3,7 +3,8 @@
 // As in cobra, flags may appear before, between and after command names, a command group prints its
 // help when run without a subcommand, and a misspelled command gets suggestions.
 //
-//     words ──findCommand──► path ──load──► body ──parse flags──► run(context, args)
+//     command-line words ──findCommand──► CommandPath ──load──► CommandBody
+//                        ──parse flags──► run(context, args)
 //
 // To keep startup fast, the tree holds only the metadata needed for command listings. A command's
 // flags and implementation (its `CommandBody`) are imported when it runs.
@@ -44,19 +45,21 @@ export interface Command<Context> {
   readonly long?: string;
   readonly example?: string;
   readonly aliases?: readonly string[];
+  /** The ID of the `CommandGroup` under which the help lists this command. */
   readonly group?: string;
   readonly hidden?: boolean;
   /**
-   * Disables prefix matching for this command, so that a command that Quorate adds does not make
-   * the abbreviations of etcd's commands ambiguous.
+   * Disables prefix matching for this command, which normally lets users abbreviate its name.
+   * Otherwise, a command added by Quorate could make an abbreviation of an etcd command ambiguous.
    */
   readonly needsFullName?: boolean;
   /** Maximum edit distance at which this command is suggested for a misspelled word. */
   readonly suggestionDistance?: number;
   /** Flags shared by this command and all its subcommands. */
   readonly persistent?: FlagSet;
-  /** Subcommands of a group. Only the root also has `groups`. */
+  /** The subcommands, if any. */
   readonly commands?: readonly Command<Context>[];
+  /** The headings under which the help lists the subcommands. Only used on the root. */
   readonly groups?: readonly CommandGroup[];
   /** The last line of every help page. Only used on the root. */
   readonly footer?: string;

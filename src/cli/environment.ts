@@ -16,7 +16,10 @@ interface EnvironmentReport {
   readonly unknown: readonly string[];
 }
 
-/** Sets flags from their variables. Invalid values are silently ignored, as in etcdctl. */
+/**
+ * Sets flags from their variables. Invalid values are silently ignored, as in etcd's etcdctl.
+ * `extraVariables` are not reported as unknown, even though they match no flag.
+ */
 export function applyEnvironment(
   prefix: string,
   flags: FlagSet,

@@ -1,4 +1,5 @@
-// Dispatches a command line, and implements cobra's help output, suggestions and shell completion.
+// Dispatches a command line, and implements help output, suggestions and shell completion in the
+// same way as cobra, the Go library that etcd's tools use.
 
 import { maxOf } from "../base/lists.ts";
 import {
@@ -30,7 +31,8 @@ const COMPLETE = "__complete";
 
 /**
  * Runs the command selected by `words`. Returns 0, or the exit code of a usage error. Errors thrown
- * by the command propagate to the caller. `context` is called after the flags are parsed.
+ * by the command propagate to the caller. `context` creates the value that is passed to the
+ * command, and is called after the flags are parsed.
  */
 export async function execute<Context>(
   root: Command<Context>,

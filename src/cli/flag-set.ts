@@ -1,4 +1,5 @@
-// A flag parser that is compatible with pflag, the library used by etcdctl and etcdutl.
+// A flag parser that is compatible with pflag, the library used by etcd's Go versions of etcdctl
+// and etcdutl.
 //
 // It accepts `--name=value`, `--name value`, `-n value`, `-nvalue` and `-abc`. Flags and positional
 // arguments may be interleaved, and `--` ends flag parsing. Error messages match pflag's exactly,

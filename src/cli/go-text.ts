@@ -85,7 +85,10 @@ export function unquote(text: string): Uint8Array | undefined {
 const escapes =
   /\\x(?<hex>[0-9a-fA-F]{2})|\\(?<octal>[0-3][0-7]{2})|\\u(?<short>[0-9a-fA-F]{4})|\\U(?<long>[0-9a-fA-F]{8})|\\(?<simple>[abtnvfr"\\])|(?<plain>[^\\"]+)/g;
 
-/** Appends in a loop, because spreading a long string could exceed the argument limit. */
+/**
+ * Appends the bytes of `text` one by one, because `push(...bytes)` could exceed the limit on the
+ * number of function arguments.
+ */
 function append(out: number[], text: string): void {
   for (const byte of bytesOf(text)) out.push(byte);
 }
@@ -137,7 +140,8 @@ function parseMagnitude(text: string, base: number): bigint | undefined {
     }
   }
   if (!digitPatternByBase[radix]!.test(digits)) return undefined;
-  // BigInt() accepts leading zeros only in base 10. Other bases need their prefix.
+  // BigInt() reads digits without a prefix as decimal, even if they have leading zeros, so other
+  // bases need their prefix.
   return BigInt(prefixByBase[radix]! + digits);
 }
 

@@ -27,7 +27,7 @@ export function redactVariable(name: string, value: string | undefined): string 
 }
 
 function redactPasswords(words: readonly string[]): string[] {
-  // Most command lines have no secrets, and compiling the expressions takes a millisecond.
+  // Most command lines have no secrets, and compiling the regular expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];
   const isUserAddAt = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";
   const userAddArgsAt = words.findIndex((_, at) => isUserAddAt(at - 2));

@@ -20,8 +20,8 @@ interface Line {
 }
 
 /**
- * Encodes a log line. If `time` is given, it replaces the timestamp in the server's format, because
- * etcdctl and etcdutl each use a different format.
+ * Encodes a log line. If `time` is given, it is written instead of the default timestamp. The
+ * default has the server's time format, whereas etcdctl and etcdutl each have their own.
  */
 export type Encode = (line: Line, time?: string) => string;
 

@@ -1,10 +1,11 @@
 // Reverts keys to an earlier revision by writing their old values as new revisions. etcdctl and
 // the console share this module, so it uses neither Node.js nor the DOM.
 //
-// A revert is a merge join of two sorted key streams: the keys at the target revision, and the keys
-// at the base revision, which was current when the revert began. The join runs twice, first for the
-// plan and then for the writes, so memory use does not depend on the number of keys. Both runs read
-// the same two revisions, so no key is written that the plan did not count.
+// A revert is a merge join of two sorted key streams: the keys at the target revision (the one to
+// go back to), and the keys at the base revision (the current revision when the revert began). The
+// join runs twice, first for the plan (a preview of the changes) and then for the writes, so memory
+// use does not depend on the number of keys. Both runs read the same two revisions, so no key is
+// written that the plan did not count.
 //
 // Invariants:
 // - Each write is guarded by the key's mod revision at the base revision. A key that a client has
@@ -21,7 +22,10 @@ import { countOf, numberText } from "../base/english.ts";
 export interface KeyVersion {
   /** One character per byte, so that keys compare in the store's order. */
   readonly key: string;
-  /** In any lossless encoding. Values are only compared and passed on to `RevertStore.write`. */
+  /**
+   * The value, in any lossless encoding. Values are only compared and passed on to
+   * `RevertStore.write`.
+   */
   readonly value: string;
   /** 0 for no lease. */
   readonly lease: bigint;
@@ -32,7 +36,7 @@ export interface GuardedWrite {
   readonly key: string;
   /** The mod revision that the key must still have. 0 requires that the key does not exist. */
   readonly modRevision: number;
-  /** Undefined deletes the key. */
+  /** The value and lease to write, or undefined to delete the key. */
   readonly put: Pick<KeyVersion, "value" | "lease"> | undefined;
 }
 
@@ -50,11 +54,15 @@ export interface RevertStore {
   write(writes: readonly GuardedWrite[]): Promise<boolean[]>;
 }
 
+/**
+ * What a revert can do to a key: recreate a deleted key ("restore"), put back the old value of a
+ * changed key ("overwrite"), or delete a key that was created after the target revision.
+ */
 export const REVERT_ACTIONS = ["restore", "overwrite", "delete"] as const;
 export type RevertAction = (typeof REVERT_ACTIONS)[number];
 
 export interface RevertOptions {
-  /** Keys that would need any other action are left alone. */
+  /** The allowed actions. Keys that would need any other action are left unchanged. */
   readonly actions: readonly RevertAction[];
   /**
    * If a deleted key's lease has expired, restores the key without a lease instead of skipping it.
@@ -80,7 +88,10 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
   tooLarge: ["Skipped", "too large for a transaction"],
 };
 
-/** The default --max-txn-ops is 128, and each level of nesting counts against it. */
+/**
+ * The default --max-txn-ops is 128. A nested transaction may use only what its parent leaves of
+ * that limit, and each one here needs one operation.
+ */
 const MAX_BATCH_KEYS = 127;
 /** Stays below the default --max-request-bytes of 1.5 MiB. */
 const MAX_BATCH_BYTES = 1 << 20;
@@ -146,9 +157,9 @@ export class Revert {
   }
 
   /**
-   * Writes a batch. If the member rejects it, splits it in half and retries each half. This adapts
-   * to members with lower request limits, which they do not report, and isolates a key whose lease
-   * expired after it was checked.
+   * Writes a batch. If the member rejects it, splits it in half and retries each half. Splitting
+   * adapts to members with lower request limits, which a client cannot query. It also isolates a
+   * key whose lease expired after it was checked.
    */
   async #write(batch: readonly Change[]): Promise<void> {
     try {
@@ -282,7 +293,8 @@ export function resultText(result: RevertReport): string {
 }
 
 /**
- * The revisions that a member recorded before and after a point in time. See `Admin.RevisionAt`.
+ * Members periodically record (sample) their current revision. These are the samples just before
+ * and after the requested time, `unixMs`. See `Admin.RevisionAt`.
  */
 interface RevisionSamples {
   readonly revision: number;

@@ -19,22 +19,23 @@ export interface MemberResult<T> {
 export interface AlignedSeries {
   readonly stepMs: number;
   readonly unixMs: readonly number[];
-  /** One line per member, with one value per timestamp. null marks a missing sample. */
+  /** One chart line per member, with one value per timestamp. null marks a missing sample. */
   readonly lines: readonly (readonly (number | null)[])[];
 }
 
-/** Minimum width of a chart in samples, which applies while the members have few samples. */
+/** A chart's time axis spans at least this many samples, even if the members have fewer. */
 const MIN_SAMPLES = 12;
 
 /**
- * Puts one series of every member on a common time axis. Members sample on their own schedules, so
- * each sample moves to the nearest multiple of the sampling interval.
+ * Puts each member's time series called `name` on a common time axis. Members sample on their own
+ * schedules, so each sample moves to the nearest multiple of the sampling interval.
  */
 export function alignSeries(
   results: readonly MemberResult<TimeSeriesResponse>[],
   name: string,
 ): AlignedSeries {
   const stepMs = int(results.find(({ data }) => data !== undefined)?.data?.step_ms) || 1;
+  // A slot is a position on the time axis: the Unix time divided by `stepMs`.
   const members = results.map(({ data }) => ({
     lastSlot: Math.round(int(data?.end_unix_ms) / stepMs),
     values: data?.series?.find((series) => series.name === name)?.values ?? [],
@@ -57,7 +58,7 @@ export function recentSamples(line: readonly (number | null)[], count: number): 
 }
 
 export interface MergedEvent extends ClusterEvent {
-  /** Undefined for an event that concerns the whole cluster. */
+  /** The member that reported the event, or undefined if it concerns the whole cluster. */
   readonly member: string | undefined;
 }
 

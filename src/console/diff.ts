@@ -10,7 +10,8 @@ export interface DiffLine {
 /** Unchanged lines to show around each change. */
 const CONTEXT_LINES = 3;
 /**
- * Bounds the diff, which is quadratic in the worst case and blocks the page. `timeout` is in ms.
+ * Limits the work of computing a diff, which takes quadratic time in the worst case and blocks the
+ * web page while it runs. `timeout` is in ms.
  */
 const LIMITS = { maxEditLength: 5000, timeout: 500 };
 

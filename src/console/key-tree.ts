@@ -1,11 +1,12 @@
 // Presents etcd's flat keyspace as a tree of slash-separated directories.
 //
-// A listing is a skip scan: it reads the first keys under a prefix, and if a batch ends inside
-// a directory, it seeks past that directory. Its cost therefore does not depend on how many keys
-// the directories contain.
+// A listing is a skip scan: it reads the first keys under a prefix, and if the last key read is
+// inside a subdirectory, the next read starts after that subdirectory. Its cost therefore does not
+// depend on how many keys the directories contain.
 //
-//   /registry/pods/a/1    ─► pods/       next read from /registry/pods0   ("0" follows "/")
-//   /registry/services/…  ─► services/
+//   last key read         entry listed   next read starts at ("0" follows "/" in ASCII)
+//   /registry/pods/a/1    pods/          /registry/pods0
+//   /registry/services/…  services/      /registry/services0
 //
 // Keys are strings with one character per byte, so that they compare in the store's order.
 
@@ -27,7 +28,10 @@ type ReadKeys = (from: string, end: string, limit: number) => Promise<readonly s
 /** The page size of listings and search results: a few screens. */
 export const MAX_PAGE_ENTRIES = 200;
 const KEYS_PER_READ = 100;
-/** The read size after a directory entry. One large read can cover many small directories. */
+/**
+ * The number of keys to read if the last entry listed is a directory. One large read can cover many
+ * small directories.
+ */
 const KEYS_PER_DIRECTORY_READ = 1000;
 /** Maximum number of range requests per page, which bounds the page's latency. */
 const MAX_READS_PER_PAGE = 4;
@@ -93,7 +97,10 @@ export async function searchKeys(
   return { matches, scanned: keys.length, next };
 }
 
-/** Splits search input into its deepest existing directory and the text to search for in it. */
+/**
+ * Splits search input into `prefix`, the longest directory at the start of the input that contains
+ * keys, and `text`, the rest of the input, which is searched for in that directory.
+ */
 export async function planSearch(input: string, read: ReadKeys): Promise<SearchPlan> {
   for (const prefix of parentPrefixes(input).reverse()) {
     const keys = await read(prefix, prefixEnd(prefix), 1);

@@ -2,7 +2,8 @@
 //
 // A value is the magic bytes "k8s\0" followed by an envelope with the version and kind. A generated
 // table has the field names of common kinds and of every object's metadata. Fields that are not in
-// the table, such as those from a newer release, are shown by their field number.
+// the table, such as those from a newer release, are shown by their field number. The layout of a
+// value, with protobuf field numbers, is:
 //
 //   k8s\0 { 1: { 1: apiVersion, 2: kind }, 2: { 1: metadata, 2: spec, 3: status, … } }
 
@@ -43,7 +44,12 @@ function decodeEnvelope(reader: Reader): { type: Record<string, JsonValue>; raw:
 const TYPE_TAG = (1 << 3) | 2;
 const RAW_TAG = (2 << 3) | 2;
 
-/** `fields` has the format of a KUBERNETES_FIELDS entry. @throws ProtoError for malformed input */
+/**
+ * Decodes a message. `fields` describes its fields in the format of a KUBERNETES_FIELDS entry. Each
+ * field is written as its number, its name, a separator (":" for a single value, "*" for a list,
+ * "=" for a map) and an optional type, as in "1name: 8creationTimestamp:time".
+ * @throws ProtoError for malformed input
+ */
 function decodeMessage(bytes: Uint8Array, fields: string): Record<string, JsonValue> {
   const reader = new Reader(bytes, 0, bytes.length);
   const known = [...fields.matchAll(/(\d+)(\w+)([:*=])(\S*)/g)];

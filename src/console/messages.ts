@@ -1,6 +1,6 @@
-// The API messages that several pages use, as the JSON gateway encodes them: 64-bit integers are
-// strings, bytes are base64, and zero values are omitted. proto/quorate.proto and proto/rpc.proto
-// document the fields.
+// The API messages that several pages of the web console use, as the JSON gateway encodes them:
+// 64-bit integers are strings, bytes are base64, and zero values are omitted. proto/quorate.proto
+// and proto/rpc.proto document the fields.
 
 export type Int64 = string | undefined;
 
@@ -8,7 +8,10 @@ export function int(value: Int64 | number): number {
   return Number(value ?? 0);
 }
 
-/** Decodes a key into a string with one character per byte, which sorts as the store does. */
+/**
+ * Decodes a key into a string with one character per byte, so that strings sort in the same order
+ * as keys in the store.
+ */
 export function decodeKey(base64: string | undefined): string {
   return atob(base64 ?? "");
 }

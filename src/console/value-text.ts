@@ -1,4 +1,5 @@
-// Converts keys and values, which are arbitrary bytes, to and from text.
+// Converts keys and values, which are arbitrary bytes, to and from text. Keys are passed as strings
+// with one character per byte.
 
 import { stringify } from "yaml";
 import { decodeUtf8 } from "../wire/protobuf/reader.ts";
@@ -54,7 +55,10 @@ export function formatValue(value: Uint8Array, format: ValueFormat): string {
   }
 }
 
-/** Returns undefined for binary data: invalid UTF-8, or anything with a NUL byte. */
+/**
+ * Decodes a value as UTF-8. Returns undefined for binary data: invalid UTF-8, or anything with a
+ * NUL byte.
+ */
 export function decodeText(value: Uint8Array): string | undefined {
   try {
     const text = decodeUtf8(value, 0, value.length);

@@ -75,12 +75,16 @@ const RESERVED_DESCRIPTORS = 150;
 /** The metrics port sends no CORS headers, so that other websites cannot read the metrics. */
 const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 
-/** Delay before serving status requests. With a quorum available, startup is faster than this. */
+/**
+ * How long a member waits to join the cluster before it starts to serve status requests anyway. If
+ * a quorum is available, the member joins sooner than this.
+ */
 const STATUS_DELAY_MS = 3000;
 /**
- * Matches the first bytes sent by the console and by `etcdctl status`. This is not access control,
- * since any client can send them. It only keeps ordinary clients waiting, so that they fail over to
- * another member. api/guard.ts limits what these early connections may do.
+ * Matches the first bytes sent by the web console and by `etcdctl status`. Until the member has
+ * joined the cluster, only connections that match are served. This is not access control, since any
+ * client can send those bytes. It only keeps ordinary clients waiting, so that they fail over to
+ * another member. api/guard.ts limits what the matching connections may do.
  */
 const STATUS_REQUEST_PATTERN = RegExp(
   `^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`,
@@ -179,8 +183,8 @@ export class ClientPorts {
       ...grpcServerMetrics(grpcMetrics),
       ...clientLimitMetrics(member.callerLimiter),
     ]);
-    // Hide key and client names if the client port requires a certificate but the metrics port does
-    // not.
+    // The metrics port omits key and client names if auth is enabled, or if the client port
+    // requires a certificate but the metrics port does not.
     const metricsPortSkipsCertAuth =
       config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
     const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled;

@@ -1,8 +1,8 @@
 // Serves GET /console, the web console (src/console), as a single self-contained HTML file. The
 // page calls the JSON gateway, so it has no privileges beyond its user's.
 //
-// The file is read at startup, because an upgrade may replace it while this process runs. It is
-// templated and compressed on the first request, with compression off the main thread.
+// The file is read at startup, because an upgrade may replace it while this process runs. On the
+// first request, its write mode attribute is filled in and it is compressed off the main thread.
 
 import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";

@@ -8,7 +8,10 @@ import type { Disk } from "../io/io.ts";
 import type { EtcdConfig } from "./config/flags.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
-/** Logs the directory's type. Fails startup if it is unreadable or belongs to a v2 proxy. */
+/**
+ * Logs whether the data directory is empty or holds a member's data. Fails startup if it is
+ * unreadable or belongs to a v2 proxy.
+ */
 export function identifyDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
   const names = listDirectory(config.dataDir, disk, log);
   for (const name of names) {

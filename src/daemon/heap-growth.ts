@@ -3,18 +3,18 @@
 // 1. The heap may double between full collections, like Go's GOGC=100. By default V8 collects after
 //    a few megabytes of garbage. With a large database, that meant a 20 to 40 ms pause every two
 //    seconds, which dominated the tail latency of puts.
-// 2. The allowed growth has a floor, because V8 counts socket and file buffers as growth. A member
-//    with a small heap would otherwise collect a hundred times while receiving a 1 GB snapshot.
-//    The floor adapts between 16 MiB (rare collections) and 64 MiB (frequent collections). Growth
-//    is capped at half of the free memory.
+// 2. Even a small heap may grow by a minimum amount, the growth floor, because V8 counts socket and
+//    file buffers as growth. A member with a small heap would otherwise collect a hundred times
+//    while receiving a 1 GB snapshot. The floor falls to 16 MiB while collections are rare, and
+//    rises to 64 MiB while they are frequent. Growth is capped at half of the free memory.
 // 3. The young generation grows only while the member is busy. It can exceed 32 MB and retains dead
 //    buffers until it fills up, so a large young generation only pays off under load.
 // 4. Freed memory is returned to the kernel only under low load, since a busy member would soon
 //    need it again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also
 //    requests a collection.
-// 5. Large values allocate many buffers but few objects, so minor collections become rare, and dead
-//    buffers trigger several full collections per second. While that happens, we request a minor
-//    collection for every 8 MiB of new buffers.
+// 5. Requests with large values allocate many buffers but few objects. Minor collections then
+//    become rare, so dead buffers pile up and trigger several full collections per second. While
+//    that happens, we request a minor collection for every 8 MiB of new buffers.
 
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
@@ -45,8 +45,8 @@ const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
 /**
- * The CPU time that the process must use between two idle collections, per byte of heap. It is 30
- * times the cost of a collection.
+ * Limits how often an idle member requests a collection. Between two requests, the process must
+ * have used this much CPU time per byte of heap, which is 30 times the cost of a collection.
  */
 const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
 
@@ -190,8 +190,9 @@ function flagSetter(name: string): (value: number) => void {
 }
 
 /**
- * Returns freed memory to the kernel, which is called trimming. The amount of freed memory is
- * estimated from the growth of the part of the RSS that V8 does not account for.
+ * Returns freed memory to the kernel, which is called trimming. The amount of freed memory has to
+ * be estimated. The estimate is the growth of the unaccounted memory, which is the RSS minus V8's
+ * heap and buffers.
  */
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */

@@ -3,8 +3,8 @@
 // By default, V8 compiles a function with Maglev, its mid-tier compiler, after about 400 calls. A
 // put runs hundreds of small functions, and V8 compiles them all at the same moment. For a
 // short-lived member, as in a test suite, that costs more CPU time and memory than it saves. For a
-// busy member, the higher threshold delays the optimization by a fraction of a second.
-// bench/RESULTS.md has the measurements.
+// busy member, raising the threshold, as we do here, delays the optimization by only a fraction of
+// a second. bench/RESULTS.md has the measurements.
 
 import { setFlagsFromString } from "node:v8";
 

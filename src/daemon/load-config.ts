@@ -1,7 +1,7 @@
 // Turns the command line into a validated configuration and a logger:
 //
 //     flags ─▶ environment ┐
-//                          ├─▶ EtcdConfig ─▶ log ─▶ checks ─▶ unsupported options ─▶ bootstrap
+//                          ├─▶ EtcdConfig ─▶ open the log ─▶ validate ─▶ find the initial cluster
 //     configuration file ──┘
 //
 // A step that fails reports etcd's error message and exits with etcd's code: 2 if the command line
@@ -76,7 +76,10 @@ export interface ConfigDeps {
   readonly disk: Disk;
 }
 
-/** Descriptors reserved for files: enough for a WAL segment, a snapshot and their directories. */
+/**
+ * File descriptors that are held in reserve in case connections use up all others: enough for a WAL
+ * segment, a snapshot and their directories.
+ */
 const SPARE_DESCRIPTORS = 8;
 
 /** Returns the dependencies of the real process. `args` excludes the runtime and the script. */
@@ -281,8 +284,9 @@ function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
 }
 
 /**
- * Returns the port to advertise with this host's address if the member listens on 0.0.0.0 and has
- * the default advertise URL. Returns undefined to keep the configured URLs.
+ * If the member listens on 0.0.0.0 and has the default advertise URL, returns the listen port,
+ * which the caller advertises together with this host's address. Otherwise returns undefined, and
+ * the configured URLs are kept.
  */
 function portToAdvertise(
   advertised: EtcdConfig["advertisePeerUrls"],
@@ -295,8 +299,9 @@ function portToAdvertise(
 }
 
 /**
- * Validates the options that etcd checks later, during startup, where an error is logged as fatal.
- * Returns the auth token and auto-join options, which involve reading key and secret files.
+ * Validates the options that etcd checks only when it starts the server. As in etcd, an error in
+ * them is logged as fatal. Returns the auth token and auto-join options, which involve reading key
+ * and secret files.
  */
 function checkValues(
   config: EtcdConfig,
@@ -312,7 +317,10 @@ function checkValues(
   }
 }
 
-/** A shorter secret could be guessed from a signed request. */
+/**
+ * Minimum length of the auto-join secret. An attacker who captures a request signed with a shorter
+ * secret could find that secret by brute force.
+ */
 const MIN_SECRET_LENGTH = 16;
 
 /** @throws ParseError */
@@ -351,7 +359,8 @@ async function prepareCluster(
     const reason = `error setting up initial cluster: ${(error as Error).message}`;
     return log.fatal("discovery failed", { error: reason });
   }
-  // With --auto-join, a member that is not listed joins the cluster that the others have formed.
+  // With --auto-join, a member that is not in the initial cluster joins the cluster that the others
+  // have formed.
   if (config.autoJoin && !cluster.has(config.name)) return cluster;
   const problem =
     config.initialClusterState === "existing" && !config.autoJoin

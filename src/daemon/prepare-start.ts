@@ -1,4 +1,5 @@
-// Gathers the information needed to create a member, querying its peers if necessary:
+// Gathers the information needed to create a member, querying its peers if necessary. The first
+// matching case applies ("state" is --initial-cluster-state):
 //
 //   has data           nothing to query. --force-new-cluster rewrites the WAL first.
 //   --auto-join        nothing yet. start.ts runs the `Joiner` once it can serve health probes.
@@ -26,8 +27,9 @@ import type { LoadedConfig } from "./load-config.ts";
 
 export interface PreparedStart {
   /**
-   * The members to bootstrap with. For a member that has data, this is empty unless the
-   * configuration still describes a valid new cluster, or lists the founders for --auto-join.
+   * The members to bootstrap with. A member that has data needs them only to retry an interrupted
+   * bootstrap or, with --auto-join, to contact the members in --initial-cluster. If the
+   * configuration allows neither, this is empty.
    */
   readonly initialCluster: ClusterUrls;
   readonly joined: JoinedCluster | undefined;
@@ -52,7 +54,8 @@ export async function prepareStart(
     return { initialCluster: await clusterForRetry(config), joined: undefined };
   }
   if (config.autoJoin) {
-    // If this member joined now, its next restart would split it off into a cluster of its own.
+    // With --force-new-cluster still set, the first restart after joining would split this member
+    // off into a cluster of its own.
     if (config.forceNewCluster) {
       throw new Error("this member has no data; remove --force-new-cluster to let it join");
     }
@@ -111,7 +114,8 @@ function parseDiscoveredCluster(found: string): ClusterUrls {
 async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
   try {
     const cluster = parseClusterUrls(config.initialCluster);
-    // With --auto-join, a member that is not a founder announces itself to the founders.
+    // With --auto-join, a member that is not listed in --initial-cluster needs that list to
+    // announce itself to the members in it.
     if (config.autoJoin && !cluster.has(config.name)) return cluster;
     if (config.initialClusterState !== "new") return new Map();
     const problem = await checkNewCluster(config, cluster, lookupHost);

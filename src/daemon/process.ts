@@ -31,7 +31,7 @@ export interface Host {
   /**
    * Called when the member has stopped and must be restarted, in order to enter or leave quarantine
    * (the mode in which a member with corrupted data runs). If the host does not implement this
-   * method, the member fails instead.
+   * method, the member stops with a fatal error instead.
    */
   restart?(): void;
 }
@@ -60,7 +60,10 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
   };
 }
 
-/** Notifies systemd that a proxy is ready, and registers `stop` as its shutdown handler. */
+/**
+ * For a process that runs a proxy instead of a member: notifies systemd that it is ready, and
+ * registers `stop` as its shutdown handler.
+ */
 export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
   signals.onStop(stop);
   SystemdNotifier.of(process.env, log).ready();
@@ -69,13 +72,13 @@ export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop)
 
 // SIGTERM, SIGINT and SIGHUP trigger a graceful shutdown at any stage:
 //
-//   no member yet   exit immediately, since no client has been served
-//   with a member   close the ports, drain in-flight calls, commit the database
-//   finally         re-raise the signal, so that the parent process sees why we exited
+//   before the data is loaded   exit immediately, since no client has been served
+//   after the data is loaded    close the ports, drain in-flight calls, commit the database
+//   in both cases               end by re-raising the signal, so that the parent sees why we exited
 //
-// SIGHUP stays ignored if it was ignored at startup (nohup). SIGTERM and SIGINT are always handled,
-// as in etcd, although a shell without job control ignores SIGINT for background commands.
-// bin/load.cjs handles the signals that etcd ignores.
+// SIGHUP stays ignored if it was ignored at startup (nohup). As in etcd, SIGTERM and SIGINT are
+// handled even if they were ignored at startup, as SIGINT is when a shell without job control runs
+// a command in the background. bin/load.cjs handles the signals that etcd ignores.
 
 /** Go's signal names, which appear in etcd's log. */
 const STOP_SIGNALS = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
@@ -129,8 +132,9 @@ export class StopSignals {
 //   loading ─ EXTEND_TIMEOUT_USEC every 10 s ─► waiting for quorum ─► READY=1 ─► STOPPING=1
 //                                                TimeoutStartSec       WATCHDOG=1
 //
-// Loading the data may take longer than TimeoutStartSec. While the member is only waiting for a
-// quorum, the operator's timeout applies, as it does for etcd.
+// Loading the data may take longer than TimeoutStartSec, so the timeout is extended during loading.
+// Once the member is ready, it sends WATCHDOG=1 periodically if the watchdog is enabled. While the
+// member is only waiting for a quorum, the operator's timeout applies, as it does for etcd.
 
 const EXTENSION_PERIOD_MS = 10_000;
 /** Each extension is 60 s, so that an event-loop stall can safely delay the next message. */
@@ -204,7 +208,10 @@ class SystemdNotifier {
   }
 }
 
-/** Returns the watchdog timeout, or 0. WATCHDOG_PID may name another process, such as a wrapper. */
+/**
+ * Returns systemd's watchdog timeout. Returns 0 if the watchdog is disabled, or if WATCHDOG_PID
+ * names another process, such as a wrapper script.
+ */
 export function watchdogMs(environment: Environment, pid: number): number {
   const { WATCHDOG_USEC: period = "", WATCHDOG_PID: watchdogPid = "" } = environment;
   const isForThisProcess = watchdogPid === "" || watchdogPid === String(pid);
@@ -221,9 +228,9 @@ function sender(address: string, log: Logger): Send | undefined {
   return undefined;
 }
 
-// Node's inspector lets any local user run code in this process. SIGUSR1 can open the inspector
-// until bin/load.cjs has run, which leaves a window of a few milliseconds if the process was not
-// started through bin/etcd.
+// Node's inspector lets any local user run code in this process. SIGUSR1 opens the inspector if it
+// arrives before bin/load.cjs has run. That is possible for a few milliseconds if the process was
+// not started through bin/etcd, so the inspector is closed once startup is complete.
 
 type Inspector = typeof import("node:inspector");
 

@@ -1,7 +1,8 @@
 // Starts and stops a member, connecting it to real ports, disks and clocks.
 //
 //   bind ports ─► load the data directory ─► create the Member ─► serve peers
-//     ─► publish to the cluster ─► "ready to serve client requests" ─► serve clients
+//     ─► publish the member's name and client URLs through Raft
+//     ─► log "ready to serve client requests" ─► serve clients
 //     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
 import { stat } from "node:fs";
@@ -40,8 +41,8 @@ import type { Tracing } from "./telemetry/tracing.ts";
 import { testRestore } from "./test-restore.ts";
 
 /**
- * The length of one time slice of loading the data directory. Signals and probes wait at most one
- * slice.
+ * How long loading the data directory may run before it yields to the event loop. Signals and
+ * health probes wait at most this long.
  */
 const BOOT_SLICE_MS = 10;
 
@@ -49,8 +50,8 @@ const BOOT_SLICE_MS = 10;
 const STOP_GRACE_MS = 1000;
 
 /**
- * All members in a process share one hasher, because its worker thread never exits and would leak
- * with every in-process restart.
+ * All members in a process share one password hasher, because its worker thread never exits and
+ * would leak with every in-process restart.
  */
 let hasher: BcryptHasher | undefined;
 
@@ -289,8 +290,8 @@ export class RunningMember {
   }
 
   /**
-   * Shuts down gracefully. Acknowledged writes are already durable, so this only speeds up the next
-   * startup.
+   * Shuts down gracefully. Acknowledged writes are already durable, so committing the database here
+   * only speeds up the next startup.
    */
   stop(): Promise<void> {
     this.#stopPromise ??= this.#stop();
@@ -312,7 +313,8 @@ export class RunningMember {
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));
     this.#backupStore?.close();
-    // Also close the ports that were never served, because an embedding application keeps running.
+    // Also close the ports that were bound but never served requests, because an embedding
+    // application keeps running.
     closePorts(this.#ports);
     log.info("closed etcd server", fields);
     log.flush();

@@ -29,15 +29,16 @@ export function detectSupervisor(
   { environment, pid, parentPid, cgroups }: ProcessContext = currentProcess(),
 ): string {
   const unit = /\/system\.slice\/(?:.*\/)?([^/\n]+)\.service$/m.exec(cgroups)?.[1];
-  // Every descendant of a service inherits its cgroup and environment, such as a member started by
-  // cron or a CI runner. The unit is ours only if systemd started this process or its launcher.
-  // SYSTEMD_EXEC_PID exists since systemd 248.
+  // Every descendant of a service inherits its cgroup and environment, so a member started by cron
+  // or a CI runner appears to be in their unit. The unit belongs to this member only if systemd
+  // started this process or its parent (a launcher). SYSTEMD_EXEC_PID exists since systemd 248.
   const { INVOCATION_ID, SYSTEMD_EXEC_PID } = environment;
   const isMainProcess =
     SYSTEMD_EXEC_PID === undefined
       ? INVOCATION_ID !== undefined && parentPid === 1
       : [pid, parentPid].includes(Number(SYSTEMD_EXEC_PID));
   if (unit !== undefined && isMainProcess) return `systemd:${unit}`;
-  // A static pod has no reliable marker in its environment, but kubeadm uses this directory.
+  // The environment variables do not reliably identify a Kubernetes static pod, but kubeadm keeps
+  // etcd's certificates in this directory.
   return certFile.startsWith("/etc/kubernetes/pki/etcd/") ? "kubeadm" : "";
 }

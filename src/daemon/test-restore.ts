@@ -13,7 +13,9 @@ import type { ContentSummary } from "../state/mvcc/content-summary.ts";
 
 /** Limits how much of a child's error output ends up in the log and in `etcdctl status`. */
 const MAX_ERROR_CHARS = 300;
-/** The report contains key names, which may be large. */
+/**
+ * This limit is high because the report of `etcdutl doctor` contains key names, which may be large.
+ */
 const MAX_OUTPUT_BYTES = 64 << 20;
 
 /** The part of `etcdutl doctor -w json` that is used here. */
@@ -34,7 +36,8 @@ async function restoreAndCheck(path: string): Promise<ContentSummary> {
     const { stdout, failure } = await etcdutl("doctor", dataDir, "--write-out=json");
     const report = stdout === "" ? undefined : (JSON.parse(stdout) as DoctorReport);
     if (report !== undefined && failure === undefined) return report.database.content;
-    // Only the finding is reported, because doctor's advice is about the temporary directory.
+    // Report the problem that `etcdutl doctor` found but not its advice, which would refer to the
+    // temporary data directory.
     const finding = report?.findings.find(({ severity }) => severity === "error")?.message;
     throw new Error(`doctor: ${finding?.slice(0, MAX_ERROR_CHARS) ?? failure}`);
   } finally {
@@ -57,12 +60,16 @@ function etcdutl(...args: string[]): Promise<{ stdout: string; failure: string |
     try {
       if (child.pid !== undefined) setPriority(child.pid, constants.priority.PRIORITY_LOW);
     } catch {
-      // Not permitted, or the child has already exited. It then runs at normal priority.
+      // Either the child has already exited, or changing its priority is not permitted and it runs
+      // at normal priority.
     }
   });
 }
 
-/** Finds etcdutl in the package's `bin` folder, which is above this file, bundled or not. */
+/**
+ * Finds `bin/etcdutl` by searching upward from this file, which works both in the source tree and
+ * in the bundled package.
+ */
 function etcdutlPath(): string {
   const pathIn = (folder: string): string => join(folder, "bin", "etcdutl");
   let folder = dirname(fileURLToPath(import.meta.url));

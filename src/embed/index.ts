@@ -1,4 +1,4 @@
-// `import { startEtcd } from "quorate/embed"`.
+// The entry point of "quorate/embed", which runs a cluster inside the application's process.
 
 import type { EmbeddedCluster, StartOptions } from "./embedded.ts";
 import { startEtcd as start } from "./start-etcd.ts";

@@ -1,4 +1,5 @@
-// A Disk wrapper that tracks the open files of one run of an embedded member.
+// A Disk wrapper that tracks the files that an embedded member opens between one start and the
+// following stop.
 //
 // A member that stops on a fatal error leaves its files open and locked, possibly with I/O in
 // flight. A standalone process would exit and let the kernel clean up. An embedding process keeps

@@ -74,7 +74,8 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   const isTemporary = options.dataDir === undefined && options.memory !== true;
   const tempDir =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
-  // In-memory members write only auto-generated certificates to disk, so most need no directory.
+  // In-memory members need only a unique path, so remove the empty directory. It is created again
+  // if they auto-generate certificates, which is all that they write to disk.
   if (tempDir !== undefined && !isTemporary) rmdirSync(tempDir);
   const dataDir = options.dataDir ?? tempDir!;
   const ports = new PortReservations();
@@ -108,7 +109,7 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
     await Promise.all(members.map((member) => member.start()));
     return cluster;
   } catch (error) {
-    // The other members may be waiting for the one that has failed.
+    // Stop the other members, which may still be waiting for the one that has failed.
     await cluster?.stop();
     throw error;
   } finally {
@@ -164,7 +165,7 @@ export class StartedMember implements EmbeddedMember {
   #shouldRun = false;
   /** Resolves when a member that crashed or failed to start has closed its files. */
   #filesClosed: Promise<void> | undefined;
-  /** Aborts the startup wait for the other members. */
+  /** Stops a member that is still waiting for the other members during startup. */
   #stopWaiting: (() => Promise<void>) | undefined;
 
   constructor(options: StartedMemberOptions) {
@@ -190,7 +191,7 @@ export class StartedMember implements EmbeddedMember {
   async stop(): Promise<void> {
     this.#shouldRun = false;
     await this.#stopWaiting?.();
-    // The caller of `start` gets the error.
+    // Ignore a startup error here, because the caller of `start` receives it.
     await this.#starting?.catch(() => {});
     const running = this.#running;
     this.#running = undefined;
@@ -266,7 +267,10 @@ function embeddedConfigDeps(
   };
 }
 
-/** `waiting` receives a function that stops the member before it is ready. */
+/**
+ * Returns the `Host` of an embedded member. During startup, the member calls `hooks.waiting` with a
+ * function that stops it before it is ready.
+ */
 function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "failed">): Host {
   return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
 }

@@ -1,5 +1,6 @@
-// Vitest exports its hooks from an ES module that cannot be required, so we import it before any
-// test is collected. The package's CommonJS build omits this module (see tools/bundle.ts).
+// Vitest exports its hooks from an ES module that `require` cannot load. We therefore import it
+// with a top-level `await`, which completes before Vitest collects any test. The package's CommonJS
+// build omits this module (see tools/bundle.ts).
 
 export type Hook = (run: () => Promise<void> | void) => void;
 

@@ -25,16 +25,18 @@ export function embeddedFile(name: string): Uint8Array | undefined {
 /**
  * Loads an embedded native addon, which the dynamic linker can only read from a file.
  *
- * Packages and the container image install a copy in ../lib/quorate next to the binary, because a
- * hardened host may have no directory that is both writable and executable. If there is no such
- * copy, this function writes the addon to a temporary file, using `fallbackDir` as a last resort.
+ * Packages and the container image install a copy of the addon in ../lib/quorate, relative to the
+ * directory of the binary, because a hardened host may have no directory that is both writable and
+ * executable. If there is no such copy, this function writes the addon to a temporary file, using
+ * `fallbackDir` as a last resort.
  * @throws Error if the addon cannot be loaded from any of these locations
  */
 export function loadAddon(name: string, content: Uint8Array, fallbackDir?: string): unknown {
   const module = { exports: {} };
   try {
     const installed = join(process.execPath, "../../lib/quorate", name);
-    // The copy may belong to another release, for example during an upgrade.
+    // Compare the content, because the installed copy may belong to another release, for example
+    // during an upgrade.
     if (readFileSync(installed).equals(content)) {
       process.dlopen(module, installed);
       return module.exports;
@@ -50,7 +52,7 @@ export function loadAddon(name: string, content: Uint8Array, fallbackDir?: strin
   ]) {
     const path = join(folder, `quorate-${process.pid}.node`);
     try {
-      // "wx" refuses to follow a symlink planted by another user.
+      // "wx" fails instead of following a symlink planted by another user.
       writeFileSync(path, content, { flag: "wx", mode: 0o600 });
     } catch (error) {
       lastError = error;

@@ -7,7 +7,10 @@ type TimerClock = Pick<Clock, "after">;
 
 const periods = new WeakMap<TimerClock, Map<number, Period>>();
 
-/** Calls `task` every `periodMs` until canceled. The first call may come sooner. */
+/**
+ * Calls `task` every `periodMs` until canceled. The first call may come after less than `periodMs`,
+ * because the shared timer may already be running.
+ */
 export function every(clock: TimerClock, periodMs: number, task: () => void): Timer {
   let periodsByLength = periods.get(clock);
   if (periodsByLength === undefined) periods.set(clock, (periodsByLength = new Map()));

@@ -11,8 +11,8 @@ import { type LibcFunction, lastError, libcFunction } from "./libc.ts";
 export type LockKind = "exclusive" | "shared";
 
 /**
- * Returns false if another open file description holds the lock, or undefined if this locking
- * method is unavailable on the host.
+ * Tries to lock a file without waiting. Returns true on success, false if another open file
+ * description holds the lock, or undefined if this locking method is unavailable on the host.
  * @throws Error if the file cannot be locked for any other reason
  */
 export type Lock = (path: string, descriptor: number, kind: LockKind) => boolean | undefined;

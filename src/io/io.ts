@@ -1,9 +1,10 @@
 import type { Message } from "../wire/generated/messages/raft.ts";
 import type { JobQueues } from "./job-queue.ts";
 
-// The four interfaces to the environment. All nondeterminism (time, randomness, files, peers) goes
-// through them, so a whole cluster can be simulated in one process from one seed. `raft/`, `state/`
-// and `storage/bolt/` are pure, so they do not use these interfaces either.
+// The four interfaces to the outside world: `Clock`, `Random`, `Disk` and `Network`. All
+// nondeterminism (time, randomness, files, peers) goes through them, so a whole cluster can be
+// simulated in one process from one seed. `raft/`, `state/` and `storage/bolt/` are pure: they use
+// neither the outside world nor these interfaces.
 //
 // Asynchronous operations take callbacks rather than returning promises. This saves a microtask on
 // the hot path and lets the simulator choose the order of completions.
@@ -16,7 +17,10 @@ export interface Clock {
   after(delayMs: number, task: () => void): Timer;
   /** Runs `task` once, after the event loop has handled pending I/O (setImmediate). */
   endOfTurn(task: () => void): void;
-  /** The queues that run long jobs in time slices. All users of a clock share the same queues. */
+  /**
+   * The queues that run long jobs a few milliseconds at a time, so that they do not block the event
+   * loop. All users of a clock share the same queues.
+   */
   readonly jobs: JobQueues;
 }
 
@@ -134,6 +138,8 @@ export interface File {
 // HTTP/1.1. The simulated network, `test/simulation/sim-network.ts`, drops, delays, duplicates and
 // reorders the encoded messages. Delivery is best effort, because raft tolerates message loss.
 //
+// Below, `~~►` crosses the network from the sender (left) to the receiver (right):
+//
 //   raft ─ Ready messages ─────► send ~~~~~~~~~~~~~~► PeerHandlers.message ─► raft.step
 //        ─ MsgSnap + database ─► sendSnapshot ~~~~~~► PeerHandlers.snapshot ─► SnapshotSink
 //        ─ anything else ──────► request ~~~~~~~~~~~► PeerHandlers.request   (GET /members, …)
@@ -192,8 +198,8 @@ export interface PeerHandlers {
   /** Called when a message to this peer was dropped or its connection broke. */
   unreachable(id: bigint): void;
   /**
-   * Called when all of the peer's URLs refuse connections, which means that its host is up but its
-   * process has exited.
+   * Called when connecting fails with ECONNREFUSED on all of the peer's URLs, which means that its
+   * host is up but its process has exited.
    */
   refused(id: bigint): void;
   /**
@@ -215,7 +221,7 @@ export interface SnapshotSource {
   close(): void;
 }
 
-/** Read-ahead size for streaming a snapshot. One such read takes a few milliseconds. */
+/** Read-ahead size for streaming a snapshot. Reading this much takes a few milliseconds. */
 export const PREFETCH_BYTES: number = 1 << 20;
 
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */

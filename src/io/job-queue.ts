@@ -1,7 +1,8 @@
 // The cooperative scheduler for long-running work. One thread serves all clients, so such work runs
-// in time slices, with sockets, heartbeats and the WAL served in between. All jobs in a queue share
-// one 4 ms slice per event-loop iteration: a hundred clients that each sort a million keys delay
-// other requests by one slice, not by a hundred.
+// in time slices, with sockets, heartbeats and the WAL served in between. A job does its work in
+// steps of about 0.5 ms, and a slice runs several steps. All jobs in a queue share one 4 ms slice
+// per event-loop iteration: a hundred clients that each sort a million keys delay other requests by
+// one slice, not by a hundred.
 //
 //   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, WAL ─► 4 ms ─► …
 //
@@ -9,8 +10,9 @@
 // work (`Clock.jobs`), so client load cannot starve internal work. Each port also has its own
 // queues for parsing input.
 //
-// New long-running work belongs in one of these queues. The components below schedule themselves,
-// because a round-robin queue that always uses its full slice cannot give them what they need.
+// New long-running work belongs in one of these queues. The components below are exceptions and
+// schedule themselves, because a round-robin queue that always uses its full slice cannot give them
+// what they need.
 //
 // Components that must make progress in every iteration, however many jobs are waiting:
 //   ApplyQueue, Wal, CommitJob  The write path. Every write waits for them.
@@ -23,8 +25,8 @@
 //   as does WatchScheduler for lagging watchers. ResponseScheduler stops after about 0.5 ms of
 //   work, so that a large range does not add 4 ms to every small request.
 //
-// Startup (daemon/start.ts) also bypasses the queues. It has no clients to delay, so its long steps
-// must not be reported as event-loop stalls.
+// Startup (daemon/start.ts) also bypasses the queues. Long steps in a queue would be reported as
+// event-loop stalls, which would be misleading when there are no clients to delay.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
@@ -111,13 +113,15 @@ export class JobQueue {
   }
 
   /**
-   * Reports whether short work may bypass the queue: nothing is queued, and inline work has used
-   * less than a slice of this iteration. If not, the caller must `enqueue` it.
+   * Reports whether the caller may do short work immediately ("inline") instead of queuing it. It
+   * may if nothing is queued and inline work has used less than one slice of time in this
+   * event-loop iteration. Otherwise, the caller must `enqueue` the work.
    */
   canRunInline(nowMs: number): boolean {
     if (this.isBusy) return false;
     if (this.#scheduledAtMs >= 0) return nowMs - this.#scheduledAtMs < this.sliceMs;
-    // Do not schedule a run in every iteration, because that adds 10% to a small request's cost.
+    // Scheduling a run of the queue starts the timing of inline work, and the run resets it. Do not
+    // schedule one in every iteration, because that adds 10% to a small request's cost.
     if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#scheduleRun(nowMs);
     return true;
   }

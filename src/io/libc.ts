@@ -3,8 +3,8 @@
 // (node-disk.ts).
 //
 // koffi is an optional dependency with prebuilt binaries, so every caller must handle its absence.
-// It is loaded on first use, which takes a few milliseconds. Release binaries embed only its native
-// addon, which is all that we use.
+// It is loaded on first use, which takes a few milliseconds. Release binaries embed koffi's native
+// addon without its JavaScript wrapper, because we use only the addon.
 
 import { createRequire } from "node:module";
 import { getSystemErrorName } from "node:util";
@@ -25,11 +25,13 @@ interface Koffi {
   address(bytes: Uint8Array): bigint;
 }
 
+/** Undefined before the first attempt to load koffi, and null if that attempt failed. */
 let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]> } | null;
 
 /**
  * Binds a C function, such as `int flock(int, int)`. Returns undefined if koffi or the function is
- * missing. `folder` is a writable fallback directory for extracting the addon.
+ * missing. A release binary must extract koffi's addon to a file to load it, and `folder` is a
+ * writable fallback directory for that file.
  */
 export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
   if (library === undefined || (library === null && folder !== undefined)) library = open(folder);

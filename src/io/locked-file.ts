@@ -20,8 +20,8 @@ interface Mapping {
 }
 
 /**
- * The mlock binding, including koffi's asynchronous variant. Locking reads the whole file, so it
- * must not run on the main thread.
+ * The mlock binding, including the asynchronous variant that koffi (the FFI package) provides.
+ * Locking reads the whole file, so it must not run on the main thread.
  */
 type Locker = LibcFunction & {
   async(address: number, size: number, done: (error: unknown, result: number) => void): void;
@@ -40,14 +40,19 @@ export class LockedFile {
   #timer: Timer | undefined;
   #isClosed = false;
 
-  /** `onFailure` is called once; the file is then no longer locked. */
+  /**
+   * `onFailure` is called at most once. After a failure, the file is no longer locked in memory.
+   */
   constructor(path: string, clock: Clock, onFailure: (error: Error) => void) {
     this.#path = path;
     this.#clock = clock;
     this.#onFailure = onFailure;
   }
 
-  /** Locks the file, calls `done`, and relocks it every few seconds as it changes. */
+  /**
+   * Locks the file's pages in memory and calls `done`. Then checks every few seconds whether the
+   * file was resized or replaced, and if so locks it again.
+   */
   lock(done: () => void = () => {}): void {
     const onLocked = (): void => {
       this.#timer = this.#clock.after(CHECK_INTERVAL_MS, () => this.lock());

@@ -5,12 +5,14 @@ import { dirname } from "node:path";
 import { FileError } from "../base/file-error.ts";
 import type { Disk, Done, File, OpenOptions } from "./io.ts";
 
-/** The contents of one file, shared by all its names. */
+/** The contents and locks of one file, shared by all handles that have it open. */
 class FileContents {
   /** The bytes written so far. The file may be longer; the rest reads as zeros. */
   data: Uint8Array = new Uint8Array(0);
   sizeBytes = 0;
+  /** The handles that hold a shared lock. */
   readonly shared = new Set<MemoryFile>();
+  /** The handle that holds the exclusive lock. */
   exclusive: MemoryFile | undefined;
 
   truncate(sizeBytes: number): void {
@@ -99,7 +101,10 @@ class OverlayContents extends FileContents {
     return page;
   }
 
-  /** Calls `visit` for each page in the range, with the offsets in the page and in the range. */
+  /**
+   * Calls `visit` for each page in the range, with the offset in the page (`from`) and the offset
+   * in the range (`at`).
+   */
   #eachPage(
     length: number,
     position: number,
@@ -199,7 +204,10 @@ export class MemoryDisk implements Disk {
     [".", "directory"],
   ]);
 
-  /** Overlays a directory of another disk. Changes to its files stay in memory. */
+  /**
+   * Makes a directory of `disk` appear in this disk at the same path. Changes to its files stay in
+   * memory and never reach `disk`.
+   */
   overlay(disk: Disk, directory: string): void {
     this.makeDirectory(directory);
     for (const name of disk.list(directory)) {

@@ -25,7 +25,7 @@ export function memoryLimitBytes(): number {
 /** Returns the files that hold the hard limits of this process's cgroup and its ancestors. */
 export function findLimitFiles(read: ReadText): string[] {
   const groups = read("/proc/self/cgroup");
-  // On hosts with both hierarchies, the memory controller belongs to v1 if it is listed there.
+  // A host may use both cgroup v1 and v2. If a v1 line lists the memory controller, v1 applies.
   const v1Group = /^\d+:(?:[^:]*,)?memory(?:,[^:]*)?:(.*)$/m.exec(groups)?.[1];
   const group = v1Group ?? /^0::(.*)$/m.exec(groups)?.[1];
   if (group === undefined) return [];
@@ -33,7 +33,8 @@ export function findLimitFiles(read: ReadText): string[] {
   const mounts = read("/proc/self/mountinfo").split("\n");
   const files = new Set<string>();
   for (const mount of mounts.filter((line) => fileSystem.test(line))) {
-    // A container often has only its own subtree mounted, so paths start at the mount's root.
+    // A container often mounts only its own subtree of the cgroup hierarchy, so the cgroup's path
+    // must be made relative to the root of that subtree.
     const [root = "/", mountPoint = ""] = mount.split(" ").slice(3, 5).map(unescapeMountPath);
     const inside = relative(root, group);
     if (inside.startsWith("..")) continue;

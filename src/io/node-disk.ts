@@ -2,8 +2,8 @@
 //
 // Operations that block on the device run in libuv's thread pool. Operations that only touch the
 // page cache are synchronous, because a round trip to the pool costs more than the system call.
-// Durable files are opened with O_DSYNC, because a write followed by fdatasync would take two round
-// trips, each of which waits a full event-loop iteration under load.
+// Files with the `durable` option are opened with O_DSYNC, because a write followed by fdatasync
+// would take two round trips, each of which waits a full event-loop iteration under load.
 
 import * as fs from "node:fs";
 import { constants, devNull } from "node:os";
@@ -121,7 +121,8 @@ export class NodeDisk implements Disk {
     try {
       fs.mkdirSync(path, PERMISSIONS_DIRECTORY);
     } catch (error) {
-      // Checking only beforehand would race with other members that create the same parent.
+      // Ignore the error if the directory exists. Checking for it only before `mkdirSync` would
+      // race with other members that create the same parent directory.
       if (!this.isDirectory(path)) throw new FileError("mkdir", path, error);
     }
   }
@@ -199,7 +200,8 @@ function openIfLarge(path: string): number | undefined {
 function isLargeAndRemoved(descriptor: number): boolean {
   try {
     const stats = fs.fstatSync(descriptor);
-    // An operator may keep a hard link to the file as a backup.
+    // A file that still has a link must not be truncated, because an operator may keep a hard link
+    // to it as a backup.
     return stats.nlink === 0 && isLarge(stats);
   } catch {
     return false;
@@ -234,8 +236,9 @@ const F_UNLCK = 2;
 let fcntl: LibcFunction | null | undefined;
 
 /**
- * Finds out whether a file is open through another descriptor. Linux grants a write lease only if
- * it is not; see fcntl(2).
+ * Finds out whether a file is open through another descriptor. It tries to take a write lease on
+ * the file (F_SETLEASE in fcntl(2), unrelated to etcd's leases), which Linux grants only if the
+ * file is not open elsewhere.
  */
 function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
   if (process.platform !== "linux") return "unknown";
@@ -250,7 +253,10 @@ function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
   return "none";
 }
 
-/** The statfs(2) types of NFS, CIFS and SMB2, which deny leases even on unused files. */
+/**
+ * The statfs(2) types of NFS, CIFS and SMB2, which deny file leases even if the file is not open
+ * elsewhere.
+ */
 const NETWORK_FILE_SYSTEMS: ReadonlySet<number> = new Set([0x6969, 0xff534d42, 0xfe534d42]);
 
 function isOnNetwork(path: string): boolean {
@@ -287,8 +293,8 @@ const iovec = new BigUint64Array(new ArrayBuffer(16));
 /** Without preadv2, a read that exceeds this duration is assumed to have missed the page cache. */
 const SLOW_READ_MS = 1;
 /**
- * After a slow read, `readCached` reports cache misses for a period of this factor times the read's
- * duration. That limits blocking reads to 10% of the time.
+ * After a slow read that took time t, `readCached` reports cache misses without reading for
+ * COLD_FACTOR × t. That limits blocking reads to 10% of the time.
  */
 const COLD_FACTOR = 9;
 

@@ -1,5 +1,5 @@
-// The budget for memory that a member holds on behalf of clients, and an overview of all memory
-// limits.
+// Limits the memory that a member holds on behalf of clients. This comment also gives an overview
+// of all other memory limits.
 //
 // Three limiters apply to the whole member. They differ in what can be done when memory runs out:
 //
@@ -7,31 +7,34 @@
 //                          responses, open streams. Clients cannot exhaust memory by stalling.
 //   ResponseMemoryLimiter
 //                 delays   Responses under construction (api/common/response-memory.ts). They
-//                          finish without the client, so they are serialized rather than failed.
+//                          finish without the client, so they take turns instead of failing.
 //   MemoryAdmission
 //                 rejects  Keys and leases (server/admission/memory-admission.ts), which cannot be
-//                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
+//                          evicted. Prevents an OOM crash loop. Before it rejects writes, it
+//                          shrinks the SharedBudget.
 //
-// Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
-// instead of evicted. It does not replace the budget: bytes under flow control are still charged.
+// The flow control listed below keeps well-behaved clients from filling the SharedBudget, so that
+// they are slowed down instead of evicted. Bytes under flow control still count against the budget.
 //
 //   RequestMemory  limits the receive window for large requests to 64 MiB per connection
-//   SendQueue      refuses new streams while a connection has 64 MiB of responses queued
+//   SendQueue      rejects new streams while a connection has 64 MiB of responses queued
 //   WatchStream    stops sending while the client is not reading, then catches up from history
 //
 // Internal queues, such as proposals and unapplied entries, have fixed limits (`scaleToMemory`).
 //
 // A full budget never rejects a request, because one client could then lock out all others.
-// Instead, it evicts work of the clients that filled it. Each connection or request has an account,
-// whose eviction score is the bytes it holds multiplied by the time since it last released any.
-// Accounts are grouped by client network (an IPv4 address or an IPv6 /64 prefix). Eviction starts
-// with the highest-scoring accounts of the network that has the highest total score.
+// Instead, it evicts: it aborts work of the clients that filled it, which frees their memory. Each
+// connection or request has an account, whose eviction score is the bytes it holds multiplied by
+// the time since it last released any. Accounts are grouped by client network (an IPv4 address or
+// an IPv6 /64 prefix). Eviction starts with the highest-scoring accounts of the network that has
+// the highest total score.
 //
 // Memory that is long-lived by design, such as an open watch stream, is recorded with
 // `setLongLived` instead of `charge`. Its score does not grow with time, because the oldest watches
 // would otherwise be evicted in favor of new clients.
 //
-//   charge ─► over the limit? ─► (end of the iteration) ─► evict() on the highest scores
+// When a charge takes the budget over its limit, eviction starts at the end of the current
+// event-loop iteration.
 
 import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";
@@ -41,12 +44,18 @@ import { SLICE_MS } from "./job-queue.ts";
  * nonzero score.
  */
 const BASE_AGE_MS = 1000;
-/** Eviction frees this fraction of the limit (hysteresis), so that scoring all accounts is rare. */
+/**
+ * Eviction continues until usage is this fraction below the limit, so that it does not start again
+ * soon. Each round of eviction has to score all accounts.
+ */
 const EVICTED_FRACTION = 1 / 8;
 
-/** The fraction of the maximum limit that `setHeadroom` always leaves to clients. */
+/** `setHeadroom` never lowers the limit below this fraction of the initial limit. */
 const MIN_LIMIT_FRACTION = 1 / 8;
-/** The limit stays above this multiple of the long-lived bytes, so that watches are not evicted. */
+/**
+ * `setHeadroom` raises its minimum limit by this multiple of the long-lived bytes, so that lowering
+ * the limit does not evict watches.
+ */
 const LONG_LIVED_FACTOR = 4;
 
 /** Minimum interval between `onFull` calls. */
@@ -89,8 +98,9 @@ export class SharedBudget {
   }
 
   /**
-   * Sets the limit to the current usage plus `bytes`, which may be negative, clamped to the allowed
-   * range. Returns true while eviction is in progress.
+   * Sets the limit to the current usage plus `bytes`, which may be negative. The limit never
+   * exceeds its initial value, and has a minimum (see `MIN_LIMIT_FRACTION` and
+   * `LONG_LIVED_FACTOR`). Returns true while eviction is in progress.
    */
   setHeadroom(bytes: number): boolean {
     const minBytes = this.#maxBytes * MIN_LIMIT_FRACTION + LONG_LIVED_FACTOR * this.longLivedBytes;
@@ -109,7 +119,7 @@ export class SharedBudget {
   change(account: MemoryAccount, bytes: number): void {
     this.usedBytes += bytes;
     if (account.heldBytes + account.longLivedBytes === 0) this.#accounts.delete(account);
-    // Releasing memory counts as progress, and so does an account's first charge.
+    // Restart the account's age when it releases memory, or when it held nothing before.
     if (bytes < 0 || account.heldBytes === bytes) account.progressMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
     this.#accounts.add(account);
@@ -123,8 +133,9 @@ export class SharedBudget {
   }
 
   /**
-   * Runs for one slice per event-loop iteration. It bypasses the job queues, because they may hold
-   * thousands of requests that will allocate more memory.
+   * Evicts for up to `SLICE_MS` per event-loop iteration. It is not scheduled through the queues
+   * for long jobs (job-queue.ts), because they may hold thousands of requests that will allocate
+   * more memory.
    */
   readonly #evict = (): void => {
     const targetBytes = this.limitBytes * (1 - EVICTED_FRACTION);
@@ -147,8 +158,9 @@ export class SharedBudget {
       this.#reportedMs = nowMs;
       this.onFull(worstNetwork);
     }
-    // Evict every account with at least half the top score in one pass, because an attacker may
-    // have thousands of identical connections.
+    // Evict many accounts in one pass: in each network with at least half the top total score,
+    // every account with at least half the top score of that network. One account per pass would be
+    // too slow, because an attacker may have thousands of identical connections.
     for (const account of this.#accounts) {
       const { sum, highest } = scores.get(account.network)!;
       if (sum * 2 < highestSum || account.evictionScoreAt(nowMs) * 2 < highest) continue;

@@ -3,12 +3,13 @@
 // callback (a step), and code running in the step labels its parts so that a stall can be
 // attributed.
 //
-//   event loop ─► run( task )                         ─► seconds: a histogram, for Prometheus
-//                   ├ label("/etcdserverpb.KV/Put", …)    onStall: the longest part of a long step
-//                   └ label("/etcdserverpb.KV/Range", …)
+// For example, `run(task)` times a step in which `task` handles two requests. The task calls
+// `label("/etcdserverpb.KV/Put", …)` and later `label("/etcdserverpb.KV/Range", …)`, and each call
+// starts a new part. The duration of the step goes into the Prometheus histogram `seconds`. If the
+// step was long, `onStall` is also called with the label of its longest part.
 //
-// There is one thread and therefore one meter, `stallMeter`. A label reads the clock once, which
-// costs 0.3% of a put.
+// There is one thread and therefore one meter, `stallMeter`. Each `label` call reads the clock
+// once, which adds 0.3% to the cost of a Put request.
 
 import { Histogram } from "../base/metrics.ts";
 
@@ -34,8 +35,9 @@ export interface Stall {
   readonly tookMs: number;
   /** The label of the step's longest part: an RPC method or a job name, or "" if unlabeled. */
   readonly operation: string;
+  /** Duration of the step's longest part. */
   readonly partMs: number;
-  /** "" for internal work of the member. */
+  /** The client or peer that the longest part ran for, or "" for internal work of the member. */
   readonly remoteAddress: string;
 }
 

@@ -10,7 +10,10 @@ const MAX_TIMEOUT_MS = 0x7fff_ffff;
 /** Runs the task of a timer. */
 type Run = (task: () => void) => void;
 
-/** The OS clock without stall measurement, for clients and command-line tools. */
+/**
+ * The OS clock, for clients and command-line tools. Unlike the server's clock, it does not measure
+ * how long tasks block the event loop.
+ */
 export class SystemClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #run: Run;

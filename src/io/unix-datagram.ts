@@ -15,7 +15,10 @@ const MAX_PATH_BYTES = 108;
 let socket: LibcFunction | undefined;
 let sendto: LibcFunction | undefined;
 
-/** Reports whether Unix datagrams are available, which requires Linux and koffi. */
+/**
+ * Reports whether Unix datagrams are available, which requires Linux and the optional FFI package
+ * koffi.
+ */
 export function hasUnixDatagrams(): boolean {
   if (process.platform !== "linux") return false;
   socket ??= libcFunction("int socket(int domain, int type, int protocol)");

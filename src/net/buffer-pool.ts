@@ -3,7 +3,8 @@
 import { BufferPool as IdleClearedPool } from "../base/buffer-pool.ts";
 
 /**
- * Fits about 200 small responses, a typical write under load. Larger output takes several flushes.
+ * Fits about 200 small responses, which is a typical socket write under load. Larger output is sent
+ * in several socket writes.
  */
 export const OUTPUT_BUFFER_BYTES = 65_536;
 /**

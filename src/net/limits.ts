@@ -42,11 +42,14 @@ export const defaultLimits: Limits = {
  * far fewer.
  */
 export const MAX_CONNECTION_STREAMS = 65_536;
-/** Heap held by an open stream with typical headers. Opening one costs a client about 10 bytes. */
+/**
+ * Heap held by an open stream with typical headers. A client needs to send only about 10 bytes to
+ * open one.
+ */
 export const STREAM_BYTES = 4096;
 /**
- * The part of `STREAM_BYTES` that covers headers. The excess of larger headers is charged to the
- * memory budget separately.
+ * The part of `STREAM_BYTES` that covers headers. If a stream's headers are larger, the difference
+ * is charged to the memory budget separately.
  */
 export const STREAM_HEADER_BYTES = 2048;
 /**
@@ -58,7 +61,10 @@ export const HEADER_OVERHEAD_BYTES = 160;
 /** A connection remembers its user agent for as long as it is open, so the text is truncated. */
 export const MAX_USER_AGENT_BYTES = 512;
 
-/** A stream's initial receive window. Larger requests must be admitted (request-memory.ts). */
+/**
+ * A stream's initial receive window. A larger request waits in a queue until the server grants it
+ * more window (request-memory.ts).
+ */
 export const STREAM_WINDOW_BYTES = 65_535;
 /**
  * A connection's receive window. It is replenished on receipt, so it only limits data in flight.
@@ -92,16 +98,22 @@ export const MAX_WINDOW_GROWTHS_PER_SECOND = 20;
 /** A smaller WINDOW_UPDATE counts toward the control frame limit, like a PING. */
 export const MIN_USEFUL_WINDOW_UPDATE_BYTES = 1024;
 
-/** New streams are refused while a connection's queued response bytes exceed this limit. */
+/** New streams are rejected while a connection's queued response bytes exceed this limit. */
 export const QUEUED_BYTES_SOFT_LIMIT: number = 64 * MIB;
 /** Estimated memory overhead of a queued response. */
 export const QUEUED_OVERHEAD_BYTES = 256;
 
-/** Chunk size of a streamed response. Reading one takes about 0.25 ms. */
+/**
+ * Chunk size of a streamed response, which is a response that is too large to encode in one step.
+ * Reading one chunk takes about 0.25 ms.
+ */
 export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 /** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
 export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
-/** A socket gets no more chunks while its backlog exceeds this. Enough to saturate a fast link. */
+/**
+ * A socket gets no more chunks while its backlog exceeds this. This backlog is enough to saturate a
+ * fast link.
+ */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
  * While the number of streamed responses exceeds this limit, chunks shrink to 25% of their size and
@@ -131,13 +143,13 @@ export const MAX_WAITING_HANDSHAKES = 1024;
 /**
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds 50
  * KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these clients
- * stall the thread for about 50 ms. Even during a flood, which evicts the oldest handshakes, a
- * client has 100 ms to reply.
+ * stall the thread for about 50 ms. During a connection flood, the oldest handshakes are dropped to
+ * stay within this limit, but a client still has 100 ms to reply.
  */
 export const MAX_ACTIVE_HANDSHAKES = 128;
 /**
  * While requests are being served, TLS handshakes get at most 1/4 of the main thread's time, so a
- * connection flood costs at most 25%.
+ * connection flood reduces the time for requests by at most 25%.
  */
 export const HANDSHAKE_CPU_DIVISOR = 4;
 /**
@@ -157,5 +169,8 @@ export const DRAIN_PING_TIMEOUT_MS = 1000;
 
 /** Period of the server's shared timer, and therefore the precision of deadlines and timeouts. */
 export const TICK_MS = 100;
-/** Ticks between sweeps, which refill rate limits and detect stalls once a second. */
+/**
+ * Timer ticks between sweeps. A sweep is the pass over all connections, once a second, that refills
+ * their rate limits and detects stalled transfers.
+ */
 export const TICKS_PER_SWEEP = 10;

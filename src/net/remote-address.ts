@@ -6,7 +6,8 @@ import type { Certificate, TLSSocket } from "node:tls";
 const MAPPED_PREFIX = "::ffff:";
 
 /**
- * Returns "127.0.0.1:50312", "[::1]:50312", "@" for a Unix socket, or "" if already disconnected.
+ * Returns the remote address, such as "127.0.0.1:50312" or "[::1]:50312". Returns "@" for a Unix
+ * socket, and "" if the socket is already disconnected.
  */
 export function remoteAddressOf(socket: Socket): string {
   const { remoteAddress, remotePort } = socket;
@@ -17,8 +18,9 @@ export function remoteAddressOf(socket: Socket): string {
 }
 
 /**
- * Returns the key that groups clients for fair sharing: the IPv4 address, or the /64 prefix for
- * IPv6, because a single host can use any address in its prefix.
+ * Returns the key under which a client is counted when the server divides its resources fairly
+ * among hosts. For IPv4, the key is the address. For IPv6, it is the /64 prefix, because a single
+ * host can use any address in its prefix.
  */
 export function networkOf(address = ""): string {
   if (!address.includes(":") || address.includes(".")) return address;

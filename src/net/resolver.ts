@@ -16,8 +16,9 @@ const pendingLookups = new Map<string, Promise<readonly string[]>>();
  * Returns all addresses of a host in canonical form, in the system's order of preference.
  *
  * Concurrent lookups of one name share a query (single flight). A lookup occupies a thread of
- * libuv's pool and cannot be canceled, so redialing a peer whose name server is silent would
- * otherwise build an unbounded queue ahead of the lookups for healthy peers.
+ * libuv's pool and cannot be canceled, so without sharing, redialing a peer whose name server does
+ * not respond would queue up lookups without limit. The lookups for healthy peers would wait behind
+ * them.
  *
  * @throws Error (rejects) with Node's `code`, such as `ENOTFOUND`
  */
@@ -35,8 +36,8 @@ export function lookupHost(host: string): Promise<readonly string[]> {
 }
 
 /**
- * Returns an IPv6 address in the form of RFC 5952, and an IPv4-mapped one as IPv4, like Go's
- * `IP.String`. Other text is returned unchanged.
+ * Formats an IPv6 address as specified in RFC 5952, and an IPv4-mapped address as plain IPv4, like
+ * Go's `IP.String`. Other text is returned unchanged.
  */
 function canonicalIp(host: string): string {
   if (!isIPv6(host) || host.includes("%")) return host;

@@ -2,6 +2,7 @@
 
 import { lookupSrv } from "./resolver.ts";
 
+/** Returns the URLs in the SRV records of `name`, or an error message if the lookup fails. */
 async function queryService(name: string, scheme: string): Promise<string[] | string> {
   try {
     const records = await lookupSrv(name);

@@ -7,8 +7,9 @@ import { lookupHost } from "./resolver.ts";
 export const TCP_KEEPALIVE_DELAY_MS = 30_000;
 
 /**
- * How long to wait for one address of a host before trying the next. Go races the attempts, but
- * Node abandons the earlier one, so its default of 250 ms fails on high-latency links.
+ * How long to wait for one address of a host before trying the next. Go lets the earlier attempt
+ * continue in parallel, but Node abandons it, so Node's default of 250 ms fails on high-latency
+ * links.
  */
 const ADDRESS_ATTEMPT_MS = 1000;
 

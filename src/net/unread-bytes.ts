@@ -1,6 +1,7 @@
-// A buffer of received bytes that are not parsed yet. A socket read that is fully consumed is never
-// copied, so callers may keep views into it. Only data that spans reads is copied, into a buffer
-// that grows geometrically, so the cost stays linear however small the packets are.
+// A buffer of received bytes that are not parsed yet. If the parser consumes all of a chunk from
+// the socket before the next one arrives, the chunk is never copied, and callers may keep views
+// into it. Only data that spans reads is copied, into a buffer that grows geometrically, so the
+// cost stays linear however small the packets are.
 
 /** Extra capacity, because the last read of a large frame may include the start of the next. */
 const EXTRA_CAPACITY_BYTES = 64 * 1024;
@@ -35,7 +36,7 @@ export class UnreadBytes {
     this.end += chunk.length;
   }
 
-  /** Records that everything before `next` was read. */
+  /** Marks all bytes before the offset `next` as parsed. */
   consume(next: number): void {
     this.at = next;
     this.wantedBytes = 0;

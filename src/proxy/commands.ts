@@ -27,7 +27,10 @@ const SKIP_VERIFY_WARNING =
 /** What a proxy needs from its process. */
 interface ProxyDeps {
   readonly log: (level: string) => ProcessLogger;
-  /** Reports that the proxy is serving clients. A termination signal calls `stop`. */
+  /**
+   * The proxy calls this once it is serving clients. The process calls `stop` when it receives a
+   * termination signal.
+   */
   readonly ready: (log: ProcessLogger, stop: () => Promise<void>) => void;
 }
 
@@ -87,7 +90,7 @@ const gatewayStart: CommandBody<ProxyDeps> = {
   },
 };
 
-/** Defines the TLS flags for upstream connections. */
+/** Defines the TLS flags for the proxy's connections to the members. */
 function clientTls(
   flags: FlagSet,
 ): (log: ProcessLogger, endpoints: readonly string[]) => ClientTls | undefined {
@@ -200,7 +203,7 @@ function listenerTls(
   };
 }
 
-/** Defines the flags for proxy self-registration. */
+/** Defines the flags that make the proxy register its own address under a key prefix in etcd. */
 function resolverFlags(flags: FlagSet) {
   const prefix = flags.string("resolver-prefix", "", "key prefix under which proxies register");
   const ttl = flags.integer("resolver-ttl", 0n, "TTL of the proxy's registration in seconds");

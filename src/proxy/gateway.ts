@@ -1,5 +1,5 @@
 // A layer 4 proxy that forwards TCP connections to the members in round-robin order. An unreachable
-// member is skipped until a periodic probe succeeds, or until no other member is left.
+// member is skipped until a periodic probe succeeds, or until there is no other member left to try.
 
 import { connect, type Socket } from "node:net";
 import type { Logger } from "../base/log.ts";
@@ -9,7 +9,7 @@ import { configureSocket, tcpOptions } from "../net/tcp.ts";
 
 /**
  * How long to wait for a member before trying another one. Without a limit, a host that drops
- * packets holds each new client until the kernel gives up, about two minutes later.
+ * packets would stall each new client until the kernel gives up, about two minutes later.
  */
 const DIAL_TIMEOUT_MS = 2000;
 

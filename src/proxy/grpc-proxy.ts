@@ -71,7 +71,10 @@ export interface GrpcProxyOptions {
   readonly resolverTtlSeconds: number;
   /** How often to refresh the endpoints from the member list. 0 disables it. */
   readonly syncIntervalMs: number;
-  /** The prefix for leasing keys (see leasing.ts), or "" to disable leasing. */
+  /**
+   * The prefix of the keys that record which proxy may cache a key for linearizable reads (etcd's
+   * leasing protocol, see leasing.ts), or "" to disable that cache.
+   */
   readonly leasingPrefix: string;
   /**
    * Guarantees monotonic reads: a read never returns an older revision than an earlier read did.
@@ -97,7 +100,10 @@ const CLOSE_TIMEOUT_MS = 5000;
 const REVOKE_TIMEOUT_MS = 2000;
 /** How often to scan for requests that their clients have canceled. */
 const SWEEP_INTERVAL_MS = 500;
-/** Attempts per member to get a read whose revision is not older than any earlier read's. */
+/**
+ * With `isOrdered`, a read is retried if it returns an older revision than an earlier read did. The
+ * total number of attempts is this number times the number of endpoints.
+ */
 const ORDERED_ATTEMPTS = 5;
 const NO_UP_TO_DATE_MEMBER = new RpcError(
   Code.Unknown,
@@ -106,7 +112,7 @@ const NO_UP_TO_DATE_MEMBER = new RpcError(
 
 const range = new RangeView();
 const identity = (bytes: Uint8Array): Uint8Array => bytes;
-/** Copies a response, because it is a view into the connection's read buffer. */
+/** Copies a response, because the original is a view into the connection's read buffer. */
 const copy = (bytes: Uint8Array): Uint8Array => bytes.slice();
 
 export class GrpcProxy {
@@ -278,8 +284,8 @@ export class GrpcProxy {
   }
 
   /**
-   * Returns a read's cache key, or "" if the read is not cacheable. The key includes the token, so
-   * that users never share entries.
+   * Returns a read's cache key, or "" if the read is not cacheable. The key includes the client's
+   * auth token, so that users never share entries.
    */
   #cacheKey(call: Caller, request: Uint8Array): string {
     readRange(request, 0, request.length, range);
@@ -400,7 +406,8 @@ export class GrpcProxy {
       );
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
       const { upstreamTls, endpoints: configured } = this.#options;
-      // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
+      // Tokens and passwords must not be sent in plaintext just because a member advertises a
+      // plaintext URL. So if all configured endpoints use TLS, keep only the URLs that use TLS.
       const requiresTls = configured.every((item) => usesTls(item, upstreamTls));
       const endpoints = started
         .flatMap(({ clientURLs }) => clientURLs)

@@ -1,6 +1,6 @@
-// Coalesces lease keep-alives. Clients with the same token share one upstream stream, and
-// concurrent keep-alives for the same lease share one request. If the member fails, pending
-// keep-alives are resent to another member.
+// Coalesces lease keep-alives in the gRPC proxy. Clients with the same auth token share one stream
+// to a member (the upstream stream), and concurrent keep-alives for the same lease share one
+// request. If the member fails, pending keep-alives are resent to another member.
 
 import type { CallEngine, CallOptions, MessageStream } from "../client/rpc/call-engine.ts";
 import { Lease } from "../client/rpc/lease.ts";
@@ -87,7 +87,7 @@ export class KeepAliveCoalescer {
   }
 }
 
-/** The upstream stream for all clients that have the same token. */
+/** The upstream stream for all clients that have the same auth token and `requireLeader` option. */
 class UpstreamKeepAlive {
   clientCount = 0;
   readonly #upstream: CallEngine;

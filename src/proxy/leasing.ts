@@ -47,7 +47,7 @@ const REVOKE_BACKOFF_MS = 2000;
 /** How long to wait for a leasing key's delete event before retrying the write anyway. */
 const RECHECK_MS = 1000;
 const RETRY_MS = 1000;
-/** Cache capacity. Reads of further keys are forwarded. */
+/** When the cache has this many keys, reads of other keys are forwarded without being cached. */
 const MAX_CACHED_KEYS = 10_000;
 
 /** The keys that a request writes: `key` alone, or the range [key, rangeEnd). */
@@ -112,7 +112,9 @@ export class Leasing {
     }
   }
 
-  /** Releases all leasing keys. */
+  /**
+   * Closes the session, which revokes its lease and so deletes all of this proxy's leasing keys.
+   */
   async close(): Promise<void> {
     await this.#session?.close().catch(() => {});
   }
@@ -290,7 +292,11 @@ export class Leasing {
     );
   }
 
-  /** Releases the leasing keys that other proxies revoke. */
+  /**
+   * Watches the leasing keys. When another proxy sets one that we own to "REVOKE", evicts the
+   * cached value and deletes the leasing key. Also wakes the writes that wait for a leasing key to
+   * change.
+   */
   async #watchRevocations(watcher: Watcher): Promise<void> {
     const key = this.#leasingKeyOf("");
     for await (const { events } of watcher) {

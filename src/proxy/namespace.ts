@@ -40,8 +40,8 @@ export function namespaceError(path: string, prefix: string): RpcError | undefin
   if (prefix === "" || METHODS_WITH_KEYS.has(path)) return undefined;
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
-  // Quorate's tools take `Unimplemented` to mean that the server is etcd, and fall back to etcd's
-  // API.
+  // Any other method is one of Quorate's extensions. It is rejected with `Unimplemented`, because
+  // Quorate's tools then assume that the server is etcd and fall back to etcd's API.
   return PASS_THROUGH.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
 }
 
@@ -93,8 +93,8 @@ function visit(value: unknown, change: (message: Keyed) => void): void {
 }
 
 /**
- * As in etcd, a range end of "\0" (no upper bound) becomes the end of the prefix. Only a watch may
- * have an empty key.
+ * Adds the prefix to every key, range end and name in `message`. As in etcd, a range end of "\0"
+ * (no upper bound) becomes the end of the prefix. Only a watch may have an empty key.
  */
 function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void {
   visit(message, (keyed) => {

@@ -1,6 +1,6 @@
-// Proxy self-registration (--resolver-prefix). Each proxy writes a leased key in the format of
-// etcd's `client/v3/naming` package, so that MemberList can report all proxies as if they were the
-// members.
+// Proxy self-registration (--resolver-prefix). Each proxy writes its address to a leased key in the
+// cluster, in the format of etcd's `client/v3/naming` package. A proxy can then answer MemberList
+// with the registered proxies instead of the cluster's members.
 
 import { hostname } from "node:os";
 import type { Logger } from "../base/log.ts";

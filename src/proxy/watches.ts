@@ -1,9 +1,10 @@
-// Watch coalescing: many client watchers on the same keys share one upstream watch.
+// Watch coalescing: many client watchers on the same keys share one upstream watch, which is a
+// watch that the proxy opens on a cluster member.
 //
 // Each watcher starts with a dedicated upstream watch, so that a member validates its permissions
 // and start revision. Once it has caught up, it merges with the watchers that have the same request
-// and token, and each event is encoded once for all of them. Events that a watcher has already
-// received are filtered out:
+// and auth token, and each event is encoded once for all of them. Events that a watcher has already
+// received are filtered out. A client watcher moves between these states:
 //
 //   create ─► dedicated ── caught up ──► coalesced ──┐
 //                 ▲                                  │ the client falls behind
@@ -66,7 +67,10 @@ export class WatchCoalescer {
     this.translate = translate;
   }
 
-  /** Serves a client's stream. `request` adds the namespace prefix. */
+  /**
+   * Serves a client's stream. `request` adds the namespace prefix to the keys in each encoded
+   * request.
+   */
   open(
     call: StreamCall,
     options: CallOptions,
@@ -83,7 +87,8 @@ export class WatchCoalescer {
 
   /**
    * Merges a caught-up watch with the watch that has the same request and token, if there is one.
-   * The watch at the lower revision survives.
+   * The watch at the lower revision takes over the other's clients, so that none of them misses
+   * events. The other watch is closed.
    */
   coalesce(watch: UpstreamWatch): void {
     const other = this.#coalesced.get(watch.key);
@@ -257,14 +262,20 @@ class UpstreamWatch {
 class ClientWatcher {
   readonly stream: ClientStream;
   readonly create: WatchCreate;
-  /** Watchers with the same key can be coalesced. */
+  /**
+   * Identifies the request and its call options, and is not an etcd key. Watchers with the same
+   * value can be coalesced.
+   */
   readonly key: string;
   /** Resolves when the client has been sent the response to its create request. */
   readonly createResponseSent: Promise<void>;
   onCreateResponseSent: () => void = () => {};
   #isCreated = false;
   id: number;
-  /** The client has received all events before this revision. 0 means the current revision. */
+  /**
+   * The client has received all events before this revision. 0 means that the watch starts from
+   * now, and that its revision is not known yet.
+   */
   nextRevision: number;
   watch: UpstreamWatch | undefined;
 
@@ -300,8 +311,8 @@ class ClientWatcher {
     else if (!created && compactRevision === 0) {
       // The watch could not be resumed, usually because the client's token has expired. Only the
       // client can get a new token. Fail the stream with `Unavailable`, which makes the client
-      // reconnect and resume. Canceling the watcher would not work, because etcd's client assumes
-      // that it canceled the watcher itself.
+      // reconnect and resume. Canceling the watcher would not work, because etcd's client would
+      // take the response for the confirmation of its own cancel request.
       this.stream.fail(new RpcError(Code.Unavailable, `failed to resume watch: ${cancelReason}`));
     } else {
       const rest = { compactRevision, cancelReason };
@@ -311,7 +322,10 @@ class ClientWatcher {
     this.onCreateResponseSent();
   }
 
-  /** Sends only the events that the client did not receive before it was coalesced. */
+  /**
+   * Sends the response without the events that the client already received from its previous
+   * upstream watch.
+   */
   sendUnseen(response: WatchResponse): void {
     const events = response.events.filter(({ kv }) => kv!.modRevision >= this.nextRevision);
     if (events.length > 0) this.stream.send({ ...response, watchId: this.id, events });
@@ -366,7 +380,7 @@ class ClientStream implements StreamHandler {
     });
   }
 
-  /** The client sends no more requests but keeps listening. */
+  /** Does nothing, because a client that has half-closed its stream still receives events. */
   onEnd(): void {}
 
   onCancel(): void {

@@ -4,10 +4,11 @@
 //   simple:  (1 2 3)  ── add 4 ──►  (1 2 3 4)                  at most one voter differs, so any
 //                                                              two majorities overlap
 //   joint:   (1 2 3)  ── enter ──►  (2 3 4)&(1 2 3)  ── leave ──►  (2 3 4)
-//                                   both halves must agree
+//                                   decisions need a majority of both sets
 //
-// A voter that is being demoted stays in `learnersNext` until the joint configuration is left,
-// because it still votes in the outgoing half (the old set of voters).
+// A voter that is being demoted stays in `learnersNext` until the joint configuration ends, because
+// it still votes in the outgoing (old) set of voters. `incoming` is the new set, or the only set if
+// the configuration is not joint.
 
 import { assert } from "../base/assert.ts";
 import {
@@ -76,7 +77,7 @@ export function asV2(change: ConfChange | ConfChangeV2): ConfChangeV2 {
   };
 }
 
-/** Reports whether the change leaves the joint configuration, which an empty V2 change does. */
+/** Reports whether this is an empty V2 change, which is the request to exit joint consensus. */
 export function isLeaveJoint(change: ConfChangeV2): boolean {
   return (
     change.transition === ConfChangeTransition.ConfChangeTransitionAuto &&

@@ -57,16 +57,17 @@ export interface ReadRequest {
 }
 
 /**
- * Read requests awaiting quorum confirmation. A request's position is its sequence number, counted
- * from when this member became the leader.
+ * Read requests awaiting quorum confirmation. Each request has a sequence number (its position),
+ * counted from when this member became the leader. Heartbeats carry the newest number, and
+ * followers acknowledge it.
  */
 interface ReadQueue {
-  /** The position of the newest request that a quorum has confirmed. */
+  /** The sequence number of the newest request that a quorum has confirmed. */
   confirmed: number;
-  /** The position sent in the most recent heartbeats. */
+  /** The sequence number sent in the most recent heartbeats. */
   lastSent: number;
   readonly waiting: ReadRequest[];
-  /** The highest position that each member has acknowledged. */
+  /** The highest sequence number that each member has acknowledged. */
   readonly acknowledged: Map<bigint, number>;
 }
 
@@ -87,7 +88,7 @@ export class Core {
   /** The target of a leadership transfer; 0n means no transfer is in progress. */
   leadTransferee = 0n;
   isLearner = false;
-  /** See `Raft.resign`. */
+  /** True if this member has permanently given up being the leader. See `Raft.resign`. */
   hasResigned = false;
   /** The leader rejects further conf changes until this index has been applied. */
   pendingConfIndex = 0;
@@ -112,7 +113,8 @@ export class Core {
   readStates: ReadState[] = [];
   messages: Message[] = [];
   /**
-   * The queued MsgProp for the leader. Later proposals in the same Ready cycle are batched into it.
+   * The queued MsgProp with which this follower forwards proposals to the leader. Later proposals
+   * in the same Ready cycle are batched into it.
    */
   forwarding: { readonly message: Message; bytes: number } | undefined = undefined;
   /** Responses that the server may send only after the state they acknowledge is durable. */

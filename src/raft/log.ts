@@ -1,5 +1,6 @@
 // The in-memory raft log. A single ring buffer holds all entries since the last compaction, and
-// cursors into it track their progress:
+// several indexes track their progress. Each label below describes the entries up to and including
+// that index:
 //
 //        offset            applied   applying   commit      stable  persisting  last
 //   ───────┼──────────────────┼──────────┼─────────┼───────────┼─────────┼───────┤
@@ -16,8 +17,9 @@
 // A snapshot from the leader clears the log and stays in `pendingSnapshot` until the server has
 // applied it. Meanwhile, later entries are appended but not applied.
 //
-// `snapshot` describes the snapshot that this member can send. It is normally well ahead of
-// `offset`, so that a slow follower can still catch up from the log.
+// `snapshot` describes the snapshot that this member can send to followers. The log is normally
+// compacted only to well below that snapshot's index, so that a slow follower can still catch up
+// from the log.
 
 import { assert } from "../base/assert.ts";
 import type { Snapshot, SnapshotMetadata } from "../wire/generated/messages/raft.ts";
@@ -52,6 +54,7 @@ export class RaftLog {
   /** The newest snapshot that can be sent to followers; index 0 means none. */
   snapshot: SnapshotMetadata;
   pendingSnapshot: Snapshot | undefined = undefined;
+  /** True once `pendingSnapshot` has been passed to the server in a Ready. */
   pendingSnapshotInProgress = false;
 
   /** Creates a log whose `entries` (following `snapshot`) are all durable. */
@@ -104,7 +107,10 @@ export class RaftLog {
     return this.#ring[index & this.#mask]!;
   }
 
-  /** Returns the entries in [from, to], up to an encoded size of `maxBytes` but at least one. */
+  /**
+   * Returns the entries in [from, to], up to a total encoded size of `maxBytes`. The first entry is
+   * returned even if it exceeds that size.
+   */
   slice(from: number, to: number, maxBytes: number): Entry[] {
     if (from > to) return [];
     assert(
@@ -141,8 +147,9 @@ export class RaftLog {
   }
 
   /**
-   * Appends `entries`, whose predecessor must match this log. Entries that are already present are
-   * skipped, and the first conflict truncates the log.
+   * Appends `entries` from the leader. The caller must have checked that the entry before them
+   * matches this log. Entries that are already present are skipped, and the first conflict
+   * truncates the log.
    */
   merge(entries: readonly Entry[]): void {
     let i = 0;
@@ -208,7 +215,10 @@ export class RaftLog {
     this.pendingSnapshotInProgress = false;
   }
 
-  /** Offers the applied state at `index` as a snapshot. Returns false if it is out of date. */
+  /**
+   * Records the applied state at `index` as the snapshot to send to followers. Returns false, and
+   * does nothing, unless `index` is newer than the current snapshot.
+   */
   createSnapshot(index: number, confState: ConfState): boolean {
     if (index <= this.snapshot.index) return false;
     assert(
@@ -241,8 +251,9 @@ export class RaftLog {
   }
 
   /**
-   * Returns the lowest index in [from, to] to compact to so that the remaining entries use at most
-   * `maxBytes` of memory, or `to` if there is none. Takes time linear in the entries to discard.
+   * Chooses an index for `compact`: the lowest index in [from, to] such that the entries after it
+   * use at most `maxBytes` of memory, or `to` if there is no such index. Takes time linear in the
+   * entries to discard.
    */
   compactIndexForSize(from: number, to: number, maxBytes: number): number {
     let i = this.offset;

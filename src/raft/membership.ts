@@ -15,7 +15,9 @@ import { advanceCommit } from "./replication.ts";
  */
 export function applyConfChange(core: Core, change: ConfChange | ConfChangeV2): ConfState {
   if (core.supersededConfiguration !== undefined) {
-    // A snapshot that was accepted in the meantime already includes this change.
+    // While the server was still applying earlier entries, Raft accepted a snapshot from the leader
+    // and switched to its configuration, which already includes this change. So apply the change
+    // only to the configuration from before that snapshot.
     core.supersededConfiguration = changeConfiguration(core.supersededConfiguration, asV2(change));
     return confStateOf(core.supersededConfiguration);
   }
@@ -40,7 +42,8 @@ export function switchConfiguration(core: Core, configuration: Configuration): v
 }
 
 /**
- * Proposes to leave an auto-leave joint configuration. Called whenever entries have been applied.
+ * If the cluster is in a joint configuration with `autoLeave` set, proposes the empty change that
+ * leaves it. Called whenever entries have been applied.
  */
 export function maybeLeaveJoint(core: Core): void {
   const { autoLeave } = core.tracker.configuration;

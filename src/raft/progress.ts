@@ -27,7 +27,10 @@ export class Progress {
   pendingSnapshot = 0;
   /** True if the member has responded since the last quorum check. */
   recentActive = false;
-  /** The number of consecutive quorum checks that found the member inactive. */
+  /**
+   * The number of consecutive quorum checks (one per election timeout) without a response from the
+   * member.
+   */
   inactiveChecks = 0;
   /** Leader ticks since the member's last response. */
   inactiveTicks = 0;
@@ -40,7 +43,7 @@ export class Progress {
   paused = false;
   /** The highest commit index sent to the member; lowered when that message may have been lost. */
   sentCommit = 0;
-  /** The highest commit index that a client of this member is waiting for; 0 means none. */
+  /** The highest log index whose commit a client of this follower is waiting for; 0 means none. */
   awaitedCommit = 0;
   isLearner: boolean;
 
@@ -107,7 +110,11 @@ export class Progress {
     return this.state === "snapshot" || this.paused;
   }
 
-  /** Reports whether the member would learn a commit index that no earlier message carried. */
+  /**
+   * Reports whether sending `commit` could advance the member's commit index. That requires
+   * `commit` to be higher than the last one sent, and the member to have been sent entries beyond
+   * that one.
+   */
   canBumpCommit(commit: number): boolean {
     return commit > this.sentCommit && this.sentCommit < this.next - 1;
   }
@@ -129,7 +136,8 @@ export class Progress {
         this.next += count;
         this.inflights.add(this.next - 1, bytes);
       }
-      // While the window is full, only one empty append is sent per heartbeat response.
+      // Pause while the in-flight window is full. Each heartbeat response lifts the pause for one
+      // empty append.
       this.paused = this.inflights.isFull();
     } else {
       assert(this.state === "probe", "append sent to a member in state", this.state);
@@ -170,7 +178,10 @@ export class Progress {
 // A sliding window of in-flight appends to one member, limited by message count and by bytes. It
 // stores the last index of each message, and acknowledging an index frees all messages up to it.
 
-/** The initial ring size. It grows on demand, so idle members use little memory. */
+/**
+ * The initial capacity of the ring buffer in `Inflights`. It grows on demand, so idle members use
+ * little memory.
+ */
 const MIN_RING_SLOTS = 16;
 
 export class Inflights {

@@ -96,7 +96,7 @@ function leaderAcceptsProposals(core: Core): boolean {
 
 /**
  * Reports whether `bytes` more of payload fit within the uncommitted size limit. Empty entries
- * always fit, and so does any entry when nothing is pending.
+ * always fit, and so does an entry of any size while there are no uncommitted bytes.
  */
 function fitsUncommittedLimit(core: Core, bytes: number): boolean {
   const limit = core.options.maxUncommittedBytes;
@@ -130,6 +130,7 @@ function confChangeRejection(core: Core, type: EntryType, data: Uint8Array): str
   return undefined;
 }
 
+/** Reports whether a conf change leaves a joint configuration; undefined if it is undecodable. */
 function leavesJoint(type: EntryType, data: Uint8Array): boolean | undefined {
   try {
     if (type === EntryType.ConfChange) {

@@ -164,7 +164,7 @@ export class Raft {
     if (this.#core.role === "leader" && member !== undefined) handleUnreachable(member);
   }
 
-  /** Reports that `id` has exited (its connections are refused) or was removed. */
+  /** Reports that `id` has exited (connecting to it fails with ECONNREFUSED) or was removed. */
   reportGone(id: bigint): void {
     const { role, lead } = this.#core;
     if (role === "follower" && id === lead) handleLeaderGone(this.#core);
@@ -185,8 +185,8 @@ export class Raft {
   }
 
   /**
-   * Records that the snapshot from an earlier Ready has been applied, which unblocks later entries.
-   * Until then raft keeps running, but this member does not campaign.
+   * Records that the snapshot from an earlier Ready has been applied, so that the entries after it
+   * can be applied. Until then raft keeps running, but this member does not campaign.
    */
   snapshotApplied(index: number): void {
     this.#core.log.snapshotApplied(index);
@@ -238,7 +238,10 @@ export class Raft {
     core.appendsPending ||= core.role === "leader";
   }
 
-  /** A voter that has already persisted the entries that this leader is still writing, or 0n. */
+  /**
+   * The ID of another voter that has already persisted the entries that this leader is still
+   * writing, or 0n.
+   */
   get fasterVoter(): bigint {
     const outstanding = this.#outstanding;
     const { role, tracker } = this.#core;
@@ -253,7 +256,11 @@ export class Raft {
     return hasReady(this.#core);
   }
 
-  /** Returns the collected effects. The next Ready can be taken after `advance`. */
+  /**
+   * Returns the work that has accumulated for the server: state to persist, messages to send and
+   * entries to apply. The Ready is outstanding until `advance`, and only then can the next one be
+   * taken.
+   */
   ready(): Ready {
     assert(this.#outstanding === undefined, "Ready taken while another is outstanding");
     this.#outstanding = takeReady(this.#core);
@@ -261,9 +268,9 @@ export class Raft {
   }
 
   /**
-   * Returns the effects that can be processed while a Ready is outstanding. The caller guarantees
-   * that entries up to `durableIndex` are durable and that it has applied all entries returned so
-   * far. Pass 0 to receive no committed entries.
+   * Returns the new work that the server can do before it calls `advance` for the outstanding
+   * Ready. The caller guarantees that entries up to `durableIndex` are durable and that it has
+   * applied all entries returned so far. Pass 0 as `durableIndex` to receive no committed entries.
    */
   earlyReady(durableIndex: number): EarlyReady | undefined {
     assert(this.#outstanding !== undefined, "early effects taken without an outstanding Ready");
@@ -382,7 +389,10 @@ function isLocal(type: MessageType): boolean {
   }
 }
 
-/** Responses from non-members are dropped, because requests are only sent to members. */
+/**
+ * Reports whether the message type is a response. `step` drops responses from non-members, because
+ * requests are only sent to members.
+ */
 function isResponse(type: MessageType): boolean {
   switch (type) {
     case MessageType.MsgAppResp:

@@ -13,7 +13,7 @@
 // follower sent the request at time t, neither the follower nor the leader had voted in a later
 // term. If the two form a quorum (two of three voters), no leader of a later term existed before t.
 // This leader's commit index then covers everything committed before t, and no heartbeat is needed.
-// The request does not confirm the leader's own reads, which may have started after t.
+// The follower's request does not confirm the leader's own reads, which may have started after t.
 
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import { type Core, messageTo, type ReadRequest } from "./core.ts";
@@ -35,7 +35,7 @@ export function requestRead(core: Core, from: bigint, context: Uint8Array): void
     confirm(core, request);
   } else if (core.pendingReads.length < MAX_WAITING_READS) {
     // Until it commits an entry in its own term, a leader's commit index may be stale. That
-    // includes a single voter after a restart, because the commit index is not synced.
+    // includes a single voter after a restart, because the commit index is not synced to disk.
     core.pendingReads.push(request);
   }
 }
@@ -45,7 +45,8 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
   if (core.role !== "leader" || !core.tracker.isSingleton || !hasCommittedInTerm(core)) {
     return false;
   }
-  // A removed leader must check with the remaining voter, which may already be the new leader.
+  // The only voter may be another member, if this leader was removed from the cluster. It must then
+  // confirm reads with that voter, which may already be the new leader.
   return core.tracker.incoming[0] === core.tracker.self;
 }
 
@@ -116,7 +117,10 @@ function respond(core: Core, request: ReadRequest): void {
   core.send(message);
 }
 
-/** Wraps the context of a read: messages carry it as the data of their only entry. */
+/**
+ * Wraps the context that identifies a read request. MsgReadIndex and MsgReadIndexResp carry it as
+ * the data of their only entry.
+ */
 export function contextEntry(context: Uint8Array): Entry {
   return { term: 0, index: 0, type: EntryType.Normal, data: context };
 }

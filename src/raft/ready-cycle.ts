@@ -1,6 +1,6 @@
-// The Ready cycle. `takeReady` drains the accumulated effects from the core, and `advance` records
-// that the server has persisted and applied them. A member's own entries and votes count only after
-// `advance`, so every quorum is a quorum of durable copies.
+// The Ready cycle. `takeReady` drains the accumulated effects from the core (the state of the Raft
+// algorithm), and `advance` records that the server has persisted and applied them. A member's own
+// entries and votes count only after `advance`, so every quorum is a quorum of durable copies.
 
 import { pushAll } from "../base/lists.ts";
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
@@ -90,8 +90,9 @@ export function advance(core: Core, outstanding: OutstandingReady): void {
     if (self?.acknowledge(lastIndex) === true) advanceCommit(core);
   }
   for (const vote of outstanding.selfVotes) step(core, vote);
-  // After a term change, the end of the log may have been replaced and then restored (an ABA
-  // problem), so let the next Ready mark those entries as stable.
+  // If the term has changed since the Ready was taken, the end of the log may have been overwritten
+  // and then changed back to the same index and term (an ABA problem). In that case, leave it to
+  // the next Ready to mark the entries as stable.
   if (core.term === term) core.log.stableTo(lastTerm, lastIndex);
   const last = ready.committed.at(-1);
   if (last !== undefined) {
@@ -102,9 +103,11 @@ export function advance(core: Core, outstanding: OutstandingReady): void {
 }
 
 /**
- * Returns the effects that do not depend on the outstanding write: a leader's messages, forwarded
- * requests, heartbeat responses, and committed entries up to `durableIndex`. New entries alone do
- * not trigger an append, because the followers are still writing the previous batch.
+ * Returns the effects that the server can process while it is still writing the outstanding Ready
+ * to disk: a leader's messages, forwarded requests, heartbeat responses, and committed entries up
+ * to `durableIndex`. The leader sends appends here only if it has a new commit index to announce.
+ * New entries alone are not a reason to send, because the followers are still writing the previous
+ * batch.
  */
 export function takeEarlyReady(
   core: Core,

@@ -5,8 +5,9 @@
 //                ──► send messages ──► apply committed ──► raft.advance(ready)
 //
 // A follower may send its messages only after persisting. A leader may send them in parallel with
-// its own write, because its entries count toward the quorum only in `advance` (Raft dissertation,
-// 10.2.1). At most one Ready is outstanding. Inputs that arrive meanwhile go into the next Ready.
+// its own write, because the leader's own copy of the entries does not count toward the quorum
+// until `advance` is called (Raft dissertation, 10.2.1). At most one Ready is outstanding. Inputs
+// that arrive meanwhile go into the next Ready.
 
 import type { Message, Snapshot } from "../wire/generated/messages/raft.ts";
 import type { Core } from "./core.ts";
@@ -64,14 +65,17 @@ export interface Ready {
   readonly entries: readonly Entry[];
   /**
    * A snapshot received from the leader: persist it before `entries`, and replace the state
-   * machine.
+   * machine's content with it.
    */
   readonly snapshot: Snapshot | undefined;
   /** Entries to apply, in order. Any that are also in `entries` must be persisted first. */
   readonly committed: readonly Entry[];
   /** Messages to send. A MsgSnap contains only metadata, and the server attaches the data. */
   readonly messages: readonly Message[];
-  /** False if only the commit index changed, because a restarted member relearns it. */
+  /**
+   * True if the write must be fsynced. False if only the commit index changed, because a restarted
+   * member learns that index again from the leader.
+   */
   readonly mustSync: boolean;
 }
 

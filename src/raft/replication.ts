@@ -5,10 +5,11 @@
 // message per follower. (etcd-io/raft builds a message per proposal.) The follower's Progress
 // determines which entries are sent and how many messages may be in flight.
 //
-// Commit index updates are piggybacked. An empty append costs the follower one Ready cycle, and its
-// response costs the leader another cycle. While the server expects more entries (`defersCommits`),
-// a follower therefore receives the commit index together with those entries, unless one of its
-// clients is waiting for the commit. The server bounds the delay by calling `flushDeferredCommits`.
+// Commit index updates are piggybacked on appends that carry entries. Sending one in an empty
+// append would cost the follower one Ready cycle, and the response would cost the leader another.
+// While the server expects more entries (`defersCommits`), a follower therefore receives the commit
+// index together with those entries, unless one of that follower's clients is waiting for the
+// commit. The server bounds the delay by calling `flushDeferredCommits`.
 
 import { assert } from "../base/assert.ts";
 import { MessageType } from "../wire/generated/messages/raft.ts";
@@ -32,7 +33,7 @@ export function flushAppends(core: Core): void {
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     let sendIfEmpty = hasCommitToSend(core, member);
-    // Keep sending until the entries run out or the window is full.
+    // Keep sending until the entries run out or the limit on in-flight messages is reached.
     while (sendAppend(core, member, sendIfEmpty)) sendIfEmpty = false;
   }
 }
@@ -56,8 +57,10 @@ export function hasUnsentCommit(core: Core): boolean {
 }
 
 /**
- * See `Raft.maxCompactIndex`. Ignores unresponsive members, and members that already need another
- * snapshot because their next entry has been compacted.
+ * Returns the highest index to which the leader can compact its log without forcing another
+ * snapshot on a member that is catching up from one, or Infinity if there is no such member.
+ * Ignores unresponsive members, and members that already need another snapshot because their next
+ * entry has been compacted.
  */
 export function maxCompactIndex(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;

@@ -206,16 +206,19 @@ export function forward(core: Core, message: Message): void {
 //
 // A vote must be durable before it is sent, which on a slow disk can take longer than the election
 // timeout. So a candidate that has received no rejections resends its requests in the same term.
-// Starting a new term would make every voter repeat its write.
+// Starting a new term would make every voter write a new vote to disk.
 
 type Campaign = "pre-election" | "election" | "transfer";
 
-/** The context of a campaign requested by the leader, which overrides the leader lease. */
+/**
+ * The `context` of vote requests during a leadership transfer. Voters consider such requests even
+ * while the leader lease is in effect.
+ */
 const CAMPAIGN_TRANSFER: Uint8Array = new TextEncoder().encode("CampaignTransfer");
 
 /**
  * How many times a candidate resends its vote requests in the same term. It must eventually start a
- * new term, because members in a later term do not respond.
+ * new term, because members that are already in a later term ignore requests for this term.
  */
 const MAX_VOTE_RETRIES = 3;
 
@@ -234,11 +237,11 @@ export function tickElection(core: Core): void {
 }
 
 /**
- * Implements fast failover. If the leader has exited (its connections are refused) or was removed,
- * its lease is void and followers need not wait for the election timeout. Voters campaign in ID
- * order to avoid a split vote. The first voter waits one tick to let the others detect the failure
- * too. Any message from the leader cancels the campaign, and PreVote makes a false positive
- * harmless.
+ * Implements fast failover. If the leader has exited (connecting to it fails with ECONNREFUSED) or
+ * was removed, its lease is void and followers need not wait for the election timeout. Voters
+ * campaign one after another in ID order, to avoid a split vote. The voter with the lowest ID waits
+ * one tick to let the others detect the failure too. Any message from the leader cancels the
+ * campaign, and PreVote makes a false positive harmless.
  */
 export function handleLeaderGone(core: Core): void {
   const { electionTicks, preVote } = core.options;
@@ -327,7 +330,8 @@ function handleVoteRequest(core: Core, request: Message): void {
   logVote(core, request, isGranted);
   const type = isPreVote ? MessageType.MsgPreVoteResp : MessageType.MsgVoteResp;
   const message = messageTo(request.from, type);
-  // A granted pre-vote echoes the requested term. The candidate would drop our own term as stale.
+  // A granted pre-vote echoes the requested term. If it carried our own, lower term, the candidate
+  // would drop it as stale.
   message.term = isGranted ? request.term : core.term;
   message.reject = !isGranted;
   core.sendAfterAppend(message);
@@ -505,7 +509,7 @@ function handleAcknowledgment(core: Core, member: Progress, index: number): void
   }
   advanceCommit(core);
   if (member.match >= core.log.commit) member.isRestoring = false;
-  // The window may have free slots again, or there may be a commit index to send.
+  // More appends may now fit within the in-flight limit, or there may be a commit index to send.
   core.appendsPending = true;
   if (member.id === core.leadTransferee && member.match === core.log.last) {
     sendTimeoutNow(core, member);
@@ -530,7 +534,8 @@ export function handleSnapshotStatus(member: Progress, succeeded: boolean): void
   if (member.state !== "snapshot") return;
   if (!succeeded) member.pendingSnapshot = 0;
   member.becomeProbe();
-  // Wait for the acknowledgment of the snapshot, or for a heartbeat before the next attempt.
+  // Pause appends. After a success, wait for the member to acknowledge the snapshot. After a
+  // failure, wait for its next heartbeat response before trying again.
   member.paused = true;
 }
 
@@ -549,7 +554,7 @@ export function transferLeadership(core: Core, transferee: bigint): void {
   else sendAppend(core, member, true);
 }
 
-/** See `Raft.resign`. */
+/** Makes this member permanently ineligible for leadership. See `Raft.resign`. */
 export function resign(core: Core): void {
   core.hasResigned = true;
   if (core.role === "follower") return;

@@ -39,7 +39,8 @@ export class Tracker {
   }
 
   /**
-   * Switches the configuration. Remaining members keep their Progress; new ones start at `next`.
+   * Switches the configuration. Members that stay keep their Progress. For new members, `next` is
+   * the index of the first entry to send.
    */
   switchTo(configuration: Configuration, next: number): void {
     const { incoming, outgoing, learners } = configuration;
@@ -105,7 +106,10 @@ export class Tracker {
     return majorityValue(matches);
   }
 
-  /** Like `committed`, but for arbitrary acknowledged positions, such as ReadIndex positions. */
+  /**
+   * Like `committed`, but for any number that each member has acknowledged, such as the sequence
+   * number of a ReadIndex request (reads.ts).
+   */
   quorumPosition(positions: ReadonlyMap<bigint, number>): number {
     const position = ({ id }: Progress) => positions.get(id) ?? 0;
     return Math.min(

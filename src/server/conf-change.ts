@@ -2,7 +2,7 @@ import { type ConfChange, decodeConfChange } from "../wire/generated/messages/ra
 import { ProtoError } from "../wire/protobuf/reader.ts";
 
 /**
- * Decodes the conf change in an entry. A malformed one yields an empty change, which every member
+ * Decodes the ConfChange in a Raft entry. Malformed data yields an empty change, which every member
  * rejects.
  */
 export function changeOf({ data }: { readonly data: Uint8Array }): ConfChange {

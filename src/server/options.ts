@@ -48,7 +48,9 @@ export interface BackupOptions {
   readonly keepCount: number;
   /** Also archive all changes between full backups. Default: false. */
   readonly isContinuous?: boolean;
-  /** The age public keys to encrypt backups to. Default: no encryption. */
+  /**
+   * The public keys with which backups are encrypted in the "age" format. Default: no encryption.
+   */
   readonly ageRecipients?: readonly string[];
 }
 
@@ -72,24 +74,37 @@ export interface AutoJoinOptions {
 }
 
 /**
- * The number of database bytes that startup may have to read. Reading them takes less than a
- * second.
+ * The amount of database content that is acceptable to read at startup. Reading them takes less
+ * than a second. Larger amounts are avoided by saving a checkpoint of the key index and by
+ * rebuilding the freelist in the background.
  */
 export const READ_AT_START_BYTES: number = 64 << 20;
 
 /** Limits that have no flag, but that tests can lower. */
 export interface TestOptions {
-  /** The WAL growth that triggers a log snapshot. Default: 256 MiB. */
+  /** The WAL growth that triggers a snapshot of the Raft log. Default: 256 MiB. */
   readonly snapshotBytes?: number | undefined;
-  /** The maximum size of the catch-up entries. Default: derived from `memoryBytes`. */
+  /**
+   * The maximum size of the log entries that are kept after a snapshot, so that slow followers can
+   * catch up. Default: derived from `memoryBytes`.
+   */
   readonly catchupBytes?: number | undefined;
-  /** The number of database bytes that startup may have to read. Default: `READ_AT_START_BYTES`. */
+  /** Overrides `READ_AT_START_BYTES`. */
   readonly readAtStartBytes?: number | undefined;
-  /** Keys per slice of a large request. Default: as many as take about 0.5 ms. */
+  /**
+   * The number of keys that a large request processes before it yields to other work. Default: as
+   * many as take about 0.5 ms.
+   */
   readonly sliceKeys?: number | undefined;
-  /** The limit of the upload queue of continuous backup. Default: derived from `memoryBytes`. */
+  /**
+   * The maximum size of the changes that continuous backup queues for upload. Default: derived from
+   * `memoryBytes`.
+   */
   readonly archiveQueueBytes?: number | undefined;
-  /** The interval of the consistency check; 0 disables it. Default: 10 s. */
+  /**
+   * Time between two comparisons of the members' checksums (health/consistency-check.ts); 0
+   * disables it. Default: 10 s.
+   */
   readonly consistencyCheckMs?: number | undefined;
 }
 
@@ -104,7 +119,10 @@ export interface MemberOptions extends TestOptions {
   readonly initialClusterToken: string;
   /** Set on the first start of a member that was added to an existing cluster. */
   readonly joined?: JoinedCluster | undefined;
-  /** Default: off. If set, an empty member must run a `Joiner` before it is created. */
+  /**
+   * Default: off. If set, a member without data must first find its cluster by running a `Joiner`
+   * (auto-join/joiner.ts), and only then can the member be created.
+   */
   readonly autoJoin?: AutoJoinOptions | undefined;
 
   readonly tickMs: number;
@@ -121,7 +139,10 @@ export interface MemberOptions extends TestOptions {
   /** 0 means the default of 2 GiB; a negative value means no limit. */
   readonly quotaBackendBytes: number;
   readonly backendBatchIntervalMs: number;
-  /** The commit interval for small batches. Default: `backendBatchIntervalMs`. */
+  /**
+   * The commit interval for backend batches that have only a few small changes. Default:
+   * `backendBatchIntervalMs`.
+   */
   readonly backendSmallBatchIntervalMs?: number | undefined;
   readonly backendBatchLimit: number;
   readonly bootstrapDefragThresholdBytes: number;
@@ -158,7 +179,7 @@ export interface MemberOptions extends TestOptions {
 
   /** Reject membership changes that would lose quorum. */
   readonly strictReconfigCheck: boolean;
-  /** Time between two scrubs of the database; 0 disables scrubbing. */
+  /** Time between two background scans of the database file for corruption; 0 disables them. */
   readonly scrubIntervalMs: number;
   /** Time between two comparisons of the members' data by the leader; 0 disables them. */
   readonly corruptCheckMs: number;

@@ -24,7 +24,7 @@ export class ServerMetrics {
   readonly hashKvSeconds: Histogram = new Histogram(exponentialBounds(0.01, 2, 15));
   readonly snapSaveTotalSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));
   readonly snapSaveMarshallingSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));
-  /** For databases received from a leader. */
+  /** The two `snapDb` histograms measure database snapshots received from a leader. */
   readonly snapDbFsyncSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));
   readonly snapDbSaveSeconds: Histogram = new Histogram(exponentialBounds(0.1, 2, 10));
   readonly snapFsyncSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));
@@ -57,6 +57,7 @@ class LatencyByType {
     this.#labels = labels;
   }
 
+  /** `field` identifies the request type by its field number in InternalRaftRequest. */
   observe(field: number, isOk: boolean, seconds: number): void {
     let pair = this.#pairs.get(field);
     if (pair === undefined) {

@@ -1,10 +1,12 @@
-// Schedules event delivery to watchers. Synced watchers get their events after each applied batch,
-// before the batch's responses are sent. A delivery with a large fan-out is time-sliced, and is
-// followed by a short pause during which changes are coalesced.
+// Schedules event delivery to watchers. Synced watchers get their events after each batch of
+// entries is applied, before the writers get their responses. A delivery to many watchers is split
+// into time slices (short steps between which other work runs). It is followed by a short pause,
+// during which changes accumulate for the next delivery.
 //
 // Unsynced watchers catch up in time slices. On an idle member, the slices run back to back. While
 // entries are being applied, each slice is followed by a pause, so that a watcher that is 500,000
-// revisions behind has little effect on other clients. The pauses shrink if the lag keeps growing.
+// revisions behind has little effect on other clients. The pauses shrink if the watchers keep
+// falling further behind.
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
@@ -13,10 +15,14 @@ import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
 
-/** The longest pause, as a multiple of the preceding slice. Catch-up then gets 5% of the thread. */
+/**
+ * The longest catch-up pause, as a multiple of the duration of the preceding time slice. Catch-up
+ * then gets 5% of the thread.
+ */
 const MAX_PAUSE_FACTOR = 19;
 /**
- * The shortest pause, as a multiple of the preceding slice. Catch-up then gets 50% of the thread.
+ * The shortest catch-up pause, as a multiple of the duration of the preceding time slice. Catch-up
+ * then gets 50% of the thread.
  */
 const MIN_PAUSE_FACTOR = 1;
 /** How often to check whether the lag of the watchers is growing. */
@@ -51,9 +57,12 @@ export class WatchScheduler {
   #pausedUntilMs = 0;
   /** True if the continuation of a delivery is scheduled. */
   #isContinuing = false;
-  /** True if a job that calls the key listeners is scheduled. */
+  /** True if a job is scheduled to notify the Lock and Election services of key changes. */
   #isCallingListeners = false;
-  /** The responses of the current delivery that count toward the pause after it. */
+  /**
+   * The number of watch responses in the current delivery that determine the length of the pause
+   * after it.
+   */
   #fanOutCount = 0;
   #isScheduled = false;
   #isStopped = false;

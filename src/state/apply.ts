@@ -6,10 +6,11 @@
 // applied anyway and returns ErrNoSpace. Requests are rejected only once the NOSPACE alarm has been
 // replicated.
 //
-// Each entry is checked in this order: admin permission, CORRUPT alarm, NOSPACE alarm, key
-// permissions. Its handler then runs. A handler that would block the event loop returns a job,
-// which is applied in slices. Later entries wait for it, reads see the previous revision, and the
-// backend does not commit until it finishes, so the entry remains atomic.
+// Each entry goes through these checks, in order: admin permission, CORRUPT alarm, NOSPACE alarm,
+// key permissions. Its handler then runs. A handler that would block the event loop returns a job
+// instead, which does the work in slices: short steps between which other work can run. The entry
+// remains atomic, because until the job finishes, later entries wait, reads see the previous
+// revision, and the backend does not commit.
 
 import { assert } from "../base/assert.ts";
 import type { Job } from "../base/job.ts";
@@ -63,8 +64,8 @@ import {
 import { txnCostBytes } from "./txn/txn-plan.ts";
 
 /**
- * Parse errors that etcd members also encounter. Such an entry would crash an etcd member, so
- * skipping it cannot cause divergence.
+ * The parse errors that etcd's parser also reports. An etcd member would crash on such an entry
+ * instead of applying it, so skipping it cannot make this member diverge from the others.
  */
 const SKIPPABLE_PARSE_ERRORS: ReadonlySet<string> = new Set([
   MALFORMED_MESSAGE,
@@ -96,7 +97,8 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     // A leader's first entry is empty.
     if (data.length > 0) applyRequest(state, data, outcome);
   } catch (error) {
-    // Ignore requests that etcd 3.5 wrote for its v2 store.
+    // An entry that fails to parse may be a request that etcd 3.5 wrote for its v2 store. Ignore
+    // such a request without reporting it as malformed.
     if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipMalformed(error, outcome);
   }
   if (outcome.continuation === null) finish(state, outcome);
@@ -180,7 +182,11 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
   outcome.continuation = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
 
-/** Returns a job that finishes a lease permission check and then retries the request. */
+/**
+ * Returns a job that finishes checking the user's permission on the keys attached to a lease, and
+ * then retries the request. The authorizer returns a `LeaseCheckJob` in place of an error when that
+ * check is unfinished.
+ */
 function applyAfterLeaseCheck(
   leaseCheck: LeaseCheckJob,
   state: State,
@@ -215,7 +221,7 @@ function checkCorruptAlarm(state: State, field: number): RpcError | null {
   return REJECTED_IF_CORRUPT.has(field) ? Errors.Corrupt : null;
 }
 
-/** Only puts, lease grants and transactions with puts need space. */
+/** While the NOSPACE alarm is active, rejects puts, lease grants and transactions with puts. */
 function checkNoSpaceAlarm(
   state: State,
   field: number,
@@ -259,7 +265,10 @@ function costUpperBound(field: number, length: number): number {
 interface Handler {
   /** Read-only requests are skipped unless a client of this member is waiting for the response. */
   readonly isReadOnly: boolean;
-  /** Executes the request. Returns a job to finish it if it would take more than about 0.5 ms. */
+  /**
+   * Executes the request. If that would take more than about 0.5 ms, returns a job that finishes
+   * it. `isAwaited` is true if a client of this member is waiting for the response.
+   */
   handle(
     state: State,
     bytes: Uint8Array,
@@ -277,7 +286,8 @@ const AWAITED: TxnOptions = { isAwaited: true, isReadOnly: false };
 const UNAWAITED: TxnOptions = { isAwaited: false, isReadOnly: false };
 
 /**
- * Returns a job that retries a handler after a cache miss. The handler must have changed nothing.
+ * Returns a job that retries a handler after it needed a database page that was not in memory. The
+ * handler must have changed nothing.
  */
 function retry(handle: Handler["handle"], ...request: Parameters<Handler["handle"]>): Job {
   return { step: () => handle(...request) === undefined };
@@ -393,10 +403,12 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   for (const { id, remainingTTL } of request.checkpoints) {
     leases.checkpoint(id, remainingTTL, false, persist);
   }
-  // A deposed leader's proposal may be forwarded to the next leader, which may have renewed the
-  // leases in the meantime. If the proposal comes from an earlier term, apply only the checkpoints
-  // that reset a lease to its full TTL, because such a checkpoint cannot shorten a lease.
+  // `quorateCheckpoints` are Quorate's own lease checkpoints, which etcd ignores. A deposed
+  // leader's proposal may be forwarded to the next leader, which may have renewed the leases in the
+  // meantime. If the proposal comes from an earlier term, apply only the checkpoints that reset a
+  // lease to its full TTL (`remainingTTL` 0), because such a checkpoint cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
+  // Only Quorate sets `quorateTerm`, so this entry shows that the current leader is not etcd.
   if (isCurrent) leases.epoch.markLeaderDeclared();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
     if (isCurrent || remainingTTL === 0) leases.checkpoint(id, remainingTTL, true, true);
@@ -427,6 +439,7 @@ const clusterVersionSet: Handler["handle"] = (state, bytes, start, end, outcome)
 const clusterMemberAttrSet: Handler["handle"] = (state, bytes, start, end, outcome) => {
   const request = decodeClusterMemberAttrSetRequest(bytes, start, end);
   const { name = "", clientUrls = [] } = request.memberAttributes ?? {};
+  // Quorate also uses this request type to carry its own lease checkpoints, in an extra field.
   const checkpoint = request.quorateLeaseCheckpoint;
   if (!state.members.setAttributes(request.memberID, name, clientUrls)) {
     outcome.skip(`cannot set attributes of unknown member ${idText(request.memberID)}`);
@@ -494,7 +507,7 @@ const BY_KIND: Record<Kind, Handler> = {
   AuthRoleRevokePermission: authChange("AuthRoleRevokePermission"),
 };
 
-/** Handlers by the field number of the request. */
+/** The handlers, keyed by the request type's field number in InternalRaftRequest. */
 export const HANDLERS: ReadonlyMap<number, Handler> = new Map(
   Object.entries(BY_KIND).map(([kind, handler]) => [RequestField[kind as Kind], handler]),
 );

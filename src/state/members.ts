@@ -1,6 +1,7 @@
 // Replicated cluster membership: the members and their URLs, permanently removed IDs, and the
-// cluster version. The buckets are written atomically with the entry that changes them, so after a
-// restart they match the applied index and raft's configuration can be rebuilt from them.
+// cluster version. The database buckets that store them are written atomically with the entry that
+// changes them, so after a restart they match the applied index and raft's configuration can be
+// rebuilt from them.
 
 import { InvariantError } from "../base/assert.ts";
 import { goJson } from "../base/go-strings.ts";
@@ -183,7 +184,8 @@ export class Members {
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const loggedMember = logged.find(id);
       const add = (description: string): void => {
-        // Attributes are republished at every startup, so the database may have the newer values.
+        // A member republishes its name and client URLs at every startup, so the database may have
+        // newer values than the log. Keep the database's values if it has any.
         const attributes = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
         found.push({
           id,
@@ -339,7 +341,7 @@ export interface MemberRecord {
   clientUrls: readonly string[];
 }
 
-/** The content of a membership change's context. */
+/** The decoded `context` field of a ConfChange. */
 interface MemberChange extends MemberRecord {
   readonly isPromote: boolean;
 }

@@ -14,7 +14,10 @@ export class ApplyOutcome {
   readonly term: number;
   /** The request's field number in InternalRaftRequest (`RequestField`); 0 for an empty entry. */
   field = 0;
-  /** The request ID: 16 bits of the member ID, then 48 bits of timestamp and counter. */
+  /**
+   * The request ID in two parts: `idHigh` has 16 bits of the member ID, and `idLow48` has 48 bits
+   * of timestamp and counter.
+   */
   idHigh = 0;
   idLow48 = 0;
   error: RpcError | null = null;
@@ -27,9 +30,12 @@ export class ApplyOutcome {
   skipped: string | null = null;
   /** True if the entry had already been applied before a restart. No other result is set then. */
   isReplay = false;
-  /** The job that applies the entry's remaining slices, or null once it is fully applied. */
+  /**
+   * A large entry is applied in several steps. This is the job that runs the remaining steps, or
+   * null once the entry is fully applied.
+   */
   continuation: Job | null = null;
-  /** False if the request exceeded this member's quota. */
+  /** False if the request exceeded this member's storage quota. */
   fitsQuota = true;
   /** True if this member has exceeded its quota and the NOSPACE alarm is not active yet. */
   shouldRaiseNoSpace = false;

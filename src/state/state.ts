@@ -38,7 +38,10 @@ export interface StateOptions {
   readonly log: Logger;
   /** `--quota-backend-bytes`: 0 selects the default, and a negative value disables the quota. */
   readonly quotaBytes: number;
-  /** Returns the part of the file that the member can reclaim by itself. Default: 0, as in etcd. */
+  /**
+   * Returns how many bytes of the database file the member can reclaim without an operator's help.
+   * Default: 0, as in etcd.
+   */
   readonly reclaimableBytes?: ((mvcc: Mvcc) => number) | undefined;
   /** The minimum lease TTL, in seconds. */
   readonly minLeaseTtl: number;
@@ -49,14 +52,20 @@ export interface StateOptions {
   readonly serverVersion: string;
   /** The secret key for the key index's hash table. It does not affect any response. */
   readonly hashKey: HashKey;
-  /** Reports whether a client of this member is waiting for the request with this ID. */
+  /**
+   * Reports whether a client of this member is waiting for the request with this ID. The 64-bit ID
+   * is split into its upper 16 and lower 48 bits.
+   */
   readonly isAwaited: (idHigh: number, idLow48: number) => boolean;
   readonly onChanges: ChangesHook;
   /** Called before a CorruptionError is thrown for a record that contradicts the index. */
   readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
-  /** Prefixes whose space usage is always tracked separately. */
+  /** Key prefixes for which storage usage is always tracked separately. */
   readonly pinnedPrefixes?: readonly string[];
-  /** Keys per slice of a large request. Tests set it low. */
+  /**
+   * A large request runs in several steps. This is the number of keys that one step reads. Tests
+   * set it low.
+   */
   readonly sliceKeys?: number | undefined;
   /** Makes startup slower in exchange for lower peak memory. See the `KeyIndex` constructor. */
   readonly savesMemory?: boolean;
@@ -119,14 +128,18 @@ export class State {
   }
 
   /**
-   * Starts loading the state incrementally. With an index checkpoint, only the records after it are
-   * read. `step` throws IndexCheckpointError if the checkpoint is unusable.
+   * Starts loading the state incrementally. If an index checkpoint (a saved copy of the key index)
+   * is given, only the records written after it are read. `step` throws IndexCheckpointError if the
+   * checkpoint is unusable.
    */
   static startLoading(options: StateOptions, checkpoint?: CheckpointSource): StateLoader {
     return new StateLoader(options, new State(options), checkpoint);
   }
 
-  /** Starts an index checkpoint. Returns undefined while a transaction is paused. */
+  /**
+   * Starts writing an index checkpoint. Returns undefined while a large write transaction is paused
+   * between two of its steps.
+   */
   startIndexCheckpoint(): IndexCheckpointWriter | undefined {
     if (this.mvcc.isPaused) return undefined;
     return new IndexCheckpointWriter(this.mvcc, this.leases, this.compaction);
@@ -134,7 +147,8 @@ export class State {
 
   /**
    * Starts loading the keys, leases and auth state of a snapshot while this state keeps serving.
-   * `records` must have the content that this state's store will have when `replace` is called.
+   * `records` is the snapshot's database. By the time `replace` is called, `this.records` must have
+   * the same content.
    */
   prepareReplacement(records: RecordStore, checkpoint?: CheckpointSource): KeySpaceLoader {
     const { log, minLeaseTtl } = this.#options;
@@ -151,8 +165,8 @@ export class State {
 
   /**
    * Switches to the state that `prepareReplacement` loaded, after the records have been replaced.
-   * The components are updated in place, so references to them stay valid. No revision may be
-   * pinned (`mvcc.pins`).
+   * The components are updated in place, so references to them stay valid. The caller must ensure
+   * that no reader still has a revision pinned (`mvcc.pins`).
    */
   replace({ mvcc, leases, authStore, unfinishedCompactions }: KeySpaceLoader): void {
     this.compaction.clear();
@@ -164,7 +178,10 @@ export class State {
     this.finishRestore(unfinishedCompactions);
   }
 
-  /** Loads the small buckets and resumes unfinished compactions. */
+  /**
+   * Resumes unfinished compactions, loads the members and alarms, and finishes loading the auth
+   * state.
+   */
   finishRestore(unfinishedCompactions: readonly CompactionProgress[]): void {
     for (const compaction of unfinishedCompactions) {
       this.compaction.resume(compaction);
@@ -182,8 +199,9 @@ export class State {
   }
 
   /**
-   * The applied index for reads of unversioned state (counts, leases, members), or -1 while an
-   * entry is partially applied. Reads at a revision are not affected by a partially applied entry.
+   * The applied index that reads of state without revisions (counts, leases, members) must check.
+   * It is -1 while an entry is partially applied, because such reads would see the incomplete
+   * changes. Reads at a revision are not affected by a partially applied entry.
    */
   get readableIndex(): number {
     return this.mvcc.isPaused ? -1 : this.records.appliedIndex;
@@ -225,8 +243,9 @@ export class State {
   }
 
   /**
-   * Starts HashKV at a revision, or at the current revision for 0. Returns a compaction's stored
-   * hash, a job that computes the hash, or an error.
+   * Starts HashKV at a revision, or at the current revision for 0. Returns the hash itself if a
+   * compaction has stored one for that revision. Otherwise returns a job that computes the hash, or
+   * an error.
    */
   hashJob(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
     const stored = this.hashes.find(revision);
@@ -274,12 +293,12 @@ export class StateLoader {
     return this.#keys.readBytes;
   }
 
-  /** See `Restore.recordsSum`. */
+  /** The sum of the checksums of the records read so far. See `Restore.recordsSum`. */
   get recordsSum(): number {
     return this.#keys.recordsSum;
   }
 
-  /** See `Restore.writeCheckpoint`. */
+  /** Passes a checkpoint of the index built so far to `write` (see `Restore`). */
   writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     return this.#keys.writeCheckpoint(write);
   }
@@ -348,7 +367,7 @@ export class KeySpaceLoader {
     return this.#restore.unfinishedCompactions;
   }
 
-  /** See `Restore.writeCheckpoint`. */
+  /** Passes a checkpoint of the index built so far to `write` (see `Restore`). */
   writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     return this.#restore.writeCheckpoint(write);
   }

@@ -19,13 +19,20 @@ export interface BackendOptions {
   readonly smallBatchIntervalMs?: number | undefined;
   /** The number of changes that triggers a commit immediately. */
   readonly batchLimit: number;
-  /** The size of the open batch at which backpressure starts. Default: `OVERLOAD_BYTES`. */
+  /**
+   * The size of the uncommitted batch at which the backend reports overload, to slow writes down.
+   * Default: `OVERLOAD_BYTES`.
+   */
   readonly overloadBytes?: number | undefined;
-  /** See `StoreOptions`. */
+  /**
+   * The file size from which a missing freelist is rebuilt in the background. See `StoreOptions` in
+   * store.ts.
+   */
   readonly backgroundScanMinBytes?: number | undefined;
   /**
-   * The maximum time that `Backend.open` waits for the freelist scan if the file does not record
-   * its free page count. After that, the scan continues in the background. Default: no limit.
+   * The maximum time that `Backend.open` waits for the scan that finds the free pages. After that
+   * time, the scan continues in the background. It waits only if the file does not record its free
+   * page count. Default: no limit.
    */
   readonly freelistScanWaitMs?: number | undefined;
   /**
@@ -35,7 +42,8 @@ export interface BackendOptions {
   readonly onFatal: (error: Error) => void;
   /**
    * Called when a read, a commit or a verification finds corruption, possibly more than once. A
-   * read also throws the error. If omitted, corruption in a commit is passed to `onFatal`.
+   * read that finds corruption also throws the error. If this callback is omitted, corruption in a
+   * commit is passed to `onFatal`.
    */
   readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
 }

@@ -1,6 +1,6 @@
-// A byte-for-byte view of the database as of one commit, for a backup or a lagging member. As in
-// etcd's snapshots, both meta pages describe the same state, and the second page has the previous
-// transaction ID. Either page is therefore usable if the other is corrupted.
+// A byte-for-byte view of the database file as of one commit, for a backup or a lagging member. As
+// in etcd's snapshots, both of bbolt's meta pages describe the same state, and the second page has
+// the previous transaction ID. Either page is therefore usable if the other is corrupted.
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
@@ -11,9 +11,12 @@ import { fallbackMeta } from "./checksum.ts";
 import { readStoreSummary, type Store } from "./store.ts";
 
 export class BackendSnapshot {
-  /** The size up to the high-water mark; the rest of the file is not part of the snapshot. */
+  /**
+   * The size up to bbolt's high-water mark (the end of the allocated pages). The rest of the file
+   * is not part of the snapshot.
+   */
   readonly sizeBytes: number;
-  /** See `Backend.savedIndex`. */
+  /** The ID of the saved key index that matches this state, or 0. See `Backend.savedIndex`. */
   readonly savedIndex: number;
   /** The ID of the transaction that committed this state. It increases with every commit. */
   readonly txid: number;
@@ -69,7 +72,10 @@ export class BackendSnapshot {
     this.#store.prefetch(position, lengthBytes, done);
   }
 
-  /** Unpins the snapshot so that its pages can be reused. Must be called even after a failure. */
+  /**
+   * Releases the snapshot's pages so that the database can reuse them. Must be called even after a
+   * failure.
+   */
   close(): void {
     if (!this.#isOpen) return;
     this.#isOpen = false;

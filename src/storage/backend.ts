@@ -1,4 +1,5 @@
-// The storage backend of the state machine: a bbolt file with batched writes.
+// The storage backend of the state machine: a bbolt file with batched writes. Changes move from
+// left to right, and reads consult all three stages:
 //
 //   put, delete, setApplied ─► open batch ──cut──► batch in commit ──durable──► pages
 //   reads ◄──────────────────────┴───────────────────┴─────────────────────────────┘
@@ -47,7 +48,8 @@ import { Verification } from "./verify.ts";
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 
 /**
- * Returns a `StoreOptions.shouldWaitForScan` callback that also logs the estimated time remaining.
+ * Returns a `StoreOptions.shouldWaitForScan` callback. It makes opening the database wait for the
+ * scan for free pages for at most `freelistScanWaitMs`, and logs the estimated time remaining.
  */
 function scanWaitPolicy(options: BackendOptions): (progress: number) => boolean {
   const { clock, log, freelistScanWaitMs = Infinity } = options;
@@ -119,13 +121,17 @@ export class Backend {
   }
 
   /**
-   * Supplies the `recordChecksum` of the last reserved record. Otherwise the commit computes it.
+   * Supplies the checksum (see `recordChecksum`) of the record that `reserveRecord` last appended.
+   * If this method is not called, the commit computes the checksum.
    */
   setRecordChecksum(checksum: number): void {
     this.#queue.change().records.setLastChecksum(checksum);
   }
 
-  /** Looks up a record, ignoring tombstones. Its value is `foundBytes[foundStart, foundEnd)`. */
+  /**
+   * Looks up a record. Returns false if it does not exist or is a tombstone. Otherwise its value is
+   * `foundBytes[foundStart, foundEnd)`.
+   */
   findRecord(main: number, sub: number, use?: RecordUse): boolean {
     const found = this.#found;
     try {
@@ -138,14 +144,18 @@ export class Backend {
     }
   }
 
-  /** Runs `read`. Returns false if it was aborted on a page cache miss (see `Prefetcher`). */
+  /**
+   * Runs `read`, but aborts it and returns false if it needs a page that is not in memory (see
+   * `Prefetcher`). The caller can then retry from `afterPrefetch`.
+   */
   attempt(read: () => void): boolean {
     return this.#queue.store.prefetcher.attempt(read);
   }
 
   /**
    * Calls `task` once the pages that `attempt` missed are in memory, or immediately if there was no
-   * miss.
+   * miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed is
+   * fetched first.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);
@@ -228,8 +238,8 @@ export class Backend {
   }
 
   /**
-   * Blocks commits until the next `setApplied`. Call it when an entry is applied in several slices,
-   * so that a crash cannot leave the entry partially applied.
+   * Blocks commits until the next `setApplied`. Call it when an entry is applied over several
+   * event-loop iterations, so that a crash cannot leave the entry partially applied.
    */
   holdBatch(): void {
     this.#queue.holdBatch();
@@ -263,15 +273,17 @@ export class Backend {
   }
 
   /**
-   * The ID of the key index that was saved to disk and is valid for this database, or 0 if there is
-   * none. The saved index stays valid as long as only Quorate adds records. Compactions do not
-   * invalidate it.
+   * The ID of the checkpoint file (a saved copy of the in-memory key index) that is valid for this
+   * database, or 0 if there is none. It is not a Raft index. The checkpoint stays valid as long as
+   * only Quorate adds records. Compactions do not invalidate it.
    */
   get savedIndex(): number {
     return this.#queue.savedIndex;
   }
 
-  /** Records in the next commit that a key index covering all earlier changes has been saved. */
+  /**
+   * Stores, with the next commit, the ID of a key index checkpoint that covers all earlier changes.
+   */
   setSavedIndex(number: number): void {
     this.#queue.setSavedIndex(number);
   }
@@ -342,10 +354,10 @@ export class Backend {
   }
 
   /**
-   * Commits, then pins the resulting state and verifies it, so that a snapshot never spreads
-   * corruption. Calls `ready` on success, or `failed` with a CorruptionError or an I/O error.
-   * Neither callback is called if `freeze` is called before the commit, or once `isCanceled`
-   * returns true. Canceling also ends the verification.
+   * Commits, then pins the resulting state (protects its pages from reuse) and verifies it, so that
+   * a snapshot never spreads corruption. Calls `ready` on success, or `failed` with a
+   * CorruptionError or an I/O error. Neither callback is called if the backend is frozen before the
+   * commit or if `isCanceled` returns true. Canceling also ends the verification.
    */
   snapshot(
     ready: (snapshot: BackendSnapshot) => void,
@@ -384,8 +396,9 @@ export class Backend {
 
   /**
    * Pins the last committed state and returns a job that verifies it. Call `finish` exactly once,
-   * when the job is done or to cancel it. It returns the job's error, if any. A successful
-   * verification also establishes the checksum of a file that another program wrote last.
+   * when the job is done or to cancel it. It returns the job's error, if any. If the checksum of
+   * the records is unknown because another program, such as etcd, wrote the file last, a successful
+   * verification also sets that checksum.
    */
   verify(): { readonly job: Verification; readonly finish: () => Error | null } {
     const { store, checksums } = this.#queue;
@@ -395,7 +408,8 @@ export class Backend {
     const finish = (): Error | null => {
       store.unpin(view);
       const { result } = job;
-      // Corruption in a file that has since been replaced is no reason for a quarantine.
+      // Reporting corruption takes the member out of service, so do not report it if the database
+      // file has been replaced since the verification began.
       if (result instanceof Error && store === this.#queue.store) this.#reportCorruption(result);
       if (result instanceof Error) return result;
       if (result !== undefined && !isKnown) checksums.adopt(records, result.records);
@@ -416,7 +430,7 @@ export class Backend {
     expectChecksum("records", checksums.records, computed);
   }
 
-  /** True if a meta page is corrupted, so that the last commit may have been rolled back. */
+  /** True if a meta page is corrupted, in which case the last commit may have been rolled back. */
   get hasInvalidMeta(): boolean {
     const { file, db } = this.#queue.store;
     return hasInvalidMeta(file, db.pageSize);
@@ -471,9 +485,9 @@ export class Backend {
   }
 
   /**
-   * Replaces the database with the durable store `from`, once `isUnused` reports that the old
-   * database has no readers. Uncommitted changes are dropped. Pending commit callbacks are called,
-   * because the new database supersedes their changes. A failure is fatal.
+   * Replaces the database with `from`, which must already be durable, once `isUnused` reports that
+   * the old database has no readers. Uncommitted changes are dropped. Pending commit callbacks are
+   * called, because the new database supersedes their changes. A failure is fatal.
    */
   replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
     this.#queue.replaceBy(from, isUnused, done);
@@ -493,7 +507,7 @@ export class Backend {
 // Computes Maintenance.Hash: a CRC-32C over every bucket name, key and value in order, skipping
 // keys that may differ between members with the same state.
 
-/** Entries hashed per step, which takes about 0.5 ms. */
+/** The number of bucket entries to hash per step. A step takes about 0.5 ms. */
 const STEP_ENTRIES = 700;
 /** A large value counts as one extra entry (0.7 µs) per `ENTRY_BYTES`, to keep steps short. */
 const ENTRY_BYTES = 1024;

@@ -1,5 +1,7 @@
-// The write buffer for one commit: new records, changes to the other buckets (latest value per
-// key), and deletions of previously committed records.
+// The write buffer for one database commit. It holds new records (entries of the bucket named
+// `key`, one per revision of a key), changes to all other buckets (only the latest value per key),
+// and deletions of previously committed records. The batch that currently receives writes is called
+// the open batch.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import { assert } from "../base/assert.ts";
@@ -49,13 +51,19 @@ export class Batch {
   readonly records: RecordBatch;
   readonly deletedRecords: DeletedRecords = new DeletedRecords();
   readonly buckets: Map<string, BucketChanges> = new Map();
-  /** Counts every put and deletion, as etcd does. */
+  /**
+   * The number of puts and deletions other than new records, which `records.count` counts. As in
+   * etcd, repeated changes to one key count separately.
+   */
   changeCount = 0;
   /** Size of the changes in the other buckets. */
   #changedBytes = 0;
   appliedIndex = 0;
   term = 0;
-  /** False if the applied index was inherited from an earlier batch or from etcd. */
+  /**
+   * True if a Raft entry was applied in this batch. False if `appliedIndex` was only carried over
+   * from an earlier batch, or from a database that etcd wrote.
+   */
   hasApplied = false;
   #confState: Uint8Array | undefined;
   /** Forces a commit even if `changeCount` is 0. */
@@ -123,9 +131,12 @@ export function sortedChanges(changes: BucketChanges): Change[] {
   return [...changes.keys()].sort().map((key) => changes.get(key)!);
 }
 
-/** A set of revisions, optimized for compaction, which usually deletes one per main revision. */
+/**
+ * A set of revisions, optimized for compaction, which usually deletes only one sub-revision of each
+ * main revision.
+ */
 class DeletedRecords {
-  /** The keys in insertion order. */
+  /** The encoded revisions (the database keys of the records), in insertion order. */
   readonly keys: Uint8Array[] = [];
   readonly #subRevisions = new Map<number, number | Set<number>>();
 
@@ -149,8 +160,9 @@ class DeletedRecords {
 }
 
 // Uncommitted records of the `key` bucket. The layout is columnar, so 10,000 records take a few
-// typed arrays and byte chunks instead of 10,000 objects. Revisions are increasing, so a lookup is
-// O(1) if each main revision has one record, and a binary search otherwise.
+// typed arrays (one per field) and a few chunks (large buffers that hold the records' bytes)
+// instead of 10,000 objects. Revisions are increasing, so a lookup is O(1) if each main revision
+// has one record, and a binary search otherwise.
 //
 // A single transaction can add a million records to one batch. The columns are therefore split into
 // blocks, because growing an array of that size takes tens of milliseconds.
@@ -160,7 +172,10 @@ class DeletedRecords {
 
 /** The chunk size. A view of even one small record keeps its whole chunk alive. */
 const CHUNK_BYTES = 256 << 10;
-/** V8 allocates typed arrays of up to 64 bytes on its heap, which is cheap for small batches. */
+/**
+ * The initial number of records per column. V8 allocates typed arrays of up to 64 bytes on its
+ * heap, which is cheap for small batches.
+ */
 const MIN_CAPACITY = 8;
 /** Records per block, as a power of two. A typical batch fits in one block. */
 const BLOCK_BITS = 14;
@@ -171,6 +186,7 @@ const MAX_SUB_REVISION = 2 ** 32 - 1;
 interface Block {
   readonly mainRevisions: Float64Array;
   readonly subRevisions: Uint32Array;
+  /** The index in `RecordBatch.#buffers` of the chunk that contains the record. */
   readonly buffer: Uint32Array;
   readonly starts: Uint32Array;
   readonly ends: Uint32Array;

@@ -2,10 +2,11 @@
 //
 // bbolt checksums only its meta pages, so a flipped bit in a value is indistinguishable from data.
 // We cannot add a field to its pages without breaking etcd. Instead, every commit stores the sum
-// (mod 2^32) of the CRC-32 of all entries as an ordinary key in the `meta` bucket. The sum does not
-// depend on order or page layout, so it survives defragmentation, and a commit can update it using
-// only the entries that the commit adds and removes. The sum also travels with the file: a snapshot
-// or a backup can be verified without access to the member that wrote it (verify.ts).
+// (mod 2^32) of the CRC-32s of all bucket entries (key-value pairs) as an ordinary key in the
+// `meta` bucket. The sum does not depend on order or page layout, so it survives defragmentation,
+// and a commit can update it using only the entries that the commit adds and removes. The sum also
+// travels with the file: a snapshot or a backup can be verified without access to the member that
+// wrote it (verify.ts).
 //
 // There are two sums. `records` covers the `key` bucket, including history. `metadata` covers all
 // other buckets, which startup reads anyway and therefore verifies before it uses them.
@@ -113,9 +114,9 @@ export function hasChecksums({ meta }: View): boolean {
 }
 
 /**
- * Returns the second meta page for a copy of the database. The page describes the same state under
- * the previous transaction ID. Its sequence number is adjusted so that `hasChecksums` gives the
- * same result for both pages.
+ * Returns the second of bbolt's two meta pages for a copy of the database. The page describes the
+ * same state under the previous transaction ID. Its sequence number is adjusted so that
+ * `hasChecksums` gives the same result for both pages.
  */
 export function fallbackMeta(view: View): Meta {
   const txid = view.meta.txid - 1;
@@ -160,8 +161,8 @@ export function checksumText(checksum: number): string {
 /**
  * The sums of an open database, kept up to date from commit to commit. If another program wrote the
  * file last, the `records` sum is unknown and commits store no sums. Changes to it are still
- * tracked, relative to an arbitrary starting value, so that verifying an earlier state is enough to
- * establish the current sum (see `adopt`).
+ * tracked, relative to an arbitrary starting value, so that the current sum can be derived once a
+ * full scan has computed the true sum of an earlier state (see `adopt`).
  */
 export class RunningChecksums {
   /** False while `records` is relative to an arbitrary starting value. */
@@ -169,7 +170,7 @@ export class RunningChecksums {
   /** The `records` sum of the last committed state. */
   records: number;
   #metadata: number;
-  /** The delta of the commit in progress. */
+  /** The amounts by which the commit in progress changes the sums. */
   #pending: Checksums = { records: 0, metadata: 0 };
 
   /** Verifies the `metadata` sum of `view`. @throws CorruptionError */
@@ -197,8 +198,8 @@ export class RunningChecksums {
   }
 
   /**
-   * Establishes the absolute `records` sum from an earlier state. `relative` is the value that
-   * `records` had in that state, and `computed` is the sum that its verification produced.
+   * Makes the `records` sum known, given the true sum of an earlier state. `computed` is that true
+   * sum, from a full scan. `relative` is the value that `records` had in the same state.
    */
   adopt(relative: number, computed: number): void {
     if (this.isKnown) return;

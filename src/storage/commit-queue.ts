@@ -1,6 +1,6 @@
 // The backend's write path. Decides when to commit the open batch, with one commit at a time.
 //
-//   open batch ──cut──► batch in commit ──durable──► pages of the store
+//   open batch (collects changes) ──cut──► batch being committed ──synced──► database file
 //
 // A batch is cut (closed and handed to a commit) after an interval, at a size limit, or on request,
 // but only between raft entries.
@@ -26,9 +26,10 @@ import { encodeCommitHint, readStoreSummary, type Store } from "./store.ts";
 const READERS_RETRY_MS = 5;
 
 /**
- * The revision that the database must reach before the commits of small batches are deferred. Tests
- * and tools write a few keys to a new member, kill it, and expect to find the keys in its database,
- * as they do with etcd.
+ * The commit of a batch with only a few small changes is deferred: it waits `smallBatchIntervalMs`
+ * instead of `batchIntervalMs`. Deferral starts only once the database has reached this revision,
+ * because tests and tools write a few keys to a new member, kill it, and expect to find the keys in
+ * its database, as they do with etcd.
  */
 const DEFERRAL_MIN_REVISION = 100;
 
@@ -55,7 +56,9 @@ export class CommitQueue {
   #committingCallbacks: (() => void)[] = [];
   #openBatchCallbacks: (() => void)[] = [];
   readonly #atNextCut: (() => void)[] = [];
-  /** Called when the open batch is cut. */
+  /**
+   * The task that is waiting for an overload to end. Called when the open batch's commit starts.
+   */
   #afterOverload: (() => void) | undefined;
   /** True if the open batch should be committed as soon as possible. */
   #isCutPending = false;
@@ -70,7 +73,7 @@ export class CommitQueue {
   #term = 0;
   #durableAppliedIndex = 0;
   #lastMain = 0;
-  /** See `Backend.savedIndex`. */
+  /** The ID of the key index saved on disk (not a raft index), or 0. See `Backend.savedIndex`. */
   savedIndex = 0;
   checksums!: RunningChecksums;
   #isCommitting = false;
@@ -119,12 +122,12 @@ export class CommitQueue {
     return this.#store;
   }
 
-  /** The batches that reads overlay on the file, oldest first. */
+  /** The batches that are not in the file yet, oldest first. Reads must check them too. */
   get batches(): readonly Batch[] {
     return this.#batches;
   }
 
-  /** The newest revision ever committed, even if it was compacted since. */
+  /** The highest main revision ever committed to the file, even if it was compacted since. */
   get lastMain(): number {
     return this.#lastMain;
   }
@@ -150,7 +153,7 @@ export class CommitQueue {
     return this.#open.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
   }
 
-  /** See `Backend.afterOverload`. */
+  /** Calls `task` once the open batch is no longer too large. See `Backend.afterOverload`. */
   afterOverload(task: () => void): void {
     if (!this.isOverloaded || this.#hasPartialEntry) {
       task();
@@ -182,24 +185,25 @@ export class CommitQueue {
     } else this.#cut();
   };
 
-  /** See `Backend.holdBatch`. */
+  /** Blocks commits until the next `setApplied`. See `Backend.holdBatch`. */
   holdBatch(): void {
     this.#hasPartialEntry = true;
   }
 
-  /** See `Backend.setApplied`. */
+  /** Marks the end of a raft entry. See `Backend.setApplied`. */
   setApplied(index: number, term: number): void {
     this.#appliedIndex = this.#open.appliedIndex = index;
     this.#term = this.#open.term = term;
     this.#open.hasApplied = true;
     const isCutDue = this.#hasPartialEntry && this.#isCutPending;
     this.#hasPartialEntry = false;
-    // Recheck whether the batch is still small, because `change()` checks before a change is added.
+    // Recheck whether the batch is still small, because the last call to `change()` checked its
+    // size before the caller added the change.
     if (this.#isDeferred) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
-  /** See `Backend.setSavedIndex`. */
+  /** Records the ID of the saved key index in the next commit. See `Backend.setSavedIndex`. */
   setSavedIndex(number: number): void {
     this.savedIndex = number;
     // Resetting the ID to 0 does not need its own commit.
@@ -212,7 +216,7 @@ export class CommitQueue {
     this.#cut();
   }
 
-  /** See `Backend.atNextCut`. */
+  /** Calls `task` when the open batch is next closed for a commit. See `Backend.atNextCut`. */
   atNextCut(task: () => void): void {
     this.#atNextCut.push(task);
   }
@@ -222,7 +226,7 @@ export class CommitQueue {
     this.#store = store;
   }
 
-  /** See `Backend.replaceBy`. */
+  /** Replaces the database with `from` once `isUnused` returns true. See `Backend.replaceBy`. */
   replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
     assert(!this.#hasPartialEntry, "database replaced while an entry is partially applied");
     assert(this.#replacement === undefined, "database replacement is already in progress");
@@ -255,7 +259,7 @@ export class CommitQueue {
     this.#store.closeWhenUnused(done);
   }
 
-  /** See `Backend.freeze`. */
+  /** Permanently stops all commits. See `Backend.freeze`. */
   freeze(): void {
     this.#state = "failed";
     this.#stopTimer();
@@ -331,7 +335,7 @@ export class CommitQueue {
       yield* fill(tx);
       yield* defragmentation.fill(tx);
     };
-    // Delegating with yield* doubles the cost, so do it only during defragmentation.
+    // Delegating with yield* doubles the cost, so use `fillAndMove` only during defragmentation.
     new CommitJob(options, defragmentation.needsCommit ? fillAndMove : fill).start();
     const task = this.#afterOverload;
     this.#afterOverload = undefined;
@@ -432,9 +436,12 @@ function runCallbacks(waiting: readonly (() => void)[]): void {
 
 // Writes one batch to disk, in steps that each block the main thread for 1 to 3 ms:
 //
-//   fill (…)  ─►  leaves (…)  ─►  spill  ─►  all pages written  ─►  sync  ─►  meta  ─►  sync
-//     │             │               │             ▲
-//     └── completed pages ──────────┴─ written on the thread pool
+//   1. Fill: apply the batch to the transaction's B+trees (several steps).
+//   2. Spill the leaves: serialize the modified leaf nodes into pages (several steps).
+//   3. Rebalance the trees and spill the remaining nodes.
+//   4. Wait until all pages are written, sync, write the meta page, and sync again.
+//
+// The thread pool writes the pages that phases 1 to 3 complete, in runs of contiguous pages.
 //
 // The meta page is the commit point, so it is written only after all pages that it refers to have
 // been synced. Errors are never retried, because the state of the disk is unknown after a failed
@@ -450,8 +457,8 @@ const COST_NODE = 5;
 /** Cost of checksumming one byte of a record and copying it into a page: 2 GB per second. */
 const COST_BYTE = 0.0005;
 /**
- * Full leaves are flushed after `FLUSH_RECORDS` appended records, or once their cost reaches
- * `FLUSH_COST`.
+ * While records are appended, full leaves are serialized into pages after every `FLUSH_RECORDS`
+ * records, or earlier if the cost of those records reaches `FLUSH_COST`.
  */
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
@@ -545,7 +552,8 @@ export class CommitJob {
   #enqueue(runs: readonly Run[]): void {
     if (runs.length === 0) return;
     const { store } = this.#options;
-    // Grow the file only as far as these runs, because the output may have reserved unused pages.
+    // Grow the file only to the last page of these runs, because `tx.output` may have reserved
+    // pages that it will not use.
     let endPage = 0;
     for (const run of runs) {
       endPage = Math.max(endPage, run.page + run.bytes.length / store.db.pageSize);

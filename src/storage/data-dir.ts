@@ -2,12 +2,12 @@
 //
 //   <data-dir>/member/snap/db                      the database
 //                         /db.corrupted            the last database that was found to be corrupted
-//                         /<term>-<index>.snap     log snapshots
+//                         /<term>-<index>.snap     Raft snapshots (membership only, no keys)
 //                         /<index>.snap.db         databases received from a leader
 //                    /wal/<seq>-<index>.wal        the write-ahead log, or in --wal-dir
 //
 // Directories have mode 0700. Startup removes temporary files (tmp…, db.tmp…) but keeps `.broken`
-// files.
+// files, which are unreadable `.snap` files that were renamed.
 
 import { dirname } from "node:path/posix";
 import type { Job } from "../base/job.ts";

@@ -6,11 +6,11 @@
 // crash at any point leaves a valid file. Pages pinned by a reader are not reused, so if they are
 // at the end of the file, the file shrinks only with a commit after the reader has finished.
 //
-// etcd defragments into a new file, so a plain copy of an idle member's database is always
-// consistent. Shrinking in place would overwrite and truncate pages that the copy has not read yet.
-// Shrinking is therefore postponed while another process has the file open. Checking for such a
-// process after each commit is enough, because a commit never overwrites the previous state's
-// pages.
+// An operator may copy the database file, for example with `cp`. With etcd, such a copy of an idle
+// member's database is always consistent, because etcd defragments into a new file. Shrinking in
+// place would overwrite and truncate pages that the copying process has not read yet. Shrinking is
+// therefore postponed while another process has the file open. Checking for such a process after
+// each commit is enough, because a commit never overwrites the previous state's pages.
 
 import { dirname } from "node:path/posix";
 import { durationText } from "../base/duration-text.ts";
@@ -29,8 +29,8 @@ import { checkDiskSpace, WAL_RESERVE_BYTES } from "./disk-space.ts";
 import { createStore, type Store } from "./store.ts";
 
 /**
- * Nodes (about one page each) relocated per commit. The limit is lower while clients are writing,
- * because WAL writes queue behind these writes.
+ * B+ tree nodes (about one page each) relocated per commit. The limit is lower while clients are
+ * writing, because WAL writes queue behind the writes of the relocated pages.
  */
 const BUSY_NODES_PER_COMMIT = 256;
 const IDLE_NODES_PER_COMMIT = 2048;
@@ -75,9 +75,12 @@ export class Defragmentation {
   #pendingRequests: ((error: Error | null) => void)[] = [];
   #isUrgent = false;
   #shrinker: Shrinker | undefined;
-  /** The store being shrunk, which may be replaced during defragmentation. */
+  /** The store being shrunk. If the backend switches to another store, shrinking starts over. */
   #store: Store | undefined;
-  /** True once neither meta page refers to the end of the file. */
+  /**
+   * True once neither of bbolt's two meta pages refers to pages in the part of the file that is to
+   * be truncated.
+   */
   #isTailUnreferenced = false;
   #startedMs = 0;
   #initialSizes = { sizeBytes: 0, freeBytes: 0 };
@@ -105,7 +108,10 @@ export class Defragmentation {
     this.#deps.commit(() => this.#begin());
   }
 
-  /** Starts any request that was waiting for the freelist scan. */
+  /**
+   * Starts any request that was waiting for the background scan that rebuilds the freelist after
+   * the file is opened.
+   */
   onFreelistLoaded(): void {
     this.#begin();
   }
@@ -189,7 +195,7 @@ export class Defragmentation {
       yield* shrinker.step(tx, this.#isThrottled ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
   }
 
-  /** Schedules the next commit. */
+  /** Called after each commit. Schedules the next commit if the defragmentation needs one. */
   committed(batch: Batch): void {
     const { clock } = this.#deps.options;
     const nowMs = clock.monotonicMs();
@@ -262,7 +268,8 @@ interface DefragmentNowOptions {
 }
 
 /**
- * Replaces the store with a compacted copy, closes it, and returns the new store.
+ * Replaces the database file with a defragmented copy, closes the old store, and returns the new
+ * store.
  * @throws DiskSpaceError, BoltError or an I/O error, in which case the old store is unchanged
  */
 export function* defragmentNow(options: DefragmentNowOptions): Generator<undefined, Store> {
@@ -304,6 +311,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     };
     for (const _ of copier.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
     // The copy has the same entries, including the stored checksums, which therefore remain valid.
+    // A sequence number that equals the transaction ID marks them as valid (checksum.ts).
     if (hasChecksums(store.db.view)) tx.sequence = tx.txid;
     tx.spillLeaves(Infinity);
     tx.rebalance();

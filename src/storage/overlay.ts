@@ -1,6 +1,8 @@
-// Reads that merge three layers: the committed state, the batch being committed, and the open
-// batch. Each layer's revisions are higher than the previous layer's, so a record is in exactly one
-// layer. For the other buckets, the newest layer that has the key wins.
+// Reads that merge three layers, from oldest to newest: the state committed to the database file,
+// the batch of writes that is being committed, and the open batch, which receives new writes. A
+// record is an entry of the bucket named `key`, and its database key is its revision (`main`,
+// `sub`). Each layer's revisions are higher than the previous layer's, so a record is in exactly
+// one layer. In all other buckets, the newest layer that has the key wins.
 
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { Batch, Change } from "./batch.ts";
@@ -12,7 +14,10 @@ import { Bucket, readRevision, revisionBytes, TOMBSTONE_BYTES } from "./schema.t
 
 const NO_KEY = new Uint8Array(0);
 
-/** The value is at [start, end), directly after the 17 or 18 bytes of the key. */
+/**
+ * Visits a record. Its value is at [start, end) in `bytes`, directly after its encoded revision (17
+ * bytes, or 18 for a tombstone). Return false to stop.
+ */
 export type RecordVisitor = (
   main: number,
   sub: number,
@@ -51,8 +56,8 @@ export function findRecord(
 }
 
 /**
- * Visits records from the given revision until the visitor returns false. The visited memory is
- * never reused, unless the caller passes `ReusedMemory`.
+ * Visits records from the given revision until the visitor returns false. The bytes passed to the
+ * visitor stay valid after it returns, unless `memory` is a `ReusedMemory`.
  */
 export function scanRecords(
   view: View,
@@ -105,10 +110,13 @@ export function getValue(
   return view.bucket(bucket)?.get(key);
 }
 
-/** Visits an entry of a bucket other than `key`. Return false to stop. */
+/** Visits an entry of any bucket except the one named `key`. Return false to stop. */
 export type EntryVisitor = (key: Uint8Array, value: Uint8Array) => false | undefined;
 
-/** Visits the entries of a bucket other than `key` in key order, starting after `after`. */
+/**
+ * Visits the entries of a bucket in key order, starting after the key `after`. Not for the bucket
+ * named `key`, which `scanRecords` reads.
+ */
 export function forEachEntry(
   view: View,
   batches: readonly Batch[],

@@ -6,7 +6,8 @@
 //                         └ no ─► abort `read`, fetch the page on the thread pool ─► false
 //   afterPrefetch(task) ─► the reader retries its attempt
 //
-// Reads outside `attempt` block on the disk. Startup and offline tools read that way.
+// Outside `attempt`, a read of an uncached page blocks until the disk responds. Startup and offline
+// tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";
@@ -19,8 +20,8 @@ const MAX_CONCURRENT_FETCHES = 4;
 /** Limits the queue. When it is full, reads block on the disk, which provides backpressure. */
 const MAX_QUEUE_LENGTH = 10_000;
 /**
- * The minimum fetch size. A leaf's length is unknown until it is read, and most leaves fit in this
- * size.
+ * The minimum fetch size. The length of a B+tree leaf is unknown until it is read, and most leaves
+ * fit in this size.
  */
 const MIN_FETCH_BYTES = 32 << 10;
 /**
@@ -44,11 +45,12 @@ export class Prefetcher implements PageSource {
   readonly #waiting = new Fifo<Fetch | (() => void)>();
   /** Like `#waiting`, but served first. */
   readonly #urgent = new Fifo<Fetch | (() => void)>();
-  /** The miss of the last attempt, until `afterPrefetch` is called. */
+  /** The uncached range that aborted the last attempt. `afterPrefetch` clears it. */
   #lastMiss: Fetch | undefined;
   /**
-   * Recent fetches, as position → length. These ranges are read even if they are not cached, so
-   * that a reader gets the I/O error for an unreadable page instead of retrying forever.
+   * Recent fetches, as position → length. An attempt reads these ranges with a blocking read even
+   * if they are not cached, so that a reader gets the I/O error for an unreadable page instead of
+   * retrying forever.
    */
   readonly #fetched = new Map<number, number>();
   #isInAttempt = false;

@@ -1,6 +1,7 @@
-// Bulk record reads for large ranges. It finds each revision's leaf through the cached branch
-// pages, sorts the leaves by page ID, reads nearby leaves together without caching them, and copies
-// each record directly to its position in the output buffer.
+// Bulk record reads for large Range requests. A record is one revision of a key, stored in a leaf
+// of the database's B+tree. This module finds each record's leaf through the cached branch pages,
+// sorts the leaves by page ID, reads nearby leaves together without caching them, and copies each
+// record directly to its position in the output buffer.
 //
 // It allocates no objects per record and reuses its buffers, so reading gigabytes creates no
 // garbage. The caller knows all record sizes in advance from the key index.
@@ -34,8 +35,8 @@ const MAX_READ_BYTES = 256 << 10;
  */
 const GAP_PAGES = 3;
 /**
- * The maximum number of page cache misses per call. Each miss starts a fetch and costs a system
- * call.
+ * The maximum number of OS page cache misses per call of `copyRecords`. Each miss starts a
+ * background read from disk and costs a system call.
  */
 const MAX_MISSES = 32;
 /** The maximum number of records per call. */
@@ -77,7 +78,11 @@ const found = newFoundRecord();
  */
 const sortKeys = new Float64Array(MAX_COPIES);
 
-/** Returns false if some pages were not in memory, after starting to fetch them concurrently. */
+/**
+ * Copies the records listed in `copies` into `copies.bytes`. `batches` are the write buffers with
+ * records that are not yet in `view`. If some pages are not in memory, starts to fetch them
+ * concurrently and returns false, and the caller must try again.
+ */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);
@@ -198,9 +203,9 @@ class LeafRuns {
   }
 
   /**
-   * Estimates the length of a record's leaf, so that a single read usually covers it. It assumes
-   * that the neighboring record has a similar size. A wrong estimate only costs a longer or a
-   * second read.
+   * Estimates the number of pages in a record's leaf, so that a single read usually covers it. A
+   * large record may share its leaf with a neighbor, which is assumed to have a similar size. A
+   * wrong estimate only costs a longer or a second read.
    */
   #estimatePageCount(recordIndex: number): number {
     const pageSize = this.#pageSize;

@@ -1,6 +1,8 @@
 // The hottest read path: looking up a record in the `key` bucket by revision. The 17-byte keys are
 // compared as 32-bit words instead of bytes, and the main revision almost always determines the
-// order. Every search visits the branch pages, so their main revisions are extracted into an array.
+// order. Every search visits the branch pages, so the main revisions of each branch page's keys are
+// cached in an array. In this file, `high` and `low` are the upper and lower 32 bits of the main
+// revision, and `sub` is the sub revision.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
@@ -64,7 +66,10 @@ export function findRevision(
   return keySize >= REVISION_BYTES;
 }
 
-/** Finds the leaves of records that are requested roughly in the order of revisions. */
+/**
+ * Finds the leaf page that holds a record. It checks the previous result first, so it is fastest
+ * when records are requested roughly in revision order.
+ */
 export class LeafFinder {
   readonly #bucket: BucketView;
   /** The parent of the last leaf found, and the leaf's index in it. */
@@ -119,8 +124,8 @@ function childIndex(branch: Page, main: number, high: number, low: number, sub: 
 }
 
 /**
- * True if the revision must be in this child. Always false for the last child, whose upper bound is
- * unknown.
+ * True if the revision must be in this child. Always false for the last child, because this page
+ * does not store its upper bound.
  */
 function isWithin(branch: Page, index: number, high: number, low: number, sub: number): boolean {
   if (index + 1 >= branch.count) return false;
@@ -131,8 +136,8 @@ function isWithin(branch: Page, index: number, high: number, low: number, sub: n
 }
 
 /**
- * The chunk size for records copied from uncached pages. A view of one record keeps its whole chunk
- * alive.
+ * A record from an uncached page is copied into a shared buffer (a chunk) of this size. A reference
+ * to one record keeps its whole chunk from being garbage collected.
  */
 const RETAINED_CHUNK_BYTES = 64 << 10;
 let retainedBytes: Uint8Array = new Uint8Array(0);

@@ -1,17 +1,19 @@
 // The database schema: etcd's buckets, and the encoding of keys and integers. Other values are
 // JSON, text or protobuf, and are defined by the code that writes them. Keys that start with
-// "quorate" are our extensions.
+// "quorate" are our extensions. In the table, BE means big-endian, a number in parentheses is a
+// size in bytes, and "main" and "sub" are the two parts of a revision.
 //
 //   bucket            key                                 value
 //   key               main u64 BE, '_', sub u64 BE (17)   mvccpb.KeyValue
-//                     … and 't' for a tombstone (18)      mvccpb.KeyValue with only the key
+//                     the same + 't': a tombstone (18)    mvccpb.KeyValue with only the key
 //   meta              consistent_index, term              u64 BE
 //                     confState                           JSON of the ConfState
 //                     storageVersion                      text, "3.7.0"
-//                     scheduledCompactRev, finished…      revision, 17 bytes
+//                     scheduledCompactRev                 revision, 17 bytes
+//                     finishedCompactRev                  revision, 17 bytes
 //                     quorateClientCompactRev             revision, 17 bytes; see Compaction
 //                     quorateIndex                        u64 BE; equals consistent_index unless
-//                                                         etcd has applied entries since
+//                                                         etcd applied entries after Quorate
 //                     quorateLeaseEpoch                   two u64 BE; see LeaseEpoch
 //                     quorateSavedIndex                   three u64 BE; see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
@@ -88,7 +90,7 @@ export const MEMBER_REMOVED: Uint8Array = latin1Bytes("removed");
 
 /**
  * Reports whether Quorate was the last to apply entries to this database. etcd advances
- * `consistent_index` but not our copy of it.
+ * `consistent_index` but not `quorateIndex`, our copy of it.
  */
 export function wasLastAppliedByQuorate(records: {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
@@ -101,7 +103,7 @@ export function wasLastAppliedByQuorate(records: {
 }
 
 export const REVISION_BYTES = 17;
-/** A revision plus the tombstone mark. */
+/** The size of a tombstone's key: a revision followed by the byte 't' (the tombstone mark). */
 export const TOMBSTONE_BYTES = 18;
 const SEPARATOR_AT = 8;
 const SEPARATOR = 0x5f;

@@ -9,7 +9,7 @@ export interface StorageVersion {
 
 /** The version that Quorate reads and writes. */
 export const STORAGE_VERSION: StorageVersion = { major: 3, minor: 7 };
-/** The first version that writes its version into the database. */
+/** The minor number of the first etcd version (3.6) that records the storage version. */
 export const FIRST_WRITTEN_MINOR = 6;
 
 /** Parses a version such as "3.7.0". Returns undefined if it is malformed. */

@@ -1,5 +1,5 @@
-// An open database file: its lock, its length and its bolt state. Readers pin the store, so a file
-// that has been replaced stays open until the last reader has finished.
+// An open database file: its lock, its length and its bbolt structures (`Db`). Readers pin the
+// store, so a file that has been replaced stays open until the last reader has finished.
 
 import { basename, dirname } from "node:path/posix";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -44,9 +44,10 @@ interface StoreOptions {
   readonly disk: Disk;
   readonly path: string;
   /**
-   * The minimum size of a file that may be opened before its freelist is rebuilt. Waiting for the
-   * rebuild can be slow, because with large values it reads the whole file. The caller must then
-   * run `Store.scanFreelistInBackground`.
+   * Opening a file normally waits for the freelist scan, which rebuilds the list of free pages.
+   * That can be slow, because with large values the scan reads the whole file. A file of at least
+   * this size may be opened without waiting, in which case the caller must run
+   * `Store.scanFreelistInBackground`.
    */
   readonly backgroundScanMinBytes?: number | undefined;
   /**
@@ -133,14 +134,14 @@ export class Store {
   }
 
   /**
-   * Truncates up to `TRUNCATE_STEP_BYTES` of excess length, then calls `done`. Returns false and
-   * does not call `done` if the excess is small or `isAllowed` returns false. No commit may be in
-   * progress.
+   * Shortens a file that is longer than its pages need by up to `TRUNCATE_STEP_BYTES`, then calls
+   * `done`. Returns false and does not call `done` if the excess is small or `isAllowed` returns
+   * false. It must not be called during a commit.
    */
   truncateStep(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = fileLengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
-    // Hysteresis: keep one growth increment, or the file would soon grow again.
+    // Tolerate as much excess as the file grows by in one step, or it would soon grow again.
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
     // Ignore errors, because they only leave the file longer than necessary.
@@ -220,7 +221,7 @@ export function openStore(options: StoreOptions): Store {
   return Job.finish(openStoreSteps(options));
 }
 
-/** The incremental form of `openStore`. */
+/** Like `openStore`, but as a generator that yields between steps, so that other work can run. */
 export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFreelist(options);
   if (canScanInBackground(store, options)) return store;
@@ -259,8 +260,9 @@ export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
 }
 
 /**
- * Reports whether the freelist scan can run in the background. That requires a recorded free page
- * count, because the quota depends on it.
+ * Reports whether the freelist scan can run in the background. That requires the number of free
+ * pages that the last commit stored (`CommitHint`), because the quota check needs it before the
+ * scan has finished.
  */
 function canScanInBackground(
   { db }: Store,
@@ -297,8 +299,9 @@ export function removeUnfinishedCopies(disk: Disk, path: string): string[] {
 }
 
 /**
- * Writes the data pages, then meta 1, then meta 0, syncing after each. An interrupted
- * initialization therefore leaves either a valid meta page or an all-zero first page.
+ * Initializes an empty database. Writes the data pages, then meta page 1, then meta page 0, syncing
+ * after each. An interrupted initialization therefore leaves either a valid meta page or an
+ * all-zero first page.
  */
 function writeEmpty(file: File): void {
   const bytes = emptyFile();
@@ -341,7 +344,8 @@ function withCorruptionContext<Result>(file: File, read: () => Result): Result {
 
 interface StoreSummary {
   /**
-   * Empty for a database that a member has written. A newly created bbolt file lacks these buckets.
+   * The buckets of etcd's schema that the file lacks. A newly created bbolt file lacks them,
+   * whereas a database that a member has written has all of them.
    */
   readonly missingBuckets: readonly string[];
   /** The index and term of the last applied entry, or 0 if they are not recorded. */
@@ -349,7 +353,7 @@ interface StoreSummary {
   readonly term: number;
   /** The newest revision in bucket `key`. */
   readonly lastMain: number;
-  /** See `Backend.savedIndex`. */
+  /** The ID of the saved key index that matches this database, or 0. See `Backend.savedIndex`. */
   readonly savedIndex: number;
 }
 
@@ -392,6 +396,7 @@ function readLastMainRevision(store: Store): number {
 // valid only if their txid matches the meta page's.
 
 interface CommitHint {
+  /** The ID of the saved key index that matches this database, or 0. It is not a Raft index. */
   readonly savedIndex: number;
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */

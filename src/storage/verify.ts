@@ -15,7 +15,10 @@ import { addEntry, type Checksums, expectChecksum, storedChecksums } from "./che
 import type { Prefetcher } from "./prefetcher.ts";
 import { Bucket, hasRevisionShape } from "./schema.ts";
 
-/** Bytes of pages per step: about half a millisecond with 256-byte values. */
+/**
+ * The number of bytes of pages that one step verifies. That takes about 0.5 ms if the values are
+ * 256 bytes each.
+ */
 export const VERIFY_STEP_BYTES: number = 256 << 10;
 
 const keyValue = new KeyValueView();
@@ -28,8 +31,9 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
 ]);
 
 /**
- * Verifies `view`, and yields the number of bytes read since the previous yield. Returns the
- * problems found and the computed sums, which are meaningful only if there are no problems.
+ * Verifies `view`, and yields the number of bytes read since the previous yield, or 0 if it has to
+ * wait for a page to be loaded. Returns the problems found and the computed sums, which are
+ * meaningful only if there are no problems.
  */
 export function* verifySteps(
   source: PageSource,
@@ -68,7 +72,7 @@ function decode(bucket: string, bytes: Uint8Array, start: number, sizeBytes: num
 }
 
 /**
- * Runs `verifySteps` on a live member. Never blocks on the disk, and stops at the first problem.
+ * Runs `verifySteps` on a running member. Never blocks on the disk, and stops at the first problem.
  */
 export class Verification implements Job {
   /** Bytes of pages verified so far. */
@@ -78,7 +82,10 @@ export class Verification implements Job {
   readonly #prefetcher: Prefetcher;
   readonly #steps: ReturnType<typeof verifySteps>;
 
-  /** The caller must keep `view` pinned until the job is done or dropped. */
+  /**
+   * The caller must keep `view` pinned, so that its pages are not reused, until the job is done or
+   * abandoned.
+   */
   constructor(prefetcher: Prefetcher, view: View) {
     this.#prefetcher = prefetcher;
     this.#steps = verifySteps(prefetcher, view, { maxProblems: 1 });

@@ -1,13 +1,15 @@
 // Limits the number of repeated elements in a request before it is decoded. A client can pack a
-// million empty elements into a megabyte, and decoding them blocks the event loop for 250 ms. This
-// pre-scan builds no messages and stops as soon as the limit is exceeded.
+// million empty elements into a megabyte, and decoding them blocks the event loop for 250 ms. The
+// check scans the encoded request without building messages, and stops as soon as the limit is
+// exceeded.
 
 import { decodeWatchRequest, type WatchRequest } from "./generated/messages/rpc-watch.ts";
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 
 /**
- * The fields whose elements are counted, by field number. Each value lists the nested fields to
- * count, or is "numbers" for a packed list.
+ * The fields whose elements are counted, by field number. For a field that holds a message, the
+ * value lists the fields to count inside that message. For a packed repeated field, it is
+ * "numbers".
  */
 interface Fields {
   readonly [field: number]: Fields | "numbers";
@@ -24,14 +26,15 @@ const TXN: Fields = {
   },
 };
 const OPERATION: Fields = { 4: TXN };
-/** The filters of a watcher. */
+/** The `filters` field (5) of a WatchRequest's `create_request` (1). */
 const WATCH: Fields = { 1: { 5: "numbers" } };
 /** Generous, because only two filter types exist. */
 const MAX_FILTERS = 1000;
 
 /**
  * Reports whether a TxnRequest has more than `max` comparisons and operations at all nesting levels
- * combined. A nested transaction counts twice.
+ * combined. A nested transaction counts as two elements, in addition to its contents: the operation
+ * and the TxnRequest inside it.
  *
  * @throws ProtoError if the request is malformed
  */
@@ -56,7 +59,7 @@ function exceedsLimit(
   fields: Fields,
   max: number,
 ): boolean {
-  // An element needs at least a byte.
+  // Each element takes at least one byte, so a request of at most `max` bytes needs no scan.
   return end - start > max && remainingBudget(new Reader(bytes, start, end), fields, max) < 0;
 }
 

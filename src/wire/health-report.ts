@@ -104,7 +104,10 @@ export function backupText({
   return `${spanText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
 }
 
-/** Returns "3s ago, revision 21" for the recovery point of continuous backup. */
+/**
+ * Returns "3s ago, revision 21" for the latest point that can be restored from the continuous
+ * backup.
+ */
 export function archiveText({ ageMs, revision }: ArchiveHealth): string {
   return ageMs < 0 ? "none since startup" : `${spanText(ageMs)} ago, revision ${revision}`;
 }

@@ -4,12 +4,13 @@
 //   field < 100 (put, txn, …)        │tag│length│ client's request │ a2 06 │length│ header │
 //   field > 100 (auth, versions)     │ a2 06 │length│ header │tag│length│     request      │
 //
-// Fields are written in ascending order, as Go does. The header is field 100 and holds the request
-// ID, the username and the auth revision. The reader accepts any order, and also the legacy request
-// ID in field 1 that older members write.
+// Fields are written in ascending order, as Go does. The header is field 100, whose tag is the
+// bytes a2 06 above. It holds the request ID, the username and the auth revision. The reader
+// accepts any order, and also the legacy request ID in field 1 that older members write.
 //
 // A request ID is 16 bits of the member ID followed by 48 bits of timestamp and counter. The low 48
-// bits fit in a number and are unique per member, so the hot path needs no bigint.
+// bits fit in a number and are unique per member, so the hot path needs no bigint. The two parts
+// are called `idHigh` and `idLow48`.
 
 import { ProtoError, Reader, TWO_REQUESTS_MESSAGE } from "./protobuf/reader.ts";
 import {

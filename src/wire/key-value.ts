@@ -1,7 +1,7 @@
 // Zero-copy codec for mvccpb.KeyValue. The encoded bytes are stored in the "key" bucket, copied
 // into responses and watch events, and hashed by HashKV. The encoding must therefore be
-// byte-identical on all members, including Go members: fields 1 to 6 in ascending order, zero
-// values omitted.
+// byte-identical on all members, including members that run etcd: fields 1 to 6 in ascending order,
+// zero values omitted.
 
 import { type KeyValueColumns, sizeKeyValues, writeKeyValues } from "./kv-responses.ts";
 import { Reader } from "./protobuf/reader.ts";
@@ -151,8 +151,9 @@ export function viewKeyValue(
   }
 }
 
-// Incremental encoding of a large response's KeyValues. Holding a million views would pin their
-// database pages in memory, and copying them all in one step would stall the event loop.
+// Incremental encoding of a large response's KeyValues. Holding references to a million stored
+// records would keep their database pages in memory, and copying them all in one step would stall
+// the event loop.
 
 /** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
 const CHUNK_BYTES = 1 << 20;
@@ -166,7 +167,7 @@ export class KeyValueChunks {
   /** The total number of KeyValues in all chunks. */
   count = 0;
   readonly #tag: number;
-  /** How many KeyValues of the current list are encoded. */
+  /** How many KeyValues of the list passed to `encodeNext` have been encoded so far. */
   #encodedCount = 0;
 
   constructor(tag: number) {

@@ -44,7 +44,7 @@ export class DeleteView {
 
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
-/** Reads a PutRequest. A missing key or value becomes an empty range. */
+/** Reads a PutRequest. A missing key or value gets equal start and end offsets. */
 export function readPut(bytes: Uint8Array, start: number, end: number, out: PutView): void {
   const r = reader;
   r.reset(bytes, start, end);
@@ -87,7 +87,7 @@ export function readPut(bytes: Uint8Array, start: number, end: number, out: PutV
   }
 }
 
-/** Reads a RangeRequest. A missing key or range end becomes an empty range. */
+/** Reads a RangeRequest. A missing key or range end gets equal start and end offsets. */
 export function readRange(bytes: Uint8Array, start: number, end: number, out: RangeView): void {
   const r = reader;
   r.reset(bytes, start, end);
@@ -169,7 +169,7 @@ function clearRange(out: RangeView, start: number): void {
   out.maxCreateRevision = 0;
 }
 
-/** Reads a DeleteRangeRequest. A missing key or range end becomes an empty range. */
+/** Reads a DeleteRangeRequest. A missing key or range end gets equal start and end offsets. */
 export function readDelete(bytes: Uint8Array, start: number, end: number, out: DeleteView): void {
   const r = reader;
   r.reset(bytes, start, end);

@@ -1,5 +1,6 @@
-// Encodes hot-path responses directly into the output buffer. Every response begins with
-// `header = 1`, whose first two fields are constant for the lifetime of a member:
+// Encodes hot-path responses directly into the output buffer. Every response begins with a
+// ResponseHeader (protobuf field `header = 1`), whose first two fields are constant for the
+// lifetime of a member. The numbers below are protobuf field tags, in hexadecimal:
 //
 //   0a │length│ 08 cluster_id 10 member_id │ 18 revision 20 raft_term │ rest of the response
 //              └──── encoded once ────────┘
@@ -84,7 +85,10 @@ export class HeaderTemplate {
   }
 }
 
-/** Returns the size of a PutResponse. `prevLength` is -1 without a previous KeyValue. */
+/**
+ * Returns the size of a PutResponse. `prevLength` is the size of the previous KeyValue, or -1 if
+ * the response has none.
+ */
 export function sizePutResponse(
   header: HeaderTemplate,
   revision: number,
@@ -149,7 +153,10 @@ export function writeKeyValues(
   return offset;
 }
 
-/** Returns the size of the fields after the KeyValues; `total` is the field `count`. */
+/**
+ * Returns the size of the last two fields of a RangeResponse, `more` and `count`. `total` is the
+ * value of `count`.
+ */
 export function sizeRangeEnd(more: boolean, total: number): number {
   return (more ? 2 : 0) + (total === 0 ? 0 : 1 + sizeNumber(total));
 }

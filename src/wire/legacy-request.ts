@@ -1,7 +1,11 @@
 // Recognizes the log entries that etcd 3.5 and earlier wrote for the v2 store. They hold a bare
-// `Request` message instead of an InternalRaftRequest:
+// `Request` message instead of an InternalRaftRequest. Its protobuf fields are:
 //
-//   1 id   2 "PUT"   3 "/0/members/8e9e05c52164694d/attributes" or "/0/version"   4 value   5 …
+//   1  request ID
+//   2  method, such as "PUT"
+//   3  path, such as "/0/members/8e9e05c52164694d/attributes" or "/0/version"
+//   4  value
+//   5 and higher: options
 //
 // The v2 store is gone, so these entries are not applied. Members republish the cluster metadata at
 // startup, and server/bootstrap/v2-data.ts ensures that an application's v2 keys are not dropped
@@ -37,8 +41,8 @@ export function decodeLegacyRequest(bytes: Uint8Array): LegacyRequest | undefine
     while (reader.at < reader.end) {
       const tag = reader.tag();
       if (tag === METHOD_TAG) request.method = text();
-      // A v2 request has its method first. In an entry without a method, the same field numbers
-      // hold v3 requests.
+      // In a v2 request, the method precedes the fields below. Skip them if no method has been
+      // seen, because an InternalRaftRequest uses the same field numbers for v3 requests.
       else if (request.method === "") reader.skip(tag);
       else if (tag === PATH_TAG) request.path = text();
       else if (tag === VALUE_TAG) request.value = text();

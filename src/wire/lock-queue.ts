@@ -37,7 +37,8 @@ export function createdAt(key: Uint8Array, revision: number, rangeEnd?: Uint8Arr
 
 /**
  * Returns a transaction that appends the session's key to the queue. If the key already exists, it
- * keeps its position and only gets the new value, if any. The operations in `then` run either way.
+ * keeps its position, and its value is updated if `value` is given. The operations in `then` run
+ * either way.
  */
 export function joinQueue(
   { key, lease, value }: { key: Uint8Array; lease: bigint; value?: Uint8Array | undefined },
@@ -98,8 +99,8 @@ export interface QueueReader<Read extends QueueRead> {
   /** Executes the request that `queueRangeRequest` describes. */
   search(before: number | undefined, then: (seen: Read) => void): void;
   /**
-   * Waits for the next change to the last key seen, or to any key if the queue was empty. The
-   * result has no `kv` if the key was deleted or if events were missed.
+   * Waits for the next change to the key in `seen`, or to any key in the queue if `seen` has no
+   * key. The result has no `kv` if the key was deleted or if events were missed.
    */
   awaitChange(seen: Read, then: (seen: Read) => void): void;
   fail(error: RpcError): void;
@@ -132,8 +133,8 @@ export function awaitLock<Read extends QueueRead>(
 }
 
 /**
- * Calls `then` with the first leader value after `last`, or with the current value if `last` is
- * undefined.
+ * Calls `then` with the leader's key once the leader or its value has changed since the read
+ * `last`. If `last` is undefined, calls it as soon as there is a leader.
  */
 export function awaitLeader<Read extends QueueRead>(
   reader: QueueReader<Read>,

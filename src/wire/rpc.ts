@@ -26,7 +26,7 @@ export class ClientInfo {
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** A cache slot in which the usage statistics store their entry for this client. */
+  /** The usage statistics (server/usage/) cache their entry for this client here. */
   memo: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
@@ -127,9 +127,9 @@ export interface StreamCall extends Caller, ResponseBuffer {
   /** Calls `task` once, when `queuedBytes` has fallen to `belowBytes` or less. */
   whenDrained(belowBytes: number, task: () => void): void;
   /**
-   * Charges handler-held memory to this client, or releases it if `bytes` is negative. A client
-   * that holds too much has its streams evicted. Release all charges, even after the stream has
-   * ended.
+   * Counts memory that the handler holds toward this client's memory budget, or subtracts it if
+   * `bytes` is negative. A client that holds too much has its streams evicted. The handler must
+   * eventually subtract everything that it added, even if the stream has ended.
    */
   charge?(bytes: number): void;
 }
@@ -155,8 +155,8 @@ export type Method =
   | {
       readonly kind: "server-stream";
       /**
-       * Handles the call. The transport calls `onCancel` of the result if the client disconnects
-       * first.
+       * Handles the call. The transport calls `onCancel` on the returned object if the client
+       * disconnects before the call ends.
        */
       handle(call: StreamCall, bytes: Uint8Array, start: number, end: number): { onCancel(): void };
     }

@@ -1,5 +1,6 @@
 // The etcdserverpb.Auth service: users, roles and tokens. Changes are proposed to the Raft log.
-// Reads are linearizable and are served from this member's state after a read barrier.
+// Reads are linearizable and are served from this member's state once it has caught up with the
+// leader's commit index (the read barrier).
 
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
@@ -181,7 +182,10 @@ function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
   }
 }
 
-/** Returns an error unless the caller is an administrator or the subject of the request. */
+/**
+ * Returns an error unless the caller is an administrator or `isSubject` accepts its user name,
+ * which means that the caller is asking about itself or one of its own roles.
+ */
 function checkAdminOrSelf(
   { auth }: AuthBackend,
   call: UnaryCall,
@@ -199,7 +203,10 @@ function checkAdminOrSelf(
 const STEP_BYTES = 50_000;
 /** Fixed overhead per item, counted against `STEP_BYTES`. */
 const ITEM_OVERHEAD_BYTES = 50;
-/** The number of compared characters that cost as much as moving one element in the sort. */
+/**
+ * The sort's budget for each step counts element moves. Comparing this many characters is charged
+ * as one move.
+ */
 const CHARACTERS_PER_MOVE = 64;
 
 /** A call to a method that returns a list. */

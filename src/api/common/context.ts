@@ -4,7 +4,9 @@ import type { MemberOptions } from "../../server/options.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 
-/** The dependencies common to all services. Each service's interface adds its own operations. */
+/**
+ * The dependencies common to all gRPC services. Each service's interface adds its own operations.
+ */
 export interface ServiceContext {
   readonly clock: Clock;
   readonly log: Logger;
@@ -41,10 +43,10 @@ export class ResponseHeaders {
 }
 
 /**
- * Reports whether an election timeout has passed since `sinceMs`. Within that time no other member
- * can become leader, and a lease that was just renewed cannot expire. If more time has passed, for
- * example because the process was paused, the caller must repeat its read barrier before it grants
- * a lock or renews a lease.
+ * Reports whether an election timeout has passed since `sinceMs`. Within one election timeout, no
+ * other member can become leader, and a lease that was just renewed cannot expire. If more time has
+ * passed, for example because the process was paused, the caller must repeat its read barrier (the
+ * ReadIndex check of a linearizable read) before it grants a lock or renews a lease.
  */
 export function hasElectionTimeoutElapsed(
   { clock, options }: ServiceContext,

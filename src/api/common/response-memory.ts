@@ -2,9 +2,9 @@
 // transactions, and ranges that are not sorted by key. Each can be as large as the store.
 //
 // While total usage is above the limit, a response may grow only if it is the oldest or uses less
-// than its fair share. The other responses wait until a response completes. The oldest response
-// always proceeds, so there is no deadlock. io/shared-budget.ts explains how this limit relates to
-// the other memory limits.
+// than its fair share (the limit divided by the number of responses). The other responses wait
+// until a response completes. The oldest response always proceeds, so there is no deadlock.
+// io/shared-budget.ts explains how this limit relates to the other memory limits.
 
 export const MAX_RESPONSE_MEMORY_BYTES: number = 256 * 1024 * 1024;
 
@@ -24,7 +24,7 @@ export class ResponseMemoryLimiter {
     this.#maxBytes = maxBytes;
   }
 
-  /** Updates the holder's usage. Call this after each time slice of the holder's job. */
+  /** Updates the holder's usage. Call this each time the holder's job yields to other work. */
   update(holder: MemoryHolder): void {
     const { heldBytes } = holder;
     this.#usedBytes += heldBytes - (this.#holders.get(holder) ?? 0);

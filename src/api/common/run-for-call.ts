@@ -23,7 +23,10 @@ export interface FailableCall extends Caller {
 interface ClosableJob extends Job {
   /** Called once, after the last step. */
   close?(): void;
-  /** The memory that the buffered response uses so far. Set only by jobs that buffer a response. */
+  /**
+   * The bytes of memory that the job's buffered response uses so far. Set only by jobs that buffer
+   * a response.
+   */
   readonly heldBytes?: number;
 }
 
@@ -40,7 +43,10 @@ export function runForCall(
 ): void {
   const memory = limiterFor(member);
   const holder = isHolder(job) ? job : undefined;
-  /** True from the end of a slice until the memory limit admits the next slice. */
+  /**
+   * True from the end of a time slice until the response memory limiter allows the job to continue.
+   * Always false for a job that does not buffer a response.
+   */
   let needsAdmission = false;
   let failure: { readonly error: unknown } | undefined;
   const step = (): boolean => {
@@ -73,7 +79,8 @@ export function runForCall(
     }
   };
   const purpose = { operation: method, peer: call.origin };
-  // Run the first step synchronously, because it may read the request from the transport's buffer.
+  // Run the first step synchronously, because it may read the request from the transport's buffer,
+  // which is valid only until the handler returns.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
 }
 

@@ -19,8 +19,8 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
 /**
- * Maximum size of a response that is encoded directly into the output buffer, in a single step
- * (well under 1 ms).
+ * Maximum size of a response that is encoded directly into the output buffer, without yielding to
+ * the event loop. Encoding this much takes well under 1 ms.
  */
 export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
@@ -84,14 +84,17 @@ export function sendChunks(call: UnaryCall, chunks: Uint8Array[], sizeBytes: num
   call.send();
 }
 
-/** Sends a message in two parts: its small fields, and a large incrementally encoded field. */
+/**
+ * Sends one message that was encoded in two parts. `head` holds its small fields, and `rest` holds
+ * a large field that was encoded incrementally.
+ */
 export function sendHeadAndRest(call: UnaryCall, head: Uint8Array, rest: Uint8Array): void {
   sendChunks(call, [head, rest], head.length + rest.length);
 }
 
 /**
- * Waits for a proposal outside the hot path. Fails the call on error, and otherwise passes the
- * outcome to a callback that sends the response.
+ * Waits for a Raft proposal to be applied, for methods that are not on the hot path. Fails the call
+ * on error, and otherwise passes the outcome to a callback that sends the response.
  */
 export class ProposalWaiter implements Waiter {
   proposedAtMs = 0;
@@ -114,7 +117,10 @@ export class ProposalWaiter implements Waiter {
   }
 }
 
-/** Fails the call with any thrown value. A malformed request gets the same error as in grpc-go. */
+/**
+ * Converts a caught exception to a gRPC error and fails the call with it. A malformed request gets
+ * the same error as in grpc-go.
+ */
 export function failWith(
   member: Pick<ServiceContext, "log">,
   method: string,

@@ -40,8 +40,8 @@ export function clientHttpHandler(deps: {
   readonly extraHandler?: HttpHandler | undefined;
 }): HttpHandler {
   const { clock, member } = deps;
-  // With authentication enabled, only administrators may see key and client names, so /metrics
-  // omits them.
+  // With authentication enabled, only administrators may see the names of keys and clients, so
+  // /metrics then omits those names.
   const serveMetrics = metricsEndpoint(clock, deps.metrics, () => !member.auth.isEnabled);
   return (request) => {
     const path = cleanPath(request.path);
@@ -154,7 +154,7 @@ function metricsEndpoint(
   return (request) => (request.mayBeRebound === true ? redacted : page).request();
 }
 
-/** Metrics rendered per step (about 0.5 ms). */
+/** The number of metrics rendered in one step of the rendering job (about 0.5 ms). */
 const METRICS_PER_STEP = 20;
 
 interface Scraper {
@@ -164,8 +164,8 @@ interface Scraper {
 
 /**
  * Renders /metrics. Rendering takes milliseconds, and hundreds of unauthenticated clients may
- * scrape concurrently. It therefore runs in time slices, and requests are coalesced: all requests
- * that arrive before a rendering starts share its result.
+ * scrape concurrently. Rendering therefore runs in short steps, with other work in between, and
+ * requests are coalesced: all requests that arrive before a rendering starts share its result.
  */
 class MetricsPage {
   readonly #clock: Clock;
@@ -203,7 +203,7 @@ class MetricsPage {
       }
       return page !== undefined;
     };
-    // Sending copies the body, so each response gets its own step.
+    // Sending a response copies the body, so each step of the job sends only one response.
     const send = (): boolean => {
       scrapers.shift()?.resolve(page!);
       return scrapers.length === 0;

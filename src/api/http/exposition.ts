@@ -29,8 +29,9 @@ export interface Metric {
 }
 
 /**
- * Yields the text of one metric at a time. Set `includeNames` only if the scraper could also get
- * key and client names from the API. Otherwise, metrics labeled with such names show only totals.
+ * Yields the text of one metric at a time. Some metrics have key or client names as labels. Set
+ * `includeNames` only if the scraper is allowed to read those names through the API. If it is
+ * false, those metrics show only totals.
  */
 export function* renderMetrics(
   metrics: readonly Metric[],

@@ -119,7 +119,7 @@ export class HealthChecks {
   }
 }
 
-/** Returns the checks to run. If a request has both lists, the allowlist is ignored. */
+/** Returns the checks to run. If both `allowed` and `excluded` have names, `allowed` is ignored. */
 function selectChecks(names: string[], allowed: string[], excluded: string[]): string[] {
   if (allowed.length > 0 && excluded.length === 0) {
     return names.filter((name) => allowed.includes(name));

@@ -17,7 +17,10 @@ export interface KvBackend extends ServiceContext {
   readonly activity: ClientActivity;
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
-  /** Returns why the caller may not run the read-only request `bytes[start, end)`, or null. */
+  /**
+   * Returns why the caller may not run the read-only request `bytes[start, end)`, or null. `field`
+   * is the request's type, as a `RequestField` (its field number in InternalRaftRequest).
+   */
   authorizeRead(
     call: Caller,
     field: number,
@@ -25,7 +28,9 @@ export interface KvBackend extends ServiceContext {
     start: number,
     end: number,
   ): RpcError | null;
-  /** Temporarily protects a revision that a client has read from automatic compaction. */
+  /**
+   * Records that a client has read `revision`, so that automatic compaction keeps it for a while.
+   */
   noteRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
   isLearner(): boolean;

@@ -105,7 +105,10 @@ export class KvService {
     }
   };
 
-  /** Serves a range after its read barrier. `bytes` is a private copy of the request. */
+  /**
+   * Serves a range that had to wait for the ReadIndex check of a linearizable read. `bytes` is a
+   * private copy of the request.
+   */
   serveWaitingRange(call: UnaryCall, bytes: Uint8Array): void {
     readRange(bytes, 0, bytes.length, this.#range);
     this.#serveRange(call, bytes, 0, bytes.length, this.#range);
@@ -133,6 +136,8 @@ export class KvService {
     const readKey = (): void => {
       error = range(mvcc, bytes, view, result);
     };
+    // A single key is read synchronously, unless that would wait for the disk. In that case, and
+    // for a range of keys, a RangeResponder serves the request.
     if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.attempt(readKey)) {
       new RangeResponder(member, call).start(bytes, view);
       return;

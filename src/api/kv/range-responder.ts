@@ -1,5 +1,6 @@
-// Serves Range requests that span multiple keys or need disk reads. The revision stays pinned while
-// the request runs across event-loop iterations. There are three strategies:
+// Serves Range requests that span multiple keys or need disk reads. While a request runs across
+// event-loop iterations, its revision is pinned, which protects it from compaction. There are three
+// strategies:
 //
 //   small response          encode directly into the output buffer
 //   large, in key order     stream it while reading (`StreamedRange`)
@@ -136,6 +137,7 @@ type Done = (response: { keys: number; bytes: number; readMs: number }) => void;
 /**
  * Streams a large Range response in constant memory. gRPC needs the message length up front, so the
  * size is first computed from the index. KeyValues are then encoded as the client consumes them.
+ * The message is sent in these parts, where each chunk is a run of KeyValues:
  *
  *     head: header │ chunk │ chunk │ … │ tail: more, count
  */
@@ -197,7 +199,10 @@ class StreamedRange implements ResponseSource {
     this.#abort = this.#call.sendFrom!(this.#sizeBytes, this).abort;
   }
 
-  /** Aborts the response because a snapshot is about to replace the database. */
+  /**
+   * Aborts the response. Called when a snapshot is about to replace the database, and when a read
+   * fails after the response has begun.
+   */
   revoke(): void {
     this.close();
     // While the size is still being computed, nothing has been sent, so the call can fail with an

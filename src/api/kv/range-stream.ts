@@ -24,12 +24,15 @@ import { type Encoder, sendStreamMessage } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 import { checkRangeView } from "./validate.ts";
 
-/** A chunk is sent once it reaches this size. A single large KeyValue may exceed it. */
+/**
+ * A chunk (one response message) is sent once it reaches this size. A single large KeyValue may
+ * exceed it.
+ */
 const CHUNK_BYTES = 512 * 1024;
 const MAX_QUEUED_BYTES = 1024 * 1024;
 /**
- * Keys read per time slice (about 1 ms if their pages are not cached). Each KiB of value counts as
- * one more key.
+ * The number of keys in a slice, which is the part of the range that is read in one step (about 1
+ * ms if its pages are not cached). Each KiB of value counts as one more key.
  */
 const KEYS_PER_SLICE = 1000;
 
@@ -77,9 +80,9 @@ function checkSupported(view: RangeView): RpcError | null {
 
 /**
  * Sends the range in slices of about `KEYS_PER_SLICE` keys. Each slice is read with a new cursor,
- * so that the member keeps only a key and a revision for a stalled client. The revision is pinned
- * against compaction only while the client keeps reading. If the revision is compacted during a
- * stall, the stream fails, as in etcd.
+ * so that the member keeps only a key and a revision for a client that has stopped reading. The
+ * revision is pinned against compaction only while the client keeps reading. If the revision is
+ * compacted while the client is not reading, the stream fails, as in etcd.
  */
 class RangeStream {
   readonly #member: KvBackend;
@@ -108,7 +111,10 @@ class RangeStream {
   #sentFromSlice = 0;
   /** The number of KeyValues sent from all earlier slices. */
   #sentFromEarlierSlices = 0;
-  /** Keys that were counted but not sent. */
+  /**
+   * The number of keys that count toward the response's `count` but are not sent, because they are
+   * past the limit or the request is count-only.
+   */
   #unsentKeyCount = 0;
   #sentBytes = 0;
   readonly #bounds: KeyBounds;
@@ -251,8 +257,9 @@ class RangeStream {
     // With large values at an old revision, it may take several steps to produce the first result.
     if (!isCountOnly && result.kvs.count === 0) return;
     if (isCountOnly) this.#unsentKeyCount += result.total;
-    // Keys past the limit were only counted. Resume after the last returned key, because later
-    // cursors count those keys again.
+    // If this slice has reached the limit, its cursor may have gone on to count further keys.
+    // Discard that count and resume after the last returned key, because the next cursor counts
+    // those keys again.
     const isFull =
       !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
     this.#setNextKey(isFull ? keyAfter(result.kvs) : this.#cursor.nextKey);

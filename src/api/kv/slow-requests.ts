@@ -29,8 +29,8 @@ export class SlowRequests {
   }
 
   /**
-   * Updates the cached time. Only reads need to call this method, because applying a write also
-   * updates the cached time.
+   * Updates the cached clock reading that `isSlow` uses to avoid reading the clock. Only read
+   * requests need to call this method, because applying a write also updates that reading.
    */
   advance(nowMs: number): void {
     this.#time.nowMs = nowMs;

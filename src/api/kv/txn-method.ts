@@ -58,7 +58,7 @@ export function handleTxn(
     call.fail(check.error);
     return;
   }
-  // Protects the old revisions that the transaction reads from compaction, as for Range.
+  // As for Range, keep automatic compaction from removing the revisions that are being read.
   if (check.oldestRevision < Number.POSITIVE_INFINITY) {
     member.noteRead(check.oldestRevision);
   }
@@ -133,14 +133,14 @@ class TxnWaiter implements Waiter {
 
 /**
  * Maximum total operations per request, including nested ones, unless `--max-txn-ops` is higher.
- * etcd only limits the operations along each nesting path, which admits 98,000 in total. Validating
- * 10,000 operations takes a few milliseconds.
+ * etcd only limits the operations along each path from the outer transaction to a nested one, so a
+ * request can contain 98,000 in total. Validating 10,000 operations takes a few milliseconds.
  */
 export const MAX_TOTAL_TXN_OPS = 10_000;
 /**
- * Before decoding, a request is rejected if it has more than this number of elements (compares and
- * operations) per allowed operation. The factor exceeds 1 because `TxnCheck` counts only the
- * longest of the compare, success and failure lists.
+ * Before decoding, a request is rejected if its compares and operations together exceed this
+ * multiple of the limit on total operations. The factor exceeds 1 because `TxnCheck` counts only
+ * the longest of the compare, success and failure lists.
  */
 const ELEMENTS_PER_OP = 4;
 /**
@@ -159,7 +159,7 @@ export class TxnCheck {
   readonly error: RpcError | null;
   /** True if the transaction has only ranges and no nested transactions. */
   isReadOnly = true;
-  /** True if all ranges are serializable, so that no read barrier is needed. */
+  /** True if all ranges are serializable, so that the read need not wait for a ReadIndex. */
   isSerializable = true;
   /** The oldest revision that is read explicitly, or Infinity. */
   oldestRevision: number = Number.POSITIVE_INFINITY;
@@ -359,7 +359,7 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
 }
 
 // Read-only transactions bypass the Raft log. All their ranges read at the same revision, which is
-// pinned against compaction if the transaction needs more than one time slice.
+// protected from compaction if the transaction is too long to finish in one step.
 
 const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
@@ -391,7 +391,8 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
     respond();
     return;
   }
-  // Later ranges may read any revision that has not been compacted yet.
+  // The transaction continues in later event-loop iterations, and its remaining ranges may read any
+  // revision that has not been compacted yet. Keep compaction from removing those revisions.
   const { compactRevision } = mvcc;
   mvcc.pins.add(compactRevision);
   const pinnedJob = {
@@ -414,7 +415,8 @@ const tooLarge = new RpcError(
 
 /**
  * Sends the response and then calls `onSent` with its size in bytes. A small response is encoded
- * directly into the output buffer, and a large response asynchronously in time slices.
+ * directly into the output buffer, and a large response is encoded in steps over several event-loop
+ * iterations.
  */
 function sendTxn(
   member: KvBackend,

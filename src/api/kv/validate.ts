@@ -6,7 +6,10 @@ import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 
-/** The fields of a put that are validated, common to its in-place and decoded forms. */
+/**
+ * The fields of a put that are validated. They can come from a decoded message or directly from the
+ * encoded request.
+ */
 interface PutFields {
   readonly keyLength: number;
   readonly valueLength: number;
@@ -22,7 +25,7 @@ export function checkPut(put: PutFields): RpcError | null {
   return null;
 }
 
-/** Validates a range that is read in place. */
+/** Validates a Range request through a view of its encoded bytes. */
 export function checkRangeView(view: RangeView): RpcError | null {
   return checkRange(view.keyEnd - view.keyStart, view.sortOrder, view.sortTarget);
 }

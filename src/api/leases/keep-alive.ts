@@ -9,8 +9,9 @@
 //
 //   onMessage ─► queued ─► window: in flight, completing in any order ─► responses in request order
 //
-// Requests stay queued while the window is full or the client is not reading. Their memory is
-// charged to the client (io/shared-budget.ts).
+// A stream's window holds the renewals that it has started but not yet answered. Requests stay
+// queued while the window is full or the client is not reading. Their memory is charged to the
+// client (io/shared-budget.ts).
 //
 // etcd's Go client repeats every unanswered renewal twice a second, so a backlog multiplies the
 // load until leases expire. Queued requests for the same lease therefore share one renewal. That is
@@ -41,7 +42,7 @@ const MAX_QUEUED_BYTES = 64 * 1024;
  * traces it repeatedly, and a million of them cause pauses of about 50 ms.
  */
 const QUEUED_REQUEST_BYTES = 1024;
-/** Maximum renewals in flight per stream: 10,000 per second with an RTT of 100 ms. */
+/** Maximum renewals in flight per stream. Enough for 10,000 per second with an RTT of 100 ms. */
 const MAX_WINDOW = 2048;
 /** The number of renewals that a stream may always have in flight, regardless of other streams. */
 const MIN_WINDOW = 64;
@@ -51,7 +52,10 @@ const MIN_WINDOW = 64;
  */
 const MAX_MEMBER_IN_FLIGHT = 32_768;
 
-/** Counts renewals across all of a member's streams, including streams that have been canceled. */
+/**
+ * Counts the renewals in flight across all of a member's streams, including streams that have been
+ * canceled.
+ */
 interface RenewalsInFlight {
   count: number;
 }
@@ -67,6 +71,7 @@ export class KeepAliveCall implements StreamHandler {
   readonly #unstarted = new Map<bigint, PipelinedRenewal>();
   /** Renewals that have been started but not answered, in request order. */
   readonly #window = new Fifo<PipelinedRenewal>();
+  /** The number of unanswered requests whose memory is charged to the client. */
   #chargedCount = 0;
   #isPumping = false;
   #isDraining = false;
@@ -175,7 +180,10 @@ export class KeepAliveCall implements StreamHandler {
     return true;
   }
 
-  /** Checks the user's permissions on a lease with many keys, one lease per stream at a time. */
+  /**
+   * Runs the job that checks the user's permissions on a lease with many keys, and then restarts
+   * the renewals that needed such a check. A stream runs only one of these jobs at a time.
+   */
   #checkKeys(job: LeaseCheckJob): void {
     this.#isCheckingKeys = true;
     runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
@@ -244,7 +252,10 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     return Math.max(0, this.result - Math.floor((nowMs - this.completedMs) / 1000));
   }
 
-  /** True if the response has waited for the whole TTL, so that the lease's state is unknown. */
+  /**
+   * True if the result has waited behind slower renewals for the lease's whole TTL. The lease may
+   * have expired since, so the renewal must be repeated.
+   */
   isStale(nowMs: number): boolean {
     return typeof this.result === "number" && this.result > 0 && this.remainingSeconds(nowMs) === 0;
   }
@@ -282,7 +293,8 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
 
   /**
    * Authorizes the renewal and forwards it to the leader. If authorization fails and
-   * `isRejectionFinal` is false, this member waits for a read barrier and checks again.
+   * `isRejectionFinal` is false, this member's auth data may be out of date, so it catches up as
+   * for a linearizable read and checks again.
    */
   #forward(isRejectionFinal: boolean): void {
     const { member, call, isClosed } = this.#stream;

@@ -207,8 +207,9 @@ function forwardTimeToLive(
   });
 }
 
-// Lease.LeaseLeases and lease visibility. A user may see a lease only with read permission on all
-// attached keys. There may be millions of keys, so they are checked in time slices.
+// The code below implements LeaseLeases and checks which leases a user may see. A user may see a
+// lease only with read permission on all attached keys. There may be millions of keys, so they are
+// checked in short steps between which the event loop can do other work.
 
 /** Keys and leases checked per step (about 0.5 ms). */
 const KEYS_PER_STEP = 2500;
@@ -233,6 +234,7 @@ function checkReadable(
   then: () => void,
 ): void {
   const { auth } = member;
+  // A null result means that the caller has administrator rights, so it may read every key.
   if (auth.checkAdminCall(call) === null) {
     then();
     return;
@@ -254,7 +256,11 @@ function checkReadable(
   });
 }
 
-/** Yields the keys, plus null after each lease so that empty leases count toward the step limit. */
+/**
+ * Yields the keys attached to the leases, plus null after each lease so that leases without keys
+ * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot, which is the key's numeric
+ * ID in the key index, and `keyOf` converts a slot to its key.
+ */
 function* attachedKeys(
   leases: Iterable<Lease>,
   keyOf: (slot: number) => string,

@@ -22,6 +22,6 @@ export interface Lessor extends ServiceContext {
   readonly emptyLeases: EmptyLeaseLimit;
   /** Returns an unused positive lease ID. */
   nextLeaseId(): bigint;
-  /** Proposes the LeaseGrantRequest `bytes[start, end)`. */
+  /** Proposes the encoded LeaseGrantRequest in `bytes[start, end)`. `waiter` gets the result. */
   grant(bytes: Uint8Array, start: number, end: number, waiter: Waiter): void;
 }

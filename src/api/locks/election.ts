@@ -1,5 +1,7 @@
 // The v3electionpb.Election service. An election is a lock (see lock-queue.ts) whose holder is the
-// leader. The value of the holder's key is the leader's proclamation.
+// leader. "Leader" in this file never means the Raft leader. Candidates wait in the lock's queue,
+// which has one key per candidate. The value of the holder's key is the leader's proclamation: the
+// value that it set with Campaign or Proclaim.
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import { withUnknownCode } from "../../server/admission/method-policy.ts";
@@ -88,7 +90,10 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
   ];
 }
 
-/** Calls `then` after a read barrier, if the caller may read the queue. */
+/**
+ * Waits until a read is linearizable, and then calls `then` if the caller may read the keys under
+ * `prefix`. Otherwise it fails the call.
+ */
 function whenReadable(
   member: LockBackend,
   call: FailableCall,

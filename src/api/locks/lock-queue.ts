@@ -4,7 +4,7 @@
 //
 // A member that was paused may see its client at the front of the queue even though the client's
 // lease has expired and another client holds the lock. A client that had to wait is therefore
-// granted the lock only after a read barrier.
+// granted the lock only after a read barrier (the ReadIndex check of a linearizable read).
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
@@ -96,8 +96,8 @@ export class LockQueue {
   }
 
   /**
-   * Appends the call to the queue, and calls `onGranted` when it reaches the front. A lease that is
-   * already queued keeps its position.
+   * Appends the call to the queue, and calls `onGranted` when it reaches the front. If the lease
+   * already has a key in the queue, that key keeps its position.
    */
   enter(
     call: UnaryCall,
@@ -210,7 +210,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   readonly #prefix: string;
   readonly #unsubscribers: (() => void)[] = [];
   #changeListener: KeyListener | undefined;
-  /** True if an event has arrived during the search, which may span several time slices. */
+  /** True if an event has arrived during the search, which may yield to the event loop. */
   #hasChanged = false;
 
   constructor(queue: LockQueue, call: FailableCall, prefix: string) {
@@ -237,6 +237,10 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
     });
   }
 
+  /**
+   * Calls `then` when the observed key changes or events may have been missed. If no key was
+   * observed, waits for any key to be put.
+   */
   awaitChange(
     { revision, kv }: QueueObservation,
     then: (observation: QueueObservation) => void,
@@ -329,6 +333,11 @@ class Contender extends QueueCall {
     });
   }
 
+  /**
+   * Calls `then` with the current create revision of this call's key, or 0 if it was deleted. First
+   * waits for a read barrier, unless the member was known to be up to date less than an election
+   * timeout ago.
+   */
   confirm(then: (createRevision: number) => void): void {
     const { member } = this.queue;
     if (!hasElectionTimeoutElapsed(member, this.#caughtUpMs)) {
@@ -344,7 +353,8 @@ class Contender extends QueueCall {
     };
     const fail = (error: RpcError): void => {
       if (this.isClosed) return;
-      // Clients keep waiting while the cluster has no leader.
+      // Retry unless the member is stopping, so that clients keep waiting while the cluster has no
+      // leader.
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
     };
@@ -432,7 +442,7 @@ interface QueueKey {
 /**
  * Finds the oldest key under `prefix`, or the predecessor of the key created at revision `before`.
  * Like etcd's clients, it uses a range sorted by create revision with a limit of 1. Any prefix can
- * be used as a queue, so the search runs in time slices.
+ * be used as a queue, even one with very many keys, so the search runs in short steps.
  *
  * Calls `then` once, usually synchronously, unless the client disconnects. The store may have
  * changed since the search began.

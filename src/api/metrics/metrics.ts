@@ -440,9 +440,10 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
   ];
 }
 
-// Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest prefixes
-// (two levels deep) and the busiest clients get their own series, and the rest are summed as
-// "(other)". A scraper that could not get these names from quoratepb.Admin sees only the totals.
+// Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
+// prefixes (two levels deep) and the busiest clients get their own series, and the rest are summed
+// as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and client
+// names through the quoratepb.Admin API. Such a scraper sees only the totals.
 
 /**
  * Maximum series per metric. More series would not fit on a dashboard and would inflate every
@@ -624,7 +625,8 @@ function archiveMetrics(archiver: Archiver): Metric[] {
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
   const rows = prefixRows(mvcc.space, "", PREFIX_DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
-  // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
+  // A prefix at the deepest level reports the total of its subtree. To avoid double counting, a
+  // shorter prefix reports only the keys that are directly under it.
   const largest = rows
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,

@@ -1,5 +1,6 @@
 // The etcdserverpb.Watch service. One stream multiplexes many watchers. This file handles control
-// requests, and state/watch sends the events on the same stream.
+// requests, and state/watch sends the events on the same stream. The requests and their responses
+// are:
 //
 //   create   → created. A rejected watcher is reported as created and canceled, with ID -1 and a
 //              reason. Permissions are checked here, and again whenever a permission is revoked.
@@ -55,12 +56,16 @@ const COMPACTED = "etcdserver: mvcc: required revision has been compacted";
 const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: writeWatchResponse };
 
 /**
- * Maximum number of requests that a stream queues while a lagging member catches up to authorize a
- * user. The limit is high because clients create or cancel all their watchers in one burst. The
+ * If a create request fails its permission check on a lagging member, the member catches up and
+ * checks again. This is the maximum number of later requests that the stream queues in the
+ * meantime. The limit is high because clients create or cancel all their watchers in one burst. The
  * memory budget limits the size of the queue.
  */
 const MAX_QUEUED_REQUESTS = 100_000;
-/** Memory charged per queued request, in addition to its encoded size. */
+/**
+ * The bytes that each queued request counts against the memory budget, in addition to its encoded
+ * size.
+ */
 export const QUEUED_REQUEST_OVERHEAD_BYTES = 512;
 /** Queued requests handled per event-loop iteration. */
 const REPLAY_BATCH_SIZE = 1000;
@@ -78,7 +83,7 @@ export function watchMethods(member: WatchBackend, reauthorizer: Reauthorizer): 
 interface QueuedRequest {
   readonly request: WatchRequest;
   readonly sizeBytes: number;
-  /** How many catch-ups (waits for a read barrier) had been started when the request arrived. */
+  /** How many catch-ups (see `#catchUp`) had been started when the request arrived. */
   readonly catchUpCount: number;
 }
 
@@ -90,9 +95,14 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   readonly #reauthorizer: Reauthorizer;
   #timer: Timer | undefined;
   #isReportDue = false;
-  /** True if any watcher visited in the current round has requested progress notifications. */
+  /**
+   * True if any watcher visited in the current round of periodic progress notifications has
+   * requested progress notifications.
+   */
   #isProgressWanted = false;
-  /** Requests queued while a create request waits for a read barrier; otherwise undefined. */
+  /**
+   * Requests queued while a create request waits for the member to catch up; otherwise undefined.
+   */
   #queued: Fifo<QueuedRequest> | undefined;
   #queuedBytes = 0;
   #isCatchingUp = false;
@@ -171,8 +181,13 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     else if (request.progressRequest !== undefined) this.#progress();
   }
 
+  /**
+   * Waits until this member has applied all committed entries, as for a linearizable read (a read
+   * barrier), and then repeats the permission check and handles the create request. The user or
+   * role may be in entries that were not applied yet. Later requests are queued meanwhile.
+   */
   #catchUp({ ...request }: WatchCreateRequest): void {
-    // Copy the key, because the decoded request refers to the read buffer.
+    // Copy the key and range end, because the decoded request points into the socket's read buffer.
     request.key = request.key.slice();
     request.rangeEnd = request.rangeEnd.slice();
     this.#queued ??= new Fifo();

@@ -103,7 +103,9 @@ export class Balancer {
     }
   }
 
-  /** Rejects all current and future calls that have to wait for a connection. */
+  /**
+   * From now on, a call fails if no connection is ready. Calls that are already waiting fail too.
+   */
   rejectWaiters(): void {
     this.#rejectsWaiters = true;
     this.#wakeWaiters();

@@ -149,7 +149,7 @@ export function uploadMs(sizeBytes: number): number {
 /** How long a closing client waits for in-flight calls. */
 export const CLOSE_TIMEOUT_MS = 2_000;
 
-/** Backoff after each round through all endpoints, with 10% jitter. */
+/** The delay before retrying after every endpoint has been tried once. It has 10% jitter. */
 const BACKOFF_MS = 25;
 
 /** The etcd API version that this client implements. Servers count their clients by version. */
@@ -211,7 +211,8 @@ export class CallEngine {
   }
 
   /**
-   * Aborts when the client starts to close. Watches, sessions and other background work stop then.
+   * A signal that is aborted when the client starts to close. Watches, sessions and other
+   * background work stop then.
    */
   get closed(): AbortSignal {
     return this.#closing.signal;
@@ -302,8 +303,9 @@ export class CallEngine {
     try {
       return await this.#callWithRetries(method, message, options, ambiguousErrors);
     } catch (error) {
-      // An earlier attempt may have been applied, so report its error, unless the last error states
-      // conclusively whether the lease exists.
+      // If an earlier attempt of a write may have been applied, report that attempt's error, so
+      // that the caller knows that the outcome is unknown. The exception is a lease call whose last
+      // error states whether the lease exists, which settles the outcome.
       const isConclusive =
         (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
       throw isConclusive ? error : (ambiguousErrors[0] ?? error);
@@ -312,7 +314,10 @@ export class CallEngine {
     }
   }
 
-  /** The retry loop. Appends to `ambiguous` the error of each write whose outcome is unknown. */
+  /**
+   * The retry loop. Appends to `ambiguousErrors` the error of each write attempt whose outcome is
+   * unknown.
+   */
   async #callWithRetries<Request, Response>(
     method: UnaryMethod<Request, Response>,
     message: Uint8Array,

@@ -1,6 +1,7 @@
 // Locks and leader elections, compatible with Go's `concurrency` package and the Lock and Election
 // services. A session that wants a lock or leadership joins the queue defined in wire/lock-queue.ts
-// as a candidate. The first candidate is the owner, and its key holds the proclaimed value.
+// as a candidate. The first candidate is the owner, and its key holds the value that it has
+// published (see `proclaim`).
 //
 //   const candidate = new Candidate(await Session.open(client), "scheduler");
 //   await candidate.enter(bytes("host-1"));      // returns when this session is the owner
@@ -46,7 +47,10 @@ const CLEANUP_TIMEOUT_MS = 1_000;
 
 /** Options for the calls made while waiting. `signal` stops the wait. */
 interface WaitOptions extends CallOptions {
-  /** Fails instead of waiting behind a key that has no lease. See `rejectUnleased`. */
+  /**
+   * Makes the call fail if the key that it would wait for has no lease. See the function
+   * `rejectUnleased`.
+   */
   readonly rejectUnleased?: boolean | undefined;
 }
 
@@ -190,7 +194,8 @@ export class Candidate {
   async #abandon(createRevision: number): Promise<void> {
     const options = { timeoutMs: this.#session.ttlSeconds * 1000 };
     try {
-      // The key may exist even if the outcome of joining is unknown.
+      // `createRevision` is 0 if the outcome of joining the queue is unknown. The key may still
+      // exist in that case, so delete it unconditionally.
       const remove = leaveQueue(this.key, createRevision);
       const removed = this.#kv.txn(
         createRevision > 0 ? remove : { success: remove.success },
@@ -204,8 +209,9 @@ export class Candidate {
 }
 
 /**
- * Rejects a queue key that has no lease. No session created it, so it would block the queue
- * forever. This happens when an application stores its own keys under the lock's prefix.
+ * Throws if a queue key has no lease. Such a key was not created by a session and never expires, so
+ * it would block the queue forever. This happens when an application stores its own keys under the
+ * lock's prefix.
  * @throws RpcError
  */
 export function rejectUnleased({ key, lease }: KeyValue): void {

@@ -8,8 +8,8 @@
 // By default a server accepts 128 conditions or operations per transaction, so a larger transaction
 // is split into nested transactions (groups). One group cannot see another's result, but the server
 // evaluates all conditions and validates the operations of the selected branches before it writes
-// anything. Each group's failure branch therefore reads a future revision, which causes an error
-// that aborts every group:
+// anything. Each group's failure branch therefore reads a future revision, which causes an error.
+// If a condition is false in any group, that error aborts the whole transaction:
 //
 //   txn ─┬─ if 64 conditions then 64 operations else read a future revision
 //        ├─ if 64 conditions then 64 operations else read a future revision
@@ -47,14 +47,15 @@ const RETRY_MS = 100;
 const HEDGE_DELAY_MS = 1_500;
 
 /**
- * The number of groups plus the size of a group must not exceed `MAX_TXN_OPS`. An even split allows
- * the most operations: 64 groups of 64, or 4,096.
+ * The server requires that the number of groups plus the size of a group does not exceed
+ * `MAX_TXN_OPS`. Giving half of that limit to each allows the most operations: 64 groups of 64, or
+ * 4,096.
  */
 const GROUP_SIZE = MAX_TXN_OPS / 2;
 
 /**
- * Commits a transaction. If it has to be split into groups, `failure` runs as a separate call and
- * must therefore be read-only.
+ * Commits a transaction. If it has to be split into groups, its `failure` branch runs as a separate
+ * call and must therefore be read-only.
  * @throws RpcError on failure. Also thrown if the comparison fails after an attempt that got no
  * response, because that attempt may have been applied.
  */
@@ -84,8 +85,8 @@ function splitIntoGroups({ compare, success }: Commit): Commit {
   for (let from = 0; from < Math.max(compare.length, success.length); from += GROUP_SIZE) {
     const conditions = compare.slice(from, from + GROUP_SIZE);
     const operations = success.slice(from, from + GROUP_SIZE);
-    // Reading a key from the conditions needs no extra permission, because a user who may compare a
-    // key may also read it.
+    // The failure branch reads the key of the group's first condition. This needs no extra
+    // permission, because a user who may compare a key may also read it.
     const failure = conditions.slice(0, 1).map(({ key }) => ({
       requestRange: { key, revision: Number.MAX_SAFE_INTEGER },
     }));

@@ -1,4 +1,5 @@
-// Creates a CallEngine from the user's configuration: endpoints, TLS and credentials.
+// Creates a CallEngine, which sends and retries RPCs, from the user's configuration: endpoints, TLS
+// and credentials.
 
 import type { Clock } from "../../io/io.ts";
 import { type Jitter, systemJitter } from "../../io/jitter.ts";
@@ -42,7 +43,10 @@ export interface ClientOptions {
     | undefined;
   /** Receives connection events, one sentence each. */
   readonly trace?: ((event: string) => void) | undefined;
-  /** Eight bytes that identify `etcdctl status` to a member that is still starting. */
+  /**
+   * The 8-byte payload of an HTTP/2 PING that is sent when a connection opens. `etcdctl status`
+   * uses it to identify itself to a member that is still starting.
+   */
   readonly greeting?: Uint8Array | undefined;
   /** For tests: a simulated clock, random source and connections. */
   readonly clock?: Clock | undefined;
@@ -69,7 +73,7 @@ async function fetchToken(engine: CallEngine, options: ClientOptions): Promise<s
   const response = await new Auth(engine).authenticate(
     { name: options.username ?? "", password: options.password ?? "" },
     // A dial timeout of 0 means no timeout. Authenticate is safe to retry, but etcd's own clients
-    // do not retry it.
+    // do not retry it, so it is marked idempotent only if `healthChecks` is on.
     {
       timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
       token: "",

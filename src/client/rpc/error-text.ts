@@ -32,8 +32,8 @@ const clientErrors: readonly RpcError[] = [
 ];
 
 /**
- * Formats an error as etcd's tools print it: only the message for etcd's own errors, and the full
- * gRPC status for all others.
+ * Formats an error as etcd's tools print it: errors that etcd's clients recognize are printed as
+ * their message alone, and other RPC errors as the full gRPC status.
  */
 export function errorText(error: unknown): string {
   if (error instanceof RpcError) {

@@ -1,4 +1,4 @@
-// Active health checking and failover, which run only while calls are open.
+// Active health checking and failover, which run only while the client has calls in progress.
 //
 // A connection can look fine although its member cannot serve requests, because the member is
 // partitioned from its peers or the network is dropping its responses. Calls would then wait for
@@ -40,12 +40,16 @@ const PROBE_TIMEOUT_MS = 1_000;
  */
 const RECONNECT_BACKOFF_MS = 3_000;
 const MAX_RECONNECT_BACKOFF_MS = 60_000;
-/** A member that times out again within this interval after a reconnect is presumed overloaded. */
+/**
+ * A member that times out again within this interval after a reconnect is presumed to be
+ * overloaded, so the client does not reconnect again immediately.
+ */
 const OVERLOAD_WINDOW_MS = 10_000;
 /** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
 /**
- * The grace period when no other member is healthy. The server itself times out writes after 7 s.
+ * Replaces `GRACE_MS` when no other member is healthy. The server itself times out writes after 7
+ * s.
  */
 const LAST_MEMBER_GRACE_MS = 5_000;
 
@@ -106,7 +110,7 @@ export class HealthChecker {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
     const hasUnhealthy = this.#routes.some(({ healthError }) => healthError !== undefined);
     for (const route of this.#routes) {
-      // A pending probe would keep the process alive.
+      // Cancel the probes of an idle client, because they would keep the process from exiting.
       if (isIdle) abortAll(this.#probeState(route).probes, CONTEXT_CANCELED);
       else this.#check(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
       if (!isIdle && route.healthError !== undefined)
@@ -137,8 +141,8 @@ export class HealthChecker {
   }
 
   /**
-   * Fails over the calls on a connection that is draining, for example after GOAWAY. Probes no
-   * longer reach the member on that connection, and an open watch would delay its shutdown.
+   * Fails over the calls on a connection that is draining, for example after GOAWAY. Probes are no
+   * longer sent on that connection, and an open watch would delay the member's shutdown.
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
@@ -192,9 +196,11 @@ export class HealthChecker {
     try {
       await route.connection.unary(HealthPaths.Check, new Uint8Array(0), options);
     } catch (error) {
-      // A lost connection or an idle client says nothing about the member's health.
+      // A probe that we canceled, or whose connection was lost, says nothing about the member's
+      // health.
       if (error === CONTEXT_CANCELED || !route.isReady) return;
-      // Any other error still proves that the member is responding.
+      // Only these two errors make the member unhealthy. Any other error proves that it is
+      // responding.
       if (error === UNRESPONSIVE || isError(error, Errors.NoLeader))
         healthError = error as RpcError;
     }
@@ -202,7 +208,8 @@ export class HealthChecker {
     state.lastProbeEndedMs = nowMs;
     if (healthError === undefined) {
       state.lastHealthyMs = nowMs;
-      // The member is healthy, so the problem was the previous connection.
+      // The member responds on the new connection, so the earlier timeout was caused by the old
+      // connection. Close the old connection.
       if (route.healthError === UNRESPONSIVE) route.connection.endRenewed?.();
     } else if (route.healthError === undefined) {
       state.unhealthySinceMs = nowMs;
@@ -237,7 +244,8 @@ export class HealthChecker {
       this.#probeState(other).lastHealthyMs >= unhealthySinceMs;
     const hasNoAlternative = !this.#routes.some(isAlternative);
     const sinceMs = Math.max(unhealthySinceMs, reconnectedMs);
-    // Do nothing if the error was observed on the previous connection.
+    // Do nothing until the connection is ready and a probe has ended since the last reconnect.
+    // Until then, `healthError` describes the previous connection.
     if (!route.isReady || evaluatedMs < reconnectedMs) return;
     if (hasNoAlternative && nowMs - sinceMs < backoffMs) return;
     if (hasNoAlternative) {

@@ -123,7 +123,8 @@ export class Kv {
   async rangeStreamed(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
     const merged = newRangeResponse();
     for await (const chunk of this.rangeStream(request, options)) {
-      // Not push(...kvs), because a chunk may exceed the limit on function arguments.
+      // Do not use push(...kvs), because a chunk may have more keys than a function call may have
+      // arguments.
       for (const kv of chunk.kvs) merged.kvs.push(kv);
       merged.header = chunk.header ?? merged.header;
       merged.more ||= chunk.more;

@@ -67,7 +67,8 @@ const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveRespon
   effect: "read",
   async exchange(stream, message) {
     try {
-      // Do not half-close, because etcd's grpc-proxy would then drop the response.
+      // Keep the sending side of the stream open. If it were closed, etcd's grpc-proxy would drop
+      // the response.
       stream.send(message);
       const response = await stream.next();
       if (response === undefined) throw new RpcError(Code.Unavailable, "EOF");

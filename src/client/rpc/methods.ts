@@ -24,7 +24,10 @@ export function streamMethod<Request, Response>(
   };
 }
 
-/** Returns the definition of a method with one request and one response. */
+/**
+ * Returns the definition of a method with one request and one response. A method whose `effect` is
+ * "read" is always safe to retry.
+ */
 export function unaryMethod<Request, Response>(
   path: string,
   effect: "read" | "write",
@@ -34,7 +37,11 @@ export function unaryMethod<Request, Response>(
   return { ...streamMethod(path, request, response), effect };
 }
 
-/** Makes a call that returns a stream of responses. @throws RpcError */
+/**
+ * Makes a server-streaming call. If the auth token is rejected before the first response, the call
+ * is retried.
+ * @throws RpcError
+ */
 export async function* serverStream<Request, Response>(
   engine: Calls,
   method: StreamMethod<Request, Response>,

@@ -79,7 +79,8 @@ export class Session {
     const { id, ttl } = await (lease === undefined
       ? service.leaseGrant({ ttl: ttlSeconds }, call)
       : service.leaseKeepAliveOnce(lease, call));
-    // If the call waited through an outage, the lease's age is unknown, so renew it now.
+    // If the call was slow, for example because of an outage, it is unknown when the lease's TTL
+    // started, so renew the lease now.
     if (engine.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
       sinceMs = engine.clock.monotonicMs();
       await service.leaseKeepAliveOnce(id, call);
@@ -92,7 +93,10 @@ export class Session {
     return this.lease.toString(16);
   }
 
-  /** Aborts when the session ends for any reason. Pass it to calls that depend on the lease. */
+  /**
+   * A signal that is aborted when the session ends for any reason. Pass it to calls that depend on
+   * the lease.
+   */
   get signal(): AbortSignal {
     return this.#ended.signal;
   }
@@ -115,8 +119,8 @@ export class Session {
   }
 
   /**
-   * Revokes the lease and deletes its keys, retrying through outages. Later calls return the result
-   * of the first.
+   * Revokes the lease and deletes its keys, retrying for up to one TTL if the cluster is
+   * unavailable. Later calls return the result of the first.
    * @throws RpcError
    */
   close(): Promise<void> {

@@ -10,8 +10,9 @@
 //   drained the buffer.
 // - A stream keeps the token with which it was opened. When the server rejects that token, new
 //   watchers go to a new stream.
-// - Progress requests are not supported. The response covers the whole stream and can overtake the
-//   history of a watcher that was created meanwhile, which would then skip events.
+// - Progress requests are not supported. A progress response applies to the whole stream. It can
+//   arrive before the past events of a watcher that was created after the request. That watcher
+//   would consider itself up to date, and would skip those events if it had to resume.
 
 import { Fifo } from "../../base/fifo.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
@@ -33,9 +34,10 @@ const RESPONSE_OVERHEAD_BYTES = 4096;
 const EVENT_OVERHEAD_BYTES = 256;
 
 /**
- * Responses are matched to create requests by their order. etcd's grpc-proxy may reorder them, so
- * create requests are sent one at a time until we know that the server is not that proxy. We detect
- * the proxy by its watch IDs: it ignores the large IDs that we choose and counts from 0.
+ * The first watch ID that we request. Responses are matched to create requests by their order.
+ * etcd's grpc-proxy may reorder them, so create requests are sent one at a time until we know that
+ * the server is not that proxy. We detect the proxy by its watch IDs: it ignores the large IDs that
+ * we choose and counts from 0.
  */
 const FIRST_WATCH_ID = 2 ** 30;
 const MAX_PIPELINED_CREATES = 100;
@@ -110,7 +112,10 @@ export class WatchSubscription {
     this.#wake();
   }
 
-  /** Leaves the stream. Buffered responses are still delivered, then the error if there is one. */
+  /**
+   * Removes this subscription from the shared stream. Buffered responses are still delivered, then
+   * the error if there is one.
+   */
   end(error?: unknown): void {
     if (this.#isEnded) return;
     this.#isEnded = true;
@@ -123,7 +128,9 @@ export class WatchSubscription {
 
 /** A gRPC stream that stays open for as long as it has subscriptions. */
 class SharedStream {
-  /** Resumes reading after backpressure. */
+  /**
+   * Resumes reading from the stream if it was paused because its only watcher's buffer was full.
+   */
   wake: () => void = () => {};
   readonly #engine: CallEngine;
   readonly #pool: StreamPool;
@@ -175,7 +182,9 @@ class SharedStream {
       if (response.created) this.#onCreated(response);
       else if (subscription?.isFull) subscription.end();
       else subscription?.push(response);
-      // A sole watcher cannot stall others, so apply backpressure through flow control instead.
+      // If the stream has only one watcher, pausing it stalls no other. So when that watcher's
+      // buffer is full, stop reading instead of ending its subscription. HTTP/2 flow control then
+      // slows the server down.
       while (subscription?.isFull && this.#isAlone(subscription)) {
         await new Promise<void>((resolve) => {
           this.wake = resolve;

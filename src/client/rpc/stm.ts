@@ -11,7 +11,7 @@
 //    ▲                                     │             ─► failure: reread keys   } ─┐
 //    └──────────── with the values just read ◄────────────────────────────────────────┘
 //
-//   isolation              reads                                   compared
+//   isolation              reads                                   compared at commit
 //   serializable snapshot  all at the first read's revision        read keys, written keys
 //   serializable           all at the first read's revision        read keys
 //   repeatable reads       each key once, at its latest revision   read keys
@@ -47,9 +47,9 @@ interface TransactOptions extends CallOptions {
   /** Keys that the function will read: fetched with one call before it runs. */
   readonly prefetch?: readonly (string | Uint8Array)[] | undefined;
   /**
-   * Called with a conflicting key before each retry, which then rereads all keys. If the callback
-   * throws, the transaction is aborted. If there is no callback, the retry starts immediately and
-   * uses the values that the failed commit returned.
+   * Called with a conflicting key before each retry. The retry then reads all keys from the server
+   * again. If the callback throws, the transaction is aborted. If there is no callback, the retry
+   * starts immediately and uses the values that the failed commit returned.
    */
   readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
   /** Returns additional conditions for the commit, such as holding a lock. */
@@ -150,7 +150,10 @@ class Attempt implements Stm {
   readonly #writes = new Map<string, Write>();
   /** The revision of the first read, or 0 if nothing has been read yet. */
   #firstRevision = 0;
-  /** The first read while it is in flight. Other reads wait for its revision. */
+  /**
+   * Set while the first read is in flight. Other reads wait for it, because they must use its
+   * revision.
+   */
   #firstRead: Promise<void> | undefined;
 
   constructor(engine: CallEngine, options: TransactOptions, rereadValues: ReadSet) {
@@ -276,8 +279,8 @@ class Attempt implements Stm {
   }
 
   /**
-   * Reads at the pinned revision are linearizable, because they may go to a member that has not
-   * applied that revision yet.
+   * Returns the read options for the isolation level. Reads at the revision of the first read must
+   * be linearizable, because they may go to a member that has not applied that revision yet.
    */
   #rangeOptions(): { revision?: number; serializable?: boolean } {
     if (!this.#isSerializable) return { serializable: true };

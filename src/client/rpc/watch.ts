@@ -28,7 +28,10 @@ export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"],
 
 export type WatchStream = MessageStream<WatchRequestInit, WatchResponse>;
 
-/** Returns the token error that caused a cancellation, if any. */
+/**
+ * Returns the auth token error that a watcher's cancel reason describes, or undefined if the
+ * watcher was canceled for another reason.
+ */
 export function parseTokenError(reason: string): RpcError | undefined {
   return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
 }

@@ -21,7 +21,7 @@ import { parseTokenError, type WatchCreate, type WatchStream, watchMethod } from
 interface WatcherOptions extends CallOptions {
   /**
    * Use the client's shared stream (shared-watch.ts) instead of a dedicated one. Such a watcher
-   * cannot request progress.
+   * cannot request progress notifications.
    */
   readonly isShared?: boolean | undefined;
 }
@@ -47,7 +47,7 @@ const REOPEN_BACKOFF_MS = 100;
 function isTransient(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
   if (!(error instanceof RpcError)) return false;
   if (isError(error, Errors.NoLeader)) return requireLeader !== true;
-  // If the watcher has no timeout, the deadline came from authentication.
+  // If the watcher has no timeout of its own, it was the Authenticate call that timed out.
   if (error.code === Code.DeadlineExceeded) return timeoutMs === undefined;
   return error.code === Code.Unavailable || error.code === Code.Internal;
 }
@@ -92,7 +92,10 @@ export class Watcher {
     return this.#nextRevision;
   }
 
-  /** How long the watcher may have been missing changes, in milliseconds, or 0 while it is live. */
+  /**
+   * How long the watcher may have been missing changes, in milliseconds, or 0 while it is connected
+   * and a member is healthy.
+   */
   get staleMs(): number {
     const { clock, unhealthyMs } = this.#engine;
     // A member without a leader accepts watchers but receives no changes.
@@ -100,8 +103,9 @@ export class Watcher {
   }
 
   /**
-   * Returns the next response: events, progress, or `canceled` and then undefined. A permanent
-   * stream error is also reported as `canceled`. Returns undefined when the client is closed.
+   * Returns the next response, which has events, is a progress notification, or has `canceled` set.
+   * A permanent stream error is also reported as a `canceled` response. Returns undefined after a
+   * `canceled` response, and when the client is closed.
    */
   async next(): Promise<WatchResponse | undefined> {
     while (!this.#isClosed) {
@@ -136,7 +140,7 @@ export class Watcher {
   }
 
   /**
-   * Requests a response without events, which the server sends once it has delivered all events.
+   * Requests a progress notification. The server sends it once this watcher has caught up.
    */
   requestProgress(): void {
     this.#wantsProgress = true;
@@ -158,8 +162,8 @@ export class Watcher {
   }
 
   /**
-   * Sends a pending progress request. Waits until the watcher is created, because the server would
-   * ignore an earlier request.
+   * Sends a pending progress request. The request stays pending until the server has created the
+   * watcher, because the server would ignore it before that.
    */
   #sendProgressRequest(): void {
     if (!this.#wantsProgress || !this.#isCreated) return;

@@ -62,7 +62,7 @@ export async function putAll<Value, Input>(
   const signal = anySignal(options.signal, scope.options.defaults.signal);
   if (signal === undefined) return writeAll(scope, pairs, options);
   signal.throwIfAborted();
-  // Reject on abort without waiting for the source, which may never yield another pair.
+  // Reject on abort without waiting for the `pairs` iterable, which may never yield another pair.
   return new Promise((resolve, reject) => {
     const abort = (): void => reject(signal.reason);
     onAbort(signal, abort);

@@ -3,7 +3,8 @@
 //
 // A watch on rarely changing keys resumes from an old revision, which may have been compacted even
 // though no watched key changed. To avoid a spurious `Compacted` error, the watch tracks the
-// expected key count. It skips the compacted range if the count matches and no key was modified:
+// expected key count. After a compaction, it reads the watched keys at the compact revision. If the
+// count matches and no key was modified, it resumes after that revision. For example:
 //
 //   12 keys at revision 100 ─► 1 created at 105 ─► outage, history compacted up to 900
 //     ─► 13 keys at 900, none modified after 105 ─► resume from 901
@@ -22,7 +23,7 @@ import { anySignal, type DecodeOptions, type Scope } from "./scope.ts";
 
 const END: IteratorReturnResult<void> = { done: true, value: undefined };
 
-/** Maximum backoff after the post-compaction check fails. */
+/** Maximum delay before the watch restarts if a read in `#resumeAfterCompaction` fails. */
 const RETRY_MS = 200;
 
 /** Options for `Store.watch` and `Store.watchKey`. */
@@ -31,7 +32,7 @@ export interface WatchOptions extends DecodeOptions {
   readonly from?: number | undefined;
   /** Includes the previous value in each change. */
   readonly previous?: boolean | undefined;
-  /** Ends the watch; the loop then throws the signal's reason. */
+  /** Ends the watch. A `for await` loop over the watch then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -46,7 +47,10 @@ export type Change<Value = string> =
       readonly type: "put";
       readonly key: string;
       readonly value: Value;
-      /** Undefined for a new key, for an invalid value, and if `previous` was not requested. */
+      /**
+       * The value before this change. Undefined if the key is new, if the old value cannot be
+       * decoded, or if the `previous` option is not set.
+       */
       readonly previous: Value | undefined;
       readonly revision: number;
     }
@@ -58,7 +62,9 @@ export type Change<Value = string> =
       readonly revision: number;
     };
 
-/** Replaces `AsyncIterableIterator`, which has only one type parameter before TypeScript 5.6. */
+/**
+ * Used instead of `AsyncIterableIterator`, which has only one type parameter before TypeScript 5.6.
+ */
 type ChangeIterator<Value> = AsyncIterator<Change<Value>, void, undefined> &
   AsyncIterable<Change<Value>>;
 
@@ -259,7 +265,10 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     } as Change<Value>;
   }
 
-  /** Ignores an invalid previous value, because it was already reported when it was written. */
+  /**
+   * Decodes the previous value. A decoding error is ignored, because it was already reported for
+   * the change that wrote the value.
+   */
   #previous(prevKv: KeyValue | undefined): Value | undefined {
     try {
       return prevKv && this.#scope.decode(prevKv.key, prevKv.value);

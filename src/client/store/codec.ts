@@ -64,9 +64,9 @@ export type SchemaResult<Value> =
 /**
  * Creates a codec for JSON documents.
  *
- * A schema validates both reads and writes, and its input and output types may differ (for example,
- * a `Date` that is stored as a string). A function validates only reads. Without an argument,
- * values are cast to `Value` unchecked.
+ * If the argument is a schema, it validates both reads and writes, and its input and output types
+ * may differ (for example, a `Date` that is stored as a string). If the argument is a function, it
+ * validates only reads. Without an argument, values are cast to `Value` unchecked.
  *
  * @example
  * const User = z.object({ name: z.string(), since: z.coerce.date() });
@@ -78,7 +78,7 @@ export function json<Value>(check?: (value: unknown) => Value): Codec<Value>;
 export function json<Value, Input>(
   validator?: Schema<Value, Input> | ((value: unknown) => Value),
 ): Codec<Value, Input> {
-  // Some schemas are also callable, so `typeof` cannot distinguish the two.
+  // Some schemas are also callable, so `typeof` cannot distinguish a schema from a function.
   const isSchema = validator !== undefined && "~standard" in validator;
   const read = isSchema ? (value: unknown) => validate(validator, value) : validator;
   return {

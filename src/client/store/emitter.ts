@@ -41,7 +41,10 @@ export class Emitter<Events> {
     this.off(name, listener);
   }
 
-  /** Calls the listeners. Their errors become unhandled rejections and do not reach the caller. */
+  /**
+   * Calls the listeners. An error that a listener throws becomes an unhandled rejection and does
+   * not reach the caller.
+   */
   emit<Name extends keyof Events>(name: Name, event: Events[Name]): void {
     for (const call of [...(this.#listeners.get(name)?.values() ?? [])]) {
       try {

@@ -24,14 +24,14 @@ const AMBIGUOUS_CODES: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   "TimeoutDueToConnectionLost",
   "TimeoutDueToLeaderFail",
   "TimeoutWaitAppliedIndex",
-  // This can be the last error of a retried write whose earlier attempt was applied.
+  // A retried write can end with this error even though an earlier attempt was applied.
   "NoLeader",
 ]);
 
 /**
  * Wraps an RpcError in an EtcdError and returns other errors unchanged. The message starts with
- * `operation`, as in `put "a": etcdserver: …`. `cause` is the canonical server error, so it can be
- * compared by identity: `error.cause === Errors.Compacted`.
+ * `operation`, as in `put "a": etcdserver: …`. The `cause` of a known server error is its constant
+ * in `Errors`, so it can be compared by identity: `error.cause === Errors.Compacted`.
  */
 export function toEtcdError(thrown: unknown, operation: string, effect: "read" | "write"): unknown {
   if (!(thrown instanceof RpcError)) return thrown;

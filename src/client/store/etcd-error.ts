@@ -1,4 +1,4 @@
-// The error type for all client calls. It is a real Error, so its stack points to the call site.
+// The error type for all client calls. It extends Error, so its stack points to the call site.
 
 import type { ErrorName } from "../../wire/errors.ts";
 import type { Code } from "../../wire/status.ts";

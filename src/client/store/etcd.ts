@@ -22,7 +22,10 @@ export interface EtcdEvents {
   readonly connected: { readonly endpoint: string };
   /** The client has lost the connection to a member; it reconnects automatically. */
   readonly disconnected: { readonly endpoint: string; readonly reason: string };
-  /** A registration has lost its lease; the client registers the key again. */
+  /**
+   * A registration (a key that the client keeps alive with a lease) has lost its lease; the client
+   * registers the key again.
+   */
   readonly leaseLost: { readonly key: string; readonly lease: string };
 }
 

@@ -26,11 +26,15 @@ import type { Store } from "./store.ts";
 import { type LeaseOptions, releaseSession, wholeSeconds } from "./ttl.ts";
 
 /**
- * Creates a store. It is passed as a parameter, because importing `Store` here would be circular.
+ * A function that creates a store. Callers pass it in, because importing the `Store` class here
+ * would be circular.
  */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
-/** The default lease TTL survives a Raft leader change but still allows a prompt failover. */
+/**
+ * Long enough for a lease to outlast a Raft leader change, but short enough for another client to
+ * take over promptly if the owner dies.
+ */
 const DEFAULT_TTL_SECONDS = 15;
 
 /** Backoff after an attempt fails because of an outage. */
@@ -86,8 +90,9 @@ export class Ownership<Value = string, Input = Value> {
    * @throws EtcdError `LockLost` if ownership was lost while `run` was running
    */
   async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
-    // The lock must not pass to another client while the callback is running, so a closing client
-    // waits for the callback instead of revoking the lease.
+    // The lock must not pass to another client while `run` is running. A client that is closed
+    // calls `close` on everything in `leases`, which would revoke the session's lease. So replace
+    // the session there with an entry whose `close` only waits for `run` and the release.
     this.#session.detach();
     const { leases } = this.#session.engine;
     const work = this.#runAndRelease(run);
@@ -177,6 +182,7 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
       const first = await firstInQueue({ engine }, prefix + name, call);
       if (first === undefined)
         return enter(scope, name, options, call, (candidate) => candidate.tryEnter(call));
+      // Throws if the key that holds the lock has no lease, because it would never expire.
       rejectUnleased(first);
       return undefined;
     });
@@ -191,7 +197,7 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
 /** The argument that `Election.lead` passes to its callback. */
 export class Leadership<Value = string, Input = Value> extends Ownership<Value, Input> {
   /**
-   * Proclaims a new value without another election.
+   * Changes the leader's value, which observers of the election see, without another election.
    * @throws EtcdError
    */
   readonly proclaim: (value: Input) => Promise<void>;

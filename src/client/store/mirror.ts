@@ -22,7 +22,7 @@ import { anySignal, type DecodeOptions, type OnInvalid, quote, type Scope } from
 
 /** Options for `Store.mirror`. */
 export interface MirrorOptions extends DecodeOptions {
-  /** Closes the mirror. */
+  /** Aborting this signal closes the mirror. */
   readonly signal?: AbortSignal | undefined;
   /**
    * How to handle an entry that cannot be decoded. With "throw", `mirror` rejects if the initial
@@ -190,7 +190,8 @@ export class Mirror<Value = string>
 
   /**
    * Applies changes until the watch ends. Unlike `ChangeStream`, it never resumes past compacted
-   * revisions, because a restore may have reverted values. The caller reloads instead.
+   * revisions, because the cluster may have been restored from a backup, which reverts values. The
+   * caller reloads all keys instead.
    */
   async #watch(onStart: () => void): Promise<void> {
     const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
@@ -199,7 +200,8 @@ export class Mirror<Value = string>
     void this.#watcher.created.then(onStart);
     for await (const response of this.#watcher) {
       if (response.canceled) throw watchCancelError(response, `watch ${quote(this.#prefix)}`);
-      // A revision never spans two responses.
+      // Apply the events one revision at a time. The events of a revision are never split across
+      // two responses.
       const { events } = response;
       for (let from = 0, to = 1; from < events.length; to++) {
         const revision = events[from]!.kv!.modRevision;

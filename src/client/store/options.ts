@@ -1,6 +1,7 @@
-// Validates options at run time. Types do not protect plain JavaScript, and an ignored option fails
-// silently: `{ ttl: 60 }` would never expire, and `{ tls: true }` would send the password in
-// plaintext.
+// Validates options at run time. Types do not protect plain JavaScript, and ignoring an unknown
+// option would be a silent failure. For example, neither `ttl` nor `tls` is a valid option: a key
+// written with `{ ttl: 60 }` would never expire, and a client created with `{ tls: true }` would
+// send the password in plaintext.
 
 /** What an option accepts. */
 interface OptionType {
@@ -21,7 +22,10 @@ function oneOf(...choices: readonly unknown[]): OptionType {
   return { expected, accepts: (value) => choices.includes(value) };
 }
 
-/** Checks the shape, because a class from another realm or a polyfill fails `instanceof`. */
+/**
+ * Accepts any object that has `property`. `instanceof` would reject an instance that comes from
+ * another realm or from a polyfill.
+ */
 function objectWith(property: string, expected: string): OptionType {
   return {
     expected,

@@ -1,9 +1,11 @@
 // An ephemeral key for service discovery, which exists for as long as this process runs. The client
 // recreates the key if it is deleted or if its lease expires during an outage.
 //
-//   lease ─► put ─► registered ─┬─ lease lost ─► lease ─► put ─► …
-//                    ▲          └─ key deleted ─► put ─┐
-//                    └──────────────────────────────────┘
+//   grant lease ─► put key ─► registered
+//        ▲            ▲         │    │
+//        │            └─────────┘    │
+//        │            key deleted    │
+//        └──────── lease lost ───────┘
 
 import { Session } from "../rpc/session.ts";
 import { ChangeStream } from "./change-stream.ts";
@@ -31,7 +33,10 @@ const DEFAULT_TTL_SECONDS = 15;
 
 /** Maximum backoff between attempts to re-register. */
 const RETRY_MS = 1_000;
-/** Backoff after a failed watch. It is long because the user may have only write permission. */
+/**
+ * Backoff after a failed watch. It is long because the watch will keep failing if the user has only
+ * write permission.
+ */
 const WATCH_RETRY_MS = 5_000;
 /** How often `update` polls for re-registration. */
 const UPDATE_POLL_MS = 50;
@@ -201,7 +206,8 @@ export class Registration<Input = string> {
       Session.open(this.#scope.options, { ttlSeconds, call: { ...call, idempotent: true } }),
     );
     try {
-      // Until #session is set, a concurrent `update` relies on this loop to write its value.
+      // A concurrent `update` does not write its value until #session is set, so repeat the put
+      // until the latest value has been sent.
       for (let sent: Uint8Array | undefined; sent !== this.#value; ) {
         sent = this.#value;
         await this.#put(session, options);

@@ -95,9 +95,9 @@ export interface Entry<Value = string> {
 export const DEFAULT_TIMEOUT_MS = 10_000;
 
 /**
- * Members lag behind each other by a few milliseconds under load. A read at a revision that one
- * member reported fails with `FutureRev` on a member that has not applied it yet, so such reads are
- * retried.
+ * The maximum delay before a read is retried on a lagging member. Members lag behind each other by
+ * a few milliseconds under load. A read at a revision that one member reported fails with
+ * `FutureRev` on a member that has not applied it yet, so such reads are retried.
  */
 const LAG_BACKOFF_MS = 100;
 const MAX_LAG_ATTEMPTS = 10;
@@ -236,8 +236,10 @@ export class Scope<Value, Input> {
   }
 
   /**
-   * Runs one RPC with the store's defaults. Errors are created here, after the await, so that their
-   * stack includes the application's call site.
+   * Runs one RPC with the store's defaults. `verb` and `key` describe the operation in error
+   * messages. `effect` selects how a failure is classified, and only a "read" is retried after
+   * `FutureRev`. Errors are created here, after the await, so that their stack includes the
+   * application's call site.
    * @throws EtcdError, or the signal's reason
    */
   async call<Result>(
@@ -352,7 +354,10 @@ function text(cause: unknown): string {
   return cause instanceof Error ? cause.message : String(cause);
 }
 
-/** Combines two distinct signals, or returns undefined. The caller must `release` the result. */
+/**
+ * Combines two signals. Returns undefined if either is missing or they are the same signal. The
+ * caller must `release` the result.
+ */
 function joinSignals(
   first: AbortSignal | undefined,
   second: AbortSignal | undefined,

@@ -1,6 +1,7 @@
 // The high-level key-value API. A store is a view of the keys under one prefix, with one codec.
-// Namespaces, typed stores and the fenced store of a lock are all `Store`s. They differ only in
-// their `Scope`, which holds the prefix, the codec, the default options and any fencing condition.
+// `namespace()`, `typed()` and a lock's `store` property all provide `Store`s. These differ only in
+// their `Scope`, which holds the prefix, the codec, the default options and, for a lock's store,
+// the fencing condition that makes writes fail once the lock is lost.
 //
 // Gets, unconditional puts and deletes are sent before the method returns, so they reach the server
 // in call order.
@@ -130,8 +131,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Returns the values of any number of keys, in order and from a single revision. An element is
-   * undefined if its key does not exist or was skipped by `onInvalid`.
+   * Returns the values of any number of keys, in the order of `keys` and from a single revision. An
+   * element is undefined if its key does not exist, or if its value cannot be decoded and the
+   * `onInvalid` option skips such values.
    * @throws EtcdError
    */
   async getMany(
@@ -422,7 +424,7 @@ export class Store<Value = string, Input = Value> {
     return transaction(this.#scope, run, options);
   }
 
-  /** Returns a key as the server stores it, without decoding its value. */
+  /** Returns a key's raw `KeyValue`, without decoding its value, or undefined if it is missing. */
   async #readKey(key: Key, options: ReadOptions | undefined): Promise<KeyValue | undefined> {
     return (await this.#readRange("get", key, { key: this.#scope.key(key) }, options)).kvs[0];
   }

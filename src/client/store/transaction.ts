@@ -1,5 +1,6 @@
 // Optimistic transactions for stores. Adds prefixes, codecs, lock fencing, a deadline and conflict
-// backoff to the software transactional memory in ../rpc/stm.ts.
+// backoff to the software transactional memory in ../rpc/stm.ts. Lock fencing means that a write
+// through a store obtained from a lock (a fenced store) succeeds only while the lock is still held.
 
 import { Errors } from "../../wire/errors.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
@@ -40,8 +41,9 @@ const MAX_CONFLICT_BACKOFF_MS = 200;
 /** One invocation of the transaction callback. */
 class Invocation {
   /**
-   * The scopes of the fenced stores (see `Ownership.store`) that the callback has used, indexed by
-   * their fencing conditions.
+   * Has an entry for each fenced store (see `Ownership.store`) that the callback has used. The key
+   * is the condition that checks that the lock is still held, and the value is the store's `Scope`
+   * (its prefix, codec and options).
    */
   readonly fencedScopes: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
@@ -171,7 +173,8 @@ export async function transaction<Value, Input, Result>(
   let leaveQueue: () => void = () => {};
   const onConflict = async (key: Uint8Array): Promise<void> => {
     leaveQueue();
-    // Distinguish a lost lock from a conflict: an empty fenced write throws `LockLost`.
+    // A lost lock also makes the commit fail like a conflict. To tell them apart, send an empty
+    // write through each fenced store, which throws `LockLost` if its lock was lost.
     for (const fencedScope of current.fencedScopes.values()) {
       await new Writes(fencedScope).write("transaction in", prefix, [], [], {
         ...options,
@@ -218,7 +221,10 @@ export async function transaction<Value, Input, Result>(
   });
 }
 
-/** Returns a store's scope. For a forwarding wrapper (`useEtcd`), returns the delegate's scope. */
+/**
+ * Returns a store's scope. The test helper `useEtcd` returns a wrapper that forwards to a real
+ * store. For such a wrapper, this returns the real store's scope.
+ */
 function scopeOf<Value, Input>(store: Store<Value, Input>): Scope<Value, Input> {
   const scope = scopes.get(store) ?? scopes.get(store.namespace(""));
   if (scope === undefined) throw new TypeError("transaction: the argument is not a Store");

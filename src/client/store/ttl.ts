@@ -15,7 +15,10 @@ import { type Deadline, formatLeaseId, type Key, type RequestOptions, Scope } fr
 
 /** Options for locks, elections and shared leases. */
 export interface LeaseOptions {
-  /** The lease TTL in seconds, which is how long it outlives this process. Default: 15. */
+  /**
+   * The lease TTL in seconds, which is how long the lease survives if this process stops renewing
+   * it. Default: 15.
+   */
   readonly ttlSeconds?: number | undefined;
   /** Stops waiting; the call then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
@@ -34,8 +37,8 @@ export function wholeSeconds(ttlSeconds: number): number {
 
 /**
  * Revokes a session's lease. If the call times out, the revocation continues in the background.
- * Ignores the store's signal, because an application that is shutting down must still release its
- * locks.
+ * Ignores the store's default abort signal, because an application that is shutting down must still
+ * release its locks.
  * @throws EtcdError
  */
 export function releaseSession(
@@ -64,8 +67,9 @@ interface TtlWrite {
  * rewriting a key renews its current lease instead. However, the current lease could also belong to
  * a lock, a registration or other keys. To recognize a lease that is safe to renew, the high 32
  * bits of each ID granted here are a checksum of the keys and the TTL. The low 32 bits are random,
- * because equal keys in different proxy namespaces must not share a lease. We do not revoke the
- * previous lease, because that would delete any key that another client has just attached to it.
+ * because keys with the same name in different grpc-proxy namespaces must not share a lease. When
+ * we do grant a new lease, we do not revoke the previous one, because that would delete any key
+ * that another client has just attached to it.
  */
 export async function ttlLease(
   scope: Scope<unknown, never>,
@@ -79,6 +83,7 @@ export async function ttlLease(
   const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
   // Keep the lease ID positive and nonzero.
   const tag = BigInt(checksum >>> 1 || 1);
+  // "lease for" precedes the key name in error messages. "read" marks the calls as safe to retry.
   const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
     scope.call("lease for", name, "read", deadline.remaining(), run);
   try {
@@ -104,8 +109,8 @@ export async function ttlLease(
 }
 
 /**
- * Returns the lease of the write's first key. Returns 0 if the write's conditions are false, so
- * that a rejected write does not renew the lease.
+ * Returns the lease ID of the write's first key. Returns 0 if the write's comparisons fail, so that
+ * a rejected write does not renew the lease.
  */
 async function currentLease(
   kv: Kv,
@@ -124,7 +129,7 @@ async function currentLease(
 
 /**
  * Returns the remaining TTL of a key's lease in seconds, after renewing the lease if `shouldRenew`
- * is true.
+ * is true. Returns Infinity if the key has no lease, and undefined if the key does not exist.
  */
 export async function timeToLive(
   scope: Scope<unknown, never>,
@@ -176,6 +181,7 @@ export class SharedLease {
   ): Promise<SharedLease> {
     const { engine, prefix } = scope.options;
     const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
+    // "lease in" precedes the prefix in error messages.
     const session = await scope.call("lease in", prefix, "write", options, (call) =>
       Session.open({ engine }, { ttlSeconds, call: { ...call, idempotent: true } }),
     );

@@ -186,7 +186,8 @@ export class Writes<Value, Input> {
       if (result === false) await revoke();
       return result;
     } catch (error) {
-      // An abort reason says nothing about the write's outcome, even if it is an EtcdError.
+      // After an abort, the error may be the signal's abort reason. That does not show whether the
+      // write was applied, even if it is an EtcdError, so the lease must not be revoked.
       const signals = [options?.signal, this.#scope.options.defaults.signal];
       const isAborted = signals.some((signal) => signal?.aborted);
       if (isEtcdError(error) && !error.outcomeUnknown && !isAborted) await revoke();

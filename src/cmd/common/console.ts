@@ -18,7 +18,10 @@ export const CARRIAGE_RETURN = "\udc0d";
 /** C0 and C1 controls except for tab and newline, and the two placeholders above. */
 const CONTROLS = /[^\P{Cc}\t\n]|[\udc0d\udc1b]/gu;
 
-/** Escapes controls in JSON's notation, so that JSON output keeps its meaning. */
+/**
+ * Escapes control characters in JSON's notation, so that JSON output keeps its meaning. The two
+ * placeholders become the real control characters.
+ */
 function escapeControls(text: string): string {
   return text.replace(CONTROLS, (control) => {
     if (control === ESCAPE) return "\x1b";
@@ -71,7 +74,7 @@ export function toBytes(output: OutputChunk | readonly OutputChunk[]): Uint8Arra
   return Buffer.concat(output.map(toBytes));
 }
 
-/** Buffered, non-blocking access to standard input. */
+/** Buffered, asynchronous access to standard input. */
 class Input {
   #buffer: Uint8Array = new Uint8Array(0);
   #hasEnded = false;

@@ -41,7 +41,9 @@ export function parseFormat(text: string): Format {
 
 export type View = { readonly [F in Format]?: (style: Style) => readonly OutputChunk[] };
 
-/** Returns the views that can be derived from the message type alone: JSON and protobuf. */
+/**
+ * Returns the render functions that can be derived from the message type alone: JSON and protobuf.
+ */
 export function messageView<M>(
   message: M,
   descriptor: MessageDescriptor<M>,
@@ -244,8 +246,8 @@ export function tableView(
 }
 
 /**
- * Returns the view of a write. The simple format prints `sentence`, and the other formats print the
- * response.
+ * Returns the `View` for a command that changes something. The simple format prints `sentence`, and
+ * the other formats print the response.
  */
 export function changeView<M extends { header: ResponseHeader | undefined }>(
   message: M,

@@ -2,7 +2,7 @@ import { parseDuration } from "../../cli/go-text.ts";
 import { unixMsOfIso } from "../../io/system-clock.ts";
 import { badArguments } from "./exit.ts";
 
-/** The time zone is required, because a guess could be off by hours. */
+/** The time zone is required, because assuming the wrong zone would shift the time by hours. */
 const RFC_3339 = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/;
 
 /**

@@ -14,6 +14,7 @@ import { Interrupts } from "./session/interrupts.ts";
 
 const tree = rootCommand();
 
+/** Returns the name of the command that `words` select, for the code cache in bin/load.cjs. */
 export function commandOf(words: readonly string[]): string {
   return commandName(tree.root, words);
 }

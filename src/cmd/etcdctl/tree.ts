@@ -5,8 +5,8 @@ import { FlagSet } from "../../cli/flag-set.ts";
 import type { CtlSession } from "./session/ctl-session.ts";
 
 /**
- * Returns the top-level commands, in the order of "Did you mean" suggestions. Each call returns new
- * objects, because flags hold the values of one command line.
+ * Returns the top-level commands, in the order in which "Did you mean" suggestions list them. Each
+ * call returns new objects, because flags hold the values of one command line.
  */
 export function topLevelCommands(): Command<CtlSession>[] {
   const endpointFlags = new FlagSet();
@@ -479,7 +479,11 @@ const throttle: readonly Command<CtlSession>[] = [
   },
 ];
 
-/** Keeps our commands from changing etcd's abbreviations and "Did you mean" suggestions. */
+/**
+ * Settings shared by the commands that Quorate adds. They keep these commands from making
+ * abbreviations of etcd's commands ambiguous, and from changing the "Did you mean" suggestions for
+ * misspellings of etcd's commands.
+ */
 const quorateCommand = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
 const quorateCommands: readonly Command<CtlSession>[] = [

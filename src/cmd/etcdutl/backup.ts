@@ -1,7 +1,8 @@
 // `etcdutl backup`: lists, verifies and restores the automatic backups in a directory or a bucket.
 //
-// A timeline is one continuous history of revisions. Its files are full backups and segments, which
-// contain the changes that --backup-continuous has archived.
+// A timeline is one continuous history of a cluster. A restore or --force-new-cluster starts a new
+// timeline. A timeline has two kinds of files: full backups and segments. A segment contains Raft
+// entries that --backup-continuous has archived.
 
 import { dirname } from "node:path";
 import { countOf } from "../../base/english.ts";
@@ -57,7 +58,10 @@ function defineArchiveFlags(flags: FlagSet) {
   );
   return {
     timelineId: (): string | undefined => timeline.value || undefined,
-    /** Prints a warning for each unusable file, and adds its path to the `badFiles` of `use`. */
+    /**
+     * Opens the backups at `location` and calls `use` with them. For each file that turns out to be
+     * unusable, it prints a warning and adds the path to the `badFiles` set that `use` receives.
+     */
     async open<Result>(
       session: UtlSession,
       location: string,
@@ -99,8 +103,8 @@ function rangesView(timelines: readonly Timeline[]): View {
       memberIds,
     })),
   );
-  // A revision range has one row for each period that can be restored by time. If it has no such
-  // period, it has one row with the time of its full backup.
+  // Each restorable range of revisions gets one table row for each time period that --to-time can
+  // select. A range without such a period gets one row with the time of its full backup.
   const rows = ranges.flatMap((range) => {
     const { timeline, clusterId, fromRevision, toRevision, periods, memberIds } = range;
     const times = periods.length > 0 ? periods : [{ from: range.fullBackupTime, to: "-" }];

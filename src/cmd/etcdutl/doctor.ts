@@ -243,14 +243,18 @@ The member must be stopped. No files are modified. Exits with 1 if any errors ar
   },
 };
 
-// Database checks. Sizes are computed by a simple scan. The scan is independent of the incremental
-// size accounting of a running member, so that the two results can be cross-checked.
+// Database checks. Sizes are computed by a simple scan of all records. The scan does not use the
+// code with which a running member tracks sizes, so that the two results can be cross-checked.
 
-/** Doctor prints a note if free pages or history make up more than these fractions of the total. */
+/**
+ * Doctor prints a note if free pages exceed the first fraction of the file, or if old revisions
+ * (history) exceed the second fraction of the data.
+ */
 const FREE_RATIO_THRESHOLD = 0.4;
 const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
 
+/** The size of all keys under one prefix that ends with "/", or of all keys if `prefix` is "". */
 interface DirectorySize {
   readonly prefix: string;
   keys: number;
@@ -388,7 +392,8 @@ class RecordScan {
     const view = this.#view;
     viewKeyValue(bytes, start, end, view);
     const key = latin1(bytes, view.keyStart, view.keyEnd);
-    // `snapshot restore --bump-revision` writes an empty record, in etcd as well.
+    // `snapshot restore --bump-revision` writes an empty record, in etcd as well. Like a tombstone,
+    // it has no mod revision to check.
     this.#check(main, sub, tombstone || end === start, key);
     this.#records++;
     if (tombstone) this.#tombstones++;
@@ -439,7 +444,10 @@ class RecordScan {
     this.#lastSub = sub;
   }
 
-  /** Yields the root and each parent prefix of the key, up to PREFIX_LEVELS deep. */
+  /**
+   * Yields the statistics of the empty prefix and of each of the key's prefixes that end with "/",
+   * up to PREFIX_LEVELS deep.
+   */
   *#directoriesOf(key: string): Iterable<DirectorySize> {
     let end = 0;
     for (let level = 0; level <= PREFIX_LEVELS; level++) {

@@ -51,7 +51,10 @@ function hashView({ hash, revision, compactRevision }: KeyValueHash): View {
   };
 }
 
-/** Opens the database read-only. An invalid file fails with the same error as in `openToWrite`. */
+/**
+ * Opens the database read-only. An invalid file causes the same error as in the commands that open
+ * it for writing (`UtlSession.openToWrite`).
+ */
 async function open(session: UtlSession, path: string): Promise<Store> {
   try {
     return await session.openToRead(path);

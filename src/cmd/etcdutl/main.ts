@@ -8,6 +8,7 @@ import { processConsole } from "../common/console.ts";
 import { Interrupts } from "../etcdctl/session/interrupts.ts";
 import { rootCommand, runEtcdutl } from "./root.ts";
 
+/** Returns the name of the subcommand that the arguments select. Called by bin/load.cjs. */
 export function commandOf(words: readonly string[]): string {
   return commandName(rootCommand().root, words);
 }

@@ -49,7 +49,9 @@ function parseTarget(text: string): StorageVersion {
   return target;
 }
 
-/** Returns the stored version, or infers 3.5 from the presence of the term field. */
+/**
+ * Returns the stored version. A database that has a term field but no version field is from 3.5.
+ */
 function detectStorageVersion(
   version: Uint8Array | undefined,
   term: Uint8Array | undefined,

@@ -114,8 +114,9 @@ export async function prepareRestore(
 }
 
 /**
- * Returns the revision bump. As in etcd, it depends only on the flags, because all members must end
- * up at the same revision even if some are restored by etcd's own tool or from a renamed copy.
+ * Returns the amount to add to the snapshot's revision. As in etcd, it depends only on the flags,
+ * because all members must end up at the same revision, even if some are restored by etcd's own
+ * etcdutl or from a renamed copy of the snapshot file.
  * @throws Exit
  */
 function revisionBump({ bumpRevision, markCompacted }: RestoreFlags): number {

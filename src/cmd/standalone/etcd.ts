@@ -1,5 +1,6 @@
 // The entry point of the standalone server binary. It acts as etcdutl if its first argument is
-// "etcdutl", so that the test restore of a backup does not depend on a second binary.
+// "etcdutl", so that the server can verify a backup by restoring it without needing a second
+// binary.
 
 import { readFileSync } from "node:fs";
 import { isatty } from "node:tty";
@@ -9,7 +10,8 @@ const ETCDUTL = "etcdutl";
 
 async function start(): Promise<void> {
   prepareRuntime();
-  // See bin/load.cjs. This must be set before the first task starts the thread pool.
+  // bin/load.cjs explains the size of libuv's thread pool. It must be set before the first task
+  // starts the thread pool.
   process.env["UV_THREADPOOL_SIZE"] ??= "8";
   const isEtcdutl = process.argv[2] === ETCDUTL;
   if (isEtcdutl) process.argv.splice(2, 1);

@@ -1,5 +1,5 @@
 // The main script of the standalone server binary. It runs the embedded bundle of etcd.ts with the
-// code cache from tools/release/code-cache.ts.
+// V8 code cache (precompiled bytecode) from tools/release/code-cache.ts.
 //
 // Node.js can embed a code cache itself (`useCodeCache`), but that cache covers only top-level
 // code. Every start would then parse and compile each function that it calls.
@@ -13,7 +13,8 @@ const loadedModules = new Map<string, { exports: unknown }>();
 
 /**
  * Extends `require` to the modules that tools/bundle.ts leaves out of the main bundle, such as the
- * S3 client. They are separate assets, so that startup does not pay for their code cache.
+ * S3 client. They are separate assets, so that startup does not spend time loading a code cache for
+ * them.
  */
 function requireEmbedded(id: string): unknown {
   if (!id.startsWith("./")) return require(id);

@@ -1,5 +1,5 @@
 // A client for the JSON gateway of the member that served this page. It also holds the session and
-// the connection state as signals.
+// the connection state as Preact signals.
 
 import { batch, computed, effect, signal } from "@preact/signals";
 import { capitalize } from "../format.ts";
@@ -56,7 +56,10 @@ export const loginPrompt = signal<"none" | "required" | "expired">("none");
 export const loginCount = signal(0);
 
 const isWriteMode = document.documentElement.dataset["changes"] === "here";
-/** True after a login, or with --console=write if the browser runs on the member's host. */
+/**
+ * Whether the console allows changes. True if a user is logged in, or if the member runs with
+ * --console=write and the browser runs on the member's host.
+ */
 export const canWrite = computed(() => user.value !== undefined || isWriteMode);
 
 /** When the member last responded (0 for never), and whether a request has failed since. */
@@ -76,8 +79,8 @@ export async function call<T>(method: string, body: object = {}, abort?: AbortSi
 }
 
 /**
- * Calls a streaming method and yields its messages. Returns when `abort` fires or no data has
- * arrived for `idleTimeoutMs`.
+ * Calls a streaming method and yields its messages. Returns when `abort` fires, the stream ends or
+ * no data has arrived for `idleTimeoutMs`.
  *
  * @throws ApiError
  */

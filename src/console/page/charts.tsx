@@ -26,7 +26,9 @@ interface ChartSpec {
   readonly format: (value: number) => string;
   /** True if the samples are counts per interval, which are shown per second. */
   readonly isRate?: boolean;
-  /** True if the series is measured less often than it is sampled, so that gaps are normal. */
+  /**
+   * True if many sampling intervals contain no measurement. The line is then drawn across the gaps.
+   */
   readonly isSparse?: boolean;
 }
 
@@ -152,7 +154,10 @@ function isolatedPoints(plot: uPlot, seriesIndex: number): number[] {
   return [...values.keys()].filter((i) => has(i) && !has(i - 1) && !has(i + 1));
 }
 
-/** Intervals between time labels, in seconds. Labels have no seconds, so the minimum is 60. */
+/**
+ * Intervals between time labels, in seconds. Labels show only hours and minutes, so the minimum is
+ * 60.
+ */
 const TIME_TICKS = [1, 2, 5, 10, 15, 30, 60, 120, 240, 360, 720].map((minutes) => minutes * 60);
 
 function plotOptions(

@@ -52,7 +52,10 @@ interface WritersResponse {
 const POLL_MS = 5000;
 export const ACTIVITY_QUERY = { method: "admin/activity", intervalMs: POLL_MS };
 const MAX_LEASES = 10;
-/** The rate of the Throttle button. It relieves the cluster but lets a client keep its locks. */
+/**
+ * The limit that the Throttle button sets. It is low enough to reduce the load on the cluster, but
+ * still lets the client keep its locks.
+ */
 const THROTTLED_WRITES_PER_SECOND = 10;
 
 type UpdateThrottle = (action: "add" | "remove", body: object) => Promise<void>;

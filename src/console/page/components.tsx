@@ -85,7 +85,7 @@ export function Badge(props: {
   return <span class={`badge ${props.severity}`}>{props.children}</span>;
 }
 
-/** A segmented control. */
+/** A row of buttons of which one is selected (a segmented control). */
 export function Choice<T extends string>(props: {
   readonly label: string;
   readonly options: readonly (readonly [value: T, label: string])[];
@@ -113,7 +113,7 @@ export interface Column<Row> {
   readonly render: (row: Row) => ComponentChildren;
   /** Makes the column sortable, in descending order. */
   readonly sortValue?: (row: Row) => number;
-  /** "number" aligns right, and "optional" hides the column on a phone. */
+  /** CSS classes: "number" aligns right, and "optional" hides the column on a phone. */
   readonly class?: string;
 }
 

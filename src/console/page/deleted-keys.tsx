@@ -1,4 +1,5 @@
-// Lists the deleted keys under a prefix that are still in history, and so can be restored.
+// Lists the deleted keys under a prefix that are still in the uncompacted history, and so can be
+// restored.
 
 import { useEffect, useState } from "preact/hooks";
 import { countOf } from "../../base/english.ts";

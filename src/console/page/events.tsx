@@ -1,4 +1,4 @@
-// The event log, merged from all members.
+// The web console's log of cluster events, such as elections and backups, merged from all members.
 
 import { useState } from "preact/hooks";
 import { type MergedEvent, mergeEvents } from "../cluster-stats.ts";

@@ -9,7 +9,7 @@ import { putKey } from "./kv.ts";
 export function KeyEditor(props: {
   /** The key to edit, or the initial name of a new key. */
   readonly name: string;
-  /** The version being edited. Undefined creates a key. */
+  /** The key's KeyValue at the time editing began. If undefined, the form creates a new key. */
   readonly base: KeyValue | undefined;
   readonly onSaved: (key: string) => void;
   readonly onCancel: () => void;

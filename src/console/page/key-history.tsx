@@ -3,8 +3,8 @@
 // Reading a key at its mod revision minus one returns its previous version, so the history is
 // walked backward until it reaches the compaction revision. If the key does not exist at some
 // revision, it may have been deleted earlier. Finding that deletion requires a watch that replays
-// the history. The replay is expensive, so it runs only if the key is currently deleted or the
-// operator requests it.
+// the history. The replay is expensive, so it runs automatically only if the key does not exist
+// now. Otherwise the operator must request it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { diffWithContext } from "../diff.ts";

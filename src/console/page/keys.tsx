@@ -172,6 +172,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
         if (current.current?.prefix !== prefix) return;
         entries = [...entries, ...page.entries];
         next = page.next;
+        // If the directory contains only one subdirectory, navigate directly into it.
         const canSkipLevel = next === undefined && current.current.selected === undefined;
         if (canSkipLevel && hasOnlyOneSubdirectory(prefix, entries)) {
           location.replace(pageUrl("keys", entries[0]!.name));

@@ -1,7 +1,8 @@
 // The KV and Watch requests of the key browser. Keys are strings with one character per byte.
 //
-// Browsing uses serializable reads so that it works without a quorum. Writes are guarded by a mod
-// revision, so the console never overwrites a change that the operator has not seen.
+// Browsing uses serializable reads so that it works without a quorum. Each write is a transaction
+// that compares the key's mod revision, so the console never overwrites a change that the operator
+// has not seen.
 
 import type { GuardedWrite, KeyVersion, RevertStore } from "../../client/revert.ts";
 import { prefixEnd } from "../key-tree.ts";
@@ -59,7 +60,10 @@ export function deleteKey(key: string, expected: KeyValue): Promise<void> {
   return guardedWrite(key, expected, { request_delete_range: { key: btoa(key) } });
 }
 
-/** Keys per read of a revert. The page is small because each value can be 1.5 MiB. */
+/**
+ * The number of keys per range request when a prefix is reverted to an earlier revision. It is
+ * small because each value can be 1.5 MiB.
+ */
 const REVERT_PAGE_KEYS = 200;
 
 /** Yields the keys under a prefix at a revision, with their values in base64. */
@@ -96,7 +100,10 @@ interface NestedTxnResponse {
   readonly responses: readonly { readonly response_txn: { readonly succeeded?: boolean } }[];
 }
 
-/** Returns the store for reverting a prefix from the current revision to `targetRevision`. */
+/**
+ * Returns the read and write operations that client/revert.ts needs to revert a prefix from the
+ * current revision (the "base") to `targetRevision`.
+ */
 export async function openRevertStore(
   prefix: string,
   targetRevision: number,
@@ -132,8 +139,9 @@ interface WatchResponse {
 const REPLAY_IDLE_MS = 3000;
 
 /**
- * Yields the deletions of a key or under a prefix that have not been compacted, oldest first. The
- * API has no other way to find tombstones than to replay the history with a watch.
+ * Yields the deletions of one key, or of all keys under a prefix, oldest first. Deletions that have
+ * been compacted are not found. The API has no other way to find tombstones than to replay the
+ * history with a watch.
  */
 export async function* replayDeletions(
   target: { readonly key: string } | { readonly prefix: string },

@@ -30,7 +30,8 @@ export function LockQueue({ prefix }: { readonly prefix: string }) {
   };
   const { kvs = [], count } = useQuery<RangeResponse>("kv/range", request, POLL_MS).data ?? {};
   const [holder, ...waiters] = kvs;
-  // Ordinary keys can also end in a hexadecimal ID.
+  // Ordinary keys can also end in a hexadecimal ID, so check that each key ends in its own lease's
+  // ID.
   const isLock = kvs.every(({ key, lease = "0" }) => isLockKey(decodeKey(key), lease));
   if (holder === undefined || !isLock) return null;
   const omitted = int(count) - kvs.length;

@@ -28,7 +28,7 @@ import {
 } from "./components.tsx";
 import { RecentEvents } from "./events.tsx";
 
-/** The request tiles cover one minute, which is six samples. */
+/** The request rate and latency tiles cover one minute, which is six samples. */
 const TILE_SAMPLES = 6;
 
 export function OverviewPage({ health }: { readonly health: HealthReport }) {
@@ -56,7 +56,10 @@ export function OverviewPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
-/** The part of the overview that a member without a leader serves without requiring a login. */
+/**
+ * The part of the overview that needs no login. It is shown when the member has no quorum, because
+ * logging in is then impossible.
+ */
 export function HealthOnlyPage({ health }: { readonly health: HealthReport }) {
   return (
     <>

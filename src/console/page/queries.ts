@@ -14,10 +14,10 @@ export interface Query<T> {
   readonly refresh: () => void;
 }
 
-/** Polls a method on the connected member. */
+/** Polls an API method on the connected member, which is the member that serves this page. */
 export function useQuery<T>(method: string, body: object, intervalMs: number): Query<T> {
-  // The status query keeps running, because a member without a leader cannot process logins and
-  // therefore reports its status to unauthenticated clients.
+  // While a login is pending, only the status query keeps running. It can still succeed: a member
+  // without a leader cannot process logins, so it reports its status to unauthenticated clients.
   const isPaused = loginPrompt.value !== "none" && method !== "admin/status";
   const id = JSON.stringify([method, body]);
   return usePolling((abort) => call<T>(method, body, abort), { id, intervalMs, isPaused });

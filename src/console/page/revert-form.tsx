@@ -1,4 +1,4 @@
-// Reverts the keys under a prefix to an earlier time or revision that is still in the live history.
+// Reverts the keys under a prefix to an earlier time or revision that has not been compacted yet.
 // The algorithm is the one that `etcdctl revert` uses (client/revert.ts).
 
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -48,6 +48,9 @@ interface Preview {
   readonly revert: Revert;
   readonly plan: RevertReport;
   readonly revision: number;
+  /**
+   * A message on how closely `revision` matches the requested time; "" if a revision was entered.
+   */
   readonly precision: string;
 }
 

@@ -218,7 +218,7 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
 function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptimeMs: number }) {
   const [parent = {}, ...children] = props.rows;
   const parentName = decodeKey(parent.prefix);
-  // Skip a level that has only one child.
+  // If a single child prefix contains all keys of this prefix, redirect to that child's page.
   const onlyChild =
     children.length === 1 && children[0]!.keys === parent.keys ? children[0]!.prefix : undefined;
   useEffect(() => {

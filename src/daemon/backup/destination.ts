@@ -1,5 +1,6 @@
-// Opens a backup destination: a directory or an S3 bucket, with age encryption for the files whose
-// names end with ".age". This module has large dependencies, so import it only on demand.
+// Opens a backup destination: a directory or an S3 bucket, where files whose names end with ".age"
+// are encrypted in the format of the `age` tool. This module has large dependencies, so import it
+// only on demand.
 
 import { readFileSync } from "node:fs";
 import { Decrypter, Encrypter } from "age-encryption";
@@ -48,7 +49,7 @@ function addIdentities(decrypter: Decrypter, path: string): void {
   try {
     for (const line of lines) if (line !== "" && !line.startsWith("#")) decrypter.addIdentity(line);
   } catch {
-    // The library's message may quote the private key.
+    // Do not pass on the library's error message, because it may quote the private key.
     throw new Error(`${path} is not an age identity file: expected lines with AGE-SECRET-KEY-1…`);
   }
 }

@@ -1,10 +1,10 @@
 import type { ListOptions } from "../../server/backup/backup-store.ts";
 
-/** Stores files in a directory or a bucket. See `BackupStore` for the semantics. */
+/** Stores files in a directory or an object storage bucket. See `BackupStore` for the semantics. */
 export interface FileStore {
   list(directory: string, options?: ListOptions): Promise<string[]>;
   read(path: string): AsyncIterable<Uint8Array>;
   write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
-  /** Succeeds if the file does not exist. */
+  /** Removes a file. It is not an error if the file does not exist. */
   remove(path: string): Promise<void>;
 }

@@ -1,4 +1,5 @@
-// Opens a backup destination for the command-line tools.
+// Opens a backup destination (the location where backups are stored), so that the command-line
+// tools can read from it.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -17,8 +18,8 @@ export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBad
 }
 
 /**
- * Calls `use` with the timelines (the archived cluster histories) in the destination and with a
- * scratch directory. Deletes the scratch directory afterward.
+ * Calls `use` with the timelines found at `options.location` and with a scratch directory. A
+ * timeline is the backed-up history of one cluster. Deletes the scratch directory afterward.
  */
 export async function withArchive<Result>(
   options: ArchiveOptions,

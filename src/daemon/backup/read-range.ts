@@ -11,8 +11,8 @@ import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
   /**
-   * The archived cluster history to read. If undefined, the only timeline that contains `target` is
-   * used.
+   * The ID of the cluster history to read. The backups can hold several of these timelines, because
+   * a restore starts a new one. If undefined, the only timeline that contains `target` is used.
    */
   readonly timeline: string | undefined;
   readonly target: RestoreTarget;

@@ -24,7 +24,8 @@ const DEFAULT_REGION = "us-east-1";
 
 export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileStore {
   const { env } = process;
-  // The SDK is bundled, so an operator cannot act on its warning about future releases.
+  // Silence the SDK's warning that its future releases will not support this Node.js version. The
+  // SDK is bundled with Quorate, so an operator cannot act on that warning.
   env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
   const isCustom = Boolean(endpoint || env["AWS_ENDPOINT_URL_S3"] || env["AWS_ENDPOINT_URL"]);
   const signingRegion = region ?? (isCustom ? env["AWS_REGION"] || DEFAULT_REGION : undefined);
@@ -33,7 +34,8 @@ export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileS
     ...(signingRegion === undefined ? {} : { region: signingRegion }),
     forcePathStyle: isCustom,
     followRegionRedirects: true,
-    // Many S3-compatible servers reject the optional checksums. The signature covers the payload.
+    // Many S3-compatible servers reject the optional checksums. Uploads are protected without them,
+    // because the request signature covers the payload.
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     requestHandler: { connectionTimeout: CONNECT_TIMEOUT_MS, socketTimeout: IDLE_TIMEOUT_MS },

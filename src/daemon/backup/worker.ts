@@ -5,7 +5,7 @@ import type { ListOptions } from "../../server/backup/backup-store.ts";
 import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
 
-/** One request per method of `BackupStore`. */
+/** A request from the main thread. Each kind corresponds to one method of `BackupStore`. */
 export type StoreRequest =
   | { readonly kind: "list"; readonly directory: string; readonly options: ListOptions }
   | { readonly kind: "put"; readonly path: string; readonly chunks: readonly Uint8Array[] }
@@ -21,7 +21,8 @@ export interface StoreReply {
 }
 
 const destination = openDestination(workerData as DestinationOptions);
-// If opening the destination fails, each request reports that error.
+// Prevent an unhandled rejection. If opening the destination fails, each request reports that
+// error.
 destination.catch(() => {});
 
 async function execute(request: StoreRequest): Promise<string[]> {

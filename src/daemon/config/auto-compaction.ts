@@ -15,7 +15,7 @@ export function retentionNumber(mode: string, retention: string): number {
   if (retention === "") return 0;
   try {
     const ns = parseDuration(retention);
-    // etcd accepts a negative duration and then compacts continuously.
+    // etcd accepts a negative duration and then compacts continuously. We reject it instead.
     if (ns < 0) throw new ParseError(`time: negative duration ${quote(retention)}`);
     return ns;
   } catch (error) {

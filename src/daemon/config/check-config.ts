@@ -43,7 +43,8 @@ export function checkConfig(
 function checkAutoJoin(config: EtcdConfig, values: FlagValues): string | undefined {
   const { autoJoin, autoJoinSecretFile, peerTls, listenPeerUrls } = config;
   if (!autoJoin) return undefined;
-  // The default lists only this member, so every member would bootstrap a cluster of its own.
+  // The default --initial-cluster lists only this member, so every member would bootstrap a cluster
+  // of its own.
   if (!values.isSet("initial-cluster") || config.initialCluster === "") {
     return "--auto-join requires --initial-cluster, with the same value on every member";
   }
@@ -56,7 +57,10 @@ function checkAutoJoin(config: EtcdConfig, values: FlagValues): string | undefin
   );
 }
 
-/** A public key in Bech32. The library validates its checksum on first use. */
+/**
+ * A public key for the age encryption tool, in Bech32 encoding. The encryption library validates
+ * the key's checksum on first use.
+ */
 const AGE_RECIPIENT = /^age1[0-9a-z]{58,}$/;
 
 function checkBackup({ backup }: EtcdConfig, values: FlagValues): string | undefined {
@@ -140,7 +144,8 @@ function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefi
   if (endpoints.some((endpoint) => endpoint.trim() === "")) {
     return "--discovery-endpoints must not contain empty endpoints";
   }
-  // A key without its certificate would otherwise connect without TLS.
+  // Without this check, a member with a key file but no certificate would connect to the discovery
+  // service without TLS.
   const { certFile = "", keyFile = "" } = config.discovery ?? {};
   if ((certFile === "") !== (keyFile === "")) {
     return `KeyFile and CertFile must both be present[key: ${keyFile}, cert: ${certFile}]`;

@@ -76,7 +76,10 @@ const GROUP_TYPES: Readonly<Record<string, string>> = {
   "discovery-config.client.auth": "clientv3.AuthConfig",
 };
 
-/** Options that only the command line accepts. In a file they are unknown keys. */
+/**
+ * Flag names that are unknown keys at the top level of the file, either because only the command
+ * line accepts them or because the file nests them in a group.
+ */
 const COMMAND_LINE_ONLY = new Set([
   "config-file",
   "version",
@@ -111,7 +114,8 @@ function isUrlList(name: string): boolean {
 type Json = Readonly<Record<string, unknown>>;
 
 /**
- * Applies the file's settings to `values`. Returns the keys that have a value but were ignored.
+ * Applies the file's settings to `values`. Returns the keys that have a value but were ignored
+ * because they are unknown.
  *
  * @throws ParseError, FileUrlError
  */

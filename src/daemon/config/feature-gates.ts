@@ -56,7 +56,7 @@ export function parseGates(text: string, previous: GateSettings): GateSettings {
       throw new ParseError(`unrecognized feature gate: ${name}`);
     }
   }
-  // A gate that is set by name ignores the setting of its group.
+  // AllAlpha and AllBeta apply only to the gates that were not set by name.
   for (const [name, spec] of Object.entries(FEATURE_GATES)) {
     const group = settings.get(spec.stage === "ALPHA" ? "AllAlpha" : "AllBeta");
     if (group !== undefined && !settings.has(name)) settings.set(name, group);

@@ -39,8 +39,8 @@ export interface ServerFlag<Option = unknown> {
 }
 
 /**
- * Defines a flag. `use` optionally converts the parsed value, and receives durations in
- * milliseconds.
+ * Defines a flag. The optional `use` converts the parsed value to its `EtcdConfig` form. A duration
+ * is first converted from nanoseconds to milliseconds.
  */
 export function flag<Value, Option = Value>(
   name: string,
@@ -139,7 +139,7 @@ export const urls: FlagType<readonly EtcdUrl[]> = kind<readonly EtcdUrl[]>(
   (value) => value.map((url) => url.text).join(","),
 );
 
-/** A list of origins: URLs, or "*". */
+/** A list of CORS origins: URLs, or "*". */
 export const origins: FlagType<readonly string[]> = kind<readonly string[]>(
   "string",
   (list) => (list === "*" ? ["*"] : parseUniqueUrls(list).map((url) => url.text)),
@@ -157,7 +157,7 @@ export const sortedList: FlagType<readonly string[]> = {
   parse: (value) => [...new Set(value.split(","))].sort(),
 };
 
-/** A list of names that is a single string in the configuration file. */
+/** Like `sortedList`, but a configuration file gives it as one comma-separated string. */
 export const sortedText: FlagType<readonly string[]> = { ...sortedList, goType: "string" };
 
 export const gates: FlagType<GateSettings> = kind("string", parseGates, formatGates);

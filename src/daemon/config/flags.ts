@@ -7,8 +7,9 @@
 //   environment  ├─► FlagValues ─► buildConfig ─► EtcdConfig ─► check-config.ts
 //   file         ┘
 //
-// The compiler checks that every field of `EtcdConfig` has a row of its type. Durations are
-// nanoseconds in flags and files, as in Go, and milliseconds in `EtcdConfig`.
+// The compiler checks that every field of `EtcdConfig` has a row that produces a value of the
+// field's type. Durations are nanoseconds in flags and files, as in Go, and milliseconds in
+// `EtcdConfig`.
 
 import { assert } from "../../base/assert.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
@@ -46,7 +47,7 @@ type DerivedOption =
   | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
 
 export interface EtcdConfig extends Required<Omit<MemberOptions, DerivedOption>> {
-  /** "" means inside the data directory. */
+  /** "" means that the WAL is inside the data directory. */
   readonly walDir: string;
 
   readonly listenPeerUrls: readonly EtcdUrl[];
@@ -1005,7 +1006,10 @@ export class FlagValues {
     return Object.fromEntries(options);
   }
 
-  /** Returns a value before conversion, or the flag's default if it is not set. */
+  /**
+   * Returns the flag's parsed value, or its default if it is not set. The conversion function in
+   * the flag's row is not applied.
+   */
   get(name: string): unknown {
     const definition = settingsByName.get(name);
     assert(definition !== undefined, `no flag --${name}`);
@@ -1059,7 +1063,8 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     initialCluster: usesDiscovery && !values.isSet("initial-cluster") ? "" : config.initialCluster,
     initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
     discovery: hasService ? discovery : undefined,
-    // An explicit interval also applies under low load.
+    // By default, the backend commits less often under low load. If --backend-batch-interval is
+    // set, it applies under low load too.
     backendSmallBatchIntervalMs: hasInterval
       ? config.backendBatchIntervalMs
       : LOW_LOAD_COMMIT_INTERVAL_MS,

@@ -119,7 +119,10 @@ async function checkAdvertisedUrls(
   return `failed to resolve ${advertised.join(",")} to match --initial-cluster=${advertisedPairs} (${difference})`;
 }
 
-/** Compares the URLs as strings first, then by the addresses that their host names resolve to. */
+/**
+ * Compares the URLs as strings first, then by the addresses that their host names resolve to.
+ * Returns a description of the difference, or undefined if they match.
+ */
 async function diffUrls(
   advertised: readonly EtcdUrl[],
   listed: readonly EtcdUrl[],
@@ -147,7 +150,7 @@ async function diffUrls(
   }
 }
 
-/** Returns the URL once for each address of its host. */
+/** Returns one URL for each IP address of the host, with that address in place of the host name. */
 async function resolveUrl(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
   // `localhost` is not resolved, because its address varies by host and by IP version.
   if (isSocketFile(url) || url.hostname === "localhost") return [url.text];

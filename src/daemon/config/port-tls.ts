@@ -48,7 +48,8 @@ async function makeOptions(
   { clock, log }: PortTlsDeps,
 ): Promise<PeerTlsOptions | undefined> {
   const tls = port === "peer" ? config.peerTls : config.tls;
-  // etcd ignores the certificate if no URL uses TLS, even if its files are missing.
+  // Like etcd, ignore the client port's certificate if no client URL uses TLS. It is then not an
+  // error if the certificate files are missing.
   if (port === "client" && !hasSecureClientUrl(config)) return undefined;
   if (tls.certFile !== "" || tls.keyFile !== "") {
     // As in etcd: without a trusted CA file, the peers' certificates may be issued for the

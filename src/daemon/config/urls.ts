@@ -38,12 +38,12 @@ export function parseClusterUrls(list: string): Map<string, EtcdUrl[]> {
   return new Map([...texts].map(([name, urls]) => [name, parseUrls(urls)]));
 }
 
-/** Returns the URLs as they were given. */
+/** Returns the URLs as strings, in their original spelling. */
 export function urlTexts(urls: readonly EtcdUrl[]): string[] {
   return urls.map((url) => url.text);
 }
 
-/** Formats a cluster as `parseClusterUrls` reads it, sorted. */
+/** Formats the members as a sorted `name=url,name=url` list, the input of `parseClusterUrls`. */
 export function formatClusterUrls(cluster: ReadonlyMap<string, readonly EtcdUrl[]>): string {
   const pairs = [...cluster].flatMap(([name, urls]) => urls.map((url) => `${name}=${url.text}`));
   return pairs.sort().join(",");

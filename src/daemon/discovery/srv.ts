@@ -104,7 +104,7 @@ async function lookUp(
   }
 }
 
-/** Returns the `address:port` pairs at which this member is reachable. */
+/** Resolves this member's peer URLs. Returns a map from each `address:port` to its URL. */
 async function resolveLocalAddresses(
   urls: readonly EtcdUrl[],
   dns: DnsResolver,

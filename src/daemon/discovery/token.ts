@@ -104,7 +104,7 @@ class Discovery {
   /**
    * Reads the registered members and returns the revision of that read.
    *
-   * @throws Error if the cluster is already full without this member
+   * @throws Error if other members have already taken all places in the cluster
    */
   async #readMembers(): Promise<number> {
     const found = await this.#retry("cluster status check", async () => ({

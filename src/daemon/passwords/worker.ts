@@ -22,8 +22,8 @@ export interface PasswordReply {
 const SALT_BYTES = 16;
 
 /**
- * The worker's nice value, which slightly favors the main thread. With a nice value of 5, logins
- * took over 5 s when 12 other threads were busy.
+ * The worker's nice value, which slightly favors the main thread. A higher value starves the
+ * worker: with a nice value of 5, logins took over 5 s when 12 other threads were busy.
  */
 const NICENESS = 2;
 
@@ -38,7 +38,8 @@ function lowerPriority(): void {
 }
 
 /**
- * Returns a salt with Go's version prefix ($2a$), so that hashes have the same format as etcd's.
+ * Returns a salt with the bcrypt version prefix that Go uses ($2a$), so that hashes have the same
+ * format as etcd's.
  */
 function newSalt(cost: number): string {
   return `$2a$${String(cost).padStart(2, "0")}$${encodeBase64(randomBytes(SALT_BYTES), SALT_BYTES)}`;

@@ -15,7 +15,7 @@ import type { Clock } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 
 /**
- * The size limit of the write queue, which holds a few seconds of lines at 50,000 requests per
+ * The size limit of the write queue. It is enough for a few seconds of lines at 50,000 requests per
  * second.
  */
 const MAX_QUEUE_CHARACTERS = 32 * 1024 * 1024;

@@ -125,7 +125,7 @@ function openJournal(): LogSink {
 
 /** The destination of a `LeveledLogger`: the process's log, or an embedding application. */
 interface LogOutput {
-  /** Lines below this rank are dropped. The default keeps all lines. */
+  /** Lines whose level has a lower number in `ranks` are dropped. The default keeps all lines. */
   readonly minRank?: number;
   /**
    * `logMethod` is the logger method that was called. It is used to find the caller's source
@@ -229,8 +229,9 @@ function callerLocation(logMethod: LogMethod): string {
 }
 
 // Log sinks. Lines are batched per event-loop iteration and flushed on exit. A stalled reader must
-// not block the server, so pipes and terminals are reopened in non-blocking mode. While they are
-// full, lines are buffered up to a limit, beyond which they are dropped and counted.
+// not block the server, so pipes and terminals are reopened in non-blocking mode. While a pipe or
+// terminal accepts no more data, lines are buffered up to a limit. Further lines are dropped and
+// counted.
 //
 //     line ──▶ pending ──end of iteration──▶ write(2) ──full──▶ retry in 10 ms
 //                  └─────────────────exit──▶ write(2), for at most 100 ms
@@ -364,9 +365,9 @@ function openFileSink(path: string): LogSink {
 }
 
 /**
- * Reopens the pipe or terminal in non-blocking mode. Setting O_NONBLOCK on the inherited descriptor
- * would change it for every process that shares it. Files never block, and sockets cannot be
- * reopened.
+ * Reopens a pipe or terminal in non-blocking mode and returns the new descriptor. Setting
+ * O_NONBLOCK on the inherited descriptor would change it for every process that shares it. Files
+ * and sockets keep their descriptor, because files never block and sockets cannot be reopened.
  */
 function reopenNonBlocking(descriptor: number): number {
   try {

@@ -119,7 +119,9 @@ class Profiler {
   readonly #session: Session;
   #isCpuBusy = false;
 
-  /** Starts sampling allocations. Older allocations are missing from heap profiles. */
+  /**
+   * Starts sampling allocations. Allocations made before this call are missing from heap profiles.
+   */
   constructor() {
     type Inspector = typeof import("node:inspector");
     const inspector: Inspector = createRequire(import.meta.url)("node:inspector");
@@ -242,7 +244,7 @@ interface ValueKind {
 
 interface ProfileMetadata {
   readonly kinds: readonly ValueKind[];
-  /** The unit of the sampling period, and the period itself. */
+  /** The type and unit of `period`, which is the sampling period. */
   readonly periodKind: ValueKind;
   readonly period: number;
   readonly wallMs: number;
@@ -275,7 +277,10 @@ class PprofBuilder {
     return id;
   }
 
-  /** Adds one sample: a stack of locations, leaf first, and one value per kind. */
+  /**
+   * Adds one sample: a stack of locations, leaf first, and one value for each element of
+   * `ProfileMetadata.kinds`.
+   */
   add(stack: readonly number[], values: readonly number[]): void {
     this.#samples.push({ locationId: [...stack], value: [...values] });
   }

@@ -68,7 +68,7 @@ let collect: Collect | undefined;
 
 /**
  * Returns the size of the resident file-backed pages that the kernel can reclaim, which are mostly
- * the binary's. Database pages locked by --memory-mlock are excluded.
+ * pages of the executable. Database pages locked by --memory-mlock are excluded.
  */
 export function filePagesBytes(): number {
   const status = readOrEmpty("/proc/self/status");

@@ -15,7 +15,10 @@ export const WRITE_METHODS: readonly string[] = [
   "LeaseGrant",
   "LeaseRevoke",
 ];
-/** Other codes, such as NotFound or PermissionDenied, indicate client errors. */
+/**
+ * The codes that count as failures. Other error codes, such as NotFound or PermissionDenied,
+ * indicate client errors.
+ */
 export const FAILURE_CODES: readonly (keyof typeof Code)[] = [
   "Unknown",
   "DeadlineExceeded",

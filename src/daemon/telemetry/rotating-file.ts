@@ -176,8 +176,8 @@ export class RotatingFile {
   }
 
   /**
-   * Queues a cleanup of old files behind any cleanup in progress. If it fails, the next cleanup
-   * retries.
+   * Schedules a cleanup of old files, which starts after any cleanup in progress. If it fails, the
+   * next cleanup retries.
    */
   #tidyLater(): void {
     this.#tidying = this.#tidying.then(() => this.#tidy()).catch(() => {});

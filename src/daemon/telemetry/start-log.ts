@@ -79,7 +79,7 @@ export function logStart(
     "advertise-client-urls": urlTexts(config.advertiseClientUrls),
     "listen-client-urls": urlTexts(config.listenClientUrls),
     "listen-metrics-urls": urlTexts(config.listenMetricsUrls),
-    // The peer transport logs how it selects the address.
+    // Use the silent logger, because the peer transport already logs how this address is selected.
     "local-address": localAddress(config, silentLogger) ?? "",
     cors: config.cors,
     "host-whitelist": config.hostWhitelist,
@@ -120,7 +120,7 @@ const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string
   "discovery-cert": ({ certFile }) => certFile,
   "discovery-key": ({ keyFile }) => keyFile,
   "discovery-cacert": ({ trustedCaFile }) => trustedCaFile,
-  // The flag may contain the password, too.
+  // The value may be "user:password", and the password must not be logged.
   "discovery-user": ({ user }) => user.split(":", 1)[0]!,
 };
 
@@ -170,8 +170,8 @@ function logSizeLimits(config: EtcdConfig, log: Logger): void {
 }
 
 /**
- * Returns a function that logs event-loop stalls with their client and method, but never keys or
- * values.
+ * Returns a function that logs event-loop stalls with the client and the method that took the
+ * longest, but never keys or values.
  */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {

@@ -117,7 +117,7 @@ export class Tracing {
     });
   }
 
-  /** Returns the methods with spans around their calls. */
+  /** Wraps each RPC handler so that its calls are recorded as spans. */
   trace(methods: MethodTable): MethodTable {
     return new Map([...methods].map(([path, method]) => [path, this.#traceMethod(path, method)]));
   }
@@ -150,7 +150,7 @@ export class Tracing {
               endRpcSpan(span, result);
             });
             method.handle(observed, bytes, start, end);
-            // A rejected request has already completed at this point.
+            // If the call has already ended, the handler rejected the request and proposed nothing.
             if (!isProposed || hasEnded) return;
             wasSent = true;
             operation?.addEvent("Send raft proposal");

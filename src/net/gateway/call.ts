@@ -1,6 +1,7 @@
-// The server side of one JSON gateway call. Methods encode their responses as protobuf, as for
-// gRPC, and the gateway converts them to JSON, incrementally if they are large (messages.ts). The
-// partial request and the unwritten responses are charged to the call's memory account.
+// The server side of one JSON gateway call. RPC handlers ("methods") encode their responses as
+// protobuf, as for gRPC, and the gateway converts them to JSON, incrementally if they are large
+// (messages.ts). The memory for a partially received request and for unsent responses is charged to
+// the call's account in a shared memory budget (io/shared-budget.ts).
 
 import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
 import type { ServiceMethod } from "../../wire/generated/services.ts";
@@ -33,7 +34,10 @@ import {
 
 export interface GatewayPeer {
   readonly origin: ClientInfo;
-  /** The client's IPv4 address or IPv6 /64 prefix, which groups clients for fair sharing. */
+  /**
+   * The client's IPv4 address or IPv6 /64 prefix, by which clients are grouped to share the memory
+   * budget fairly.
+   */
   readonly network: string;
   metadata(name: string): string | undefined;
 }
@@ -181,7 +185,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (!this.#isDone) this.#finish(false, Code.Canceled);
   }
 
-  /** Frees memory for `SharedBudget` by aborting the response. */
+  /** Called by `SharedBudget` when it needs to reclaim this call's memory. Aborts the response. */
   evict(): void {
     this.drop();
     this.#output.abort();
@@ -202,14 +206,17 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
 // Parses a gateway request body into messages and passes them to the method. A method with a single
 // request takes only the first JSON value. A bidirectional stream takes a sequence of values, and a
-// malformed value half-closes it, as in etcd.
+// malformed value is treated as the end of the client's messages (a half-close), as in etcd.
 //
-//   push(bytes) ─► JsonMessageReader ─► handle() or onMessage()
-//   end()       ─► the rest              onEnd()
+//   push(bytes) ─► parse the bytes            ─► the method's handle() or onMessage()
+//   end()       ─► finish the last JSON value ─► the method's handle() or onEnd()
 //
 // The body is parsed incrementally, so its size does not affect how long the thread is blocked.
 
-/** Allowed ratio of JSON size to message size. Base64 adds a third, and an escape takes 6 bytes. */
+/**
+ * Allowed ratio of JSON size to message size. JSON is larger because base64 adds a third, and a
+ * \uXXXX escape takes 6 bytes.
+ */
 const MAX_JSON_EXPANSION = 4;
 
 const EMPTY: Uint8Array = new Uint8Array(0);
@@ -228,7 +235,9 @@ export class GatewayRequest {
    */
   readonly #isEager: boolean;
   #handler: { onCancel(): void } | null = null;
-  /** The single message or its parse error, held until the body ends. */
+  /**
+   * For a method with a single request: the message or its parse error, held until the body ends.
+   */
   #result: Uint8Array | JsonError | undefined;
   /** Body bytes received since the last complete message. */
   #bytesSinceMessage = 0;

@@ -129,7 +129,10 @@ export class JsonGateway {
     webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.origin);
   }
 
-  /** Returns undefined if the call has failed already. */
+  /**
+   * Starts a call, or returns undefined if it failed before it could start. If `isEager` is true,
+   * each request message is delivered as soon as it is parsed, instead of when the input ends.
+   */
   #open(
     route: ServiceMethod,
     output: GatewayOutput,

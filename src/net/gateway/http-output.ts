@@ -1,7 +1,7 @@
-// Writes a gateway call's responses over HTTP. websocket.ts implements the same interface for
-// WebSockets. A unary call has one response. A stream has one JSON object per message, and an error
-// is sent as its last object. Headers are deferred until the first response, so that an early error
-// still gets its own HTTP status.
+// Writes the responses of a JSON gateway call over HTTP. websocket.ts implements the same interface
+// for WebSockets. A unary call has one response. A stream has one JSON object per message, and an
+// error is sent as its last object. Headers are deferred until the first response, so that an early
+// error still gets its own HTTP status.
 
 import { type JsonStyle, quoteJson } from "../../wire/json/to-json.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -67,7 +67,10 @@ export class HttpOutput implements GatewayOutput {
     this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...authHeaders], body);
   }
 
-  /** Sends each message as exactly one HTTP/1.1 chunk, because clients parse chunks as messages. */
+  /**
+   * Sends each message as exactly one HTTP/1.1 chunk, because clients expect each chunk to be one
+   * complete message.
+   */
   message(json: readonly Uint8Array[]): void {
     this.#begin();
     this.#exchange.write([MESSAGE_BEGIN, ...json, MESSAGE_END]);
@@ -131,8 +134,8 @@ export const notFound: RpcError = new RpcError(Code.NotFound, "Not Found");
 export const methodNotAllowed: RpcError = new RpcError(Code.Unimplemented, "Method Not Allowed");
 
 /**
- * Parses a Grpc-Timeout header into milliseconds; 0 means none. The syntax and the error message
- * differ from gRPC's.
+ * Parses a Grpc-Timeout header into milliseconds; 0 means no timeout. The gateway's syntax and
+ * error message differ from the ones for native gRPC calls.
  */
 export function parseGatewayTimeout(text: string): number | RpcError {
   const match = /^([+-]?[0-9]+)([HMSmun])$/.exec(text);
@@ -141,8 +144,9 @@ export function parseGatewayTimeout(text: string): number | RpcError {
 }
 
 /**
- * Looks up metadata by lowercase name. `Authorization` maps to authorization, `Grpc-Metadata-X` to
- * x, and any other header `X` to grpcgateway-x.
+ * Looks up gRPC metadata by its lowercase name in the HTTP headers. The header `Authorization`
+ * provides the metadata "authorization", `Grpc-Metadata-Foo` provides "foo", and any other header
+ * `Foo` provides "grpcgateway-foo".
  */
 export function gatewayMetadata(headers: HttpHeaders, name: string): string | undefined {
   if (name === "authorization" && headers[name] !== undefined) return headers[name];

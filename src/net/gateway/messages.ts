@@ -1,6 +1,7 @@
-// Sends a gateway stream's messages in order. A large message is converted to JSON in time slices,
-// and later messages queue up after it. Its JSON is buffered and sent in one write, because many
-// clients parse each HTTP/1.1 chunk as a complete message.
+// Sends the messages of a streaming response through the JSON gateway, in order. A large message is
+// converted to JSON in short steps, and later messages wait until it is sent. The large message's
+// JSON is buffered and sent in one write, because many clients parse each HTTP/1.1 chunk as a
+// complete message.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -108,10 +109,11 @@ export class GatewayMessages {
 }
 
 // Converts a large message to JSON incrementally, as its client reads it. All conversions share one
-// job queue (io/job-queue.ts), so 100 large responses delay other requests no more than one does.
+// job queue (io/job-queue.ts), so 100 large responses delay other requests no more than a single
+// large response does.
 //
 //   source ─ chunk ─► JsonMessagePrinter ─ text ─► GatewayOutput ─► client
-//      ▲──────────────── when drained ───────────────────┘
+//      ▲──── next chunk once the output has drained ─────┘
 
 /** Input chunk size. Converting one chunk takes about 1 ms. */
 const CHUNK_BYTES: number = 64 * 1024;
@@ -178,7 +180,7 @@ export class LargeMessage implements ResponseStream {
     if (this.#isClosed) return;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
     const chunk = this.#source.next(CHUNK_BYTES);
-    // The source failed, and the response was abandoned.
+    // If the source failed during `next`, it has aborted this response.
     if (this.#isClosed) return;
     if (chunk.length === 0 && this.#source.whenReady !== undefined) {
       this.#source.whenReady(this.#schedule);

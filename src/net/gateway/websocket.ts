@@ -1,7 +1,8 @@
 // WebSocket transport for the gateway, built on the `ws` package, which is loaded on first use.
 //
 // Extensions are disabled, because a compressed message could expand a thousandfold. The only
-// subprotocol is "Bearer", which carries the auth token because browsers cannot set headers here.
+// subprotocol is "Bearer", which carries the auth token because browsers cannot set headers on a
+// WebSocket request.
 
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
@@ -55,7 +56,7 @@ async function load(): Promise<WebSocketServer> {
   });
 }
 
-/** Completes the handshake in `queue`, and calls `accepted` if it succeeds. */
+/** Completes the handshake as a task on `queue`, and calls `onAccepted` if it succeeds. */
 export function acceptWebSocket(
   exchange: Http1Exchange,
   queue: JobQueue,
@@ -119,8 +120,8 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   /**
-   * Starts passing messages to `sink`, in time slices of `queue`. Unparsed input and unsent output
-   * are charged to `account`.
+   * Starts passing messages to `sink`, in chunks, as a job on `queue`. The memory held by unparsed
+   * input and unsent output is counted against `account`.
    */
   listen(sink: WebSocketSink, account: MemoryAccount, queue: JobQueue, peer: Peer): void {
     this.#account = account;
@@ -145,6 +146,7 @@ export class WebSocketOutput implements GatewayOutput {
     };
     webSocket.on("message", (data: Buffer) => {
       texts.push(data, LINE_END);
+      // If earlier messages are still queued, the job that is passing them on also takes this one.
       if (texts.length > 2) return;
       webSocket.pause();
       const label = { operation: "WebSocket", peer };

@@ -244,7 +244,8 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   onDeadline(): void {
-    // The response is complete but still blocked by the client's flow-control window.
+    // If the call is done, its response is complete but still blocked by the client's flow-control
+    // window, so the only way to end the stream is to reset it.
     if (this.#isDone) this.#stream.reset(ErrorCode.Cancel);
     else this.#cancel(deadlineExceeded);
   }
@@ -271,8 +272,8 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       this.#cancel(compressedWithoutEncoding);
       return;
     }
-    // The limit applies to all messages of a frame together, because a 16 KiB frame can hold eight
-    // compressed messages of 2 MiB each.
+    // The size limit applies to all messages of a frame together, because a 16 KiB frame can hold
+    // eight messages that decompress to 2 MiB each.
     const max = this.#context.maxMessageBytes;
     const maxOutputLength = Math.max(1, max - this.#inflatedBytes);
     let message: Uint8Array;
@@ -356,11 +357,12 @@ function messagePrefix(sizeBytes: number): Uint8Array {
 
 // Reassembles gRPC messages that do not map one-to-one to DATA frames:
 //
-//   | compressed? 1 | length 4 | message … | compressed? | length | …
+//   | compressed flag (1 byte) | length (4 bytes) | message | compressed flag | length | …
 //
 // Complete messages within a frame are passed on as views. A partial message's buffer grows as data
-// arrives, so a client that declares 2 MB and sends one byte costs little memory. A large message
-// gets no more flow-control window until it is admitted (request-memory.ts).
+// arrives, so a client that declares 2 MB and sends one byte costs little memory. To bound the
+// memory of partial messages, a large message gets no more flow-control window until it is admitted
+// by the connection's queue in http2/request-memory.ts.
 
 interface MessageSink {
   /** The bytes are valid only during the call. */

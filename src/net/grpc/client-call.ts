@@ -1,7 +1,9 @@
 // The client side of one gRPC call: reads the messages and the status from an HTTP/2 stream.
 //
-//   send ─► [0|length|message]…  ─► END_STREAM        (immediately for a unary call)
-//   :status, content-type ─► [0|length|message]… ─► grpc-status, grpc-message   (trailers)
+//   request   headers ─► messages ─► END_STREAM (sent with the only message in a unary call)
+//   response  headers (:status, content-type) ─► messages ─► trailers (grpc-status, grpc-message)
+//
+// Each message has a prefix: a compression flag (one byte, always 0) and its length (four bytes).
 //
 // A call settles exactly once, with status OK or with an error. Whether a retry is safe depends on
 // whether the server may have seen the call. An `Unprocessed` error guarantees that it has not.
@@ -132,8 +134,8 @@ class Deframer {
     this.#bytes += chunk.length;
     while (this.#bytes >= this.#wantedBytes) {
       const all = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
-      // Avoid subarray(), because decoded fields are views and views of a Buffer are slower to
-      // create.
+      // Create a plain Uint8Array, whereas subarray() could return a Buffer. The decoder creates a
+      // view of the message for each bytes field, and views of a Buffer are slower to create.
       const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wantedBytes);
       this.#chunks = all.length > this.#wantedBytes ? [all.subarray(this.#wantedBytes)] : [];
       this.#bytes = all.length - this.#wantedBytes;

@@ -29,6 +29,7 @@ export const NO_AVAILABLE_ENDPOINTS: RpcError = new RpcError(
 );
 
 /**
- * No member was reachable within the connect timeout, so the request was not sent. Never retried.
+ * No member was reachable within the connect timeout, so the request was not sent. The client does
+ * not retry after this error.
  */
 export class Unreachable extends RpcError {}

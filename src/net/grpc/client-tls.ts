@@ -77,7 +77,8 @@ export class TlsDialer {
         return reason === null ? undefined : new Error(verificationError(reason));
       },
     });
-    // Record the expiry now, because Node discards an expired certificate with the connection.
+    // Record the certificate's expiry time before Node verifies it. If it has expired, Node
+    // destroys the connection, and the certificate can no longer be read.
     socket.prependListener("secure", () => {
       // A resumed session has no certificate of its own.
       last.notAfter = socket.getPeerCertificate()?.valid_to ?? last.notAfter;
@@ -85,7 +86,7 @@ export class TlsDialer {
     socket.on("session", (session: Buffer) => {
       last.session = session;
     });
-    // The session may have caused the error, so the next attempt does not use it.
+    // The resumed TLS session may have caused the error, so the next attempt does not use it.
     socket.on("error", (error: NodeJS.ErrnoException) => {
       last.session = undefined;
       const reason = error.code === "CERT_HAS_EXPIRED" ? expired() : null;

@@ -2,9 +2,11 @@
 //
 //            connect()                 first SETTINGS
 //   idle ─────────────► connecting ───────────────────► ready
-//    ▲                    │    ▲                          │
-//    │ close()      fails │    │ exponential backoff      │ lost, or GOAWAY
-//    └── closed           └────┴──────────────────────────┘
+//                         │    ▲                          │
+//           attempt fails │    │ retry after a backoff    │ connection lost, or GOAWAY
+//                         └─► failed ◄────────────────────┘
+//
+// `close()` moves the channel from any state to "closed", which is final.
 //
 // When a connection cannot take new streams (for example, because it has run out of stream IDs),
 // the channel opens a replacement and lets the open calls finish on the old connection.
@@ -57,14 +59,18 @@ export interface Connection {
   readonly lastError: string;
   /** The connection's addresses, or undefined unless the state is "ready". */
   readonly peer: Peer | undefined;
-  /** Increases while data is being transferred; see `ClientSession.progress`. */
+  /**
+   * A counter that increases while bulk data is being transferred in either direction; see
+   * `ClientSession.progress`.
+   */
   readonly progress?: number;
   connect(): void;
   onChange(listener: () => void): void;
   /** While `isWaiting` is true, the reconnect timer keeps the process from exiting. */
   keepProcessAlive?(isWaiting: boolean): void;
   /**
-   * Replaces the connection because its member is unhealthy. Open calls get `graceMs` to finish.
+   * Replaces the connection with a new one, because the member that it leads to is unhealthy. Open
+   * calls get `graceMs` to finish.
    */
   renew?(reason: string, graceMs: number): void;
   /**
@@ -93,7 +99,7 @@ const RECONNECT_FIRST_MS = 100;
 const RECONNECT_FACTOR = 1.6;
 const MAX_RECONNECT_MS = 1_000;
 
-/** Go's prefix for errors between the handshake and the server's first frame. */
+/** grpc-go's prefix for errors that occur between the handshake and the server's first frame. */
 const PREFACE_ERROR_PREFIX = "error reading server preface: ";
 
 export class Channel implements Connection {

@@ -61,7 +61,7 @@ export class GrpcMetrics {
   }
 }
 
-/** Records a gateway call in the gRPC metrics, so that dashboards include it. */
+/** Records one call to the JSON gateway in the gRPC metrics, so that dashboards include it. */
 export class CallCount {
   readonly #metrics: GrpcMetrics;
   readonly #index: number;
@@ -74,7 +74,7 @@ export class CallCount {
     this.#nowMs = nowMs;
   }
 
-  /** Called when the call reaches its method. */
+  /** Called when the request is passed to the handler of its gRPC method. */
   begin(): void {
     if (this.#beganMs >= 0) return;
     this.#beganMs = this.#nowMs();
@@ -92,7 +92,7 @@ export class CallCount {
     this.#metrics.sentBytes.value += bytes;
   }
 
-  /** Counts nothing if the request did not reach a method. */
+  /** Records the call's status and duration, unless the request never reached a method handler. */
   end(code: Code): void {
     if (this.#beganMs < 0) return;
     this.#metrics.handled[this.#index * CODE_COUNT + code]!++;

@@ -42,7 +42,8 @@ export class GrpcService {
   }
 
   /**
-   * Reports whether the request is gRPC. A request whose header list was truncated counts as gRPC.
+   * Reports whether the request is gRPC. A request whose header list was truncated for being too
+   * large counts as gRPC.
    */
   isGrpc(head: RequestHead): boolean {
     const contentType = head.contentType;

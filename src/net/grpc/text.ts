@@ -115,7 +115,7 @@ export const deadlineExceeded: RpcError = new RpcError(
   "context deadline exceeded",
 );
 
-/** Specific to Quorate. etcd has no such timeout. */
+/** The error for a request message that arrives too slowly. etcd has no such timeout. */
 export const requestStalled: RpcError = new RpcError(
   Code.Canceled,
   "grpc: the request message did not arrive in time",

@@ -1,10 +1,12 @@
-// One HTTP/1.1 connection. Requests are handled sequentially: the next request head is parsed only
-// after the previous response has been written.
+// One HTTP/1.1 connection. Requests are handled sequentially: the next request's head (its request
+// line and headers) is parsed only after the previous response has been written.
 //
 //   socket ─► HttpReader ─► Http1Exchange ─► serve() ─► response ─► socket ─► next request
 //
-// In the meantime, up to MAX_PIPELINED_BYTES of further input is buffered, so that a disconnect is
-// still detected. Responses have the same headers, in the same order, as Go's net/http.
+// An exchange is one request and its response. While an exchange is in progress, the connection
+// keeps reading and buffers up to MAX_PIPELINED_BYTES of further input, because a paused socket
+// would not detect a disconnect. Responses have the same headers, in the same order, as Go's
+// net/http.
 
 import type { Socket } from "node:net";
 import type { Clock } from "../../io/io.ts";
@@ -41,8 +43,8 @@ const LARGE_READ_BYTES = 1024;
 /** Limits buffered pipelined requests. */
 const MAX_PIPELINED_BYTES = 64 * 1024;
 /**
- * Limits how much of an unwanted body is discarded to keep the connection reusable. Go uses the
- * same value.
+ * The maximum number of bytes of an unwanted request body that are read and discarded so that the
+ * connection can be reused. Beyond this limit, the connection is destroyed. Go uses the same value.
  */
 const MAX_DROPPED_BYTES = 256 * 1024;
 
@@ -80,7 +82,10 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   /** Input not yet passed to the reader. */
   #unread: Uint8Array = EMPTY;
   #exchange: Http1Exchange | null = null;
-  /** The deadline for the next request head, or for closing a lingering connection. */
+  /**
+   * The deadline for the next request head, or, after `#finish` has ended our side of the
+   * connection, for destroying the socket.
+   */
   #deadlineMs: number;
   /** True if `#deadlineMs` applies to a request head that has begun to arrive. */
   #isInHead = false;
@@ -134,7 +139,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const isLarge = this.#unread.buffer.byteLength >= LARGE_READ_BYTES;
     do {
       const part = this.#unread.subarray(0, CHUNK_BYTES);
-      // An empty view would pin the whole socket read.
+      // Use EMPTY, because an empty subarray would keep the socket's whole read buffer in memory.
       this.#unread = part.length < this.#unread.length ? this.#unread.subarray(part.length) : EMPTY;
       if (this.#isClosed) this.#drop(part);
       else this.#catchParseError(() => this.#reader.receive(part));
@@ -150,9 +155,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   }
 
   /**
-   * Pauses the socket while any input is pending, and resumes it otherwise. All reasons to pause
-   * are checked here, because resuming when only one of them clears would let `#unread` grow
-   * unbounded.
+   * Pauses the socket while input is waiting to be parsed, the reader is paused or the buffer for
+   * pipelined requests is full. Resumes it otherwise. All reasons to pause are checked here,
+   * because resuming when only one of them clears would let `#unread` grow unbounded.
    */
   #updateFlow(): void {
     if (this.#isHijacked) return;
@@ -184,7 +189,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const queuedBytes = this.socket.writableLength;
     this.#updateCharge();
     const drainedBytes = this.#writtenBytes - queuedBytes;
-    // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed.
+    // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed. The
+    // stall timeout therefore also applies in that state.
     const isPipelineFull = this.#reader.unreadBytes > MAX_PIPELINED_BYTES;
     if ((queuedBytes === 0 && !isPipelineFull) || drainedBytes !== this.#drainedBytes) {
       this.#drainedBytes = drainedBytes;
@@ -342,7 +348,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   }
 
   /**
-   * Closes gracefully. Further input is discarded, so that the client can still read the response.
+   * Closes gracefully: ends our side of the connection, but keeps reading and discarding input for
+   * up to LINGER_MS, so that the client can still read the response.
    */
   #finish(): void {
     if (this.#isClosed) return;

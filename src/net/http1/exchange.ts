@@ -7,7 +7,8 @@ import type { HttpHeaders } from "./http-reader.ts";
 export type HeaderList = readonly (readonly [string, string])[];
 
 /**
- * Receives the request body. The bytes remain valid, but retaining them pins the whole socket read.
+ * Receives the request body. The bytes remain valid, but a reference to them keeps the whole buffer
+ * of that socket read in memory.
  */
 export interface BodySink {
   onData(bytes: Uint8Array): void;
@@ -27,11 +28,14 @@ export interface HttpExchange {
   readonly isSecure: boolean;
   /** The client's address and, with TLS, the name in its certificate. */
   readonly origin: ClientInfo;
-  /** The client's IPv4 address or IPv6 /64 prefix, which groups clients for fair sharing. */
+  /**
+   * The client's IPv4 address or IPv6 /64 prefix, which identifies the clients that count as one
+   * when server resources are shared fairly.
+   */
   readonly network: string;
 
   body: BodySink;
-  /** True when the head of the response has been sent. */
+  /** True once the response's status and headers have been sent. */
   readonly hasBegun: boolean;
   /** Response bytes that are still buffered. */
   readonly queuedBytes: number;
@@ -45,7 +49,8 @@ export interface HttpExchange {
   /** Begins a response of unknown length: `write` its parts, and then `end` it. */
   begin(status: number, headers: HeaderList): void;
   /**
-   * Sends the buffers as a single HTTP/1.1 chunk, because some clients parse chunks as messages.
+   * Sends the buffers as a single HTTP/1.1 chunk, because some clients expect each chunk to be one
+   * complete message.
    */
   write(chunks: readonly Uint8Array[]): void;
   end(): void;
@@ -76,12 +81,13 @@ export function withDate(
 export function withLength(status: number, headers: HeaderList, sizeBytes: number): HeaderList {
   if (status === 204 || status === 304) return [];
   const length: HeaderList = [["Content-Length", String(sizeBytes)]];
-  // Go sniffs a missing Content-Type, and writes it after Content-Length.
+  // If no Content-Type is set, Go's server infers one from the body and writes it after
+  // Content-Length.
   const isTyped = sizeBytes === 0 || headers.some(([name]) => name === "Content-Type");
   return isTyped ? length : [...length, ["Content-Type", "text/plain; charset=utf-8"]];
 }
 
-/** Runs callbacks when a sink's write backlog falls to a threshold. */
+/** Runs callbacks when the number of bytes queued in a writable stream falls to a threshold. */
 export class DrainWatcher {
   readonly #sink: { readonly writableLength: number };
   #waiting: { belowBytes: number; task: () => void }[] = [];
@@ -101,7 +107,7 @@ export class DrainWatcher {
 
   whenDrained(belowBytes: number, task: () => void): void {
     if (this.queuedBytes <= belowBytes) {
-      // Defer the task, because a producer that waits again from its task would otherwise recurse.
+      // Defer the task, because a task that calls `whenDrained` again would otherwise recurse.
       process.nextTick(task);
     } else {
       this.#waiting.push({ belowBytes, task });

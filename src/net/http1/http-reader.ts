@@ -1,12 +1,13 @@
-// An incremental HTTP/1.1 parser for client requests and peer responses. Bodies are passed on as
-// views, without copying.
+// An incremental HTTP/1.1 parser for client requests and peer responses. Body bytes are passed to
+// `onBody` without copying.
 //
 //   first line, headers ─► onHead ─► body: chunked, fixed length, or to EOF ───► onBody … ─► onEnd
 //        ▲─────────────────────────────────── next() ─────────────────────────────────────────┘
 //
-// The reader stops after each message until `next` is called, so pipelined requests cost only their
-// raw bytes. Like Go, it accepts a bare LF in the head. Chunk framing must use CRLF, to prevent
-// request smuggling through a proxy (CVE-2025-22871).
+// The reader stops after each message until `next` is called, so pipelined requests stay unparsed
+// and use no more memory than their raw bytes. Like Go, it accepts a bare LF in the head (the first
+// line and the headers). Chunk framing must use CRLF, to prevent request smuggling through a proxy
+// (CVE-2025-22871).
 
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
@@ -68,8 +69,9 @@ export class HttpReader {
   #headerCount = 0;
   #headBytes = 0;
   /**
-   * Total size of the lowercased header names. They are extra copies, because each header value
-   * also keeps its whole line in memory, including the original name.
+   * Total size of the lowercased header names. They use memory in addition to `#headBytes`, because
+   * each header value is a substring that keeps its whole line in memory, including the original
+   * name.
    */
   #nameBytes = 0;
   /** Bytes remaining in the body or in the current chunk. */
@@ -199,7 +201,8 @@ export class HttpReader {
 
   #onHeadLine(line: string): void {
     if (this.#firstLine === "") {
-      // Old clients send an empty line after the body of a POST.
+      // An empty line leaves `#firstLine` empty and is thus skipped. Old clients send such a line
+      // after the body of a POST.
       this.#firstLine = line;
       return;
     }
@@ -290,8 +293,9 @@ export class HttpReader {
 }
 
 /**
- * Strips spaces and tabs from both ends. `trim` would strip other characters too, so a proxy could
- * interpret the header differently. A regular expression would take quadratic time.
+ * Strips spaces and tabs from both ends. `trim` would strip other characters too, and we could then
+ * interpret the header differently than a proxy does. A regular expression would take quadratic
+ * time.
  */
 function trimWhitespace(text: string): string {
   let start = 0;

@@ -13,7 +13,8 @@ import {
 } from "./connection.ts";
 
 const TIMEOUTS: Http1Timeouts = {
-  // Only the head has a timeout, because watch and keep-alive bodies are unbounded.
+  // This timeout covers the request line and headers. Request bodies have no timeout, because Watch
+  // and LeaseKeepAlive requests stream indefinitely.
   headMs: 20_000,
   // Longer than the idle timeouts of load balancers, so that the load balancer closes first.
   idleMs: 120_000,
@@ -48,7 +49,7 @@ export class Http1Server implements Http1Owner {
     if (received !== undefined) connection.receive(received);
   }
 
-  /** Must be called about once a second. */
+  /** Enforces the timeouts of all connections. Must be called about once a second. */
   sweep(nowMs: number): void {
     for (const connection of this.connections) connection.sweep(nowMs);
   }

@@ -1,4 +1,5 @@
-// An `HttpExchange` over HTTP/2, as used by browsers and by curl on a TLS port.
+// An `HttpExchange` (one plain HTTP request and its response) over an HTTP/2 stream, as used by
+// browsers and by curl on a TLS port.
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
@@ -20,7 +21,10 @@ const METHOD = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
 const PATH = /^[!-~\x80-\xff]+$/;
 const VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
 
-/** Passes the request of `stream` to `serve`, or resets it if HTTP/1.1 could not express it. */
+/**
+ * Passes the request of `stream` to `serve`, or resets the stream if the request's method, path or
+ * header values are not valid in HTTP/1.1.
+ */
 export function openExchange(
   stream: Http2Stream,
   head: RequestHead,
@@ -144,7 +148,11 @@ class StreamExchange implements HttpExchange, StreamSink {
     this.body.onClosed();
   }
 
-  /** Multiplexes the exchange's drain callbacks onto the stream, which supports only one. */
+  /**
+   * The exchange can have several `whenDrained` callbacks waiting, but the stream supports only
+   * one. This registers a single callback that runs the ones that are due and then registers itself
+   * again.
+   */
   #watchStream(): void {
     const { belowBytes } = this.#drain;
     if (this.#isClosed || belowBytes < 0) return;

@@ -2,7 +2,8 @@
 // gateway or to the plain HTTP endpoints (health, metrics, version).
 //
 // Rendering the metrics takes milliseconds, and thousands of requests may arrive together. Requests
-// to the plain endpoints therefore run in time slices, round-robin by client network.
+// to the plain endpoints are therefore queued and served for a limited time in each event-loop
+// iteration. Client networks (an IPv4 address or an IPv6 /64 prefix) take turns.
 
 import { isIP } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -38,7 +39,7 @@ const GO_BUFFER_BYTES = 2048;
 
 export class WebRequests {
   readonly #options: WebOptions;
-  /** Queued requests to the plain endpoints, by network. */
+  /** Queued requests to the plain endpoints, by client network. */
   readonly #waiting = new FairQueue<() => void>();
   #isScheduled = false;
 
@@ -146,8 +147,8 @@ function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
 //
 // Any web page can send requests to any address that its visitor's host can reach, including a
 // member on localhost (CSRF). The browser hides the response from the page, but it sends a simple
-// POST or opens a WebSocket without a preflight. It does identify the page, in headers that scripts
-// cannot modify:
+// POST or opens a WebSocket without a preflight. The browser does identify the page, in headers
+// that scripts cannot modify:
 //
 //   Origin           the page's scheme, host and port; in all requests but simple GETs
 //   Sec-Fetch-Site   how the page's site relates to this server; sent only over TLS or to localhost
@@ -166,7 +167,10 @@ export interface AccessRules {
    * all.
    */
   readonly hostWhitelist: readonly string[];
-  /** Host names under which clients reach this member. Its own pages may be served from them. */
+  /**
+   * Host names under which clients reach this member. A page that was loaded from one of these
+   * names, such as the console, is not treated as DNS rebinding.
+   */
   readonly ownNames?: readonly string[] | undefined;
   /**
    * Reports whether clients are authenticated by the common name in their certificate. The gateway
@@ -191,7 +195,9 @@ function isGatewayCallWithCommonName({ url, origin, headers }: HttpExchange): bo
 }
 
 /**
- * Applies the access rules and sets the CORS headers. Returns false if it has sent the response.
+ * Applies the access rules and sets the CORS headers. Returns true if the caller should serve the
+ * request, and false if this function has already responded, with a rejection or to an OPTIONS
+ * request.
  */
 function admit(rules: AccessRules, exchange: HttpExchange): boolean {
   const { headers, isSecure } = exchange;
@@ -274,7 +280,10 @@ function isRebindableHost(rules: AccessRules, { headers, isSecure }: HttpExchang
   return rules.ownNames?.includes(name) !== true && !rules.hostWhitelist.includes(name);
 }
 
-/** Reports whether a page is calling its own host under a name that may have been rebound. */
+/**
+ * Reports whether the request may be a DNS rebinding attack: the page calls the host that it was
+ * loaded from, and an attacker could control that host name.
+ */
 function isRebound(
   rules: AccessRules,
   exchange: HttpExchange,
@@ -293,8 +302,8 @@ function isRebound(
 /**
  * Reports whether a request without Origin, that is, a simple GET, may come from a DNS rebinding
  * attack. Browsers always send Accept-Language, and never send Sec-Fetch-Mode to a rebindable host.
- * A probe or an operator's browser can look the same, so the handler redacts its response instead
- * of rejecting the request.
+ * A health probe or an operator's browser can look the same, so the handler redacts its response
+ * instead of rejecting the request.
  */
 function mayBeReboundRead(rules: AccessRules, exchange: HttpExchange): boolean {
   const { headers } = exchange;

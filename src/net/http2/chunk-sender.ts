@@ -1,6 +1,7 @@
-// Sends a connection's streamed responses, which are too large to encode in one step. A chunk is
-// sent when response-scheduler.ts schedules it and both the flow-control windows and the socket
-// have capacity.
+// Sends a connection's streamed responses. These are single messages that are too large to encode
+// in one step, so they are encoded and sent in chunks (this is unrelated to streaming RPCs). A
+// chunk is sent when response-scheduler.ts schedules it and both the flow-control windows and the
+// socket have capacity.
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
@@ -49,11 +50,15 @@ export class ChunkSender implements ResponseFeeder {
     if (this.#responseCount++ === 0) this.#frames.output.onWritten = this.#onWritten;
   }
 
-  /** Schedules the stream's next chunk, or parks the stream if the socket is backlogged. */
+  /**
+   * Schedules the stream's next chunk, or makes the stream wait if the socket has too much unsent
+   * data.
+   */
   schedule(stream: Http2Stream): void {
     if (!this.#blockIfBacklogged(stream)) this.#responses.schedule(this, stream);
   }
 
+  /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
   feed(stream: Http2Stream, maxBytes: number): number {
     const response = stream.unsentResponse;
     if (response === null || this.#blockIfBacklogged(stream)) return -1;
@@ -69,7 +74,7 @@ export class ChunkSender implements ResponseFeeder {
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
     const wanted = Math.min(maxBytes, Math.max(windowBytes, FRAME_PAYLOAD_BYTES));
     const chunk = response.source.next(wanted);
-    // The source failed, and the stream was reset.
+    // `next` may have failed and reset the stream, which clears `unsentResponse`.
     if (stream.unsentResponse === null) return -1;
     if (chunk.length === 0 && response.source.whenReady !== undefined) {
       response.source.whenReady(() => this.#responses.schedule(this, stream));

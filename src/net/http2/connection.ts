@@ -2,12 +2,17 @@
 // receiving and sending halves (receiver.ts, sender.ts), and the lifecycle shown below.
 //
 // Output is flushed once, after the input that produced it has been handled. One socket read can
-// contain over 1,000 requests, so input is processed in time slices.
+// contain over 1,000 requests, so input is processed in time slices, with other work running in
+// between.
 //
-//   open ── drain() ──► draining ── PING answered ──► drained ── last stream ended ──► lingering
-//     │     GOAWAY 2^31-1, PING       GOAWAY with the last stream                        ▲   │
-//     └──────── ConnectionError: GOAWAY with its code ────────────────────────────────────┘   │
-//                                     peer gone, timeouts ──────────────────► closed ◄────────┘
+//   from       event                        action                         to
+//   open       drain() is called            GOAWAY(2^31-1), then PING      draining
+//   draining   PING ack, or its timeout     GOAWAY(last stream ID)         drained
+//   drained    the last stream ends         end our side of the socket     lingering
+//   any above  ConnectionError              GOAWAY with the error code     lingering
+//   any        socket closed, or a timeout  destroy the socket             closed
+//
+// While lingering, the connection discards input and gives TCP time to deliver the last output.
 
 import type { Socket } from "node:net";
 import { writeUint32 } from "../../base/big-endian.ts";
@@ -73,7 +78,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   #hasRead = false;
   /** Input deferred to a later event-loop iteration, or null. */
   #unread: Uint8Array | null = null;
-  /** The deadline of the current input slice. */
+  /** When the current time slice for handling input ends. */
   #sliceEndMs = 0;
   /**
    * The socket's write backlog at the last `#sweep`. This amount is charged to the memory account.
@@ -196,7 +201,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   /** Frees memory for `SharedBudget` by resetting streams or closing the connection. */
   evict(untilMs: number): void {
-    // Output in the socket and unfinished frames are only freed by closing the connection.
+    // Resetting streams frees neither unfinished frames nor output that is queued in the socket. So
+    // close the connection if it has no streams, or if that output is most of its memory.
     if (this.#streams.size === 0 || this.#pendingBytes * 2 > this.#account.heldBytes)
       this.destroy();
     else {
@@ -205,7 +211,10 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     }
   }
 
-  /** Called every `TICK_MS`; `isSweep` is true about once a second. */
+  /**
+   * Called every `TICK_MS`; `isSweep` is true about once a second, and adds the checks for SETTINGS
+   * timeouts and stalled writes.
+   */
   tick(nowMs: number, isSweep: boolean): void {
     if (nowMs >= this.#phaseEndMs) this.#endPhase();
     if (this.#isClosing()) return;
@@ -267,8 +276,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   /**
-   * Charges the open streams and unfinished frames to the memory account. They are charged in bulk
-   * because most of them live for less than a tick.
+   * Charges the open streams and unfinished frames to the memory account. The total is updated
+   * periodically, rather than for each stream, because most streams live for less than one timer
+   * tick.
    */
   #chargeStreams(): void {
     const bufferedBytes = this.#reader.bufferedBytes + this.#receiver.bufferedBytes;
@@ -359,8 +369,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 //
 // Enforcement: after more than two early client pings ("strikes"), the connection is closed with
 // GOAWAY ENHANCE_YOUR_CALM "too_many_pings". A ping is early if it follows the previous one by less
-// than the minimum time, or by less than two hours when no stream is open. Sending on any stream
-// clears the strikes, because clients estimate bandwidth with one ping per response.
+// than `keepaliveMinTimeMs`. When no stream is open, that minimum is two hours. Sending on any
+// stream clears the strikes, because clients estimate bandwidth with one ping per response.
 //
 // Probing: the server pings after `keepaliveIntervalMs` without input. If the client stays silent
 // for another `keepaliveTimeoutMs`, the connection is considered dead.

@@ -1,12 +1,13 @@
 // Splits a byte stream into HTTP/2 frames. A chunk may end anywhere, even inside the 9-byte frame
-// header. Complete frames are passed on as views. A frame that spans chunks is copied into a buffer
-// of exactly its size, because repeated concatenation would take quadratic time.
+// header. Complete frames are passed to the handler without copying. A frame that spans chunks is
+// copied into a buffer of exactly its size, because repeated concatenation would take quadratic
+// time.
 
 import { ConnectionError, ErrorCode, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
 
 /**
- * Input bytes between two `shouldPause` checks. This covers up to 20 requests. At least one frame
- * is always handled between checks.
+ * Input bytes between two `shouldPause` checks. That much input holds up to 20 requests. At least
+ * one frame is always handled between checks.
  */
 const PAUSE_CHECK_BYTES = 1024;
 
@@ -39,8 +40,8 @@ export class FrameReader {
   }
 
   /**
-   * Returns the number of bytes consumed, which is the whole chunk unless `shouldPause` returned
-   * true.
+   * Passes each complete frame to the handler. Returns the number of bytes consumed, which is the
+   * whole chunk unless `shouldPause` returned true.
    *
    * @throws ConnectionError for an oversized frame, and any error from the handler
    */

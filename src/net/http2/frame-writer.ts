@@ -1,6 +1,7 @@
 // Writes frames to a connection's output buffer, and debits DATA frames from the send windows of
-// the stream and the connection. Output is flushed after the input that produced it has been
-// handled, with the next response, or at the end of the event-loop iteration (see `Outbox`).
+// the stream and the connection. Output is flushed at one of three points (see `Outbox`): after the
+// input that produced it has been handled, together with the next response, or at the end of the
+// event-loop iteration.
 
 import { writeUint32 } from "../../base/big-endian.ts";
 import { BULK_BUFFER_BYTES } from "../buffer-pool.ts";
@@ -19,22 +20,30 @@ import { ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbo
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
 
-/** Space for the HEADERS frame, the DATA frame header and the trailers. */
+/**
+ * The extra space reserved around a payload that is encoded directly into the output buffer: the
+ * HEADERS frame, the DATA frame header and the trailers.
+ */
 const DIRECT_OVERHEAD_BYTES = 3 * FRAME_HEADER_BYTES + 2 * MAX_GRPC_BLOCK_BYTES;
 
 export class FrameWriter implements Flushable {
   readonly output: OutputBuffer;
   readonly encoder: HpackEncoder = new HpackEncoder();
   readonly acks: PingAcks;
-  /** True while input is being handled. A flush follows afterward. */
+  /** True while input is being handled. No flush needs to be scheduled, because one follows. */
   isCorked = false;
+  /** True while this writer is in the outbox's list of connections to flush. */
   isListed = false;
+  /** True while this writer is waiting for a delayed flush by the outbox. */
   isDelayed = false;
   /** The send window of the connection. */
   windowBytes: number = WINDOW_BYTES_DEFAULT;
-  /** Messages and statuses sent. `FloodGuard` uses this as evidence of useful work. */
+  /**
+   * The number of gRPC messages and statuses sent. `FloodGuard` uses it to tell a connection that
+   * does useful work from one that only floods the server with frames.
+   */
   responseCount = 0;
-  /** HEADERS and DATA frames sent. */
+  /** The number of HEADERS and DATA frames sent. */
   sentCount = 0;
   readonly #outbox: Outbox;
 
@@ -191,15 +200,16 @@ export class FrameWriter implements Flushable {
 }
 
 // Delayed PING acknowledgments. gRPC clients estimate the bandwidth-delay product (BDP) by sending
-// a ping after a response, and another with the first response after each acknowledgment. Every
-// round costs both sides frames, and often a write and a wakeup. While responses are small, the
-// client learns nothing from a ping, because it only wants to know whether its window is the
-// bottleneck.
+// a ping after a response, and another with the first response after each acknowledgment. Each ping
+// costs both sides a frame, and often a socket write and a process wakeup. While responses are
+// small, the client learns nothing from a ping, because it only wants to know whether its window is
+// the bottleneck.
 //
-//   ping ─► BDP probe soon after the last one, little data sent since, and none blocked?
-//            │ no                  │ yes
-//            ▼                     ▼
-//          output              held for up to 20 ms, or until data is blocked ─► output
+// An acknowledgment is therefore held back if all of these conditions are true:
+// - The ping looks like a BDP probe: we have sent HEADERS or DATA since the previous ping.
+// - The previous ping was recent, and we have sent little data since then.
+// - Flow control is not blocking any data.
+// It is written to the output buffer after at most 20 ms, or as soon as data is blocked.
 //
 // Once in the output buffer, the acknowledgment is sent with the next response; see
 // `Outbox.addDelayed`. With 100 clients doing puts, this saves 20% of our writes and of the
@@ -217,7 +227,7 @@ const SMALL_TRANSFER_BYTES = 16 * 1024;
 const MAX_DELAYED_ACKS = 4;
 
 class PingAcks implements HeldAcks {
-  /** Bytes of acknowledgements in the output. */
+  /** The size of the acknowledgments that are in the output buffer and not flushed yet. */
   unsentBytes = 0;
   readonly #output: OutputBuffer;
   readonly #outbox: Outbox;
@@ -235,7 +245,7 @@ class PingAcks implements HeldAcks {
     this.#owner = owner;
   }
 
-  /** True when the output contains nothing but acknowledgements. */
+  /** True when the output contains nothing but acknowledgments. */
   get hasOnlyAcks(): boolean {
     return this.#output.length === this.unsentBytes;
   }
@@ -253,8 +263,8 @@ class PingAcks implements HeldAcks {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
     const isBdpProbe = sentCount !== this.#sentCount;
     const isSmall = sentBytes - this.#sentBytes < SMALL_TRANSFER_BYTES;
-    // If pings are less frequent, no response would arrive in time to share a write, and the timers
-    // would add two wakeups.
+    // If pings are further apart than the hold time, responses are too rare to share a write with
+    // the acknowledgment, and holding it would only add two timer wakeups.
     const isSoon = nowMs - this.#lastPingMs < ACK_HOLD_MS;
     this.#lastPingMs = nowMs;
     this.#sentCount = sentCount;

@@ -1,7 +1,7 @@
 // HTTP/2 protocol constants and the 9-byte frame header (RFC 9113).
 //
-//   0        3      4       5            9
-//   | length | type | flags | 0 stream id| payload …
+//   byte offset  0        3      4       5                                9
+//                | length | type | flags | reserved bit, 31-bit stream ID | payload …
 
 import type { OutputBuffer } from "./output-buffer.ts";
 
@@ -19,16 +19,16 @@ export const FrameType = {
 } as const;
 
 export const Flag = {
-  /** DATA, HEADERS: the sender has ended its side of the stream. */
+  /** On DATA and HEADERS frames: the sender has ended its side of the stream. */
   EndStream: 0x1,
-  /** SETTINGS, PING. */
+  /** On SETTINGS and PING frames: acknowledges the peer's frame. */
   Ack: 0x1,
   EndHeaders: 0x4,
   Padded: 0x8,
   Priority: 0x20,
 } as const;
 
-/** The error codes of RFC 9113, 7. */
+/** The error codes of RFC 9113, section 7. */
 export const ErrorCode = {
   NoError: 0,
   ProtocolError: 1,
@@ -94,7 +94,7 @@ export class ConnectionError extends Error {
   }
 }
 
-/** Returns the offset of the payload. */
+/** Writes a frame header at `at`, and returns the offset at which the payload starts. */
 export function writeFrameHeader(
   target: Uint8Array,
   at: number,

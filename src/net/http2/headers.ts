@@ -1,6 +1,6 @@
 import type { HeaderKind } from "./header-kind.ts";
 
-// A header field with cached derived values. A field in the dynamic table is created once per
+// A header field with cached derived values. A field in the HPACK dynamic table is created once per
 // connection and reused by every request, so decoding a fully indexed header block does no string
 // processing.
 
@@ -16,7 +16,8 @@ export class HeaderField {
   /** The field's classification, or -1 until `kindOf` computes it. */
   kind: HeaderKind | -1 = -1;
   /**
-   * A cache slot for the gRPC layer's parsed form of the value, such as a route index or a timeout.
+   * The gRPC layer caches its parsed form of the value here, such as a route index or a timeout. It
+   * is `MEMO_UNSET` until then.
    */
   memo: number = MEMO_UNSET;
 

@@ -1,5 +1,6 @@
 // HPACK decoder (RFC 7541). Its state is per connection, so every header block must be decoded,
-// even for a refused request, or the dynamic table would diverge from the client's.
+// even for a rejected request, or the dynamic table would diverge from the client's. The leading
+// bits of a field's first byte select its representation:
 //
 //   1xxxxxxx  indexed field                01xxxxxx  literal, added to the table
 //   001xxxxx  table size update            000xxxxx  literal, not added (0001: never indexed)
@@ -14,7 +15,10 @@ export interface FieldSink {
   onField(field: HeaderField): void;
 }
 
-/** Integers are string lengths or indices; a longer encoding is an attack. */
+/**
+ * The maximum number of continuation bytes in an integer. Integers are string lengths or table
+ * indices, so only an attacker would send a longer encoding.
+ */
 const MAX_INTEGER_BYTES = 4;
 /** Up to this length, building a string in JavaScript is faster than calling into Node. */
 const SHORT_STRING_BYTES = 24;
@@ -71,7 +75,8 @@ export class HpackDecoder {
       listBytes += field.sizeBytes;
       if (listBytes <= this.#maxListBytes) sink.onField(field);
     }
-    // An idle connection must not pin its last socket read.
+    // Drop the reference to the input, so that an idle connection does not keep the buffer of its
+    // last socket read in memory.
     this.#bytes = scratch;
     return listBytes <= this.#maxListBytes;
   }
@@ -113,7 +118,7 @@ export class HpackDecoder {
     if (end > this.#end) throw compressionError("header block ends inside a string");
     this.#at = end;
     if (!isHuffman) return latin1(this.#bytes, start, end);
-    // The shortest code has five bits.
+    // The shortest Huffman code has five bits, so decoding less than doubles the length.
     if (scratch.length < length * 2) {
       scratch = Buffer.allocUnsafeSlow(Math.max(MIN_SCRATCH_BYTES, length * 2));
     }

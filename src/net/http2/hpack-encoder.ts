@@ -3,8 +3,8 @@
 // take two bytes and the trailers one, which saves CPU on both sides. All other fields are sent as
 // unindexed literals.
 //
-// The table depends on the order in which blocks reach the wire, so encode a block only when
-// writing it into the output buffer.
+// The dynamic table depends on the order in which header blocks are sent, so encode a block only
+// when writing it into the output buffer.
 
 import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "./hpack-table.ts";
 
@@ -14,8 +14,8 @@ const CONTENT_TYPE_INDEX = 31;
 const GRPC_CONTENT_TYPE = "application/grpc";
 const GRPC_STATUS = "grpc-status";
 /**
- * The table size that the two entries need, including HPACK's overhead. A smaller table is not
- * used.
+ * The table size that the two entries need, including HPACK's overhead. If the peer allows only a
+ * smaller size, the encoder does not use the dynamic table.
  */
 const TABLE_BYTES_NEEDED =
   "content-type".length + GRPC_CONTENT_TYPE.length + 32 + GRPC_STATUS.length + 1 + 32;
@@ -30,7 +30,9 @@ const contentTypeIndexingLiteral = literalOfIndexedName(
 const statusOkLiteral = literal(0x00, GRPC_STATUS, "0");
 const statusOkIndexingLiteral = literal(0x40, GRPC_STATUS, "0");
 
-/** Upper bound on the gRPC headers or trailers, including table size updates. */
+/**
+ * Upper bound on the encoded size of the gRPC headers or trailers, including table size updates.
+ */
 export const MAX_GRPC_BLOCK_BYTES = 48;
 
 export class HpackEncoder {
@@ -38,7 +40,9 @@ export class HpackEncoder {
   #contentTypeIndex = 0;
   #statusOkIndex = 0;
   #limitBytes = MAX_TABLE_BYTES;
+  /** True if the next header block must start by setting the table size to 0. */
   #mustEmptyTable = false;
+  /** True if that block must then set the table size to `#limitBytes`. */
   #mustRestoreTable = false;
 
   /** Applies the peer's SETTINGS_HEADER_TABLE_SIZE. */

@@ -2,7 +2,8 @@
 // length get consecutive codes in order of their value, so the lengths alone define it.
 //
 // The decoder walks a 256-ary tree, eight bits per step. The longest code (30 bits) takes four
-// steps, and common header characters take one.
+// steps, and common header characters take one. Each node is 256 consecutive entries of one array,
+// indexed by the next eight input bits. An entry has one of two forms:
 //
 //   entry ≥ 0   leaf: symbol << 4 | bits consumed in this step
 //   entry < 0   ~entry is the offset of the next node
@@ -26,8 +27,8 @@ const MAX_NODE_COUNT = 16;
 let tree: Int16Array | undefined;
 
 /**
- * Decodes `bytes[start, end)` into `target`, which must hold 8/5 of that length. Returns the
- * decoded length, or -1 for an invalid code or padding.
+ * Decodes `bytes[start, end)` into `target`, which must be at least 8/5 times as long as the input
+ * (the shortest code has 5 bits). Returns the decoded length, or -1 for an invalid code or padding.
  */
 export function huffmanDecode(
   bytes: Uint8Array,

@@ -8,8 +8,8 @@ import { HeaderField } from "./headers.ts";
  */
 export const MAX_TABLE_BYTES = 4096;
 /**
- * Must be a power of two. The table never has more than 128 entries, because each entry counts as
- * at least 32 bytes.
+ * The number of entries in the ring buffer, which must be a power of two. The table never has more
+ * than 128 entries, because each entry counts as at least 32 bytes.
  */
 const RING_SIZE = 128;
 export const STATIC_ENTRIES = 61;
@@ -17,7 +17,7 @@ export const STATIC_ENTRIES = 61;
 /** Created lazily, to keep startup fast. */
 const staticFields: (HeaderField | undefined)[] = new Array(STATIC_ENTRIES + 1).fill(undefined);
 
-/** RFC 7541, appendix A: a name and its value, if any. */
+/** RFC 7541, appendix A. Each line is a static entry: a header name and its value, if any. */
 const STATIC_ROWS = `:authority
 :method GET
 :method POST
@@ -132,6 +132,10 @@ function makeStaticField(index: number): HeaderField | undefined {
 
 // HPACK's primitive encodings (RFC 7541, 5).
 
+/**
+ * Writes a prefixed integer and returns the end offset. In the first byte, `mask` selects the bits
+ * available to the integer, and `pattern` supplies the other bits.
+ */
 export function writeInteger(
   target: Uint8Array,
   at: number,
@@ -154,7 +158,10 @@ export function writeInteger(
   return offset;
 }
 
-/** Characters above 0xff do not occur: header values are latin1. */
+/**
+ * Writes a string literal without Huffman coding. Each character is one byte, because header values
+ * are latin1.
+ */
 export function writeString(target: Uint8Array, at: number, text: string): number {
   const offset = writeInteger(target, at, 0x7f, 0x00, text.length);
   for (let index = 0; index < text.length; index++) {

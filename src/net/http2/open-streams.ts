@@ -15,7 +15,7 @@ export interface StreamsOwner {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
-  /** The last stream has ended. */
+  /** Called when the last open stream has ended. */
   onIdle(): void;
 }
 
@@ -46,7 +46,7 @@ export class OpenStreams implements StreamOwner {
     return this.table.size;
   }
 
-  /** Heap held by the open streams and their headers. */
+  /** The heap memory used by the open streams and their headers. */
   get memoryBytes(): number {
     return this.table.size * STREAM_BYTES + this.#extraHeaderBytes;
   }
@@ -63,7 +63,10 @@ export class OpenStreams implements StreamOwner {
     return this.#owner.isSecure;
   }
 
-  /** Returns the cached time at which the current input began to be handled. */
+  /**
+   * Returns the time at which the connection began to handle the current input. The time is cached
+   * to avoid reading the clock for each request.
+   */
   nowMs(): number {
     if (this.#nowMs < 0) this.#nowMs = this.#clock.monotonicMs();
     return this.#nowMs;
@@ -90,7 +93,10 @@ export class OpenStreams implements StreamOwner {
     return this.table.get(streamId);
   }
 
-  /** Reports whether this side reset the stream, so that frames for it may still arrive. */
+  /**
+   * Reports whether the server recently reset the stream, in which case frames that the client had
+   * already sent may still arrive.
+   */
   wasReset(streamId: number): boolean {
     return this.#recentlyReset.has(streamId);
   }
@@ -137,7 +143,10 @@ export class OpenStreams implements StreamOwner {
     this.pendingResponseCount++;
   }
 
-  /** END_STREAM has been queued. If the client is still sending, reset its half of the stream. */
+  /**
+   * Called when the response's END_STREAM has been queued. If the client is still sending, reset
+   * its half of the stream.
+   */
   onSent(stream: Http2Stream): void {
     if (stream.remoteEnded) this.remove(stream);
     else this.resetStream(stream, ErrorCode.NoError);
@@ -172,7 +181,8 @@ export class OpenStreams implements StreamOwner {
     const streams = this.table.all();
     const thresholdBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
     for (const stream of streams) {
-      // Streams below this threshold hold less than half of the memory in total.
+      // The threshold is half of the average per stream, so the streams that are skipped here
+      // together hold less than half of the memory.
       if (stream.heldBytes + stream.extraHeaderBytes < thresholdBytes) continue;
       this.resetStream(stream, ErrorCode.EnhanceYourCalm);
       if (this.#clock.monotonicMs() >= untilMs) return;
@@ -184,7 +194,10 @@ export class OpenStreams implements StreamOwner {
     this.#forEach(this.table.all(), (stream) => this.remove(stream));
   }
 
-  /** Visits the streams that are still open, in time slices because there may be thousands. */
+  /**
+   * Visits each of `streams` that is still open. There may be thousands, so after `SLICE_MS` the
+   * rest are visited in later event-loop iterations.
+   */
   #forEach(streams: readonly Http2Stream[], visit: (stream: Http2Stream) => void): void {
     let next = 0;
     const slice = (untilMs = this.#clock.monotonicMs() + SLICE_MS): void => {

@@ -4,16 +4,18 @@
 // A batch's responses are in request order, so one connection's responses are usually adjacent.
 // When a response for another connection arrives, the previous connection is flushed, which lets
 // its client continue while the rest of the batch is applied (10% more put throughput with 100
-// clients, for almost no extra writes). The last connection is flushed after all others, so that
-// watch events are sent before the writer learns that its change has completed.
+// clients, for almost no extra writes). The connection with the most recent response is flushed
+// after all others, so that watch events are sent before the client that made the change receives
+// its response.
 
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 
 /**
  * How long a PING acknowledgment may wait to share a write with a response. Clients send one ping
- * per response, and separate acknowledgments were a quarter of all writes with 100 clients doing
- * puts. Coalescing gains 7% with 100 clients and 15% with a single client.
+ * per response, and in a benchmark with 100 clients doing puts, separately sent acknowledgments
+ * made up a quarter of all socket writes. Coalescing gains 7% with 100 clients and 15% with a
+ * single client.
  */
 const ACK_FLUSH_DELAY_MS = 5;
 /**
@@ -70,7 +72,10 @@ export class Outbox {
     });
   }
 
-  /** Flushes the connection within `ACK_FLUSH_DELAY_MS`, unless a response does so first. */
+  /**
+   * Flushes the connection within `ACK_FLUSH_DELAY_MS`, unless it is flushed for a response before
+   * then.
+   */
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
@@ -105,7 +110,8 @@ export class Outbox {
   }
 
   /**
-   * Flushes all dirty connections, continuing in the next iteration if that exceeds a time slice.
+   * Flushes all connections that have unsent output. If that takes longer than `SLICE_MS`, the
+   * remaining connections are flushed in the next event-loop iteration.
    */
   flush(): void {
     const dirty = this.#dirty;

@@ -1,10 +1,10 @@
 // Coalesces a connection's output into one write, because the system call is the largest cost of a
 // small request.
 //
-// Messages are encoded in place into `bytes` at `length`. The buffers are borrowed from a
-// pool only while they hold data, so idle connections hold none. A buffer returns to the pool
-// immediately if the kernel accepts the write synchronously (`writableLength` is 0), and otherwise
-// after the write completes.
+// Callers encode messages directly into `bytes`, at the offset `length`. The buffers are borrowed
+// from a pool only while they hold data, so idle connections hold none. A buffer returns to the
+// pool immediately if the kernel accepts the write synchronously (`writableLength` is 0), and
+// otherwise after the write completes.
 
 import type { BufferPool } from "../buffer-pool.ts";
 
@@ -16,9 +16,10 @@ interface ByteSink {
 }
 
 /**
- * Backpressure threshold. Above this backlog, only small control frames are written and reading
- * stops, so TCP slows the client down and unwritten responses can still be canceled. It is large
- * enough to saturate a fast link for one event-loop iteration.
+ * Backpressure threshold. While the socket has more unsent bytes than this, the connection writes
+ * only small control frames and stops reading. TCP then slows the client down, and responses that
+ * are not written yet can still be canceled. The threshold is large enough to saturate a fast link
+ * for one event-loop iteration.
  */
 export const MAX_SOCKET_BACKLOG_BYTES: number = 1024 * 1024;
 
@@ -35,6 +36,7 @@ export class OutputBuffer {
   onWritten: (() => void) | undefined;
   readonly #sink: ByteSink;
   readonly #pool: BufferPool;
+  /** Buffers that were passed to the socket and have not been returned to the pool yet. */
   #inFlight: Uint8Array[] = [];
   #isClosed = false;
 
@@ -59,7 +61,8 @@ export class OutputBuffer {
     this.flush();
     if (this.bytes.length < size) {
       this.#pool.release(this.bytes);
-      // TLS writes never complete synchronously, but usually do by the next iteration.
+      // Return the buffers of completed writes to the pool first. TLS writes never complete
+      // synchronously, but they have usually completed by the next event-loop iteration.
       if (this.#inFlight.length > 0 && this.#sink.writableLength === 0) this.#reclaim();
       this.bytes = this.#pool.acquire(size);
     }

@@ -55,7 +55,7 @@ export interface ReceiverOwner {
 }
 
 export class Http2Receiver {
-  /** False while the connection is closing: new streams are refused. */
+  /** False while the connection is closing. New streams are then reset with REFUSED_STREAM. */
   acceptsStreams = true;
   hasPeerSettings = false;
   isSettingsAcked = false;
@@ -188,9 +188,9 @@ export class Http2Receiver {
   }
 
   /**
-   * Debits DATA from the connection window, and replenishes the window once half is used. Buffered
-   * data is limited by RequestMemory instead. A frame is smaller than half the window, so the
-   * client cannot overrun it.
+   * Debits DATA from the connection window, and replenishes the window once half is used. This
+   * window therefore does not limit how much data is buffered; RequestMemory does. A frame is
+   * smaller than half the window, so the client cannot overrun the window.
    */
   #consumeWindow(length: number): void {
     this.#windowBytes -= length;
@@ -374,7 +374,8 @@ export class Http2Receiver {
     if (length !== 4) throw sizeError("RST_STREAM");
     if (this.#isIdle(streamId)) throw protocolError("RST_STREAM on an idle stream");
     const stream = this.#streams.find(streamId);
-    // Canceling is the normal way to end a watch, however long ago its last response was sent.
+    // A reset counts toward the flood limit only if the stream has not had a response. Resetting is
+    // the normal way to end a watch, so it does not matter how long ago that response was sent.
     const wasServed = stream?.headSent === true;
     if (stream !== undefined) this.#streams.remove(stream);
     if (!wasServed) this.#countReset();
@@ -441,7 +442,7 @@ export interface Http2Context {
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   readonly responses: ResponseScheduler;
-  /** GOAWAYs with an error, by code. */
+  /** The number of GOAWAY frames with an error, indexed by error code. */
   readonly goAwayCounts: Float64Array;
   /** Handles a new request; `head` is valid only during the call. */
   open(stream: Http2Stream, head: RequestHead): StreamSink;
@@ -449,8 +450,8 @@ export interface Http2Context {
 
 // Rate limits for frames that cause work without producing a response. Legitimate clients send
 // thousands of PINGs and WINDOW_UPDATEs (grpc-go sends one of each per response), so a plain rate
-// limit would reject them. Instead, every response clears the control frame count and earns one
-// reset token.
+// limit would reject them. Instead, every response clears the count of control frames and allows
+// the client one more stream reset (one token in a token bucket).
 
 export class FloodGuard {
   #controlFrames = 0;
@@ -495,10 +496,10 @@ export class FloodGuard {
 }
 
 // Applies the peer's SETTINGS (RFC 9113, 6.5). A new initial window size shifts the windows of all
-// open streams, possibly below zero. One frame can contain 2,730 such changes, and each can affect
-// 65,536 streams, so this code does not visit the streams to check their windows. A stream's window
-// may therefore exceed 2^31-1. The RFC forbids that, but the only effect is that the server may
-// send more.
+// open streams, possibly below zero. One SETTINGS frame can contain 2,730 such changes, and each
+// can affect 65,536 streams, so this code does not visit the streams to check their windows. A
+// stream's window may therefore exceed 2^31-1. The RFC forbids that, but the only effect is that
+// the server may send more.
 
 /** @throws ConnectionError for a value that the protocol does not allow */
 function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, end: number): void {

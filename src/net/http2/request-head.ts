@@ -16,12 +16,15 @@ const CONNECT_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Authority);
 const PSEUDO_BITS = FIRST_REGULAR_BIT - 1;
 
 export class RequestHead implements FieldSink {
-  /** Regular fields. Elements from `fieldCount` on are stale. */
+  /**
+   * The fields that are not pseudo-headers. Elements from `fieldCount` on are left over from
+   * earlier requests.
+   */
   readonly fields: HeaderField[] = [];
   fieldCount = 0;
   /** How many of `fields` are of kind Metadata. */
   metadataCount = 0;
-  /** Heap held by a request that keeps all of these fields. */
+  /** The heap memory that a request uses if it retains all of these fields. */
   memoryBytes = 0;
   method: HeaderField | null = null;
   path: HeaderField | null = null;
@@ -31,7 +34,7 @@ export class RequestHead implements FieldSink {
   grpcTimeout: HeaderField | null = null;
   grpcEncoding: HeaderField | null = null;
   userAgent: HeaderField | null = null;
-  /** Set by the connection: the list was larger than allowed and is incomplete. */
+  /** Set by the connection: the header list exceeded the size limit, so some fields are missing. */
   isTooLarge = false;
   /** Set by the connection: the HEADERS frame had END_STREAM. */
   isEnd = false;
@@ -67,7 +70,7 @@ export class RequestHead implements FieldSink {
     const kind = kindOf(field);
     const bit = 1 << kind;
     if (kind < PSEUDO_KINDS) {
-      // A repeated pseudo field, or one after a regular field.
+      // A pseudo-header must not be repeated or come after a regular field.
       if ((this.#seenKinds & bit) !== 0 || this.#seenKinds >= FIRST_REGULAR_BIT)
         this.#isMalformed = true;
       this.#seenKinds |= bit;

@@ -33,7 +33,7 @@ export class RequestMemory {
     return this.#partial.size;
   }
 
-  /** Calls `onAdmitted` now or later. */
+  /** Starts tracking a partially received message, and calls its `onAdmitted` now or later. */
   begin(message: PartialMessage, nowMs: number): void {
     this.#partial.set(message, { receivedBytes: 0, sinceMs: nowMs });
     if (isLarge(message)) {
@@ -49,7 +49,10 @@ export class RequestMemory {
     this.#admit();
   }
 
-  /** Called about once a second. */
+  /**
+   * Calls `onStalled` for each admitted message that has received no bytes for `REQUEST_STALL_MS`.
+   * Called about once a second.
+   */
   sweep(nowMs: number): void {
     for (const [message, progress] of this.#partial) {
       if (message.receivedBytes !== progress.receivedBytes || this.#waiting.has(message)) {

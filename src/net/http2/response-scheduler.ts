@@ -1,16 +1,18 @@
-// Schedules streamed responses, which are too large to encode in one step. Each chunk is encoded
-// only when its connection can send it. All connections share one round-robin queue, so 100 large
-// responses progress at the same rate.
+// Schedules the sending of responses that are too large to encode in one step. Such a response is
+// encoded in chunks, and each chunk is encoded only when its connection can send it. All
+// connections share one round-robin queue, so 100 large responses progress at the same rate. A
+// stream is queued when its flow-control window is open and its socket is writable. One batch of
+// queued streams is served per event-loop iteration:
 //
 //   window open, socket writable ─► queue ──(once per iteration)──► sender.feed ──┐
 //        ▲                                                                        │
 //        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
 // While many responses are in progress, each gets one small chunk at a time, so that slow readers
-// hold little memory and do not block each other. The connection charges its socket's backlog to
-// the server's memory budget, like all other output. A client that does not read costs almost
-// nothing, because no chunk is encoded while its window is closed. Its stream is reset after a
-// minute, because an unfinished response keeps its revision from being compacted.
+// hold little memory and do not block each other. A socket's backlog (its unsent bytes) counts
+// toward the server's memory budget, like all other output. A client that does not read costs
+// almost nothing, because no chunk is encoded while its window is closed. Its stream is reset after
+// a minute, because an unfinished response keeps its revision from being compacted.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
@@ -76,7 +78,7 @@ export class ResponseScheduler {
     this.#scheduleBatch();
   }
 
-  /** Called about once a second. */
+  /** Resets the streams that have produced no chunk for too long. Called about once a second. */
   sweep(nowMs: number): void {
     for (const [stream, lastChunkMs] of this.#lastChunkMs) {
       if (nowMs - lastChunkMs >= LARGE_RESPONSE_STALL_MS) stream.reset(ErrorCode.Cancel);

@@ -1,6 +1,7 @@
 // Queues data that is blocked by flow control or by the socket. A connection's streams are served
 // round-robin, one frame at a time. A stream whose own window is exhausted waits in a separate
-// queue. If sending exceeds a time slice, it yields and resumes from the job queue for client work.
+// queue. After sending for `SLICE_MS`, the queue yields to the event loop, and continues later as a
+// job in `clock.jobs.clients`.
 
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_LIMIT, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
@@ -32,7 +33,9 @@ export class SendQueue {
     return this.#heldBytes === 0;
   }
 
-  /** True above the soft limit; new streams are refused until the queue drains. */
+  /**
+   * True while the queued data exceeds the soft limit. New streams are rejected during that time.
+   */
   get isOverloaded(): boolean {
     return this.#heldBytes > QUEUED_BYTES_SOFT_LIMIT;
   }
@@ -40,7 +43,8 @@ export class SendQueue {
   /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
   add(stream: Http2Stream, bytes: Uint8Array): void {
     this.#charge(stream, bytes.length + QUEUED_OVERHEAD_BYTES);
-    // Clients enlarge their windows when their pings are acknowledged, so stop delaying the acks.
+    // PING acks are normally delayed to share a write with a response. Stop delaying them now that
+    // data is blocked, because clients use the acks to enlarge their flow-control windows.
     this.#frames.acks.release();
     if (!stream.headSent) this.#frames.writeGrpcHead(stream);
     const backlog = ensureBacklog(stream);
@@ -115,7 +119,9 @@ export class SendQueue {
     backlog.drainedTask = null;
   }
 
-  /** Runs `task` asynchronously once at most `belowBytes` are queued. */
+  /**
+   * Runs `task` asynchronously when the stream's queued data has fallen to `belowBytes` or less.
+   */
   whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
     const backlog = ensureBacklog(stream);
     backlog.drainedBelowBytes = belowBytes;
@@ -160,7 +166,10 @@ export class SendQueue {
     stream.charge(bytes);
   }
 
-  /** Runs the task in the job queue, because one client frame can drain thousands of streams. */
+  /**
+   * If the stream has drained, schedules its `whenDrained` task. The task runs in the job queue
+   * instead of synchronously, because one client frame can drain thousands of streams.
+   */
   #checkDrained(backlog: Backlog): void {
     if (!isDrained(backlog)) return;
     this.#outbox.clock.jobs.clients.enqueue(() => {
@@ -197,6 +206,7 @@ class ListNode {
   previous: ListNode = this;
   next: ListNode = this;
 
+  /** True if this node is in a queue. For a queue's sentinel, true if the queue is not empty. */
   get isWaiting(): boolean {
     return this.next !== this;
   }

@@ -1,14 +1,16 @@
-// The sending half of a connection. A message takes one of four paths:
+// The sending half of an HTTP/2 connection. A gRPC message takes one of four paths:
 //
-//   direct    It fits the windows, one frame and the socket. It is encoded in place, together with
-//             its headers and trailers: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
-//   staged    It fits the windows and the socket, but needs several frames. It is encoded in a
-//             pooled buffer and copied into frames immediately, so it creates no garbage.
-//   queued    It does not fit, or the stream has a backlog. It gets its own buffer, and `SendQueue`
-//             sends it frame by frame as the windows allow.
+//   direct    It fits in one frame, and both the flow-control windows and the socket have room for
+//             it. It is encoded directly into the output buffer, between its headers and trailers:
+//             | HEADERS | DATA: gRPC prefix, message | HEADERS (trailers) |
+//   staged    The windows and the socket have room, but it needs several frames. It is encoded in
+//             a pooled buffer and copied into frames immediately, so it creates no garbage.
+//   queued    There is no room, or the stream already has queued data. It gets its own buffer, and
+//             `SendQueue` sends it frame by frame as the windows allow.
 //   streamed  It is too large to encode in one step. `ChunkSender` sends it chunk by chunk.
 //
-// Header blocks are encoded when written, as HPACK requires.
+// Header blocks are encoded only when they are written to the output, because HPACK is stateful and
+// requires them to be encoded in the order in which they are sent.
 
 import { assert } from "../../base/assert.ts";
 import { BufferPool } from "../../base/buffer-pool.ts";
@@ -33,7 +35,7 @@ export interface SenderOwner {
 export class Http2Sender {
   /** The peer's SETTINGS_INITIAL_WINDOW_SIZE. */
   peerWindowBytes: number = WINDOW_BYTES_DEFAULT;
-  /** Holds the bytes of the last `reserve`. */
+  /** The buffer that contains the space returned by the latest `reserve` call. */
   buffer: Uint8Array;
   readonly #owner: SenderOwner;
   readonly #frames: FrameWriter;
@@ -63,7 +65,10 @@ export class Http2Sender {
     return this.#frames.encoder;
   }
 
-  /** Messages and statuses sent. `FloodGuard` uses this as evidence of useful work. */
+  /**
+   * The number of gRPC messages and statuses sent. `FloodGuard` uses it to tell a client that does
+   * useful work from one that only floods the connection.
+   */
   get responseCount(): number {
     return this.#frames.responseCount;
   }
@@ -73,7 +78,7 @@ export class Http2Sender {
     return this.#frames.sentCount;
   }
 
-  /** True when the send queue is above its soft limit; new streams are refused until it drains. */
+  /** True when the send queue is above its soft limit; new streams are rejected until it drains. */
   get isOverloaded(): boolean {
     return this.#queue.isOverloaded;
   }
@@ -137,7 +142,10 @@ export class Http2Sender {
     }
   }
 
-  /** Sends HEADERS with the given fields. `commit` writes a gRPC head itself. */
+  /**
+   * Sends HEADERS with the given fields. gRPC responses do not need this, because `commit` writes
+   * their headers.
+   */
   sendHead(stream: Http2Stream, fields: HeaderFields): void {
     this.#frames.writeHead(stream, fields);
   }
@@ -169,9 +177,10 @@ export class Http2Sender {
   }
 
   /**
-   * Ends the stream after its queued data. While input is being handled, ending is deferred,
-   * because clients that make one request per stream send END_STREAM and RST_STREAM together. Such
-   * a stream needs no trailers.
+   * Ends the stream after its queued data. Some clients close a streaming call by sending
+   * END_STREAM and RST_STREAM together. While input is being handled, the ending is therefore
+   * deferred until `uncork`, so that no trailers are written for a stream that is about to be
+   * reset.
    */
   end(stream: Http2Stream, ending: Ending): void {
     if (stream.isQueued) {
@@ -190,7 +199,7 @@ export class Http2Sender {
     this.#frames.isCorked = true;
   }
 
-  /** Ends the deferred streams after input has been handled. */
+  /** Called after input has been handled. Ends the streams that `end` has deferred. */
   uncork(): void {
     const ending = this.#streamsToEnd;
     for (let i = 0; i < ending.length; i++) {
@@ -215,7 +224,7 @@ export class Http2Sender {
     this.#frames.writeNumber(type, streamId, value);
   }
 
-  /** Returns false if the window would exceed 2^31-1. */
+  /** Grows the connection's send window. Returns false if it would exceed 2^31-1. */
   addWindow(bytes: number): boolean {
     if (!this.#frames.addWindow(bytes)) return false;
     this.#queue.pump();
@@ -254,9 +263,10 @@ export class Http2Sender {
   }
 
   /**
-   * Flushes after input has been handled. If the output contains only PING acknowledgments, the
-   * flush waits for a pending response, unless data is blocked and the client needs the
-   * acknowledgments to enlarge its windows. `isPartial` means that more input from the same socket
+   * Flushes after input has been handled. If the output contains only PING acknowledgments and a
+   * response is being prepared (`isResponseDue`), they are held back so that they share a write
+   * with that response. They are not held back while flow control is blocking data, because the
+   * client uses them to grow its windows. `isPartial` means that more input from the same socket
    * read may follow, so the flush is deferred.
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {

@@ -41,7 +41,10 @@ export interface StreamOwner {
 
 export type HeaderFields = readonly (readonly [string, string])[];
 
-/** How a stream ends, after all its queued data. */
+/**
+ * The frame that ends a stream, after all its queued data: gRPC trailers with status OK
+ * ("grpc-ok"), an empty DATA frame ("empty-data"), or a HEADERS frame with the given fields.
+ */
 export type Ending =
   | { readonly kind: "grpc-ok" }
   | { readonly kind: "empty-data" }
@@ -67,12 +70,15 @@ export class Http2Stream implements TableEntry {
   remoteEnded = false;
   receiveWindowBytes: number = WINDOW_BYTES_DEFAULT;
   deadlineMs: number = Number.POSITIVE_INFINITY;
-  /** Heap held by the request headers beyond `STREAM_HEADER_BYTES`. */
+  /**
+   * The memory that the request headers use in excess of the standard allowance for each stream
+   * (`STREAM_HEADER_BYTES` in net/limits.ts).
+   */
   extraHeaderBytes = 0;
 
   /**
-   * The "content-length" field minus the bytes received, or -1 without that field. Written by the
-   * Http2Receiver.
+   * The number of body bytes still expected according to the "content-length" header, or -1 if the
+   * request has no such header. Written by the Http2Receiver.
    */
   announcedBytes = -1;
 
@@ -111,13 +117,19 @@ export class Http2Stream implements TableEntry {
     return this.backlog === null ? 0 : this.backlog.sizeBytes;
   }
 
-  /** Charges `bytes` to the stream and its connection. A negative value releases memory. */
+  /**
+   * Adds `bytes` to the memory usage recorded for the stream and for its connection. A negative
+   * value records that memory was released.
+   */
   charge(bytes: number): void {
     this.heldBytes += bytes;
     this.owner.account.charge(bytes);
   }
 
-  /** Replenishes the receive window. Called when the sink holds no partial message. */
+  /**
+   * Restores the receive window to its default size if at least half of it has been used. Called
+   * when the sink holds no partial message.
+   */
   topUpWindow(): void {
     const missing = WINDOW_BYTES_DEFAULT - this.receiveWindowBytes;
     if (missing * 2 < WINDOW_BYTES_DEFAULT || this.remoteEnded || this.isClosed) return;
@@ -130,6 +142,7 @@ export class Http2Stream implements TableEntry {
     if (missing > 0 && !this.remoteEnded && !this.isClosed) this.owner.extendWindow(this, missing);
   }
 
+  /** Runs `task` asynchronously once at most `belowBytes` of the stream's data are queued. */
   whenDrained(belowBytes: number, task: () => void): void {
     this.sender.whenDrained(this, belowBytes, task);
   }
@@ -139,8 +152,10 @@ export class Http2Stream implements TableEntry {
   }
 }
 
-// A hash table of a connection's open streams by ID, with separate chaining. Client IDs increase by
-// two, so nearly every stream gets its own slot, even when old streams such as watches remain.
+// `StreamTable` is a hash table of a connection's open streams by ID. Each slot (hash bucket) holds
+// a linked list. Client stream IDs increase by two, so nearly every stream gets its own slot, even
+// when old streams such as watches remain. In this example, □ is an empty slot, and the streams
+// with IDs 63 and 4001 share a slot:
 //
 //   slots   … □ │ 61 │ 63 ─► 4001 │ 65 │ □ …
 //

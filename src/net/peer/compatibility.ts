@@ -61,7 +61,10 @@ function headerText(text: string): string {
     .replace(/[^\t\x20-\x7e\x80-\xff]/g, "?");
 }
 
-/** Returns the body of a 412 response, or null if the members are compatible. */
+/**
+ * Returns the body of the HTTP 412 response that rejects an incompatible peer, or null if the
+ * members are compatible.
+ */
 export function checkCompatibility(
   self: PeerHandlers,
   header: (name: string) => string | undefined,
@@ -108,7 +111,7 @@ function versionError(
   return null;
 }
 
-/** Reports whether a peer with this version supports streams. */
+/** Reports whether a peer with this version supports rafthttp's streams. */
 export function hasStreams(version: string | undefined): boolean {
   const remote = parseVersion(version || VERSION_BEFORE_HEADERS);
   return (

@@ -1,8 +1,8 @@
 // Dials a peer URL with the scheme http, https, unix or unixs.
 //
 // Peer URLs are part of the replicated membership, and etcd accepts invalid URLs, for example with
-// port 238000. This code never throws for them. The dial fails like a refused connection and is
-// retried later, when the URL may have been corrected.
+// port 238000. This code never throws for them. The dial fails like any other connection error and
+// is retried later, when the URL may have been corrected.
 
 import { connect, Socket } from "node:net";
 import { parseEtcdUrl } from "../../base/urls.ts";

@@ -57,7 +57,7 @@ export class RequestBodies {
   }
 }
 
-// Responses of the peer port, as Go's net/http writes them.
+// Sends responses on the peer port, in the same format as Go's net/http.
 
 export function sendResponse(
   exchange: HttpExchange,

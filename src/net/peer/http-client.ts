@@ -1,5 +1,6 @@
-// HTTP client for all peer traffic except streams: pipelined raft messages, snapshots, probes and
-// other requests. Connections are pooled, with a shorter idle timeout than etcd's server has.
+// HTTP client for all peer traffic except rafthttp's long-lived streams: Raft messages sent as
+// individual POSTs (etcd's "pipeline"), snapshots, probes and other requests. Connections are
+// pooled, with a shorter idle timeout than etcd's server has.
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
@@ -16,7 +17,10 @@ import type { PeerTls } from "./peer-tls.ts";
  * closing them earlier avoids sending a request to a connection that is being closed.
  */
 const IDLE_MS = 4000;
-/** Enough idle connections for the lease renewals that a follower forwards to an etcd leader. */
+/**
+ * Large enough to pool the connections on which a follower forwards lease renewals to a leader that
+ * runs etcd.
+ */
 const MAX_IDLE_CONNECTIONS = 512;
 const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: MAX_IDLE_CONNECTIONS };
 /** Large enough for a member list and similar responses. */
@@ -67,7 +71,7 @@ export class HttpClient implements DialOptions {
     const timer = setTimeout(() => finish(new Error("i/o timeout")), call.timeoutMs);
     const send = (canRetry: boolean): void => {
       const { body, headers, url } = call;
-      // A GET has a body only if its length is announced.
+      // Set Content-Length explicitly, because a GET request can have a body only with this header.
       const length = body === undefined ? {} : { "Content-Length": String(body.length) };
       try {
         const attempt = this.open(call, { ...headers, ...length });

@@ -1,5 +1,6 @@
-// etcd's etcd_network_* metrics for peer traffic. Labels are member IDs in hex. Counters that are
-// updated per message are resolved once per connection.
+// etcd's etcd_network_* metrics for peer traffic. Labels are member IDs in hex. For counters that
+// are updated with every message, callers look up the label once per connection and keep the
+// counter.
 
 import { Counter, exponentialBounds, Family, Gauge, Histogram } from "../../base/metrics.ts";
 

@@ -5,9 +5,10 @@
 //   POST /raft                                one message
 //   POST /raft/snapshot                       a message and a database
 //   GET  /raft/probing                        health and current time
-//   else                                      PeerHandlers.request
+//   any path outside /raft                    PeerHandlers.request
 //
-// An accepted stream is written to its socket directly.
+// Once a stream request is accepted, its socket is taken over from the HTTP server, and messages
+// are written directly to the socket.
 
 import type { Socket } from "node:net";
 import type { Clock, PeerHandlers } from "../../io/io.ts";
@@ -34,17 +35,23 @@ import { MAX_FRAME_BYTES, type StreamKind } from "./stream-codecs.ts";
 export interface PeerDirectory {
   /** Returns false if no peer with this ID is known. */
   hasPeer(id: bigint): boolean;
+  /** Hands over the socket of an accepted stream, on which this member then sends to the peer. */
   attach(id: bigint, kind: StreamKind, socket: Socket): void;
   /**
    * Exempts the connection with this remote address from being closed when there are too many
    * incoming connections.
    */
   exemptFromEviction(address: string): void;
+  /**
+   * Registers the URLs of a sender that is not in the member list yet (a "remote"), so that this
+   * member can reply to it.
+   */
   addRemote(id: bigint, urls: readonly string[]): void;
 }
 
 /**
- * The peer port's memory budget, mostly for partial bodies. It fits the largest possible message.
+ * The peer port's memory budget, which is mostly used for partly received request bodies. It is
+ * large enough for the largest possible message.
  */
 const MAX_HELD_BYTES: number = MAX_FRAME_BYTES;
 /** Longer than the idle timeouts of our client and etcd's, so that the client closes first. */
@@ -67,12 +74,14 @@ export class PeerServer {
     const budget = new SharedBudget(clock, MAX_HELD_BYTES);
     this.#bodies = new RequestBodies(clock, budget);
     const serve = (exchange: Http1Exchange): void => this.#onRequest(exchange);
-    // A snapshot has timeouts of its own.
+    // The stall timeout is disabled, because a snapshot transfer enforces its own timeouts.
     const timeouts = { idleMs: IDLE_TIMEOUT_MS, stallMs: Number.POSITIVE_INFINITY };
     this.#server = new Http1Server(clock, budget, serve, timeouts);
   }
 
-  /** Serves only the requests other than raft traffic. */
+  /**
+   * Sets the handler for non-Raft requests. Raft traffic is rejected until `serveMember` is called.
+   */
   serveRequests(handle: PeerHandlers["request"]): void {
     this.#handleRequest = handle;
   }
@@ -88,7 +97,7 @@ export class PeerServer {
     this.#server.accept(socket);
   }
 
-  /** Must be called about once a second. */
+  /** Enforces the connection timeouts. Must be called about once a second. */
   sweep(nowMs: number): void {
     this.#server.sweep(nowMs);
   }
@@ -214,8 +223,8 @@ export class PeerServer {
         return;
       }
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
-      // Deliver the message even if it is rejected below, because the server checks and logs it
-      // too.
+      // Deliver the message even if it is rejected below, because the member's message handler also
+      // checks the message and logs it.
       self.message(message);
       const rejection = messageRejection(self, message);
       sendResponse(exchange, rejection ?? { status: 204, headers: {}, body: new Uint8Array(0) });
@@ -258,7 +267,7 @@ export class PeerServer {
     });
   }
 
-  /** Responds with 412 and returns false if the members are incompatible. */
+  /** Responds with 412 and returns false if the sender is incompatible with this member. */
   #isCompatible(exchange: Http1Exchange): boolean {
     const { log, self } = this.#context;
     exchange.setHeader("X-Etcd-Cluster-Id", this.#clusterId);

@@ -27,6 +27,7 @@ export class PeerStatus {
     return this.#sinceMs !== undefined;
   }
 
+  /** The monotonic time at which the peer became active, or undefined while it is inactive. */
   get sinceMs(): number | undefined {
     return this.#sinceMs;
   }
@@ -39,7 +40,10 @@ export class PeerStatus {
     metrics.activePeers.with(localId, this.#id).add(1);
   }
 
-  /** `source` and `action` use etcd's terms, such as "stream Message" and "dial". */
+  /**
+   * Marks the peer as inactive. The arguments form etcd's log message: `source` is the connection,
+   * such as "stream Message", and `action` is what failed, such as "dial".
+   */
   deactivate(source: string, action: string, reason: string): void {
     const { log, metrics, localId } = this.#deps;
     const error = `failed to ${action} ${this.#id} on ${source} (${reason})`;

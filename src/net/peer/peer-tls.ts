@@ -1,6 +1,6 @@
 // TLS between members. This module configures outgoing connections: the certificate that this
-// member presents and the CAs that it trusts. Incoming connections use the same acceptor as client
-// ports.
+// member presents and the CAs that it trusts. Incoming connections are handled by `TlsAcceptor`,
+// the class that client ports also use.
 
 import { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
@@ -19,7 +19,7 @@ import { WatchedContext } from "../tls/watched-files.ts";
 export interface PeerTlsDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  /** Shared by all ports of a process. */
+  /** The queue of incoming TLS handshakes, which all ports of a process share. */
   readonly handshakes?: HandshakeQueue | undefined;
 }
 
@@ -37,7 +37,10 @@ function warnIfNotClientAuth({ certFile }: PeerTlsOptions, log: Logger): void {
 export class PeerTls {
   readonly #options: PeerTlsOptions;
   readonly #context: WatchedContext;
-  /** Undefined if the member has no certificate and only dials. */
+  /**
+   * Undefined if the member has no certificate and therefore uses TLS only for outgoing
+   * connections.
+   */
   readonly #acceptor: TlsAcceptor | undefined;
   #onSecure: (socket: TLSSocket) => void = () => {};
 

@@ -1,10 +1,12 @@
-// All connections between this member and one peer.
+// All connections between this member and one peer. As in etcd's rafthttp, each direction has two
+// long-lived streams: "msgapp" carries MsgApp, and "message" carries the other Raft messages.
+// Arrows show the direction of the data.
 //
 //   StreamReader msgapp, message ◄── the peer's messages to us (we dial)
 //   StreamWriter msgapp, message ──► our messages to the peer (the peer dials)
 //   Pipeline                     ──► our messages by POST, while the peer has no stream open
-//   SnapshotUpload …             ──► database snapshots
-//   Prober ×2                    ──► probes for health and round-trip time
+//   SnapshotUpload               ──► database snapshots (one instance per transfer)
+//   Prober (two instances)       ──► probes for health and round-trip time
 
 import type { Socket } from "node:net";
 import type { SnapshotSource } from "../../io/io.ts";
@@ -131,8 +133,8 @@ export class Peer {
 }
 
 /**
- * A sender that is not in the known membership yet. Messages to it are sent only by POST, never on
- * a stream.
+ * A member that has contacted this member but is not in this member's member list yet. Messages to
+ * it are sent only by POST, never on a stream.
  */
 export class Remote {
   readonly #context: PeerContext;

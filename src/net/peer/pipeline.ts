@@ -1,5 +1,6 @@
-// Sends each raft message in its own POST /raft request. This is used while a peer has no stream
-// attached, and for replies to senders that are not in the known membership yet.
+// Sends each raft message in its own POST /raft request. This is used while the long-lived
+// streaming connection to a peer is not established, and for replies to senders that are not in the
+// known membership yet.
 
 import type { PeerResponse } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";

@@ -9,7 +9,10 @@ import type { PeerContext } from "./peer-context.ts";
 
 type RoundTripper = "ROUND_TRIPPER_RAFT_MESSAGE" | "ROUND_TRIPPER_SNAPSHOT";
 
-/** Intervals between reports to the log and the metric. */
+/**
+ * How often the latest probe result is logged (if it shows a problem) and recorded in the metric,
+ * for a healthy and for an unhealthy peer.
+ */
 const HEALTHY_REPORT_MS = 30_000;
 const UNHEALTHY_REPORT_MS = 5_000;
 /** Weight of the newest sample in the round-trip time's exponentially weighted moving average. */
@@ -112,6 +115,7 @@ export class Prober {
   }
 }
 
+/** Parses a probe response. Returns the peer's wall-clock time, or an error message. */
 function readHealth(response: PeerResponse, url: string): { readonly wallMs: number } | string {
   if (response.status !== 200)
     return `got unexpected HTTP status code ${response.status} from ${url}`;

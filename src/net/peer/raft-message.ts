@@ -21,7 +21,10 @@ import {
   writeUint32,
 } from "../../wire/protobuf/writer.ts";
 
-/** Keeps an idle stream alive. It is recognized by member ID 0 and never reaches raft. */
+/**
+ * Keeps an idle stream alive. The receiver recognizes it because `from` and `to` are both 0, and
+ * does not pass it to Raft.
+ */
 export const linkHeartbeat: Message = { ...newMessage(), type: MessageType.MsgHeartbeat };
 
 export function isLinkHeartbeat(message: Message): boolean {
@@ -49,7 +52,10 @@ export function writeRaftEntry(entry: Entry, target: Uint8Array, at: number): nu
   return data.length === 0 ? offset : copyBytes(target, offset, data);
 }
 
-/** Writes everything before the data, which is the last field. */
+/**
+ * Writes an entry up to, but not including, the bytes of its data, which is the last field. Here
+ * and below, literals such as 8 and 34 are protobuf tags: (field number << 3) | wire type.
+ */
 export function writeEntryHead(entry: Entry, target: Uint8Array, at: number): number {
   let offset = at;
   if (entry.type !== 0) {

@@ -1,6 +1,6 @@
 // Sends a MsgSnap with the whole database to a peer: POST /raft/snapshot.
 //
-//   | 8 bytes length | raftpb.Message | the database file, to the end |
+//   | message length (8 bytes) | raftpb.Message | database file (the rest of the body) |
 //
 // The database is streamed in chunks with backpressure, so it is never fully in memory and a slow
 // peer only makes the transfer take longer.
@@ -205,9 +205,10 @@ export class SnapshotUpload {
   }
 }
 
-// Receives a snapshot from the leader. The body of POST /raft/snapshot is the MsgSnap followed by
-// the database file, which is streamed to the server's sink. Reading pauses while the sink is busy.
-// Raft receives the message once the file is durable.
+// Receives a snapshot from the leader. The body of POST /raft/snapshot is the length-prefixed
+// MsgSnap (the envelope) followed by the database file. The file is streamed to a `SnapshotSink`,
+// which writes it to disk. Reading pauses while the sink is busy. Raft receives the message once
+// the file is durable.
 //
 // Input is coalesced into larger chunks, because most of a write's cost is the fixed handoff to the
 // thread pool. Each chunk has its own buffer, because the next one fills while it is being written.
@@ -314,7 +315,7 @@ export class SnapshotDownload {
     }
     const rejection = messageRejection(context.self, message);
     if (rejection !== null) {
-      // Let the sender finish, so that it reads the response.
+      // Discard the rest of the body before responding, so that the sender reads the response.
       context.self.message(message);
       this.#isDone = true;
       const { body } = this.#exchange;

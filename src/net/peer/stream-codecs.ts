@@ -41,7 +41,10 @@ export function newDecoder(kind: StreamKind, localId: bigint, remoteId: bigint):
 // A stream has one sender and one receiver. The codecs are stateful, so both ends must process
 // every frame, starting with the first.
 
-/** Memory that is written in place: call `ensure(n)`, then write n bytes at `length`. */
+/**
+ * An output buffer that encoders write into directly: call `ensure(n)`, write n bytes into `bytes`
+ * at offset `length`, and advance `length`.
+ */
 export interface FrameOutput {
   readonly bytes: Uint8Array;
   length: number;
@@ -113,8 +116,11 @@ export class MessageDecoder implements StreamDecoder {
   }
 }
 
-// The stream "msgapp" (msgappv2). Appends to a follower that keeps up omit term, index, sender and
-// receiver, because both ends can predict them.
+// The stream "msgapp" (msgappv2). While a follower keeps up, the MsgApp messages to it omit the
+// term, index, sender and receiver, because both ends can predict them.
+//
+// There are three kinds of frame. Each starts with one byte for its kind (00, 01 or 02). Below, "8"
+// marks an 8-byte big-endian integer.
 //
 //   0   link heartbeat      | 00 |
 //   1   entries             | 01 | 8 count | per entry: 8 length, raftpb.Entry | 8 commit |
@@ -238,7 +244,8 @@ export class MsgAppDecoder implements StreamDecoder {
   }
 
   /**
-   * Resumes the previous scan, so that a large frame arriving in small chunks takes linear time.
+   * Reports whether the whole frame of entries has arrived. Each call resumes where the previous
+   * call stopped scanning, so that a large frame arriving in small chunks takes linear time.
    */
   #hasAllEntries(): boolean {
     const input = this.#input;

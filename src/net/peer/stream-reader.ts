@@ -1,4 +1,5 @@
-// Reads one message stream from a peer. The receiving side dials:
+// Reads one stream of Raft messages from a peer. The member that receives the messages opens the
+// connection:
 //
 //   dial ─► GET /raft/stream/<kind>/<own id> ─► 200 ─► frames ─► deliver
 //     ▲                                          └ error or EOF: log, try the next URL
@@ -105,6 +106,7 @@ export class StreamReader {
     // A graceful end means that the peer is replacing this stream, so the peer is still reachable.
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.recordAttempt(failure.url, failure.isRefused);
+    // ECONNREFUSED on all of the peer's URLs means that its process has exited. Tell this member.
     if (failure.isRefused && picker.isRefusedEverywhere) context.self.refused(peerId);
     this.#redialLater();
   }
@@ -124,7 +126,7 @@ interface Failure {
   readonly wasUp: boolean;
   readonly error: string;
   readonly isGraceful: boolean;
-  /** True when the address refuses connections. */
+  /** True if connecting failed with ECONNREFUSED. */
   readonly isRefused: boolean;
 }
 
@@ -244,6 +246,7 @@ class Attempt {
     for (;;) {
       const message = this.#decoder.next();
       if (message === undefined || this.#isClosed) return;
+      // Deliver the received message to this member.
       if (!isLinkHeartbeat(message)) this.#deps.context.self.message(message);
     }
   }
@@ -307,7 +310,7 @@ class Attempt {
   }
 }
 
-/** Reports whether every address of the host refused the connection. */
+/** Reports whether connecting failed with ECONNREFUSED on every address of the host. */
 function isConnectionRefused(
   error: Error & { code?: string; errors?: readonly unknown[] },
 ): boolean {

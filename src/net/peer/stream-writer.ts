@@ -1,6 +1,7 @@
-// The sending end of a stream, on a connection that the peer dialed. A new connection replaces the
-// old one. Messages are encoded directly into the buffer that the next `flush` writes. Output that
-// the kernel does not accept is queued in the socket, bounded by message count and size.
+// The sending end of a Raft message stream, on a connection that the peer dialed. A new connection
+// replaces the old one. Messages are encoded directly into the buffer that the next `flush` writes.
+// Output that the kernel does not accept is queued in the socket, bounded by message count and
+// size.
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
@@ -85,7 +86,10 @@ export class StreamWriter {
     this.#link?.flush();
   }
 
-  /** Called three times per read timeout. */
+  /**
+   * Sends a keepalive message, or closes the connection if writes have stalled for the write
+   * timeout. Called three times per read timeout.
+   */
   tick(): void {
     const link = this.#link;
     if (link === null) return;
@@ -191,11 +195,11 @@ class Link {
   }
 }
 
-// The chunked body of an outgoing stream. All frames since the last flush form one HTTP/1.1 chunk
-// and one write.
+// The chunked body of an outgoing stream. All frames (encoded messages) since the last flush form
+// one HTTP/1.1 chunk and one write.
 //
 //   | size in 8 hex digits, CR LF | frames … | CR LF |
-//     └ filled in at the end
+//     └ filled in when the chunk is written
 
 /** The part of a socket that this file needs. */
 interface ChunkSink {
@@ -275,7 +279,7 @@ export class ChunkedOutput implements FrameOutput {
     if (this.length > 0) this.#write(EMPTY);
   }
 
-  /** Writes a chunk that ends with `data`. */
+  /** Writes the buffered bytes, followed by `data`, as one chunk. */
   #write(data: Uint8Array): void {
     const { bytes, length } = this;
     this.bytes = EMPTY;

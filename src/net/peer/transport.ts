@@ -1,8 +1,8 @@
 // The transport between members, compatible with etcd's rafthttp: it implements `Network` over
 // HTTP/1.1.
 //
-//   PeerServer ◄── other members dial us: streams that we write, POSTs, requests
-//   Peer …     ──► we dial them: streams that we read, POSTs, snapshots, probes
+//   PeerServer ◄── other members dial us: streams that we write, POSTed messages, other requests
+//   Peer …     ──► we dial them: streams that we read, POSTed messages, snapshots, probes
 //
 // `send` costs one socket write per stream, because raft passes all messages of a Ready batch in
 // one call.
@@ -40,8 +40,9 @@ import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 const REQUEST_TIMEOUT_MS = 5000;
 /**
  * Limits the number of "remotes", which are senders that are not in the membership and are known
- * only from their request headers. Anyone who can reach the port can invent such senders. A cluster
- * that is adding a member has one remote. Above the limit, the oldest remote is dropped.
+ * only from their request headers. The limit is needed because any client that can reach the peer
+ * port can claim arbitrary member IDs. A cluster that is adding a member has one remote. Above the
+ * limit, the oldest remote is dropped.
  */
 const MAX_REMOTES = 64;
 
@@ -56,7 +57,10 @@ const MAX_INCOMING_CONNECTIONS = 64;
 export interface PeerTransportOptions {
   readonly clock: Clock;
   readonly log: Logger;
-  /** Bound addresses of the peer port; clients that connect before `listen` wait. */
+  /**
+   * The bound addresses of the peer port. Incoming connections wait until `listen` or
+   * `serveRequests` is called.
+   */
   readonly listeners: readonly Listener[];
   readonly timeouts?: Partial<PeerTimeouts>;
   /** Needed for https:// and unixs:// URLs. */

@@ -4,7 +4,7 @@
 export class UrlPicker {
   #urls: readonly string[];
   #currentIndex = 0;
-  /** URLs whose last attempt was refused. */
+  /** The URLs at which the last connection attempt failed with ECONNREFUSED. */
   readonly #refusedUrls = new Set<string>();
 
   constructor(urls: readonly string[]) {
@@ -17,27 +17,30 @@ export class UrlPicker {
     this.#refusedUrls.clear();
   }
 
-  /** Returns the URL to use now; empty when the member has none. */
+  /** Returns the URL to use now; "" if the peer has no URLs. */
   pick(): string {
     return this.#urls[this.#currentIndex] ?? "";
   }
 
   /**
-   * Advances to the next URL if `url` is still the current one, so that concurrent failures advance
-   * it only once.
+   * Reports that `url` could not be reached. The selection advances to the next URL only if `url`
+   * is still selected, so that concurrent failures advance it only once.
    */
   unreachable(url: string): void {
     if (url === this.#urls[this.#currentIndex])
       this.#currentIndex = (this.#currentIndex + 1) % this.#urls.length;
   }
 
-  /** Records how an attempt at `url` ended. */
+  /**
+   * Records whether a connection attempt to `url` failed with ECONNREFUSED. Any other result clears
+   * the recorded failures of all URLs.
+   */
   recordAttempt(url: string, isRefused: boolean): void {
     if (isRefused) this.#refusedUrls.add(url);
     else this.#refusedUrls.clear();
   }
 
-  /** Reports whether connections to all URLs were refused. False when the member has none. */
+  /** True if every URL has failed with ECONNREFUSED. False if the peer has no URLs. */
   get isRefusedEverywhere(): boolean {
     return this.#urls.length > 0 && this.#urls.every((url) => this.#refusedUrls.has(url));
   }

@@ -53,8 +53,8 @@ export async function bindAll(
 export interface ListenerHooks {
   onSocket(socket: Socket): void;
   /**
-   * Accepting a connection failed, for instance for lack of file descriptors. The listener
-   * continues.
+   * Called when accepting a connection fails, for instance for lack of file descriptors. The
+   * listener keeps accepting connections.
    */
   onAcceptError(error: Error): void;
 }

@@ -6,8 +6,9 @@
 //   server.flush();              // after each batch of asynchronous responses
 //   await server.close(graceMs); // send GOAWAY, wait for calls in flight, then close
 //
-// Synchronous responses are flushed after the input that produced them. For all others, `flush`
-// writes once per connection, with the end of the event-loop iteration as a fallback.
+// A response that is produced while input is being handled is written right after that input. Later
+// responses are buffered until `flush`, which makes one write per connection. If `flush` is not
+// called, they are written at the end of the event-loop iteration.
 
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
@@ -94,7 +95,7 @@ export class ClientServer {
   readonly #http1: Http1Server;
   readonly #tls: TlsAcceptor | null;
   readonly #outbox: Outbox;
-  /** Every job queue that gets a slice of each event-loop iteration. */
+  /** Every job queue that gets a time slice in each event-loop iteration. */
   readonly #queues: readonly JobQueue[];
   readonly #listeners: Listener[] = [];
   readonly #connections = new Set<Http2Connection>();
@@ -176,7 +177,7 @@ export class ClientServer {
     return this.#context.budget;
   }
 
-  /** The streamed responses in progress. */
+  /** Schedules the responses that are too large to encode in one step, and are sent in chunks. */
   get largeResponses(): ResponseScheduler {
     return this.#context.responses;
   }
@@ -311,8 +312,8 @@ export class ClientServer {
   }
 
   /**
-   * This is a field because a closure created in `#serve` would keep the connection's first socket
-   * read in memory.
+   * This callback is a field because a closure created in `#serve` would capture `bytes`, and so
+   * keep the connection's first input buffer in memory.
    */
   readonly #onHttp2Closed = (connection: Http2Connection): void => {
     this.#connections.delete(connection);

@@ -1,11 +1,12 @@
 // Server-side TLS for accepted connections. Every port uses this class, so the same rules apply
 // everywhere: whether a client certificate is required, which CA must have signed it, which names
-// it must have, and that it is not revoked.
+// it must have, and that it is not revoked. A connection passes through these stages and checks:
 //
 //   accept ─► ClientHello received ─► handshake queue ─► OpenSSL: chain, validity, key usage
 //     ─► names, address, revocation list ─► onSecure
 //
-// Rejected connections are logged in Go's wording, because operators and scripts search for it.
+// Rejected connections are logged with the error messages of Go's TLS library, as in etcd, because
+// operators and scripts search for those messages.
 
 import type { X509Certificate } from "node:crypto";
 import { lookup, reverse } from "node:dns/promises";
@@ -38,7 +39,9 @@ export interface TlsAcceptorOptions {
   readonly clock: Clock;
   readonly log: Logger;
   readonly tls: TlsOptions;
-  /** The name in the log: "rejected connection on client endpoint". */
+  /**
+   * The kind of port, as named in log messages such as "rejected connection on client endpoint".
+   */
   readonly endpoint: "client" | "peer";
   /** If true, a client's certificate must be valid for the client's source address. */
   readonly verifiesSourceAddress: boolean;
@@ -64,7 +67,7 @@ interface ServerSocket extends TLSSocket {
 
 /** The state of one incoming connection. */
 interface Attempt {
-  /** Saved because a closed socket no longer reports it. */
+  /** The remote address. It is saved because a closed socket no longer reports it. */
   readonly address: string;
   /** True once the handshake has completed or the client was rejected. */
   isDone: boolean;
@@ -176,7 +179,7 @@ export class TlsAcceptor {
       socket.on("error", () => socket.destroy());
       // Reject renegotiation, as Go does, because it could switch to another certificate.
       socket.on("secure", () => socket.destroy());
-      // An unhandled rejection here would let one connection crash the member.
+      // An unhandled promise rejection here would let one connection crash the member.
       this.#verifyClient(socket, attempt).catch((error: Error) => {
         log.error("failed to serve a connection", {
           error: error.message,
@@ -189,7 +192,7 @@ export class TlsAcceptor {
 
   /**
    * Calls `onSecure` if the client passes all checks, synchronously unless a DNS lookup is needed.
-   * @throws Error (rejects)
+   * @throws Error as a rejection of the returned promise
    */
   async #verifyClient(socket: ServerSocket, attempt: Attempt): Promise<void> {
     const certificate = socket.getPeerX509Certificate();
@@ -278,7 +281,7 @@ class ClientHelloReader {
   }
 
   /**
-   * Calls `done` once, when the message is complete or invalid. Reading continues while the
+   * Calls `done` once, when the ClientHello is complete or invalid. Reading continues while the
    * handshake is queued, so that a disconnect is detected and no handshake is wasted on it.
    */
   read(received: Buffer | null, done: (error: string | null) => void): void {
@@ -296,7 +299,8 @@ class ClientHelloReader {
   readonly #onData = (chunk: Buffer): void => {
     const found = this.#hello.push(chunk);
     if (this.#isComplete) {
-      // A well-behaved client now waits for the server. Stop reading, to bound the buffered input.
+      // More data arrived after the ClientHello, although a well-behaved client waits for the
+      // server's reply. Stop reading, to bound the buffered input.
       this.#stop();
       return;
     }

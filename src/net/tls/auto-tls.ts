@@ -42,7 +42,8 @@ export async function selfCertFiles(options: {
   });
   const names = hosts.map((host) => host.replace(/:\d+$/, "").replace(/^\[|\]$/g, ""));
   const unique = [...new Set(names)].filter((name) => name !== "");
-  // A separate bundle, because the ASN.1 library is only needed to generate a certificate.
+  // Imported lazily from a separate JavaScript bundle, because the ASN.1 library is only needed to
+  // generate a certificate.
   const { makeSelfCert } = await import("./self-cert.ts");
   const pair = makeSelfCert({ hosts: unique, notBeforeMs, notAfterMs, organization: "etcd" });
   writeFileSync(certFile, pair.cert, { mode: 0o600 });

@@ -1,4 +1,5 @@
-// Checks applied to the remote certificate after its chain has been verified. The rules are etcd's:
+// Checks applied to the remote certificate after its chain has been verified. The rules are etcd's.
+// The left column names the ports to which each rule applies:
 //
 //   all ports           the certificate has an allowed name (--…-cert-allowed-cn,
 //                       --…-allowed-hostname)
@@ -141,9 +142,10 @@ export function allowsClientAuth(certificate: X509Certificate): boolean {
   return extended === undefined || extended.includes(CLIENT_AUTH);
 }
 
-// Finds the serial numbers of revoked certificates in a CRL (RFC 5280, 5.1). As in etcd, its
-// signature and its expiry are ignored. etcd reads only DER; `openssl ca -gencrl` writes PEM, so we
-// accept that as well.
+// Finds the serial numbers of revoked certificates in a CRL (RFC 5280, 5.1). As in etcd, the CRL's
+// signature and expiry are ignored. etcd reads only DER; `openssl ca -gencrl` writes PEM, so we
+// accept that as well. In the structure below, braces are ASN.1 sequences, "?" follows an optional
+// field, and "tbs" is the signed part:
 //
 //   CertificateList = { tbs = { version?, algorithm, issuer, this update, next update?,
 //                               { { serial number, … } … }?, extensions? }, … }

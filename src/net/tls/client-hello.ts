@@ -1,11 +1,14 @@
-// Reassembles a TLS ClientHello. A handshake is queued only once the message is complete, so that
-// OpenSSL does the expensive work when the queue schedules it. Otherwise many clients could
-// withhold the last byte and then send it simultaneously, bypassing the queue.
+// Reassembles a TLS ClientHello. Handshakes are expensive, so they take turns in a queue
+// (handshake-queue.ts). A connection enters that queue only once its ClientHello is complete, so
+// that OpenSSL does the expensive work during the connection's turn. Otherwise many clients could
+// withhold the last byte until their turn has passed and then send it simultaneously, bypassing the
+// queue.
 //
 //   record  = { 0x16, version (2 bytes), length (2 bytes), a fragment of the message }
 //   message = { 0x01, length (3 bytes), … }
 //
-// A client may send one-byte records in one-byte packets, so parsing is incremental to stay linear.
+// A client may send one-byte records in one-byte packets. Parsing therefore resumes where it
+// stopped, so that the total time is linear in the size of the input.
 
 import { UnreadBytes } from "../unread-bytes.ts";
 
@@ -21,9 +24,9 @@ const MAX_HELLO_BYTES: number = 32 * 1024;
 
 export class ClientHello {
   readonly #input = new UnreadBytes();
-  /** Where the last record begins. */
+  /** The offset in `#input` of the record that is being parsed. */
   #recordAt = 0;
-  /** Message bytes in the preceding records. */
+  /** The number of ClientHello bytes in the records before `#recordAt`. */
   #foundBytes = 0;
   /** The message header as a uint32, and how many of its bytes have arrived. */
   #header = 0;
@@ -36,8 +39,8 @@ export class ClientHello {
   }
 
   /**
-   * Returns "partial" if more bytes are needed, and "wrong" if the input is not TLS or is too
-   * large.
+   * Appends received bytes. Returns "whole" if the ClientHello is complete, "partial" if more bytes
+   * are needed, and "wrong" if the input is not TLS or is too large.
    */
   push(chunk: Buffer): "whole" | "partial" | "wrong" {
     this.#input.append(chunk);

@@ -37,7 +37,7 @@ function checkPair(options: ContextOptions, certFile: string, keyFile: string): 
   withFileNames(certFile, keyFile, () => makeContext(options));
 }
 
-/** Adds the options that Node's types do not declare yet. */
+/** `SecureContextOptions` plus the options that Node's types do not declare yet. */
 type ContextOptions = SecureContextOptions & {
   readonly allowPartialTrustChain: boolean;
   readonly ca?: Buffer;
@@ -73,7 +73,8 @@ function readPair(certFile: string, keyFile: string): Pair {
   withFileNames(certFile, keyFile, () => {
     checkPem(pair.cert, "certificate");
     checkPem(pair.key, "key");
-    // OpenSSL stores one pair per key type, so it accepts an RSA certificate with an EC key.
+    // Check the match here, because OpenSSL would accept an RSA certificate with an EC key: it
+    // stores a separate certificate and key for each key type.
     if (new X509Certificate(pair.cert).checkPrivateKey(createPrivateKey(pair.key))) return;
     throw new Error("tls: private key does not match public key");
   });
@@ -118,8 +119,8 @@ function parseTlsVersion(name: string): Version | undefined {
   throw new Error(`unexpected TLS version ${quoted} (must be one of: TLS1.2, TLS1.3)`);
 }
 
-// Creates an OpenSSL context for a client or a server. Errors that operators may search for use
-// Go's wording.
+// Creates an OpenSSL context for a client or a server. Common errors use Go's wording, because
+// operators may search for that text.
 
 /**
  * Reports whether a PEM file contains a certificate. OpenSSL accepts an empty CA bundle and then

@@ -18,7 +18,10 @@ import { readCredentials } from "./read-credentials.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
-/** Bounds the size of a health report when many clients share an expiry date. */
+/**
+ * The maximum number of client certificates to report. It keeps the health report small when many
+ * clients share an expiry date.
+ */
 const MAX_REPORTED_CLIENTS = 3;
 
 export interface CertificateExpiry {
@@ -61,8 +64,8 @@ export class ExpiryWatch {
    */
   readonly #clients = new Map<string, ConnectedClient>();
   /**
-   * Caches the issuing CA by bundle and certificate, so that a signature is verified again only
-   * after either is reloaded.
+   * Caches the issuing CA, keyed first by CA bundle and then by certificate, so that a signature is
+   * verified again only after the bundle or the certificate is reloaded.
    */
   readonly #issuerCache = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
   #timer: Timer | null = null;
@@ -132,7 +135,10 @@ export class ExpiryWatch {
     return first;
   }
 
-  /** Returns `files` and `clients`. A certificate that serves both ports is listed once. */
+  /**
+   * Returns the combined results of `files()` and `clients()`. A certificate that serves both ports
+   * is listed once.
+   */
   inUse(): CertificateExpiry[] {
     const keyOf = ({ kind, source, expiresUnixMs }: CertificateExpiry): string =>
       `${kind} ${source} ${expiresUnixMs}`;

@@ -1,6 +1,7 @@
 // Admission control for the TLS handshakes of all ports. A handshake is the most expensive work
 // that an unauthenticated client can cause, about 1 ms with an RSA key, and one thread serves all
-// clients. The queue therefore starts one handshake per event-loop iteration.
+// clients. The queue therefore starts one handshake per event-loop iteration. The diagram shows the
+// states of a handshake, and the calls (add, ready, begin, done) that move it between them:
 //
 //   add ─► awaiting ClientHello ─ ready ─► queued ─ begin ─► in progress ─ done ─►
 //
@@ -25,8 +26,8 @@ import {
 import { networkOf } from "../remote-address.ts";
 
 /**
- * The thread counts as busy above this utilization. Heartbeats and timers stay below it, and a
- * single active client exceeds it.
+ * The thread counts as busy above this utilization. The work for heartbeats and timers alone stays
+ * below it, while a single active client exceeds it.
  */
 const BUSY_UTILIZATION = 0.01;
 /** Interval between timeout checks. */
@@ -40,8 +41,10 @@ interface HandshakeSteps {
 }
 
 export interface Handshake {
+  /** The client's IPv4 address or IPv6 /64 prefix. */
   readonly network: string;
   readonly steps: HandshakeSteps;
+  /** The monotonic time at which the handshake times out. */
   readonly endMs: number;
 }
 

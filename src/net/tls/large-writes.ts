@@ -7,7 +7,7 @@
 
 import type { Writable } from "node:stream";
 
-/** Buffered writes of at least this average size are encrypted one by one. */
+/** If the buffered writes have at least this size on average, they are encrypted one by one. */
 const MIN_SEPARATE_WRITE_BYTES = 32 * 1024;
 
 /** Makes `socket` encrypt large buffered writes without concatenating them first. */

@@ -22,7 +22,10 @@ export interface TlsOptions {
   readonly cipherSuites?: readonly string[] | undefined;
 }
 
-/** Reports whether clients must present a certificate. As in etcd, either flag requires it. */
+/**
+ * Reports whether clients must present a certificate. As in etcd, they must if `trustedCaFile` or
+ * `clientCertAuth` is set.
+ */
 export function requiresClientCertificate(tls: TlsOptions): boolean {
   return (tls.trustedCaFile ?? "") !== "" || tls.clientCertAuth === true;
 }

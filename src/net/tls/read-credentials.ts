@@ -4,7 +4,8 @@ const pipeContents = new Map<string, Buffer>();
 
 /**
  * Reads a certificate, key or revocation list. These files are read repeatedly to pick up
- * rotations, but a pipe such as `--cacert <(command)` can be read only once, so it is cached.
+ * rotations, but a pipe such as `--cacert <(command)` can be read only once, so the content of a
+ * pipe is cached.
  *
  * @throws Error if the file is unreadable
  */

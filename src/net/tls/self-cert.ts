@@ -20,7 +20,7 @@ interface SelfCertOptions extends SubjectName {
   readonly hosts: readonly string[];
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
-  /** Extended key usages. Default: both. */
+  /** Extended key usages. Default: serverAuth and clientAuth. */
   readonly usages?: readonly Usage[] | undefined;
   /** Whether the certificate is a CA. Default: true. */
   readonly isCa?: boolean | undefined;
@@ -31,7 +31,7 @@ interface SelfCertOptions extends SubjectName {
 export type Usage = "serverAuth" | "clientAuth";
 
 interface Issuer extends SubjectName {
-  /** PEM. */
+  /** The CA's private key, in PEM format. */
   readonly key: string;
 }
 
@@ -111,7 +111,8 @@ function extensions(options: SelfCertOptions): x509.Extensions {
 function generalName(host: string): x509.GeneralName {
   if (isIPv4(host)) return new x509.GeneralName({ iPAddress: host });
   if (!isIPv6(host)) return new x509.GeneralName({ dNSName: host });
-  // The encoder accepts neither a zone nor an embedded IPv4 address; URL normalizes the latter.
+  // The encoder accepts neither a zone (`%eth0`) nor an embedded IPv4 address (`::ffff:1.2.3.4`).
+  // Remove the zone, and let `URL` convert the IPv4 part to hexadecimal.
   const { hostname } = new URL(`http://[${host.replace(/%.*/, "")}]`);
   return new x509.GeneralName({ iPAddress: hostname.slice(1, -1) });
 }

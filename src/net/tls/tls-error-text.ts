@@ -1,7 +1,7 @@
 // Translates OpenSSL and Node errors into Go's wording, because operators and scripts search for it
 // in etcd's logs and etcdctl's output.
 
-/** Descriptions of remote alerts, by their number in RFC 8446. */
+/** Descriptions of TLS alerts received from the other side, by their number in RFC 8446. */
 const alertTexts: Readonly<Record<number, string>> = {
   10: "unexpected message",
   20: "bad record MAC",

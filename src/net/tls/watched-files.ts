@@ -1,5 +1,6 @@
-// Hot reloading for files that an operator may replace at runtime: certificates, CAs and CRLs. The
-// value is reloaded on access if a file's inode, size or timestamps have changed.
+// Hot reloading for files that an operator may replace at runtime: certificates, CAs and CRLs.
+// `WatchedFiles` caches a value that is built from such files, and rebuilds it on access if a
+// file's inode, size or timestamps have changed.
 
 import { statSync } from "node:fs";
 import type { SecureContext } from "node:tls";
@@ -63,8 +64,8 @@ function fileStamp(file: string): string {
 // A TLS context that is rebuilt when its certificate, key or CA files change.
 //
 // OpenSSL takes 100 ms to parse the system's 150 CAs, and each context needs its own copy. A port
-// without --trusted-ca-file therefore builds the new context in time slices, and keeps using the
-// old context until the new one is complete.
+// without --trusted-ca-file uses those CAs. It therefore adds them to a new context one at a time,
+// to avoid blocking the event loop, and keeps using the old context until the new one is complete.
 
 /** The native part of a context, which Node's types do not describe. */
 interface NativeContext {

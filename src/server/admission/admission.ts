@@ -8,8 +8,8 @@
 //   checkProposal   every log entry, even an internal one       called by Proposals.propose
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
-// per-member settings and load. Admitting a request allocates nothing unless caller limits or
-// prefix quotas are configured.
+// per-member settings and load. Admitting a request allocates nothing unless caller limits
+// (--connection-limits, --user-limits) or prefix quotas are configured.
 
 import { LeaseCheckJob } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
@@ -51,8 +51,10 @@ export const notJoined: RpcError = new RpcError(
 
 /**
  * etcd's Go client balances over all endpoints and retries a write only after this exact error,
- * which promises that the write was not attempted. With any other error, one quarantined member
- * would fail a third of the writes of every client, although the cluster has a leader.
+ * which promises that the write was not attempted. A member that is quarantined (because its
+ * database is corrupted) therefore rejects writes with this error. With any other error, it would
+ * fail a third of every client's writes in a three-member cluster, although the cluster has a
+ * leader.
  */
 export const retryElsewhere: RpcError = new RpcError(
   Code.Unavailable,
@@ -61,8 +63,9 @@ export const retryElsewhere: RpcError = new RpcError(
 
 /**
  * Returned by `checkCall` instead of a permission error that may stem from stale state: the login
- * or the role may be in entries that this member has not applied yet. The caller waits for a read
- * barrier and then calls `recheckCall`. Never sent to a client.
+ * or the role may be in entries that this member has not applied yet. The code that called
+ * `checkCall` must wait until this member has caught up, as for a linearizable read, and then call
+ * `recheckCall`. Never sent to a client.
  */
 export const CATCH_UP_FIRST: RpcError = new RpcError(Code.Internal, "catch up first");
 
@@ -121,9 +124,9 @@ export class Admission {
   }
 
   /**
-   * Stage 2. Proposes the request `bytes[start, end)` in the caller's name, or fails `waiter`.
-   * `field` is the request's field in InternalRaftRequest, and `costBytes` is how much the request
-   * may add to the database.
+   * Stage 2. Proposes the request `bytes[start, end)` on behalf of the call's user, or fails
+   * `waiter`. `field` is the request's field in InternalRaftRequest, and `costBytes` is how much
+   * the request may add to the database.
    */
   write(
     call: Caller,
@@ -136,7 +139,8 @@ export class Admission {
     hasCaughtUp = false,
   ): void {
     if (!this.checkQuota(costBytes, waiter)) return;
-    // Apply checks permissions again. This check keeps unauthorized users from filling the log.
+    // Permissions are checked again when the entry is applied. This earlier check keeps
+    // unauthorized users from filling the Raft log.
     const authInfo = this.#deps.auth.authInfoOf(call);
     const denial = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
     if (denial !== null && !(denial instanceof LeaseCheckJob)) {
@@ -150,7 +154,10 @@ export class Admission {
       this.#deps.proposals.propose(field, bytes, start, end, admitted, authInfo);
   }
 
-  /** Stage 3. Returns why an entry of `entryBytes` must not be proposed, or null. */
+  /**
+   * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, or null.
+   * `mustWait` is true if the proposal would have to wait for space.
+   */
   checkProposal(
     field: number,
     bytes: Uint8Array,
@@ -168,7 +175,10 @@ export class Admission {
 
   // --- The checks, in the same order
 
-  /** Returns a permit for `checkCall` if caller limits apply. Release it when the call ends. */
+  /**
+   * If per-connection or per-user limits apply, returns a permit to pass to `checkCall`, which
+   * counts the call against those limits. Release the permit when the call ends.
+   */
   newPermit(method: MethodPolicy, requestBytes: number): Permit | undefined {
     const isLimited = method.isLimited && this.#deps.callerLimiter.isEnabled;
     return isLimited ? new Permit(requestBytes) : undefined;
@@ -213,8 +223,9 @@ export class Admission {
   }
 
   /**
-   * Charges a write to the caller's throttles. The Txn handler calls this once it knows that the
-   * transaction writes.
+   * Counts a write against the throttles (write rate limits) that match the client, and returns an
+   * error if one of them rejects it. The Txn handler calls this once it knows that the transaction
+   * writes.
    */
   checkThrottles(call: Caller): RpcError | null {
     const { auth, throttles, writers } = this.#deps;
@@ -250,7 +261,10 @@ export class Admission {
     });
   }
 
-  /** Returns the waiter to propose with, or null after failing `waiter`. */
+  /**
+   * Reserves space for the request in the prefix quotas, and returns the waiter to pass to
+   * `propose`. If a quota rejects the request, fails `waiter` and returns null.
+   */
   #reservePrefixQuotas(
     call: Caller,
     field: number,

@@ -2,7 +2,8 @@
 // requests per second. They keep a single caller from using all of a member's capacity.
 //
 // A request that exceeds a limit fails with "too many requests", as it would if the whole member
-// were overloaded. Streams (watches, keep-alives) and requests that free space are not limited.
+// were overloaded. Streams (watches, keep-alives) and requests that free up database space are not
+// limited.
 
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
@@ -12,7 +13,7 @@ import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { CallerLimits, MemberOptions } from "../options.ts";
 
-/** Maximum number of tracked users before the idle users are evicted. */
+/** Once this many users are tracked, adding another one first evicts all idle users. */
 const MAX_TRACKED_USERS = 1000;
 
 /** The in-flight requests and the token bucket of one connection or user. */
@@ -56,7 +57,7 @@ class CallerUsage {
 /** The portion of its connection's and user's limits that a request holds while it is in flight. */
 export class Permit {
   readonly sizeBytes: number;
-  /** Undefined unless the permit was granted. */
+  /** The usage counters that this request is charged to. Undefined until the permit is granted. */
   callers: readonly CallerUsage[] | undefined;
 
   constructor(sizeBytes: number) {

@@ -4,16 +4,17 @@
 //   0 ──────────── used ──────── 80% ───────── 90% ───── limit
 //                                warning       new keys and leases are rejected
 //
-// Old revisions use memory too. Above the warning watermark, auto-maintenance compacts them. If
-// they keep growing while new keys are being rejected, updates of existing keys are rejected as
-// well.
+// The two thresholds are called watermarks. Old revisions use memory too. Above the warning
+// watermark, auto-maintenance compacts them. If their number keeps growing while new keys are being
+// rejected, updates of existing keys are rejected as well.
 //
 // The same watermarks apply to V8's heap limit. Garbage can be half of a small member's memory, so
-// a full GC (about 30 ms) runs before the member acts on a crossed watermark. The GC is skipped on
-// members with more than about 1 GB, where garbage matters less and a collection takes longer.
+// a full GC (about 30 ms) runs before the member acts on a crossed watermark. The GC is skipped if
+// the memory limit is above about 1 GB, where garbage matters less and a collection takes longer.
 //
-// Client buffers may use only the remaining headroom. Clients that send partial requests or do not
-// read their responses are therefore evicted before any new key is rejected.
+// Client buffers (partial requests and unread responses) may use only the memory that is left below
+// the warning watermark. Clients that hold such buffers are therefore evicted before any new key is
+// rejected.
 //
 // The check runs before a request is proposed, never at apply time, because members differ in their
 // memory and apply must be deterministic.
@@ -31,7 +32,10 @@ import { Code, RpcError } from "../../wire/status.ts";
 
 const WARNING_WATERMARK = 0.8;
 const REJECTION_WATERMARK = 0.9;
-/** Hysteresis: clear a state only 5% below its watermark, to avoid flapping and log spam. */
+/**
+ * The warning and the rejections end only when usage has fallen this far below their watermark, to
+ * avoid flapping and log spam.
+ */
 const HYSTERESIS = 0.05;
 /**
  * Memory that is reserved for unreferenced buffers, which V8 collects only after they have grown by
@@ -104,8 +108,8 @@ export const deletionTooLarge: RpcError = new RpcError(
 );
 
 /**
- * The memory that a tombstone needs until it is committed, excluding the key. It exists twice, in
- * the batch and in the dirty pages.
+ * The memory that a tombstone needs until it is committed, excluding the key. Each tombstone exists
+ * twice: in the storage layer's write buffer and in the dirty database pages.
  */
 const TOMBSTONE_BYTES = 50;
 const TOMBSTONE_COPIES = 2;
@@ -127,8 +131,8 @@ export class MemoryAdmission {
   /** The maximum number of old revisions that auto-maintenance should keep. */
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /**
-   * The number of leases without keys above which api/leases/empty-lease-limit.ts limits each
-   * caller.
+   * Once this many leases have no keys, each client may grant only a few more such leases
+   * (api/leases/empty-lease-limit.ts).
    */
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;
   /** The number of old revisions at which all puts are rejected while memory is exhausted. */
@@ -152,7 +156,8 @@ export class MemoryAdmission {
   }
 
   /**
-   * Returns the memory in use, excluding reusable index slots, or undefined if it is not measured.
+   * Returns the memory usage, or undefined if it is not measured. Space in the key index that is
+   * free for reuse does not count as used.
    */
   measure(): MemoryUsage | undefined {
     const { memory, mvcc } = this.#deps;
@@ -191,7 +196,8 @@ export class MemoryAdmission {
     const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
     const indexBytes = mvcc.memoryBytes + mvcc.index.longKeyBytes;
-    // Once new keys are rejected, further growth comes from other members and changes nothing.
+    // Index growth triggers an early measurement, unless new keys are already being rejected. In
+    // that case, it comes from writes that other members admitted, and measuring would not help.
     const hasGrown =
       !this.isExhausted && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
     if (memory === undefined || (nowMs < this.#nextMeasurementMs && !hasGrown)) return;
@@ -200,7 +206,7 @@ export class MemoryAdmission {
     const usableBytes = usableBytesOf(usage.limitBytes);
     const isSmall = RESERVED_BYTES > HYSTERESIS * usableBytes;
     if (this.#mayChangePressure(usage) && (isSmall || this.#hasEvicted)) {
-      // Measure immediately, because writers can produce as much garbage again within 100 ms.
+      // Measure right after the GC, because writes can recreate as much garbage within 100 ms.
       memory.collectGarbage();
       usage = this.measure()!;
     }
@@ -266,7 +272,10 @@ export class MemoryAdmission {
     return this.isExhausted && this.#historyRecords > this.maxHistoryRecords;
   }
 
-  /** Returns why a request cannot be proposed, or null. */
+  /**
+   * Returns the error to reject a request with, or null. `field` is the request's field number in
+   * InternalRaftRequest, which identifies its type.
+   */
   checkProposal(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     // A huge deletion would OOM-kill every member that applies it, and would do so again on each
     // replay. Such deletions are rare in transactions, so transactions are checked only when memory
@@ -342,7 +351,7 @@ function usableBytesOf(limitBytes: number): number {
   return limitBytes - Math.min(RESERVED_BYTES, limitBytes / 4);
 }
 
-// Startup diagnostics. An OOM kill leaves no message, so memory is logged in advance.
+// Startup diagnostics. An OOM kill leaves no message, so memory usage is logged in advance.
 
 /** Logs the memory that the key index uses. */
 export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void {
@@ -368,7 +377,7 @@ export class MemoryForecast {
     this.#initialBytes = memory.read().usedBytes;
   }
 
-  /** `ratio` is the fraction of the records that has been read. */
+  /** `ratio` is the fraction of the database's records that startup has read so far. */
   update(ratio: number): void {
     const { usedBytes, limitBytes } = this.#memory.read();
     const neededBytes = this.#initialBytes + (usedBytes - this.#initialBytes) / ratio;

@@ -1,9 +1,10 @@
 // The permission that each method requires while authentication is enabled. Startup fails if a
 // method is missing here, so none can be forgotten.
 //
-//   anyone     needs no user
-//   messages   anyone may open the stream; the method checks each message
-//   user       needs a user; the method also checks the keys or leases in the request
+//   anyone     needs no authenticated user
+//   messages   anyone may open the stream; the method checks permissions for each message
+//   user       needs an authenticated user; the method also checks access to the keys or leases
+//              in the request
 //   admin      needs a user with the role root
 
 import { Paths } from "../../wire/generated/services.ts";
@@ -72,7 +73,8 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   [Paths.Auth.RoleGrantPermission, "admin"],
   [Paths.Auth.RoleRevokePermission, "admin"],
 
-  // The responses reveal names of keys and clients.
+  // Quorate's Admin service. Most methods need root, because their responses reveal the names of
+  // keys and clients.
   [Paths.Admin.Usage, "admin"],
   [Paths.Admin.Writers, "admin"],
   [Paths.Admin.Events, "admin"],
@@ -83,8 +85,9 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   [Paths.Admin.ThrottleRemove, "admin"],
   [Paths.Admin.ThrottleList, "admin"],
   [Paths.Admin.Forecast, "user"],
-  // Only administrators see prefix names in the response. Logging in requires a leader, so a member
-  // without one also responds to unauthenticated clients, but omits addresses.
+  // Only administrators see the names of key prefixes in the response. Logging in requires a
+  // leader, so a member that has no leader also responds to unauthenticated clients, but omits
+  // addresses from that response.
   [Paths.Admin.Status, "user"],
   [Paths.Admin.TimeSeries, "user"],
   [Paths.Admin.RevisionAt, "user"],

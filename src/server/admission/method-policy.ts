@@ -10,10 +10,14 @@ export interface MethodPolicy {
   readonly permission: MethodPermission;
   /** Counts against --connection-limits and --user-limits, if the method is unary. */
   readonly isLimited: boolean;
+  /** True if a throttle (a limit that an operator sets on a client's writes) applies. */
   readonly isThrottled: boolean;
   readonly isServedByLearner: boolean;
   readonly isKvWrite: boolean;
-  /** True for the status RPC, which must work when nothing else does. */
+  /**
+   * True for Quorate's Admin.Status RPC (not Maintenance.Status), which must work even when the
+   * member rejects all other requests.
+   */
   readonly isStatus: boolean;
 }
 
@@ -32,7 +36,10 @@ export function policyOf(path: string): MethodPolicy {
   };
 }
 
-/** Methods that free space or that an operator needs during an incident. */
+/**
+ * Methods that are exempt from --connection-limits and --user-limits, because they free space or an
+ * operator needs them during an incident.
+ */
 const UNLIMITED_METHODS: ReadonlySet<string> = new Set([
   Paths.KV.DeleteRange,
   Paths.KV.Compact,
@@ -45,11 +52,12 @@ const UNLIMITED_METHODS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * The methods that always write. Txn is missing because only its handler knows whether it writes.
+ * The methods that a throttle always applies to, because they always write. Txn is not listed
+ * because only its handler knows whether it writes.
  *
- * Logins and lease renewals are exempt so that a throttled client can still read and keeps its
- * keys. Membership changes, maintenance and the throttle RPCs are exempt so that an operator who
- * matches a throttle can still repair the cluster.
+ * Logins and lease renewals are exempt so that a throttled client can still read and its leased
+ * keys do not expire. Membership changes, maintenance and the throttle RPCs are exempt so that an
+ * operator whose own client is throttled can still repair the cluster.
  */
 export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
   Paths.KV.Put,

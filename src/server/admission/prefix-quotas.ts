@@ -1,14 +1,16 @@
 // Limits the number of keys under a prefix and the size of their current values. The quotas are
 // themselves keys (quota-keys.ts), so they are replicated to all members.
 //
-// Like the backend quota, they are checked before a request is proposed, never at apply time. An
-// etcd member would apply an entry that we reject, whether now or when it replays our WAL later,
-// and the stores would diverge. A prefix can therefore exceed its quota through requests that
-// several members admit concurrently, and through writes sent to an etcd member.
+// Like the backend quota, they are checked before a request is proposed, never at apply time. If we
+// rejected an entry at apply time, etcd would still apply it, either as a member of the same
+// cluster or when it replays our WAL later, and the stores would diverge. A prefix can therefore
+// exceed its quota through requests that several members admit concurrently, and through writes
+// sent to an etcd member.
 //
 //   check permissions ─► reserve the puts ─► propose ─► result ─► release the reservation
 //
-// History does not count, because the writing clients cannot control when it is compacted.
+// Old revisions do not count toward a quota, because the clients that write them cannot control
+// when they are compacted.
 
 import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -73,7 +75,7 @@ export class PrefixQuotas {
     return this.#states.length === 0;
   }
 
-  /** Samples the usage of every quota, for its forecast. */
+  /** Samples the usage of every quota, so that the health report can forecast when it is full. */
   sampleUsage(): void {
     for (const { quota, tracker } of this.states)
       if (typeof quota !== "string") tracker.sampleUsage();
@@ -191,7 +193,10 @@ export class QuotaReservation implements Waiter {
     return true;
   }
 
-  /** Time-sliced, because a transaction can have 10,000 puts, each under several quotas. */
+  /**
+   * Releases the reserved puts over several event-loop iterations, because a transaction can have
+   * 10,000 puts, each under several quotas.
+   */
   #release(isApplied: boolean): void {
     const reservedPuts = this.#reservedPuts;
     this.#reservedPuts = [];
@@ -208,9 +213,9 @@ export class QuotaReservation implements Waiter {
   }
 }
 
-// Tracks a prefix's usage of its quota. Keys are counted in the key index. Bytes come from the
-// space accounting, a tree of per-prefix counters (state/accounting). Puts that have been proposed
-// but not yet applied count too.
+// Tracks how much of its quota a prefix uses. Keys are counted in the key index. Bytes come from
+// the space accounting, a tree of per-prefix counters (state/accounting). Puts that have been
+// proposed but not yet applied count too.
 
 /**
  * How long to cache a prefix's size. This member's puts are added to the cached value meanwhile.
@@ -224,7 +229,10 @@ const SIZE_CACHE_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
 const RECORD_BYTES = 40;
 
-/** Growth is measured against a sample that is between one and two of these periods old. */
+/**
+ * The interval between usage samples. The growth rate is measured against the older of the last two
+ * samples.
+ */
 const GROWTH_PERIOD_MS: number = 30 * 60_000;
 
 interface UsageSample {
@@ -366,10 +374,14 @@ export class PrefixUsageTracker {
 }
 
 // Incrementally sums the record sizes under a prefix that has no node in the space accounting. That
-// happens if the prefix was merged into its parent before it had a quota.
+// happens if the accounting tree merged the prefix's counters into its parent's node before the
+// prefix had a quota.
 
 const KEYS_PER_STEP = 2000;
-/** Used only within one step, so all scans share it. */
+/**
+ * A buffer for slots (the numeric IDs of keys in the key index). It is used only within one step,
+ * so all scans share it.
+ */
 const slots = new Uint32Array(KEYS_PER_STEP);
 
 class PrefixScan implements Job {

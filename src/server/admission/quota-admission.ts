@@ -1,16 +1,19 @@
 // Admission control for writes, based on the backend quota.
 //
 // etcd compares the quota with the size of the database file, so free pages and old revisions can
-// trigger NOSPACE although little data is live. With auto-maintenance enabled, we compare it with
-// live data instead, and apply backpressure while compaction catches up:
+// trigger NOSPACE although little data is live. With auto-maintenance (automatic compaction and
+// defragmentation) enabled, we compare it with live data instead, and apply backpressure while
+// compaction catches up. Below, "live" is the size of the current versions of all keys, "in use" is
+// the size of the file without its free pages, which includes old revisions, and "write" is the
+// size of the request:
 //
 //   live + write > quota         reject the write and raise NOSPACE
 //   in use + write > quota       delay the write, but only briefly, because this member may just be
 //                                compacting more slowly than its peers
 //   in use + write > 2 × quota   delay the write for seconds, then reject it
 //
-// History that --auto-compaction-retention covers cannot be compacted, so with that flag a write
-// may exceed the quota only while a compaction is running.
+// Old revisions within the period set by --auto-compaction-retention must not be compacted, so with
+// that flag a write may exceed the quota only while a compaction is running.
 //
 // Without auto-maintenance, the quota is compared with the file size, as in etcd.
 
@@ -61,7 +64,7 @@ export class QuotaAdmission {
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
     if (!this.#hasAutoMaintenance || neededBytes < quotaBytes) return true;
-    // While the alarm is active, the put is rejected at apply time anyway.
+    // Waiting is pointless while the alarm is active, because the put is rejected at apply time.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;

@@ -1,4 +1,5 @@
-// Prefix quotas are stored as ordinary keys:
+// A prefix quota limits the size and number of the keys under a prefix. Quotas are stored as
+// ordinary keys, named quorate.io/quotas/<prefix>, with the value <bytes>:<keys>:
 //
 //   quorate.io/quotas//events/ = 200M:50000       /events/ may hold 200 MiB and 50,000 keys
 //   quorate.io/quotas//jobs/   = :1000            /jobs/ may hold 1,000 keys of any size

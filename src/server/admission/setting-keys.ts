@@ -1,7 +1,8 @@
 // Cluster-wide settings that are stored as ordinary keys under a reserved prefix.
 //
-// Keys need no new kind of log entry, so etcd members replicate them although they ignore their
-// meaning. Backups contain them, and roles protect them.
+// Storing settings as keys needs no new kind of log entry, so members that run etcd replicate the
+// settings too, although they do not act on them. Like any other keys, the settings are included in
+// backups and protected by role permissions.
 
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
@@ -9,7 +10,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 
-/** The sum of these counters grows with every change of a key. */
+/** Per-prefix counters whose sum grows whenever a key under the prefix changes. */
 const CHANGE_COLUMNS = [Column.Creates, Column.Updates, Column.Deletes];
 
 /** Strings are Latin-1, one character per byte. */
@@ -28,7 +29,10 @@ export class SettingKeys {
   #space: SpaceUsage | undefined;
   #changeCount = -1;
 
-  /** `prefix` must end with a slash and be pinned in the store's `SpaceUsage`. */
+  /**
+   * `prefix` must end with a slash and be one of the `pinnedPrefixes` of the store's `SpaceUsage`,
+   * so that it always has its own counters.
+   */
   constructor(mvcc: Mvcc, prefix: string, maxCount: number) {
     this.#mvcc = mvcc;
     this.#prefix = prefix;

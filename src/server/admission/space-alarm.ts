@@ -1,6 +1,7 @@
 // Raises the NOSPACE alarm through Raft, and disarms the alarms of removed members, which would
 // otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so
-// disarming needs a separate log entry. At most one proposal of each kind is in flight.
+// disarming needs a separate log entry. At most one proposal to raise an alarm and one to disarm an
+// alarm are in flight.
 
 import type { Logger } from "../../base/log.ts";
 import { idText } from "../../state/members.ts";
@@ -49,9 +50,9 @@ export class SpaceAlarm {
   }
 
   /**
-   * Disarms one alarm of a removed member, if any. Call it after each applied batch, so that
-   * disarming one alarm triggers the next. Every member proposes this, because an etcd leader would
-   * not.
+   * Disarms one alarm of a removed member, if any. Call it after each batch of applied entries, so
+   * that disarming one alarm leads to disarming the next. Followers propose this too, because in a
+   * mixed cluster the leader may run etcd, which would not propose it.
    */
   disarmRemoved(): void {
     const { log, state, proposals } = this.#deps;
@@ -77,13 +78,19 @@ export class SpaceAlarm {
     proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
   }
 
-  /** Raises the alarm, and calls `fail` once it has been applied. */
+  /**
+   * Raises the alarm, and calls `fail` once the proposal has been applied or has failed. The caller
+   * uses `fail` to reject the request that exceeded the quota.
+   */
   raiseThen(fail: () => void): void {
     this.raise();
     this.afterRaising(fail);
   }
 
-  /** Calls `then` once the proposed alarm has been applied, or immediately if none is pending. */
+  /**
+   * Calls `then` once the proposed alarm has been applied or its proposal has failed, or
+   * immediately if none is pending.
+   */
   afterRaising(then: () => void): void {
     if (this.#isRaising) this.#waiting.push(then);
     else then();

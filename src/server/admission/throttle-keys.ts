@@ -1,5 +1,6 @@
-// Client selectors, and the keys in which throttles are stored. Both the name and the value of a
-// key are URL query strings:
+// Encodes throttles as keys in the store. A throttle limits the write rate of the clients that
+// match its selector (user, certificate name, address or user agent). The key holds the selector
+// and the value holds the limit, both as URL query strings:
 //
 //   quorate.io/throttles/user=shop&address=10.0.0.7  ->  rate=10&expires=1798280100000
 //
@@ -83,10 +84,14 @@ export function decodeLimit(value: string): ThrottleLimit | undefined {
   };
 }
 
-/** Returns the first member's throttles, with the rejections that all members have counted. */
+/**
+ * Takes the list of throttles that each member reported. Returns the first list, with each
+ * throttle's count of rejected writes summed over all members.
+ */
 export function sumRejections(byMember: readonly (readonly Throttle[])[]): Throttle[] {
   const totals = new Map<string | number, number>();
-  // Redacted throttles have no selector, but all members list them in the same order.
+  // If the selectors were hidden from the caller, identify a throttle by its position, because all
+  // members list throttles in the same order.
   const idOf = ({ selector }: Throttle, at: number) => (selector ? encodeSelector(selector) : at);
   for (const throttles of byMember) {
     for (const [at, throttle] of throttles.entries()) {

@@ -5,8 +5,9 @@
 // be deterministic. Each member therefore has its own token buckets, and a client that spreads its
 // writes over three members gets up to three times the rate.
 //
-// Expiry is an absolute wall-clock time. A lease would be immune to clock skew, but leader changes
-// extend leases, and restoring an old backup would reactivate the throttle.
+// Expiry is an absolute wall-clock time. A lease would be immune to clock skew, but it has two
+// drawbacks: leader changes extend leases, and restoring an old backup would restart the lease and
+// so reactivate an expired throttle.
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
@@ -67,7 +68,7 @@ export class Throttles {
     this.refresh();
   }
 
-  /** True if `admit` need not be called. */
+  /** True if there are no throttles, in which case callers can skip `admit`. */
   get isEmpty(): boolean {
     return this.#throttles.length === 0;
   }
@@ -140,8 +141,9 @@ export class Throttles {
   }
 
   /**
-   * Deletes the keys of expired throttles. Every member calls this periodically, because the leader
-   * may be an etcd member. A failed attempt needs no handling, because the next call repeats it.
+   * Deletes the keys of expired throttles. Every member calls this periodically, rather than only
+   * the leader, because the leader may run etcd, which does not know about throttles. A failed
+   * attempt needs no handling, because the next call repeats it.
    */
   deleteExpired(): void {
     const { clock, proposals, systemUser } = this.#deps;
@@ -166,7 +168,11 @@ export class Throttles {
   }
 }
 
-/** `etcdctl writers` truncates long values, so a truncated value matches too. */
+/**
+ * Reports whether a selector field matches the client's value. An empty field matches any value.
+ * The truncated form of the value matches too, because `etcdctl writers` shows long values in that
+ * form.
+ */
 function matches(wanted: string, actual: string): boolean {
   return wanted === "" || wanted === actual || wanted === truncateName(actual);
 }

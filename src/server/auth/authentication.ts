@@ -37,8 +37,8 @@ const BEARER = "Bearer ";
  */
 const MAX_LOGIN_ATTEMPTS = 5;
 /**
- * User names from failed logins are truncated to this length in the log, because clients choose
- * them.
+ * User names from failed logins are truncated to this length in log messages, because a client can
+ * send an arbitrarily long name.
  */
 const MAX_LOGGED_NAME_LENGTH = 100;
 
@@ -105,15 +105,19 @@ export class Authentication implements AuthStoreListener {
     return { username: commonName, authRevision: authStore.revision };
   }
 
-  /** Like `identify`, for the header of a log entry. Returns NO_USER if the token is invalid. */
+  /**
+   * Like `identify`, but for the user to record in the header of a Raft log entry. Returns NO_USER
+   * if the token is invalid.
+   */
   authInfoOf(call: CallCredentials): AuthInfo {
     const authInfo = this.identify(call);
     return authInfo instanceof RpcError ? NO_USER : authInfo;
   }
 
   /**
-   * Returns why the call may not make a request that is served without a log entry, or null.
-   * `field` is the request's field in InternalRaftRequest.
+   * Authorizes a request that is served without a Raft log entry, such as a read. Returns the error
+   * to reject it with, or null if it is allowed. `field` is the request's field in
+   * InternalRaftRequest.
    */
   checkRequest(
     call: CallCredentials,
@@ -130,8 +134,8 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Returns why the call may not access a range of keys, or null. If `rangeEnd` is "", only `key`
-   * is checked.
+   * Returns an error if the caller is not allowed to access a range of keys, or null. If `rangeEnd`
+   * is "", only `key` is checked.
    */
   checkKeys(call: CallCredentials, access: Access, key: string, rangeEnd: string): RpcError | null {
     if (!this.isEnabled) return null;
@@ -163,8 +167,8 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Returns why the call may not renew a lease, or null. The user needs permission for all keys of
-   * the lease.
+   * Returns an error if the caller is not allowed to renew a lease, or null. The user needs
+   * permission for all keys of the lease.
    */
   checkRenewal(call: CallCredentials, lease: bigint): RpcError | null {
     if (!this.isEnabled) return null;
@@ -185,7 +189,7 @@ export class Authentication implements AuthStoreListener {
 
   /**
    * Verifies a user name and password and returns a token. The login goes through Raft, so that all
-   * members know the token. The password is never written to the log.
+   * members know the token. The password is never written to the Raft log.
    */
   logIn(
     call: CallCredentials,

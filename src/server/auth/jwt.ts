@@ -2,8 +2,8 @@
 // restart. To prevent algorithm confusion, only the configured algorithm is accepted, regardless of
 // the token's header, and each key type works only with its own algorithms.
 //
-// This uses node:crypto directly because the JWT libraries are asynchronous, whereas a request's
-// user must be known before the next request is read.
+// This uses node:crypto directly because the JWT libraries are asynchronous, whereas the server
+// must identify a request's user synchronously, before it reads the next request.
 
 import {
   constants,
@@ -19,7 +19,7 @@ import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { JwtOptions } from "../options.ts";
 
-/** Maximum number of verified tokens in the cache, which saves 50 to 150 µs per request. */
+/** Maximum number of verified tokens in the cache. A cache hit saves 50 to 150 µs. */
 const MAX_CACHED_TOKENS = 10_000;
 /** Longer tokens are rejected without being parsed. The claims are only a name and two numbers. */
 const MAX_TOKEN_LENGTH = 16 * 1024;
@@ -95,7 +95,8 @@ export class JwtTokens {
     if (decode(header)?.["alg"] !== this.#method) return undefined;
     const signed = Buffer.from(`${header}.${claims}`);
     if (!this.#signer.isValid(signed, Buffer.from(signature, "base64url"))) return undefined;
-    // Another program may have issued the token. Without time claims it never expires, as in etcd.
+    // Another program may have issued the token. Without an `exp` claim it never expires, as in
+    // etcd.
     const { username, revision, exp = Infinity, nbf = 0 } = decode(claims) ?? {};
     if (typeof username !== "string" || !isCounter(revision)) return undefined;
     if (typeof exp !== "number" || typeof nbf !== "number") return undefined;
@@ -155,7 +156,10 @@ function signerOf(options: JwtOptions): Signer {
   };
 }
 
-/** Verification accepts any salt length, because Node.js detects it, as Go does. */
+/**
+ * Returns the RSA-PSS padding option for the PS algorithms. It sets no salt length, so Node.js
+ * detects the length during verification and accepts any, as Go does.
+ */
 function paddingOf(family: string | undefined): { readonly padding?: number } {
   return family === "PS" ? { padding: constants.RSA_PKCS1_PSS_PADDING } : {};
 }

@@ -3,8 +3,8 @@
 // at a time, behind a bounded queue (base/fair-queue.ts). Client hosts are served round-robin, so
 // that a client that guesses passwords delays only the logins from its own host.
 //
-// A verified password is cached as a keyed hash, so repeated logins take microseconds. Identical
-// concurrent checks share one bcrypt run.
+// A verified password is cached as an HMAC with a random key, so repeated logins take microseconds.
+// Identical concurrent checks share one bcrypt run.
 //
 // For an unknown user, the password is compared with a dummy hash, so that the response time does
 // not reveal which users exist.
@@ -27,7 +27,10 @@ export interface PasswordHasher {
  * out. Above the limit, the host with the most queued jobs has its oldest job rejected.
  */
 const MAX_QUEUED_JOBS = 100;
-/** Maximum number of logins that share one check, because they all complete in one step. */
+/**
+ * Maximum number of identical logins that share one bcrypt run. It is limited because their
+ * callbacks all run together, without yielding to the event loop.
+ */
 const MAX_COALESCED_CHECKS = 500;
 /** Maximum number of cached passwords. There is one 32-byte hash per user. */
 const MAX_CACHED_PASSWORDS = 10_000;
@@ -59,6 +62,7 @@ interface PasswordsDeps {
 export class Passwords {
   readonly #deps: PasswordsDeps;
   readonly #key: Uint8Array;
+  /** Maps a user name to the `#cacheKey` of the password that was last verified. */
   #verified = new Map<string, string>();
   /** Calls that wait for the same check: same user, password and hash. */
   readonly #inFlight = new Map<string, PasswordDone[]>();
@@ -142,7 +146,8 @@ export class Passwords {
   }
 
   /**
-   * Returns the dummy hash for unknown users, with the cost of root's hash or the configured cost.
+   * Returns the dummy hash for unknown users. It has the same bcrypt cost as the root user's hash,
+   * or the configured cost if root has no hash.
    */
   #dummyHash(): string {
     const { authStore, cost } = this.#deps;

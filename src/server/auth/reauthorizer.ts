@@ -13,7 +13,10 @@ interface ReauthorizerDeps {
   readonly state: Pick<State, "authStore" | "permissions">;
 }
 
-/** A range of keys: one key if both are equal, all keys from `from` on if `to` is undefined. */
+/**
+ * The keys in [from, to). If `to` equals `from`, the range is that single key. If `to` is
+ * undefined, the range has no upper bound.
+ */
 export interface AuthorizedRange {
   readonly from: string;
   readonly to: string | undefined;
@@ -27,7 +30,7 @@ export interface AuthorizedCall {
   fail(error: RpcError): void;
 }
 
-/** Ranges to check per event-loop iteration, which takes a few milliseconds. */
+/** The number of ranges to check per event-loop iteration. They take a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
 const permissionsChanged = new RpcError(

@@ -7,11 +7,12 @@ import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
  * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
- * many tokens as there are free slots, so one user can fill at most half of the table. Beyond that,
- * a login evicts the same user's least recently used token, and never another user's token.
+ * many tokens as there is still room for under this limit, so one user can reach at most half of
+ * it. Once a user holds that many, a login evicts that user's least recently used token, and never
+ * another user's token.
  */
 const MAX_TOKENS = 400_000;
-/** The number of tokens that a user may always hold, even if the table is full. */
+/** The number of tokens that a user may always hold, even if `MAX_TOKENS` has been reached. */
 const MIN_TOKENS_PER_USER = 100;
 /**
  * Maximum number of expired tokens to remove per login. Removal outpaces the one token that a login
@@ -34,9 +35,12 @@ interface Token {
   previous: Token | undefined;
   next: Token | undefined;
   expiresMs: number;
-  /** The token's key in the heap. Using the token updates only `expiresMs`. */
+  /**
+   * The time by which the heap orders the token. Using the token updates only `expiresMs`, so this
+   * may be earlier. `#removeExpired` corrects it when it is reached.
+   */
   dueMs: number;
-  /** The identity that `find` returned last. */
+  /** Caches the identity that `find` last returned for this token. */
   authInfo: AuthInfo;
 }
 
@@ -64,7 +68,8 @@ export class SimpleTokens {
     const userLimit = Math.max(MIN_TOKENS_PER_USER, this.#maxCount - this.#byText.size);
     const { first } = session;
     if (first !== undefined && session.count >= userLimit) {
-      // The new token also takes the old one's place in the heap.
+      // Evict the user's least recently used token. Its object is reused for the new token, which
+      // therefore also takes its place in the heap.
       this.#remove(first);
       first.text = text;
       first.expiresMs = expiresMs;
@@ -96,7 +101,7 @@ export class SimpleTokens {
     return token.authInfo;
   }
 
-  /** Removes all tokens of a user who was deleted or whose password has changed. */
+  /** Invalidates all tokens of a user who was deleted or whose password has changed. */
   endSession(username: string): void {
     const session = this.#sessions.get(username);
     if (session !== undefined) session.isRevoked = true;

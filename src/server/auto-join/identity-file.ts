@@ -1,4 +1,5 @@
-// The random member ID that ties an auto-joining member to its disk.
+// Stores the random member ID of a member that runs with --auto-join, which ties the ID to the
+// member's disk. A member is called empty if it has no WAL. The file has one of two names:
 //
 //   member/quorate-join     the member is empty, and may use the ID for its first WAL
 //   member/quorate-joined   the same file after that WAL was created
@@ -14,7 +15,10 @@ import { MAX_MEMBERS_BYTES } from "./protocol.ts";
 
 export interface JoinIdentity {
   readonly id: bigint;
-  /** The initial members of the cluster that this member has agreed to bootstrap, if any. */
+  /**
+   * The founders: the initial members of the new cluster that this member has agreed to bootstrap.
+   * Empty if it has not agreed to any.
+   */
   readonly founders: readonly MemberRecord[];
 }
 
@@ -36,7 +40,10 @@ export class IdentityFile {
     return this.#read(this.#unusedPath);
   }
 
-  /** Returns the identity, used or not. Only a member that has a WAL may rely on a used one. */
+  /**
+   * Returns the identity, used or not. An identity that a WAL has used is valid only for a member
+   * that still has a WAL.
+   */
   read(): JoinIdentity | undefined {
     return this.readUnused() ?? this.#read(this.#usedPath);
   }
@@ -59,7 +66,10 @@ export class IdentityFile {
     return identity;
   }
 
-  /** Must be called after the WAL was created and before the member sends a Raft message. */
+  /**
+   * Records that a WAL uses the identity. Must be called after the WAL was created and before the
+   * member sends a Raft message.
+   */
   markUsed(): void {
     if (this.#disk.exists(this.#unusedPath)) this.#disk.rename(this.#unusedPath, this.#usedPath);
     // Sync even without a rename, in case the previous process was killed before its sync.

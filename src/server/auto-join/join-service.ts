@@ -1,8 +1,10 @@
-// The part of --auto-join that runs in a member with data. It admits empty members (those without
-// data), announces itself to disconnected peers, and promotes this member if it has joined as a
-// learner. A joiner's predecessor is the existing member with the same peer URLs.
+// The part of --auto-join that runs in a member with data. It admits joiners (members that are
+// empty, meaning that they have no data, and ask to join), announces this member to disconnected
+// peers, and promotes this member if it has joined as a learner. A joiner's predecessor is the
+// existing member with the same peer URLs. An admission has these steps:
 //
-//   admit ─► linearizable read ─► find the predecessor ─► probe the URL ─► remove ─► add a learner
+//   linearizable read ─► find the predecessor ─► probe the joiner's URLs
+//                     ─► remove the predecessor, if any ─► add the joiner as a learner
 //
 // An admission keeps no state. Each attempt derives its steps from the membership, so the joiner
 // resumes an interrupted admission by asking any member again. docs/internals/auto-join.md explains
@@ -48,7 +50,10 @@ interface JoinServiceDeps {
   readonly members: Members;
   readonly membership: Pick<Membership, "addMember" | "remove" | "promote">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
-  /** False if an operator added this member, who may want it to remain a learner. */
+  /**
+   * False if an operator added this member. It then does not promote itself, because the operator
+   * may want it to remain a learner.
+   */
   readonly isAutoJoined: boolean;
 }
 
@@ -108,8 +113,9 @@ export class JoinService {
     const disconnected = all
       .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
       .map(({ peerUrls }) => peerUrls);
-    // If all founders have been removed, even briefly for a replacement, they could otherwise
-    // bootstrap a second cluster.
+    // The founders are the members in --initial-cluster. If none of them is in the membership, even
+    // briefly while one is replaced, announce to them too. Otherwise they would not learn that this
+    // cluster exists, and could bootstrap a second one.
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
     const founders = hasFounder ? [] : options.initialCluster.values();
     for (const urls of [...disconnected, ...founders]) {
@@ -205,8 +211,9 @@ export class JoinService {
   }
 
   /**
-   * Proposes this learner's promotion if it lags by less than an election timeout. Asking the
-   * leader to promote it would require an administrator's token when auth is enabled.
+   * Proposes this learner's promotion if it lags by less than an election timeout. The learner
+   * makes the proposal itself, because asking the leader to promote it would require an
+   * administrator's token when auth is enabled.
    */
   #promoteIfCaughtUp(): void {
     if (this.#isPromoting) return;

@@ -1,6 +1,10 @@
 // Decides how a member with --auto-join starts when it is empty (has no data). The founders are the
-// members in --initial-cluster, and the coordinator is the first founder by name. A founder
-// prepares a cluster by saving the IDs of all founders. The member probes its peers in rounds:
+// members in --initial-cluster, and the coordinator is the first founder by name. A member's
+// identity is a file with its random member ID. To "prepare" a new cluster, a founder adds the IDs
+// of all founders to that file. To "bootstrap" is to start the prepared cluster. Members of a
+// running cluster "announce" themselves to empty members, which then probe them too.
+//
+// The member probes its peers in rounds. The findings on the left lead to the actions on the right:
 //
 //   a peer runs the cluster that this member has prepared   bootstrap
 //   a peer runs another cluster                             ask that peer to admit this member
@@ -10,8 +14,9 @@
 // Invariants, on which the argument in docs/internals/auto-join.md relies:
 //
 // - The identity is durable before a peer learns of it.
-// - A member that has decided never again reports that it is empty.
-// - A member does not prepare while it is asking for admission.
+// - A member that has decided to bootstrap or has been admitted never again reports that it is
+//   empty.
+// - A member does not prepare a new cluster while it is asking to be admitted to an existing one.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
@@ -37,10 +42,16 @@ import {
 
 /** The pause between two rounds. */
 const RETRY_MS = 500;
-/** How long the coordinator listens for announcements, which running members send every second. */
+/**
+ * How long the coordinator waits after startup before it bootstraps. If a cluster already exists,
+ * its members send an announcement every second, which should arrive within this time.
+ */
 const BOOTSTRAP_DELAY_MS = 5000;
 const LOG_INTERVAL_MS = 10_000;
-/** Limits the peers that announcements can add. Clusters rarely have more than seven members. */
+/**
+ * Announcements add no more peers once this many are known. Clusters rarely have more than seven
+ * members.
+ */
 const MAX_PEERS = 32;
 
 interface JoinerDeps {
@@ -57,8 +68,8 @@ interface JoinerDeps {
   /** Called after each round that ends without a decision. */
   readonly onWaiting: (reason: string) => void;
   /**
-   * Called once, when the member can be created with this value of `MemberOptions.joined`. If it
-   * is undefined, the member bootstraps the cluster that is in its identity file.
+   * Called once, when the member can be created. Pass `joined` as `MemberOptions.joined`. If
+   * `joined` is undefined, the member bootstraps the cluster that is in its identity file.
    */
   readonly onDecided: (joined: JoinedCluster | undefined) => void;
 }
@@ -105,7 +116,8 @@ export class Joiner {
         `restore the missing WAL directory, or remove ${options.dataDir} to rejoin the cluster`,
       );
     }
-    // Save the identity again, because the previous process may have been killed before its sync.
+    // Save the identity again, because the previous process may have been killed before it synced
+    // the file.
     this.#identity = unused ? this.#file.save(unused) : this.#file.create(world.random);
   }
 
@@ -161,8 +173,9 @@ export class Joiner {
     const running = probed.filter(({ state }) => !state.isEmpty);
     const clusterIds = new Set(running.map(({ state }) => state.clusterId));
     this.#areAllEmpty = running.length === 0 && failures.length === 0;
-    // If this founder was removed before it started, it needs a new ID. A peer that has just
-    // bootstrapped lists no members yet.
+    // If the running peers do not list this founder, it was removed from the cluster before it
+    // started. It must then ask for admission with a new ID instead of bootstrapping. An empty list
+    // does not count as a removal, because a peer that has just bootstrapped lists no members yet.
     const isListed = running.every(
       ({ state: { members } }) =>
         members.length === 0 || members.some(({ id }) => id === this.#identity.id),
@@ -280,7 +293,11 @@ export class Joiner {
     this.#areAllEmpty = false;
   }
 
-  /** Returns why this member does not prepare the cluster of `founders`, or undefined. */
+  /**
+   * Returns the reason to reject the coordinator's request to prepare a cluster of `founders`, or
+   * undefined to accept it. `to` is the name of the intended recipient. `replaces` is the ID of the
+   * cluster that the recipient had prepared when the coordinator probed it.
+   */
   #checkPrepare(
     founders: readonly MemberRecord[],
     { to, replaces }: Readonly<Record<string, string>>,

@@ -1,10 +1,18 @@
 // The peer requests of --auto-join. docs/internals/auto-join.md explains the protocol.
 //
+// A member is empty if it has no WAL. The founders are the members listed in --initial-cluster, and
+// the coordinator is the founder whose name sorts first.
+//
 //   POST /quorate/join/…   body           from → to
 //   probe                  nothing        any member → any member
 //   announce               the sender     running member → empty member
 //   prepare?replaces=ID    the founders   coordinator → empty founder
 //   admit?version=X.Y.Z    the sender     empty member → running member
+//
+// `probe` asks for the recipient's state. `announce` tells the recipient that a cluster is already
+// running. `prepare` asks it to durably save the founders of a new cluster, provided that
+// `replaces` is the ID of the cluster that it prepared last. `admit` asks it to add the sender to
+// its cluster.
 //
 // Bodies are lists of members, encoded as for GET /members. A successful response reports the
 // recipient's state. With a shared secret, every request carries an HMAC of its path and body.
@@ -42,7 +50,10 @@ export interface JoinRequest {
 /** A member's state, as reported in its responses. */
 export interface PeerState {
   readonly isEmpty: boolean;
-  /** For an empty member, the ID of the cluster that it has prepared, or 0. */
+  /**
+   * For an empty member, the ID of the cluster in the last `prepare` request that it accepted, or
+   * 0.
+   */
   readonly clusterId: bigint;
   /** The membership of the cluster. An empty member lists only itself. */
   readonly members: readonly MemberRecord[];
@@ -139,7 +150,11 @@ function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | 
   }
 }
 
-/** etcd members exit if the membership contains a malformed URL. @throws UrlError */
+/**
+ * Reports whether a member has a valid ID and valid peer URLs. This matters because etcd members
+ * exit if the membership contains a malformed URL.
+ * @throws UrlError
+ */
 function isWellFormed({ id, peerUrls }: MemberRecord): boolean {
   const isValidId = id !== 0n && id === BigInt.asUintN(64, id);
   return (

@@ -1,9 +1,13 @@
-// Works out from file names alone what a backup destination can restore.
+// Determines, from file names alone, which revisions and times can be restored from a backup
+// destination (the location that backups are written to).
 //
-// A timeline is one history of a cluster (timeline.ts), and a segment is a file of archived Raft
-// entries. The members of a timeline have the same log, so their files are interchangeable: a
-// restore can start from one member's full backup and continue with another member's segments.
-// Files of different timelines are never combined.
+// A full backup is a copy of the database. A segment is a file of Raft entries that continuous
+// backup has archived, and that a restore replays on top of a full backup. A timeline is one
+// history of a cluster; a restore or --force-new-cluster starts a new one (timeline.ts).
+//
+// The members of a timeline have the same log, so their files are interchangeable: a restore can
+// start from one member's full backup and continue with another member's segments. Files of
+// different timelines are never combined.
 
 import { isoTime } from "../../io/system-clock.ts";
 import { type BackupFile, parseBackupName } from "./backup-files.ts";
@@ -20,7 +24,7 @@ export type RestoreTarget = { readonly revision: number } | { readonly unixMs: n
 
 export interface FullBackup extends BackupFile {
   readonly memberId: string;
-  /** The index of the last entry that it contains; 0 if it was taken without continuous backup. */
+  /** The last Raft index in the backup, or 0 if it was taken without continuous backup. */
   readonly index: number;
 }
 
@@ -30,7 +34,10 @@ export interface Segment extends SegmentInfo {
 }
 
 export interface Timeline {
-  /** Full backups that were taken without continuous backup are grouped under their cluster ID. */
+  /**
+   * The timeline ID. Full backups that were taken without continuous backup have no timeline, so
+   * they are grouped under their cluster ID instead.
+   */
   readonly id: string;
   readonly clusterId: string;
   /** From oldest to newest. */
@@ -50,18 +57,20 @@ export interface RecoverableRange {
   readonly toIndex: number;
   readonly toRevision: number;
   /**
-   * The periods that can be restored, in order. In the gaps, no member was known to be up to date.
+   * The time periods that can be restored, in order. A time between two periods cannot be restored,
+   * because no member was known to be up to date at that time.
    */
   readonly periods: readonly Period[];
   /** The members whose files the range consists of. */
   readonly memberIds: readonly string[];
 }
 
+/** Matches the `<cluster ID>-<member ID>` at the start of a file or directory name. */
 const OWNER = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
 /** The name of a full backup has its time rounded down to a second. */
 const NAME_RESOLUTION_MS = 1000;
 
-/** Lists a destination. Files with other names are ignored. */
+/** Lists a destination's backups and segments by timeline, ignoring unrelated files. */
 export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
   const timelines = new Map<string, Timeline>();
   const timelineOf = (id: string, clusterId: string): Timeline => {
@@ -150,8 +159,10 @@ function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
 /**
  * Returns the timeline with this ID or, without an ID, the only one that can contain the target.
  * The newest timeline is not the default, because it may be an empty cluster that was started by
- * mistake after a disaster. The target never decides between clusters, because it may be just
- * outside the range of the intended one.
+ * mistake after a disaster.
+ *
+ * If the backups come from several clusters, the ID is required. Otherwise, a target just outside
+ * the range of the intended cluster could select another cluster.
  *
  * @throws Error if there is no such timeline, or more than one
  */
@@ -183,9 +194,10 @@ function ambiguity(problem: string, candidates: readonly Timeline[]): Error {
 }
 
 /**
- * Returns a description of the problem if the segments cannot come from one Raft log, in which
- * terms never decrease. A member keeps its timeline if it does not notice that the cluster was
- * rolled back or cloned, and each branch then passes all checksums.
+ * Checks that the segments can come from one Raft log, in which terms never decrease. Returns a
+ * description of the problem if they cannot. This happens when data directories are rolled back or
+ * cloned without the members noticing: two diverging histories then share a timeline ID, and
+ * checksums do not reveal it, because each history is valid by itself.
  */
 export function findFork({ id, segments }: Timeline): string | undefined {
   const sorted = segments
@@ -201,8 +213,9 @@ export function findFork({ id, segments }: Timeline): string | undefined {
 }
 
 /**
- * Reports whether the target lies between the timeline's first and last point. Gaps count as part
- * of the timeline, so that a missing file cannot redirect a restore to another timeline.
+ * Reports whether the target lies between the timeline's first and last revision or time. Gaps
+ * count as part of the timeline, so that a missing file cannot redirect a restore to another
+ * timeline.
  */
 function spans({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
   if (target === undefined) return true;

@@ -1,5 +1,8 @@
-// Searches and prunes a member's own directory of segments. The directory gains up to 21,600 files
-// a day, so it is read in pages, and only as far as necessary.
+// Searches and prunes the directory in which this member stores its continuous-backup segments,
+// which are files of archived Raft entries (segment.ts). A segment's name starts with its timeline,
+// the ID of one history of the cluster (a restore starts a new one), followed by its last Raft
+// index. The directory gains up to 21,600 files a day, so it is read in pages, and only as far as
+// necessary.
 
 import type { Done } from "../../io/io.ts";
 import type { BackupFile } from "./backup-files.ts";
@@ -9,7 +12,10 @@ import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts"
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
 
-/** Finds the last segment of a timeline, unless it ends before `minIndex`. */
+/**
+ * Finds the last segment of a timeline. Passes undefined to `done` if there is none, or if it ends
+ * before the Raft index `minIndex`.
+ */
 export function findLastSegment(
   store: BackupStore,
   directory: string,
@@ -33,8 +39,8 @@ export function findLastSegment(
 }
 
 /**
- * Deletes the segments that cannot be applied to any of the `retained` full backups, including
- * partial files that a crash has left among them.
+ * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
+ * the `retained` full backups. This includes such segments that a crash has left partly written.
  */
 export function pruneSegments(
   store: BackupStore,
@@ -58,7 +64,8 @@ export function pruneSegments(
         const info = parseSegmentName(name.replace(/\.part$/, ""));
         if (info === undefined) continue;
         if (info.toIndex >= (oldestIndexes.get(info.timeline) ?? Infinity)) {
-          // The rest of this timeline is newer, so continue with the next timeline.
+          // This segment and the later ones of its timeline are still needed. Skip to the next
+          // timeline: "~" sorts after all names of this one.
           next = `${info.timeline}~`;
           break;
         }

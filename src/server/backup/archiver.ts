@@ -1,5 +1,10 @@
 // Continuous backup: uploads the committed Raft entries between full backups, so that a restore can
-// replay them up to any revision or time (docs/internals/backup.md).
+// replay them up to any revision or time (docs/internals/backup.md). Terms:
+// - A segment is a file of consecutive entries (segment.ts). Sealing it ends it and queues it for
+//   upload.
+// - A chain is a run of segments without missing entries.
+// - A timeline is the ID of one history of the cluster. A restore starts a new one (timeline.ts).
+// - The destination is where the backups are stored, and the archive is the segments in it.
 //
 //   apply ─► SegmentRecorder ─► queue ─► BackupStore
 //
@@ -10,9 +15,10 @@
 // Invariants:
 // - Segments are uploaded one at a time, in log order, and are never modified.
 // - Apply never waits for the destination. If the queue overflows, it is dropped and a new chain
-//   starts, which is usable once a full backup at or after its start exists.
-// - After a restart, the chain continues from the WAL, which is not truncated ahead of the archive
-//   while the destination is healthy (`whenArchived`).
+//   starts, which can be replayed only once there is a full backup from at or after the chain's
+//   start.
+// - After a restart, the chain continues with entries from the WAL. While the destination is
+//   healthy, entries are not removed from the WAL until they are archived (`whenArchived`).
 
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
@@ -37,9 +43,15 @@ import {
 } from "./segment-recorder.ts";
 import { chooseTimeline, loadTimeline, saveTimeline, type TimelineDeps } from "./timeline.ts";
 
-/** Without a quorum, entries wait for two intervals, which is still within the 10 s objective. */
+/**
+ * How often a segment is sealed and uploaded. Without a quorum, entries wait for two intervals,
+ * which still meets the recovery point objective of 10 s.
+ */
 const SEGMENT_INTERVAL_MS = 4000;
-/** A recovery point older than this is reported as a problem. It tolerates a few failed uploads. */
+/**
+ * A problem is reported if the recovery point (the latest time to which the archive can restore) is
+ * older than this. The limit allows for a few failed uploads.
+ */
 const MAX_RECOVERY_POINT_AGE_MS = 30_000;
 /** How long the truncation of the WAL waits for an upload. */
 const MAX_TRUNCATION_DELAY_MS = 5000;
@@ -53,7 +65,10 @@ export interface ArchiverDeps extends RecorderDeps, TimelineDeps {
   readonly options: BackupOptions;
   readonly maxQueueBytes: number;
   readonly store: BackupStore;
-  /** See `BackupSource.awaitCaughtUp`. */
+  /**
+   * Calls `done` once this member has applied everything that was committed before the call. It
+   * uses ReadIndex (see `BackupSource.awaitCaughtUp`).
+   */
   readonly awaitCaughtUp: (done: () => void) => void;
   readonly latestBackup: () => BackupFile | undefined;
 }
@@ -79,12 +94,18 @@ export class Archiver {
   #timeline: string | undefined;
   #startup: StartupState | undefined;
   #queue: SealedSegment[] = [];
-  /** True while the resumption or an upload is in progress. */
+  /** True while `#resume` or an upload is in progress. */
   #isBusy = false;
-  /** "overdue" once the ReadIndex request of one tick is still pending at the next. */
+  /**
+   * The state of the ReadIndex request with which `#tick` confirms that this member is up to date.
+   * It becomes "overdue" if it is still pending at the next tick.
+   */
   #confirmation: "done" | "pending" | "overdue" = "done";
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
-  /** The newest segment that is connected to a full backup and has a time window. */
+  /**
+   * The newest uploaded segment whose chain includes a full backup's index, and that has a time
+   * window (a period in which this member was confirmed to be up to date).
+   */
   #recoveryPoint: SegmentInfo | undefined;
   #lastError: string | undefined;
   #onResumed: ((timeline: string) => void) | undefined;
@@ -153,7 +174,10 @@ export class Archiver {
     this.#recorder.seal();
   }
 
-  /** True if segments are being uploaded, but no full backup connects to them. */
+  /**
+   * True if segments are being uploaded, but there is no full backup on top of which they could be
+   * replayed.
+   */
   get needsFullBackup(): boolean {
     const info = this.#lastUpload?.info;
     return info !== undefined && this.#lastError === undefined && !this.#hasFullBackup(info);
@@ -200,7 +224,8 @@ export class Archiver {
     const { clock, awaitCaughtUp } = this.#deps;
     if (this.#confirmation !== "done") {
       this.#confirmation = "overdue";
-      // The cluster may have lost its quorum, which makes the last entries all the more important.
+      // Upload without the confirmation. The cluster may have lost its quorum, and a restore would
+      // then need the latest entries.
       this.#flush();
       return;
     }
@@ -214,7 +239,10 @@ export class Archiver {
     });
   }
 
-  /** While the destination is behind, the open segment keeps growing, so that fewer files queue. */
+  /**
+   * Seals the current segment and continues uploading. If earlier segments are still queued, the
+   * current one keeps growing instead, so that fewer files wait for upload.
+   */
   #flush(): void {
     if (this.#queue.length === 0) this.#recorder.seal();
     this.#advance();
@@ -244,7 +272,7 @@ export class Archiver {
     else if (this.#queue.length > 0) this.#upload(this.#queue[0]!);
   }
 
-  /** Ends the current operation, and starts the next one unless it has failed. */
+  /** Ends the current upload or `#resume`. If it succeeded, starts the next upload. */
   #finish(error: Error | null): void {
     const { log, options } = this.#deps;
     this.#isBusy = false;
@@ -283,7 +311,8 @@ export class Archiver {
       previous.info.fromIndex === previous.info.toIndex &&
       previous.info.fromIndex === info.fromIndex &&
       previous.info.fromMs === info.fromMs;
-    // If this fails, the empty segment is harmless and is pruned later.
+    // The previous segment has no entries, and the new one covers its time window, so delete it. If
+    // that fails, the empty segment is harmless and is pruned later.
     if (isSuperseded) this.#deps.store.remove([previous.path], () => {});
     if (info.toIndex >= (this.#truncation?.index ?? Infinity)) this.#allowTruncation();
   }
@@ -311,7 +340,8 @@ export class Archiver {
         return;
       }
       if (last !== undefined) {
-        // An archived entry was durable, so it can be missing only from an old copy of the log.
+        // An entry is durable in the WAL before it is archived. If the log lacks the last archived
+        // entry, the data directory must be an old copy.
         if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {
           log.warn(
             "the data directory is older than this member's archive; starting a new timeline",
@@ -340,7 +370,7 @@ export class Archiver {
     const requestPeerTimelines: TimelineDeps["requestPeerTimelines"] = (done) => {
       if (!this.#isStopped) this.#deps.requestPeerTimelines(done);
     };
-    // With a quorum, there are peers to ask.
+    // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
     awaitCaughtUp(() => {
       chooseTimeline({ ...this.#deps, requestPeerTimelines }, abandoned, (timeline) => {
         if (this.#isStopped) return;

@@ -2,8 +2,9 @@
 //
 //   <cluster ID>-<member ID>-<UTC time>-r<revision>-k<key count>.db
 //
-// With continuous backup, `-t<timeline>-i<index>-c<checksum>` precedes ".db". An encrypted backup
-// has the additional suffix ".age".
+// With continuous backup, `-t<timeline>-i<Raft index>-c<checksum>` precedes ".db". A timeline is
+// one history of a cluster; a restore starts a new one (timeline.ts). A backup that is encrypted
+// with the age tool has the additional suffix ".age".
 //
 // The IDs let members and clusters share a directory, because each member manages only the files
 // with its own prefix. The revision and key count make an empty backup obvious in any listing.
@@ -16,7 +17,7 @@ export interface BackupFile {
   readonly unixMs: number;
   readonly revision: number;
   readonly keyCount: number;
-  /** Present if archived entries can be applied to this backup. */
+  /** Present if the Raft entries saved by continuous backup can be replayed on this backup. */
   readonly base?: ArchiveBase;
 }
 
@@ -25,7 +26,7 @@ interface ArchiveBase {
   readonly timeline: string;
   /** The index of the last entry that the backup contains. */
   readonly index: number;
-  /** See `ContentSummary`. */
+  /** The checksum of the backup's live keys. See `ContentSummary`. */
   readonly checksum: number;
 }
 
@@ -54,8 +55,8 @@ export function parseBackupName(prefix: string, name: string): BackupFile | unde
 }
 
 /**
- * Sorts backups from oldest to newest. One that is dated after `wallMs` was taken while the clock
- * was ahead, so it counts as older than the rest.
+ * Sorts backups from oldest to newest. `wallMs` is the current time. A backup that is dated in the
+ * future was taken while the clock was ahead, so it counts as older than the rest.
  */
 export function oldestFirst(files: readonly BackupFile[], wallMs: number): BackupFile[] {
   const rank = ({ unixMs }: BackupFile): number => (unixMs > wallMs ? 0 : 1);
@@ -69,10 +70,10 @@ export function oldestFirst(files: readonly BackupFile[], wallMs: number): Backu
 }
 
 /**
- * Returns the backups to delete, given all of a member's backups, oldest first. `keepCount` 0 keeps
- * all of them.
+ * Returns the backups to delete, given all of a member's backups, oldest first. The newest
+ * `keepCount` backups are kept, or all of them if `keepCount` is 0.
  *
- * A faithful backup of a cluster that has lost its data is not a good backup. So two more files are
+ * If the cluster has lost its data, its newest backups lack that data too. So two more files are
  * kept regardless of their age: the newest one that has any keys, in case all keys were deleted,
  * and the one with the highest revision, in case the cluster was recreated or rolled back.
  *

@@ -15,8 +15,9 @@ import {
 } from "./backups.ts";
 
 /**
- * Maximum size of the log segments that are waiting for upload. The limit is scaled down on members
- * with little memory.
+ * Continuous backup uploads committed Raft entries in files called segments. This is the maximum
+ * total size of the segments that are waiting for upload. The limit is scaled down on members with
+ * little memory.
  */
 const MAX_ARCHIVE_QUEUE_BYTES = 64 << 20;
 
@@ -24,7 +25,10 @@ const MAX_ARCHIVE_QUEUE_BYTES = 64 << 20;
 export interface BackupHost {
   /** Verifies a backup. Default: a test restore on this thread. */
   readonly testRestore?: TestRestore;
-  /** Default: the backup directory is assumed to be responsive. */
+  /**
+   * Checks that the backup directory responds before it is used. By default, it is assumed to
+   * respond.
+   */
   readonly whenReachable?: WhenReachable;
   /** Required for continuous backup, S3 and encryption. */
   readonly backupStore?: BackupStore | undefined;

@@ -1,5 +1,6 @@
-// What backups need from a running member: proof that it has caught up, a snapshot together with
-// the content that it must have, and a comparison with the rest of the cluster.
+// What backups need from a running member: a way to wait until the member has caught up, a database
+// snapshot with a summary of its expected content, and a comparison of the member's data with its
+// peers' data.
 
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -64,7 +65,10 @@ export class BackupSource {
     else if (confirmRead({ ready: done, fail: retry })) done();
   }
 
-  /** Pins a snapshot. `expected` summarizes the in-memory index at exactly the same log entry. */
+  /**
+   * Takes a snapshot of the database. `expected` summarizes the in-memory key index at exactly the
+   * same log entry, so that the caller can verify the snapshot's content.
+   */
   snapshot(
     ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void,
     failed: (error: Error) => void,
@@ -80,7 +84,8 @@ export class BackupSource {
   /**
    * Compares the member's revision and checksum with its peers' at a common log entry. Calls `done`
    * with the number of peers compared, or with an error if the member may have diverged. etcd
-   * members report no checksum, so the result of the periodic HashKV comparison counts too.
+   * members report no checksum, so a mismatch in the periodic HashKV comparison also causes the
+   * error.
    */
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;

@@ -1,10 +1,11 @@
-// The destination of backups, as the member sees it. The server implements `BackupStore` on a
-// worker thread (daemon/backup/), so that S3, encryption and a hung mount cannot delay clients.
+// The interface through which a member accesses the backup destination, a directory or an S3
+// location. The server implements `BackupStore` on a worker thread (daemon/backup/), so that S3,
+// encryption and a hung mount cannot delay clients.
 
 import type { Disk, Done } from "../../io/io.ts";
 import type { BackupOptions } from "../options.ts";
 
-/** A store encrypts the files whose names end with this suffix. */
+/** A `BackupStore` encrypts the files whose names end with this suffix, in the age file format. */
 export const ENCRYPTED_SUFFIX = ".age";
 
 export interface ListOptions {
@@ -18,7 +19,10 @@ export interface BackupStore {
   /** Returns the sorted names in a directory ("" is the top level); none if it does not exist. */
   list(directory: string, options: ListOptions, done: (names: string[] | Error) => void): void;
   put(path: string, chunks: readonly Uint8Array[], done: Done): void;
-  /** Stores a synced local file. The store may move the file instead of copying it. */
+  /**
+   * Stores a local file, which must already be fsynced. The store may move the file instead of
+   * copying it.
+   */
   putFile(path: string, localPath: string, done: Done): void;
   remove(paths: readonly string[], done: Done): void;
 }
@@ -36,14 +40,18 @@ export function fileSuffix({ ageRecipients = [] }: BackupOptions): string {
 }
 
 /**
- * Reports whether full backups are written and verified in the data directory before they are
- * stored. That is necessary for S3, and keeps plaintext away from an encrypted destination.
+ * Reports whether full backups must be staged: written and verified in the data directory, and only
+ * then stored at the destination. S3 requires this. With encryption, it keeps the unencrypted file
+ * out of the destination.
  */
 export function needsStaging(options: BackupOptions): boolean {
   return isS3Location(options.directory) || fileSuffix(options) !== "";
 }
 
-/** Returns the store for unencrypted full backups that are written in place. It is synchronous. */
+/**
+ * Returns the store for unencrypted full backups that are written directly into the backup
+ * directory, without staging. It is synchronous.
+ */
 export function directoryStore(disk: Disk, root: string): FullBackupStore {
   return {
     list(directory, _options, done) {

@@ -5,14 +5,17 @@
 // steps, and the file gets its final name (backup-files.ts) only if all of them succeed:
 //
 //   1. Wait until the member has caught up with the cluster.
-//   2. Pin a snapshot, and record the member's revision, key count and checksum at that entry.
+//   2. Pin a database snapshot, and record the member's revision, key count and checksum as of
+//      that snapshot.
 //   3. Compare the member's checksum with its peers'.
 //   4. Write and sync a temporary file.
 //   5. Restore the file as a test, and compare what it contains with the values from step 2.
-//   6. Rename the file, or upload it if it was staged in the data directory (backup-store.ts).
+//   6. Rename the file. For S3 or encrypted backups, the file was written in the data directory
+//      ("staged", see backup-store.ts), and is uploaded instead.
 //
 // Old backups are deleted only after a success. A step that hangs, for example on NFS, cannot be
-// canceled. It is reported as a failure after a timeout, and the attempt continues if it recovers.
+// canceled. It is reported as a failure after a timeout, but the attempt continues if the step
+// completes later.
 
 import { createHash } from "node:crypto";
 import { spanText } from "../../base/duration-text.ts";
@@ -69,13 +72,13 @@ export interface BackupsDeps {
   readonly whenReachable: WhenReachable;
   /** If omitted, backups are written directly into `options.directory`. */
   readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
-  /** Present with continuous backup. */
+  /** Set if continuous backup is enabled. It archives the Raft entries between full backups. */
   readonly archiver?: Pick<Archiver, "whenResumed" | "needsFullBackup" | "prune"> | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
 
 const CHUNK_BYTES = 1 << 20;
-/** How often to check whether an early backup is due. */
+/** How often to check whether a backup is needed ahead of schedule (see `#planEarlyBackup`). */
 const POLL_MS = 10_000;
 /** Exponential backoff after a failure. It never exceeds the backup interval. */
 const MIN_RETRY_MS = 30_000;
@@ -165,8 +168,9 @@ export class Backups {
   /**
    * The first backup of a new cluster is empty or nearly so, and a day is too long to wait for the
    * next. So another backup is taken whenever the key count has doubled, until the oldest backup
-   * that has keys is one interval old. Doubling bounds the extra work. The deadline keeps a runaway
-   * client from triggering so many backups that an established cluster's older backups are deleted.
+   * that has keys is one interval old. Doubling bounds the extra work. Without the time limit, a
+   * client that creates keys uncontrollably could trigger so many backups that an established
+   * cluster's older backups would be deleted.
    */
   #planEarlyBackup(files: readonly BackupFile[]): void {
     const { clock, options } = this.#deps;
@@ -296,7 +300,9 @@ export class Backups {
 
   #deleteExpired(names: string[], files: readonly BackupFile[], newest: BackupFile): void {
     const { log, options, archiver } = this.#deps;
-    // Every gap in the archive causes a full backup, and a runaway client can cause many gaps.
+    // With continuous backup, every gap in the archived entries triggers a full backup, and a
+    // client that writes too fast can cause many gaps. Backups that are at least one interval apart
+    // are therefore kept as well, so that a burst of new backups does not displace the older ones.
     const spacingMs = archiver === undefined ? 0 : options.intervalMs;
     const expired = expiredBackups(files, options.keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,

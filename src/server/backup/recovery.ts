@@ -1,4 +1,7 @@
-// Point-in-time recovery: restores a timeline to a revision or a time, and verifies archives.
+// Point-in-time recovery: restores a cluster's state at a given revision or time, and verifies
+// continuous backups. A restore opens a full backup and replays segments, which are files of
+// archived Raft entries. A timeline is the set of full backups and segments that belong to one
+// history of a cluster; see archive-catalog.ts.
 //
 // A restore either reaches its target exactly or fails with an error that names the last
 // recoverable point. If a file is unreadable, it continues with another member's files, or starts
@@ -21,7 +24,7 @@ import { type ReplayDeps, Replayer } from "./replayer.ts";
 import { type ArchivedEntry, decodeSegment } from "./segment.ts";
 import { MAX_CONFIRMATION_AGE_MS } from "./segment-recorder.ts";
 
-/** Segments that are downloaded concurrently. Most are small, so latency dominates. */
+/** The number of segments to download concurrently. Most are small, so latency dominates. */
 const READ_AHEAD = 16;
 
 export interface RecoveryDeps extends ReplayDeps {
@@ -37,7 +40,10 @@ interface Goal {
   readonly text: string;
 }
 
-/** An intact segment whose entries do not produce the data that its member had. */
+/**
+ * Thrown if a segment is intact, but replaying it does not reproduce the data of the member that
+ * archived it.
+ */
 class ReplayMismatch extends Error {
   readonly segment: Segment;
 
@@ -74,7 +80,8 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
     } catch (error) {
       await replayer.close();
       if (!(error instanceof ReplayMismatch)) throw error;
-      // The member may have diverged, so start again without the rest of its segments.
+      // The member that archived this segment may have diverged from the cluster, so start again
+      // without this segment and that member's later ones.
       const bad = error.segment;
       const segments = timeline.segments.filter(
         ({ memberId, toIndex }) => memberId !== bad.memberId || toIndex <= bad.fromIndex,
@@ -134,7 +141,8 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
 function missingSegments({ backups, segments }: Timeline): string[] {
   const problems: string[] = [];
   const reached = new Map<string, { readonly index: number; readonly revision: number }>();
-  // Segments before a member's oldest full backup are deleted by its retention.
+  // Segments before a member's oldest full backup are deleted by its retention policy, so look for
+  // gaps only after that backup.
   for (const backup of backups.toReversed()) reached.set(backup.memberId, backup);
   for (const { memberId, fromIndex, toIndex, chainStart, revision, path } of segments) {
     const previous = reached.get(memberId);
@@ -171,7 +179,9 @@ async function goalOf(
   const covering = timeline.segments.filter(({ fromMs, toMs }) => {
     return fromMs <= unixMs && unixMs <= toMs;
   });
-  // A member applies an entry after its commit, so the member that is furthest ahead is closest.
+  // Each member records when it applied an entry, which is always after the entry was committed.
+  // The highest index that any member had applied by the target time is therefore the closest to
+  // the cluster's state at that time.
   let index = -1;
   for await (const { segment, entries } of readAhead(deps.source, covering)) {
     if (entries instanceof Error) deps.onBadFile(segment.path, entries);
@@ -191,8 +201,10 @@ async function goalOf(
 }
 
 /**
- * A member whose clock is slow dates later writes before `unixMs`. Returns a description of the
- * problem if a member that was up to date applied the entry at `index` much later than that.
+ * Checks that the members' clocks agree about the entry at `index`, which was chosen for the target
+ * time `unixMs`. If a member's clock is behind, writes made after the target time get timestamps
+ * before it. Returns a description of the problem if a member that was up to date applied the entry
+ * much later than `unixMs`.
  */
 async function findClockConflict(
   { source, onBadFile }: RecoveryDeps,

@@ -1,6 +1,7 @@
-// Rebuilds a past state in a scratch database: downloads a full backup, and applies archived
-// entries to it with the same code that a member uses. After each entry, the checksum of the keys
-// must equal the one that the member recorded, so entries of another history are rejected.
+// Rebuilds a past state in a scratch database: downloads a full backup, and applies the Raft
+// entries archived by continuous backup to it with the same code that a member uses. After each
+// entry, the checksum of the keys must equal the one that the member recorded, so entries from a
+// different history of the cluster are rejected.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -19,8 +20,8 @@ import { writeSnapshot } from "./backups.ts";
 import type { ArchivedEntry } from "./segment.ts";
 
 /**
- * The replay commits every `MAX_UNCOMMITTED_BYTES`, so the backend's own limits are set too high to
- * trigger a commit.
+ * The replay commits whenever `MAX_UNCOMMITTED_BYTES` have accumulated. These limits are so high
+ * that the backend never commits on its own.
  */
 const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
@@ -81,8 +82,9 @@ export class Replayer {
     this.unixMs = unixMs;
     const log = silentLogger;
     this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
-    // The member's limits are not known, and the replay does not need them. They either only reject
-    // requests, or take effect again when the restored database is loaded.
+    // The member's limits are not known, and the replay does not need them. Some of them only serve
+    // to reject requests, and the others take effect again when a member loads the restored
+    // database.
     this.state = State.open({
       records: this.#backend,
       log,

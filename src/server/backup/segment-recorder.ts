@@ -1,5 +1,5 @@
-// Collects a member's applied entries into segments, and decides for which periods their times can
-// be trusted.
+// Collects a member's applied entries into segments, the files of continuous backup (segment.ts),
+// and decides during which periods the entries' timestamps can be trusted.
 //
 // A member timestamps an entry when it applies the entry. That is usually milliseconds after the
 // commit, but much later on a member that was down or partitioned. An absence of entries is
@@ -24,11 +24,15 @@ export const MAX_CONFIRMATION_AGE_MS = 10_000;
 /** Handing a segment of this size to the worker thread takes about 2 ms. */
 const MAX_SEGMENT_BYTES = 4 << 20;
 
-/** An unbroken run of entries. `start` is the index before its first entry. */
+/**
+ * A sequence of entries that this member recorded without a gap. It can span many segments. `start`
+ * is the index before its first entry.
+ */
 export interface Chain {
   start: number;
 }
 
+/** A finished segment, to which no more entries are added. */
 export interface SealedSegment {
   readonly chain: Chain;
   readonly info: Omit<SegmentInfo, "timeline" | "chainStart">;
@@ -49,10 +53,17 @@ export class SegmentRecorder {
   readonly #onSealed: (segment: SealedSegment) => void;
   #writer = new SegmentWriter();
   #fromIndex = 0;
-  /** The position after the last recorded entry. The state may be in the middle of a later one. */
+  /**
+   * The index and term of the last recorded entry, and the revision after it. They are kept here
+   * because the state machine may already be partway through applying a later entry.
+   */
   #index = 0;
   #term = 0;
   #revision = 0;
+  /**
+   * The current period in which the member is known to be up to date. `confirmedMs` is the time of
+   * the latest confirmation, and `sealedMs` is the value of `toMs` when a segment was last sealed.
+   */
   #window: { fromMs: number; toMs: number; confirmedMs: number; sealedMs: number } | undefined;
 
   constructor(deps: RecorderDeps, onSealed: (segment: SealedSegment) => void) {
@@ -76,7 +87,8 @@ export class SegmentRecorder {
     this.#closeWindowIfStale(nowMs);
     if (this.#window !== undefined) this.#window.toMs = nowMs;
     const revision = mvcc.currentRevision;
-    // A login creates no revision, so most entries need not be parsed.
+    // An Authenticate entry never changes the revision, so an entry that did change it need not be
+    // parsed to look for a token.
     const archived = revision === this.#revision ? withoutToken(entry) : entry;
     this.#writer.append(archived, nowMs, mvcc.checksums.sum);
     this.#index = index;
@@ -95,12 +107,16 @@ export class SegmentRecorder {
       window.confirmedMs = confirmedMs;
       window.toMs = Math.max(window.toMs, confirmedMs);
     } else if (confirmedMs <= nowMs && nowMs - confirmedMs <= MAX_CONFIRMATION_AGE_MS) {
-      // A member that took longer to catch up may be behind again.
+      // Only a recent confirmation opens a window. If the member took longer than the maximum age
+      // to catch up, it may have fallen behind again.
       this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs, sealedMs: 0 };
     }
   }
 
-  /** Ends the current segment, unless it has neither entries nor a longer window to report. */
+  /**
+   * Ends the current segment and passes it to `onSealed`. Does nothing if there are no new entries
+   * and the window has not grown since the previous segment.
+   */
   seal(): void {
     const window = this.#window;
     const hasEntries = this.#index > this.#fromIndex;
@@ -118,7 +134,8 @@ export class SegmentRecorder {
     this.#fromIndex = this.#index;
     if (window !== undefined) {
       window.sealedMs = window.toMs;
-      // The next segment repeats the window of an empty one, which can then be deleted.
+      // After an empty segment, keep the start of the window. The next segment then covers the same
+      // period too, so the empty one can be deleted.
       if (hasEntries) window.fromMs = window.toMs;
     }
     const { sizeBytes } = writer;
@@ -173,13 +190,16 @@ export function recoveredSegment(
 
 const proposal = new Proposal();
 
-/** Empties a login entry. It contains a token that is still valid, and changes no stored state. */
+/**
+ * Returns an Authenticate entry without its data, and any other entry unchanged. The data contains
+ * a token that is still valid. A restore does not need it, because it changes no stored state.
+ */
 function withoutToken(entry: Entry): Entry {
   if (entry.type !== EntryType.Normal) return entry;
   try {
     readProposal(entry.data, proposal);
   } catch {
-    // The replay skips a malformed entry, as the member did.
+    // Keep a malformed entry unchanged. A restore skips it, as the member did when applying it.
     return entry;
   }
   if (proposal.field !== RequestField.Authenticate) return entry;

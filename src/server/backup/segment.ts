@@ -7,13 +7,14 @@
 //   file     magic, entries, SHA-256(SHA-256(magic, entries), name)
 //   entry    type (1 byte), term (8), Unix ms (8), checksum (4), length (4), data; big-endian
 //
-// All metadata is in the name, so that a listing is enough to plan a restore, without the key of an
-// encrypted archive. The digest covers the name, so that a renamed or swapped file is detected.
+// `SegmentInfo` describes the parts of the name. All metadata is in the name, so that a directory
+// listing is enough to plan a restore, even without the decryption key of an encrypted archive. The
+// digest covers the name, so that a renamed or swapped file is detected.
 
 import { createHash } from "node:crypto";
 import type { Entry, EntryType } from "../../raft/ready.ts";
 
-/** The directory of the destination that contains one directory of segments per member. */
+/** A subdirectory of the backup destination. It contains one directory of segments per member. */
 export const ARCHIVE_DIRECTORY = "archive";
 
 /** Change the version whenever the format or the meaning of the checksum changes. */
@@ -26,6 +27,10 @@ const CHUNK_BYTES = 256 << 10;
 const INDEX_DIGITS = 16;
 
 export interface SegmentInfo {
+  /**
+   * The ID of the cluster history that the entries belong to. A restore or --force-new-cluster
+   * starts a new timeline.
+   */
   readonly timeline: string;
   /** The segment has the entries after `fromIndex`, up to and including `toIndex`. */
   readonly fromIndex: number;
@@ -104,8 +109,8 @@ export class SegmentWriter {
   }
 
   /**
-   * Ends the segment. Returns a function that provides the file's content, because the timeline in
-   * the name may not be known yet.
+   * Ends the segment. Returns a function that builds the file's content later, because the final
+   * digest covers the file name, and the timeline in that name may not be known yet.
    */
   finish(): (info: SegmentInfo) => Uint8Array[] {
     this.#addChunk(this.#chunk.slice(0, this.#usedBytes));

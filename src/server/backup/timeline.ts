@@ -1,14 +1,17 @@
-// A timeline identifies one history of a cluster, as in PostgreSQL. The cluster ID cannot do that,
-// because a restore or --force-new-cluster can keep it while indexes and revisions start to repeat.
+// A timeline identifies one history of a cluster, as in PostgreSQL, so that continuous backup can
+// keep the histories apart. A restore or --force-new-cluster starts a new history, which reuses log
+// indexes and revisions of the old one. The cluster ID cannot tell them apart, because it may stay
+// the same.
 //
-// The ID is random, and is stored in the data directory but not in the database. A restore
+// The timeline ID is random, and is stored in the data directory but not in the database. A restore
 // therefore loses it, and --force-new-cluster deletes it. A member without an ID adopts a peer's.
-// If no peer has one, the member with the lowest member ID creates it. Members of a previous
-// incarnation are not asked (cluster/incarnation.ts).
+// If no peer has one, the member with the lowest member ID creates it. Members left over from
+// before a restore or --force-new-cluster are not asked (cluster/incarnation.ts).
 //
 // This is not consensus: after a badly timed partition, one history can have two IDs. That is safe,
-// because each member's archive is complete by itself. Agreeing through the log instead would need
-// an entry that etcd members also apply, and state that etcd's own restore erases.
+// because each member's continuous backup is complete by itself. Agreeing through the Raft log is
+// not practical: etcd members would also have to apply the entry, and it would have to be stored in
+// state that etcd's own restore erases.
 
 import { dirname } from "node:path/posix";
 import { type Clock, type Disk, type Random, readSmall, writeSmall } from "../../io/io.ts";
@@ -17,10 +20,16 @@ import type { DataDir } from "../../storage/data-dir.ts";
 const ID_BYTES = 6;
 const ID = /^[0-9a-f]{12}$/;
 const RETRY_MS = 500;
-/** How often a member asks a peer with a lower ID before it creates a timeline itself. */
+/**
+ * How many times a member polls its peers, waiting for one with a lower member ID to create the
+ * timeline, before it creates one itself.
+ */
 const MAX_ATTEMPTS = 10;
 
-/** The timelines of the responding peers that have continuous backup enabled; "" if undecided. */
+/**
+ * Maps member ID to timeline ID, for the peers that responded and have continuous backup enabled.
+ * The timeline ID is "" if the peer has none yet.
+ */
 type PeerTimelines = ReadonlyMap<bigint, string>;
 
 export interface TimelineDeps {
@@ -30,7 +39,10 @@ export interface TimelineDeps {
   readonly requestPeerTimelines: (done: (timelines: PeerTimelines) => void) => void;
 }
 
-/** Adopts or creates a timeline ID. The result is never `abandoned`. */
+/**
+ * Adopts a peer's timeline ID or creates a new one. `abandoned` is the ID that this member is
+ * giving up, if any. It is never adopted, even if a peer still reports it.
+ */
 export function chooseTimeline(
   deps: TimelineDeps,
   abandoned: string | undefined,

@@ -17,11 +17,12 @@ type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 
 /** The placeholder ID of a member whose record cannot be read. */
 const UNKNOWN_ID = 0n;
+/** The advice for a single-member cluster. */
 const ONLY_MEMBER =
   'restore the newest backup into a new data directory ("etcdutl snapshot restore")';
 
 interface Options extends DataDirOptions {
-  /** The member's name, and the members as configured, if known. */
+  /** The member's configured name, if known. */
   readonly name?: string;
   readonly initialCluster?: ReadonlyMap<string, readonly string[]>;
   readonly autoJoin?: AutoJoinOptions | undefined;

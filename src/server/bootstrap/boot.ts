@@ -1,16 +1,18 @@
 // Opens a data directory and builds the member's WAL, backend, state machine and Raft node.
 //
 //   no WAL, new cluster   derive the IDs from the configuration, create the WAL, raft.bootstrap
-//                         (with --auto-join, the founders have agreed on random IDs instead)
+//                         (with --auto-join, the initial members have agreed on random IDs instead)
 //   no WAL, joining       take the IDs from the cluster (join.ts), and start with an empty log
 //   existing WAL          read the entries after the newest valid snapshot record, and resume from
 //                         the backend's applied index
 //
-// The database may be ahead of the WAL's commit index, because that index is not synced on its own.
-// It is never behind the snapshot record, because the database is committed first.
+// The database may be ahead of the WAL's commit index, because a change of only that index is not
+// synced to disk. The database is never behind the WAL's snapshot record, because it is committed
+// before that record is written.
 //
-// If the database is corrupted and there are peers to repair it from, or if it was quarantined
-// earlier, the member starts on an empty placeholder database (placeholder.ts).
+// If the database is corrupted and there are peers to repair it from, or if it was already set
+// aside as corrupted (quarantined) earlier, the member starts on an empty placeholder database
+// (placeholder.ts).
 
 import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
@@ -103,12 +105,13 @@ const CORRUPTION_SYMPTOMS = [
 ];
 /** Records to read before yielding, which takes a few milliseconds. */
 const RECORDS_PER_STEP = 5000;
-/** Time between two log lines about the progress of a restore. */
+/** Time between two log lines about the progress of loading the key index. */
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 /**
- * When to write the first partial index checkpoint. A supervisor may kill a slow startup, and the
- * next startup then resumes from the checkpoint. Writing the checkpoint can take as long as the
- * startup has taken so far, and must finish before the process is killed.
+ * How long loading the key index runs before the part loaded so far is first saved to a file (a
+ * partial index checkpoint). A supervisor may kill a slow startup, and the next startup then
+ * resumes from the checkpoint. Writing the checkpoint can take as long as the startup has taken so
+ * far, and must finish before the process is killed.
  */
 const FIRST_CHECKPOINT_MS = 5000;
 const CHECKPOINT_BACKOFF_FACTOR = 3;
@@ -125,18 +128,27 @@ export interface Booted {
   readonly state: State;
   readonly raft: Raft;
   readonly dataDir: DataDir;
-  /** The index of the newest snapshot record. */
+  /** The Raft index of the newest snapshot record in the WAL. */
   readonly snapshotIndex: number;
   /**
    * The members of the existing cluster that this member joins. Log entries add them to the state
    * later.
    */
   readonly remotes: readonly MemberRecord[];
-  /** Members of a new cluster, including this one. */
+  /**
+   * The initial members, including this one, if this startup creates a new cluster. Otherwise
+   * empty.
+   */
   readonly founders: readonly MemberRecord[];
-  /** The size of the records that were read because no index checkpoint covered them. */
+  /**
+   * The size of the database records that startup had to read because the saved copy of the key
+   * index (the index checkpoint) did not cover them.
+   */
   readonly readBytes: number;
-  /** The state that this member was restored to; undefined if it was not restored from a backup. */
+  /**
+   * The checksum of the state that this member was restored to from a backup, or undefined if it
+   * was not restored.
+   */
   readonly restored: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
@@ -264,7 +276,8 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
-  // A file from an earlier start with --auto-join must not mark this directory as empty later.
+  // Record that a WAL now exists. Do so even without --auto-join if an earlier startup left an
+  // unused identity file, because that file would later make this directory look empty.
   if (options.autoJoin || identityFile.readUnused()) identityFile.markUsed();
   return {
     ...booted,
@@ -314,14 +327,17 @@ function* loadDatabase(
     yield* defragmentAtStart(backend, options, log);
     const restoring = { ...deps, backend, dataDir, state: stateOptionsOf(deps, backend, hooks) };
     const { state, readBytes } = yield* restore(restoring);
-    // An overestimate would make auto-maintenance compact recent history and reject puts.
+    // Base the estimate of the size in use on the records just loaded. An overestimate would make
+    // auto-maintenance compact recent history and reject puts.
     backend.estimateSizeInUse(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (deps.memory !== undefined) logMemory(deps.memory, state.mvcc, log);
     return { backend, state, readBytes };
   } catch (error) {
     if (!mayBeCorruption(error)) throw error;
-    // A bug could throw the same errors, and must not cause a healthy database to be quarantined.
+    // A bug could throw the same kinds of errors, and must not cause a healthy database to be
+    // quarantined. So an error other than CorruptionError counts as corruption only if a check of
+    // the file finds a problem.
     const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
     backend.freeze();
     backend.close(() => {});

@@ -66,7 +66,7 @@ import { WatchScheduler } from "../watch-scheduler.ts";
 import { adviceFor } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 
-/** Default interval of the consistency check. */
+/** The default interval between two comparisons of this member's checksums with its peers'. */
 const CONSISTENCY_CHECK_MS = 10_000;
 
 export interface MemberDeps extends MemberOwner, BackupHost {
@@ -98,7 +98,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   const metrics = new ServerMetrics();
   const header = new HeaderTemplate(clusterId, memberId);
   const time: CachedTime = { nowMs: 0 };
-  // Identity, configuration and instrumentation. Collaborators are always passed by name.
+  // The identity, configuration and instrumentation that most components need. `env` contains no
+  // components, so that each constructor call below lists the components that it depends on.
   const env = { memberId, clusterId, options, clock, log, metrics };
 
   const isLeader = (): boolean => raft.isLeader;
@@ -110,6 +111,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   // --- Proposals and reads
 
   const unguardedNetwork = deps.world.network ?? NO_NETWORK;
+  // After a restore or --force-new-cluster, this guard blocks peers that still have the cluster's
+  // earlier history (see cluster/incarnation.ts).
   const network = guardIncarnation({
     ...env,
     disk,
@@ -337,7 +340,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     options.autoJoin &&
     new JoinService({
       ...env,
-      // The guard would discard the response of an empty member that was left out of a restore.
+      // A member that was left out of a restore and has no data must be able to join. The guard on
+      // `network` would discard that member's responses.
       network: unguardedNetwork,
       raft,
       members,
@@ -573,7 +577,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   // --- Startup and shutdown
 
   // Started in this order and stopped in reverse. Reads and proposals stop last, because stopping
-  // them fails their waiters, and a service that is still running would retry.
+  // them fails all pending reads and proposals, which a service that is still running would retry.
   const services: Service[] = [
     reads,
     proposals,

@@ -2,12 +2,15 @@
 // cluster. Before the member starts, conf changes that remove all other members are appended to the
 // WAL, and the whole log is marked as committed.
 //
-//   log     … committed │ durable         ─►   … committed │ durable │ remove m2 │ remove m3
-//   state   term, vote, commit                 commit = the last of them
+// For example, on m1 in a cluster of m1, m2 and m3, where │ is the commit index:
 //
-// Entries after the commit index are kept. That index is not synced on its own, so after a crash
-// any durable entry may have been acknowledged to a client. Keeping an entry that was never
-// committed is safe, because its client got no response, and such a request may take effect.
+//   before   committed entries │ other entries in the WAL
+//   after    committed entries, other entries in the WAL, remove m2, remove m3 │
+//
+// Entries after the stored commit index are kept. An update of only the commit index is not synced
+// to disk, so after a crash any entry in the WAL may have been committed and acknowledged to a
+// client. Keeping an entry that was never committed is also safe: its client got no response, so it
+// must already assume that the request may take effect.
 //
 // The other members now have a different history under the same cluster ID, so this member rejects
 // them from now on (cluster/incarnation.ts).
@@ -104,7 +107,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
           ? [emptyEntry(state.term, lastKeptIndex + 1)]
           : changes;
       const last = lastKeptIndex + forcedEntries.length;
-      // The history may branch here, so continuous backup must start a new timeline.
+      // The history may diverge from the old cluster's here. Delete the ID under which continuous
+      // backup archives this history (the timeline ID), so that it starts a new one.
       saveTimeline(disk, dataDir, undefined);
       await append(wal, forcedEntries, { ...state, commit: last });
       const removed = [...members.keys()].filter((id) => id !== nodeID);
@@ -124,8 +128,9 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
 }
 
 /**
- * Drops this member's own removal and everything after it, unless the removal is known to be
- * committed. A removed member ID can never be added again.
+ * Drops the entry that removes this member and all entries after it, unless that entry is known to
+ * be committed. Keeping it would exclude this member permanently, because a removed member ID can
+ * never be added again.
  */
 function withoutOwnRemoval(
   entries: readonly Entry[],
@@ -165,8 +170,9 @@ function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<big
 }
 
 /**
- * Returns the changes that leave only this member, as a voter. It is added or promoted first,
- * because Raft cannot have a configuration without voters.
+ * Returns the conf changes that leave this member as the only member and a voter. If it is not a
+ * voter yet, it is added or promoted first, because Raft cannot have a configuration without
+ * voters.
  */
 function changesToSingleMember(
   members: ReadonlyMap<bigint, boolean>,
@@ -200,7 +206,10 @@ function changesToSingleMember(
   }));
 }
 
-/** Returns an empty entry, which replaces one that was not committed. */
+/**
+ * Returns an empty entry. Appending it to the WAL overwrites the uncommitted entries that
+ * `withoutOwnRemoval` dropped.
+ */
 function emptyEntry(term: number, index: number): Entry {
   return { type: EntryType.EntryNormal, term, index, data: new Uint8Array(0) };
 }

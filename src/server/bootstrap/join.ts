@@ -21,12 +21,15 @@ interface JoinDeps {
   readonly network: Pick<Network, "request">;
   readonly log: Logger;
   readonly name: string;
-  /** The members as configured. Their IDs are not used. */
+  /**
+   * The members in the initial cluster configuration. `joinCluster` ignores their IDs and uses the
+   * IDs that the cluster has assigned.
+   */
   readonly members: readonly MemberRecord[];
   readonly options: { readonly electionMs: number; readonly maxLearners: number };
   /**
-   * Reports whether two lists of URLs resolve to the same addresses, or returns the resolver's
-   * error.
+   * Resolves to true if two lists of URLs point to the same addresses. A string result describes
+   * the difference or the DNS error.
    */
   readonly sameUrls: (a: readonly string[], b: readonly string[]) => Promise<boolean | string>;
 }
@@ -58,8 +61,9 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   checkLearners(cluster.members, options.maxLearners);
   const local = cluster.members.find(({ id }) => id === memberId);
   if (local !== undefined && local.clientUrls.length > 0) {
-    // Only warn, because operators commonly wipe a corrupted data directory and rejoin. That works
-    // in etcd if the leader has changed in the meantime.
+    // Client URLs are published at startup, so this member has run before. Only warn, because
+    // operators commonly wipe a corrupted data directory and rejoin. That works in etcd if the
+    // leader has changed in the meantime.
     log.warn("this member has run before and is rejoining without its data", {
       "local-member-id": idText(memberId),
       advice:
@@ -91,7 +95,7 @@ export function checkLearners(members: readonly MemberRecord[], maxLearners: num
   throw new Error("membership: too many learner members in cluster");
 }
 
-/** Returns the response of the first member that responds. */
+/** Fetches the cluster ID and the member list from the first other member that responds. */
 function fetchCluster(
   { network, name, members }: Pick<JoinDeps, "network" | "name" | "members">,
   timeoutMs: number,
@@ -127,7 +131,10 @@ function readCluster({ headers, body }: PeerResponse): RemoteCluster {
   return { clusterId: BigInt(`0x${clusterId}`), members };
 }
 
-/** Matches the cluster's members with the configured ones by their URLs. */
+/**
+ * Matches the cluster's members with the configured ones by their peer URLs. Returns the member ID
+ * for each configured name.
+ */
 async function matchMembers(
   { members, sameUrls }: JoinDeps,
   existing: readonly MemberRecord[],
@@ -168,8 +175,8 @@ async function matchMembers(
 }
 
 /**
- * Reports whether at least one member has a compatible cluster version, and no member has an
- * incompatible version.
+ * Reports whether this member supports the cluster version that the other members report. At least
+ * one of them must report a version, and all reported versions must be supported.
  */
 async function isCompatible(
   { network, log, options }: JoinDeps,

@@ -50,8 +50,8 @@ const ETCD_ERROR_MESSAGE =
   "failed to find database snapshot file (snap: snapshot file doesn't exist)";
 
 /**
- * Checks that the database exists, unless the WAL can rebuild it. Called before an empty database
- * is created, so that an operator can still see that it was missing.
+ * Checks that the database exists, unless it can be rebuilt by replaying the WAL. This runs before
+ * startup creates an empty database, which would hide from an operator that the file was missing.
  *
  * @throws UnusableDataError if the database is missing and the WAL does not start at the first
  * entry
@@ -78,7 +78,7 @@ export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }:
 }
 
 /**
- * Returns the WAL's newest snapshot record, after which entries are read.
+ * Returns the WAL's newest snapshot record. Startup reads the entries that follow it.
  *
  * @throws UnusableDataError if there is none, or if the database is older than it
  */
@@ -95,7 +95,8 @@ export function checkWalStart(
       "restore the WAL directory",
     );
   }
-  // Versions of etcd before 3.5 restored databases that have keys but no applied index.
+  // Before etcd 3.5, restoring a backup produced a database with keys but without an applied index.
+  // Such a database is not too old for its log.
   const isRestored = appliedIndex === 0 && state.mvcc.currentRevision > 1;
   if (appliedIndex < snapshot.index && !isRestored) {
     throw new UnusableDataError(
@@ -126,7 +127,7 @@ export function checkWalMatches(
   );
 }
 
-/** @throws Error if the database has applied more than the log contains */
+/** @throws UnusableDataError if the database has applied more than the log contains */
 export function checkWalEnd(
   lastIndex: number,
   appliedIndex: number,
@@ -156,7 +157,7 @@ function isForeign({ members }: State, id: bigint): boolean {
 /**
  * How long startup waits for the scan that finds the database's free pages. The scan's progress is
  * lost if the process is killed, so a long scan continues in the background. Until the scan ends,
- * the size of the records approximates the bytes in use.
+ * the number of bytes in use is estimated from the size of the stored records.
  */
 const FREELIST_SCAN_WAIT_MS = 5000;
 
@@ -191,8 +192,8 @@ export function openBackendSteps(deps: {
     batchLimit: options.backendBatchLimit,
     overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
     backgroundScanMinBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
-    // With a threshold, wait for the scan, because the number of free pages decides whether startup
-    // defragments.
+    // If a threshold for defragmenting at startup is set, wait for the whole scan, because the
+    // decision depends on the number of free pages.
     freelistScanWaitMs:
       options.bootstrapDefragThresholdBytes > 0 ? Infinity : FREELIST_SCAN_WAIT_MS,
   });

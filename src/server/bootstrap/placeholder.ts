@@ -1,7 +1,8 @@
-// The placeholder database on which a quarantined member runs (health/quarantine.ts). Raft and the
-// peer transport need the membership, which normally comes from the database. The placeholder
-// contains only the membership, taken from the `.snap` file at which the log begins. Replaying the
-// log then applies the later membership changes.
+// The placeholder database on which a member runs while it is quarantined, that is, while it waits
+// for a peer to replace its corrupted database (health/quarantine.ts). Raft and the peer transport
+// need the membership, which normally comes from the database. The placeholder contains only the
+// membership, taken from the `.snap` file at which the log begins. Replaying the log then applies
+// the later membership changes.
 
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
@@ -14,7 +15,10 @@ import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import { dumpedMembers, loggedMembers } from "../snapshots/logged-members.ts";
 
-/** Returns the path of the placeholder. Its prefix makes the next startup remove it. */
+/**
+ * Returns the path of the placeholder. The next startup removes the file, because its name begins
+ * with "tmp".
+ */
 export function placeholderPath({ snapDirectory }: DataDir): string {
   return `${snapDirectory}/tmp-placeholder.db`;
 }
@@ -50,7 +54,8 @@ export function fillPlaceholder(
 }
 
 /**
- * Reports whether the log shows a working cluster with other members, which could repair this one.
+ * Reports whether the log shows a working cluster with other members, from which this member could
+ * fetch a healthy database.
  * @throws WalError, SnapError
  */
 export function hasPeers(

@@ -1,8 +1,8 @@
 // Detects application keys in the v2 store of etcd 3.5 or earlier.
 //
 // Quorate does not serve the v2 API, and its first Raft snapshot would discard those keys. Like
-// etcd 3.6, it refuses to start instead. The keys are not in the database, only in the newest
-// `.snap` file and in the log entries after it.
+// etcd 3.6, it fails at startup if it finds any. The keys are not in the database, only in the
+// newest `.snap` file and in the log entries after it.
 
 import { listV2Keys } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
@@ -34,8 +34,9 @@ export class V2DataError extends Error {
 }
 
 /**
- * Returns the v2 keys, sorted. `dump` is the data of the newest `.snap` file, and `entries` follow
- * it. Conditions and TTLs are not evaluated, so the result can include keys that no longer exist.
+ * Returns the v2 keys, sorted. `dump` is the data of the newest `.snap` file, and `entries` are the
+ * log entries after that snapshot. Compare-and-swap conditions and TTLs are not evaluated, so the
+ * result can include keys that no longer exist.
  */
 export function findV2Keys(dump: Uint8Array | undefined, entries: readonly WalEntry[]): string[] {
   const paths = new Set(dump === undefined ? [] : listV2Keys(dump));

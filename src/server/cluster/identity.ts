@@ -3,7 +3,10 @@
 
 import { createHash } from "node:crypto";
 
-/** Returns a member's ID. `peerUrls` must be sorted, and `token` is the cluster token. */
+/**
+ * Returns a member's ID. `peerUrls` must be sorted, and `token` is the value of
+ * --initial-cluster-token.
+ */
 export function memberIdOf(peerUrls: readonly string[], token: string): bigint {
   return firstEightBytes(
     createHash("sha1")

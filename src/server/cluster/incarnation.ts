@@ -1,25 +1,33 @@
 // Keeps members of a cluster's previous incarnation out of the cluster. A new incarnation begins
 // with each restore from a backup and each --force-new-cluster.
 //
-// Member and cluster IDs are derived from the peer URLs and the token, so a restore with the old
-// token reproduces them, and --force-new-cluster keeps them. A host that missed the recovery then
-// looks like a legitimate member with a higher term. It would win an election and overwrite the new
-// history. Raft cannot detect this, because terms and indexes repeat across incarnations.
+// Member and cluster IDs are derived from the peer URLs and the cluster token, so a restore with
+// the old token reproduces them, and --force-new-cluster keeps them. A host that missed the
+// recovery then looks like a legitimate member with a higher term. It would win an election and
+// overwrite the new history. Raft cannot detect this, because terms and indexes repeat across
+// incarnations.
 //
-// A new ID or an extra header would shut out stock etcd members restored from the same file. So we
-// use something that etcd already exposes: a restore erases all client URLs from the membership,
-// and each member publishes its URLs through the log when it starts. If a peer's GET /members shows
-// that the peer has published, but our log has no such entry, the peer took part in another log.
+// Telling incarnations apart by a new ID or an extra header would shut out etcd members that were
+// restored from the same file. So we use something that etcd already exposes: a restore erases all
+// client URLs from the membership, and each member publishes its URLs through the log when it
+// starts. A member is "published" if the membership has client URLs for it. If a peer's GET
+// /members shows that the peer has published, but our log has no such entry, the peer took part in
+// another log.
 //
-//   peer                                  admitted when
-//   restored with us, not yet published   it lists itself as unpublished; or we were restored late
-//                                         and it lists us as unpublished; or it is vouched for
-//   not in our membership                 it is vouched for
-//   removed by --force-new-cluster        never
+// This member ("we") exchanges Raft messages only with the peers that it has admitted:
 //
-// An admitted peer vouches for the members that it lists as published. That covers members that
-// joined while we were down. The drawback is that we must then reach one admitted peer before we
-// can follow those members.
+// - A peer that was in the restored membership is "unverified" until one of these is true:
+//   - Our own membership shows it as published.
+//   - Its member list is empty, or shows the peer itself as unpublished.
+//   - We have not published yet, and its member list agrees. We were then restored later than it.
+//   - An admitted peer vouches for it.
+// - A peer that is not in our membership is admitted if an admitted peer vouches for it.
+// - A peer that --force-new-cluster removed is never admitted.
+//
+// An admitted peer vouches for an unverified member by listing it as published, and for a member
+// that is not in our membership by listing it at all. Vouching covers members that joined while we
+// were down. The drawback is that we must then reach one admitted peer before we can follow those
+// members.
 //
 // Only members that were restored or started with --force-new-cluster have this guard. The guard
 // has one blind spot: if this member never started in the old incarnation, it cannot recognize an
@@ -85,7 +93,7 @@ export function recordForcedIncarnation(
 
 /**
  * Returns the network that a member should use: `deps.network` itself, unless the member was
- * restored or forced.
+ * restored from a backup or has been started with --force-new-cluster.
  */
 export function guardIncarnation(deps: GuardDeps): Network {
   const { disk, dataDir, members, memberId, isJustRestored } = deps;
@@ -106,7 +114,7 @@ class IncarnationGuard implements Network {
   readonly #peers = new Map<bigint, readonly string[]>();
   /** Admitted peers, including vouched-for members whose addition we have not applied yet. */
   readonly #admitted = new Set<bigint>();
-  /** The latest sender of a message, since the previous probe, that is not in our membership. */
+  /** The last member outside our membership that has sent us a message since the previous probe. */
   #unknownSender: bigint | undefined;
   #nextWarningMs = 0;
   /** Set from the time a probe is scheduled until it has finished. */
@@ -171,8 +179,9 @@ class IncarnationGuard implements Network {
   }
 
   // Discard the responses of unverified peers, so that they are not reported as healthy and their
-  // data is not used for consistency checks or repairs. The exception is the comparison that a
-  // restored member makes before it first joins Raft.
+  // data is not used for consistency checks or repairs. Responses are kept only while this member
+  // has just been restored and has not published yet, because it compares its data with its peers'
+  // data before it first joins Raft.
   request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     this.#network.request(url, request, (response) => {
       const { members, memberId, isJustRestored } = this.#deps;
@@ -247,7 +256,10 @@ class IncarnationGuard implements Network {
     );
   }
 
-  /** Admits the peer if possible. Passes its ID to `done` if it claims a history that we lack. */
+  /**
+   * Admits the peer if possible. Passes its ID to `done` if it responded, but its member list
+   * suggests that it belongs to another incarnation. Otherwise passes undefined.
+   */
   #verify(id: bigint, done: (suspect: bigint | undefined) => void): void {
     const { members, memberId } = this.#deps;
     if (isPublished(members.find(id))) {
@@ -260,7 +272,8 @@ class IncarnationGuard implements Network {
         done(undefined);
         return;
       }
-      // If the ID is missing, a member with another ID has taken over the URL.
+      // If the peer's ID is not in the list that it returned, a member with another ID has taken
+      // over the URL.
       const [peer, self] = [id, memberId].map((wantedId) =>
         view.find((member) => member.id === wantedId),
       );

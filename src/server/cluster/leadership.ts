@@ -29,7 +29,10 @@ interface LeadershipDeps {
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
-  /** Reports whether a peer was quarantined at the last contact. It would ignore a transfer. */
+  /**
+   * Reports whether a peer was quarantined (out of service because its database is corrupted) at
+   * the last contact. Such a peer would ignore a leadership transfer.
+   */
   readonly isQuarantined: (id: bigint) => boolean;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -37,7 +40,7 @@ interface LeadershipDeps {
 
 /**
  * How long a former leader delays its shutdown. Followers that do not know the new leader yet still
- * send it proposals, which it forwards.
+ * send proposals to the former leader, which forwards them.
  */
 const FORWARDING_TICKS = 2;
 

@@ -1,8 +1,9 @@
 // Promotes a learner to a voter once it has nearly caught up. Only the leader knows a learner's
 // progress, so followers forward the request to it, and retry if the leader changes.
 //
-//   promote(id) ─┬ leader ─► wait for apply ─► learner at 90%? ─► Membership.promote
-//                └ follower ─► POST <leader>/members/promote/<ID in decimal>
+//   on the leader  waits until committed entries are applied, checks that the learner has 90% of
+//                  the leader's log, and calls `Membership.promote`
+//   on a follower  sends POST <leader>/members/promote/<ID in decimal>
 //
 // Retrying is safe even if the previous attempt succeeded, because every member rejects the
 // promotion of a voter. After a lost response, that rejection therefore means success.
@@ -36,7 +37,9 @@ interface ForwardedPromotion {
   readonly done: MembersDone;
   /** True if the member was a learner when the client asked for its promotion. */
   readonly wasLearner: boolean;
-  /** True after an attempt without a usable response, which may have succeeded. */
+  /**
+   * True once an attempt got no usable response. The leader may still have promoted the learner.
+   */
   isInDoubt: boolean;
 }
 
@@ -165,7 +168,7 @@ export class LearnerPromotion {
       forwarded.wasLearner && forwarded.isInDoubt && result === Errors.MemberNotLearner;
     if (!isDone) done(result);
     else if (members.find(id)?.isLearner === false) done(members.all());
-    // This member has not applied the promotion yet.
+    // An earlier attempt succeeded, but this member has not applied the promotion yet.
     else this.#retryLater(forwarded);
   }
 }

@@ -1,13 +1,14 @@
 // Changes the membership, one member at a time. A change is checked here, proposed as a V1
 // ConfChange, and validated again by every member at apply time (state/members.ts). The client gets
-// its response only after Raft has advanced past the change, because the leader would reject a
-// subsequent change until then.
+// its response only after Raft has been told that the change is applied (Advance, in etcd/raft),
+// because the leader would reject a subsequent change until then.
 //
 //   add, remove, update ─► strict reconfig check ─► raft.proposeConfChange ─► settle ─► advanced
 //   promote ─► learner-promotion.ts, because only the leader can check readiness
 //
-// Raft silently drops a change while another is pending or no leader is known. Without a leader,
-// the change is proposed again on each tick. Otherwise the request times out.
+// Raft silently drops a change while another is pending or no leader is known. If no leader is
+// known, the change is proposed again on each tick. If it is dropped because another is pending,
+// the request times out.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -68,7 +69,7 @@ export class Membership {
   readonly #timeoutMs: number;
   /** Pending changes by the lower 48 bits of their request IDs, oldest first. */
   readonly #pending = new Map<number, PendingChange>();
-  /** Responses of applied changes, to be sent when Raft has advanced. */
+  /** Responses of applied changes, to be sent once Raft has been told that they are applied. */
   #responses: (() => void)[] = [];
   #isStopped = false;
 
@@ -148,7 +149,7 @@ export class Membership {
     });
   }
 
-  /** Called when Raft has advanced past all applied entries. */
+  /** Sends the prepared responses. Called once Raft has been told about all applied entries. */
   advanced(): void {
     if (this.#responses.length === 0) return;
     const responses = this.#responses;

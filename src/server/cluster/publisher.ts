@@ -1,10 +1,10 @@
 // Publishes a member's name and client URLs through Raft at startup. The member is not ready until
 // the entry is applied. The publisher also owns the version monitor (version-monitor.ts).
 //
-// The proposal is sent to the leader once and can be lost with the connection. A member that
-// receives a snapshot also skips the entries before it, which may include its own proposal. The
-// proposal is idempotent, so it is resent early, without waiting for the previous attempt to time
-// out.
+// Raft forwards a proposal to the leader only once, so it is lost if the connection breaks. A
+// member can also miss its own entry, if it receives a snapshot instead of the entries up to that
+// point. The proposal is idempotent, so the publisher sends it again without waiting for the
+// previous attempt to time out.
 
 import type { Fields, Logger } from "../../base/log.ts";
 import type { Clock, Network, Timer } from "../../io/io.ts";
@@ -29,7 +29,7 @@ interface PublisherDeps {
   /** Omitted if the member has no peer transport. */
   readonly network?: Pick<Network, "request">;
   readonly isLeader: () => boolean;
-  /** Called when the attributes are published and the member may serve requests. */
+  /** Called when the name and client URLs are published and the member may serve requests. */
   readonly onPublished: () => void;
 }
 
@@ -38,7 +38,10 @@ interface PublisherDeps {
  * election timeout.
  */
 const RETRY_MS = 100;
-/** Delay before the first resend, in election timeouts. It doubles with each resend. */
+/**
+ * Delay before a proposal without a result is first sent again, in election timeouts. It doubles
+ * with each resend.
+ */
 const FIRST_RESEND_ELECTION_TIMEOUTS = 1 / 2;
 
 export class Publisher {
@@ -60,7 +63,10 @@ export class Publisher {
     if (this.#state === "waiting") this.#publish();
   }
 
-  /** Called when a snapshot has replaced the state, which may or may not include the attributes. */
+  /**
+   * Called when a snapshot has replaced the state, which may or may not include this member's name
+   * and client URLs.
+   */
   onSnapshotInstalled(): void {
     if (this.#state !== "publishing") return;
     if (this.#isPublishedInState()) this.#markPublished();
@@ -68,7 +74,8 @@ export class Publisher {
   }
 
   /**
-   * Called when a leader's first entry was applied, or when the cluster version may have to change.
+   * Called when the first entry of a leader's term has been applied, or when the cluster version
+   * may have to change.
    */
   checkVersion(): void {
     this.#monitor.check();

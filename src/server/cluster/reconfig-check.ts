@@ -42,7 +42,8 @@ export class ReconfigCheck {
       return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
     }
     const voters = this.#voters();
-    // Count the new member as down. A single member may always add a second one.
+    // The connected voters must still form a quorum if the new member is counted as a voter that is
+    // down. The exception is a cluster with a single voter, which could otherwise never grow.
     if (voters.length === 1 || this.#countConnected(voters) >= quorumOf(voters.length + 1))
       return null;
     const message =
@@ -84,7 +85,10 @@ export class ReconfigCheck {
     return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
   }
 
-  /** Returns how many of `members` are healthy, including this one. */
+  /**
+   * Returns how many of `members` have been connected to the local member for `MIN_CONNECTED_MS`.
+   * The local member itself always counts as connected.
+   */
   #countConnected(members: readonly MemberRecord[]): number {
     const { clock, network, memberId } = this.#deps;
     const beforeMs = clock.monotonicMs() - MIN_CONNECTED_MS;
@@ -131,7 +135,7 @@ function countStarted(members: readonly MemberRecord[]): number {
   return members.filter((member) => member.name !== "").length;
 }
 
-/** Formats a member as Go prints the structure. */
+/** Formats a member for the log in the same way that etcd prints its Go `Member` struct. */
 function formatMember({ id, peerUrls, isLearner, name, clientUrls }: MemberRecord): string {
   return (
     `{ID:${idText(id)} RaftAttributes:{PeerURLs:[${peerUrls.join(" ")}] IsLearner:${isLearner}} ` +

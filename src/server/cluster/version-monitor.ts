@@ -52,7 +52,8 @@ export class VersionMonitor {
   }
 
   /**
-   * Checks the cluster version: called when a leader's first entry was applied, and periodically.
+   * Updates the storage version and, on the leader, proposes a new cluster version if needed.
+   * Called periodically, and when the first entry of a leader's term has been applied.
    */
   check(): void {
     this.syncStorageVersion();

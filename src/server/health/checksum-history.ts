@@ -1,6 +1,6 @@
-// A ring buffer of a member's revision and checksum at every 64th log index. All members must have
-// the same values at the same index, so the history lets members be compared even if one is a few
-// seconds ahead or behind.
+// A ring buffer of a member's revision and the checksum of its key-value data, sampled at every
+// 64th log index. All members must have the same values at the same index, so the history lets
+// members be compared even if one is a few seconds ahead or behind.
 
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -9,6 +9,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 export interface ChecksumSample {
   readonly index: number;
   readonly revision: number;
+  /** The checksum. */
   readonly fingerprint: number;
 }
 
@@ -76,8 +77,9 @@ interface ChecksumComparison {
 }
 
 /**
- * Compares members at the log index for which the largest number of members have a sample. A tie
- * goes to the newest index. Members without that sample are omitted.
+ * Picks the log index that the most members have sampled, or the newest such index if there are
+ * several, and compares the members' samples at that index. Members without a sample at that index
+ * are omitted from the result.
  */
 export function compareChecksums(
   samplesByMember: ReadonlyMap<bigint, readonly ChecksumSample[]>,

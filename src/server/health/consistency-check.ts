@@ -1,14 +1,17 @@
-// The default consistency check. Members that have applied the same log must have the same data,
-// but Raft cannot detect a restore from a different backup, a copied data directory or a bug in
-// apply. The scrubber (the background check of the database file) cannot either, because such a
-// database is internally consistent.
+// The consistency check, which is on by default, compares checksums of the members' data. Members
+// that have applied the same log must have the same data, but Raft cannot detect a restore from a
+// different backup, a copied data directory or a bug in apply. The scrubber (the background check
+// of the database file) cannot either, because such a database is internally consistent. Each
+// member therefore keeps samples: its revision and checksum at every 64th log index
+// (checksum-history.ts).
 //
 //   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recently sampled index
 //                ◄─ revision and checksum now, at its newest sample, and at n
 //
-// Almost always, all members have a sample at one of these log indexes, and divergence.ts evaluates
-// the checksums at that index. Members that are slow or down are compared later. A peer that runs
-// etcd responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound its cost.
+// Almost always, one of the returned log indexes is common to all members, and divergence.ts
+// evaluates the checksums at that index. Members that are slow or down are compared later. A peer
+// that runs etcd responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound
+// its cost.
 //
 // A member that was just restored from a backup compares itself with its peers before it joins Raft
 // (`compareRestored`). Every member remembers the state it was restored to, so that members that
@@ -34,8 +37,9 @@ import type { Quarantine } from "./quarantine.ts";
 
 export const CHECKSUMS_PATH = "/quorate/checksums";
 /**
- * HashKV reads the whole store, which takes about 10 ms per megabyte. These pauses limit it to 0.1%
- * of one core.
+ * HashKV reads the whole store, which takes about 10 ms per megabyte. The pause between two HashKV
+ * comparisons is a fixed time plus a time per byte of data, which limits HashKV to 0.1% of one
+ * core.
  */
 const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
@@ -139,7 +143,10 @@ export class ConsistencyCheck {
     return this.#checksumDetector.hasDiverged(id) || this.#hashKvDetector.hasDiverged(id);
   }
 
-  /** Reports whether a peer was quarantined according to its latest response. */
+  /**
+   * Reports whether a peer was quarantined (out of service because its data is corrupted) according
+   * to its latest response.
+   */
   isQuarantined(id: bigint): boolean {
     const response = this.lastResponses.get(id)?.response;
     return typeof response === "object" && response.isQuarantined;
@@ -331,9 +338,10 @@ export class ConsistencyCheck {
 }
 
 /**
- * Returns a peer that was restored to different data than `restored`. If no peer reports a restore
- * at that index, returns a peer that has advanced past the index, which shows that only this member
- * was restored.
+ * Returns a peer whose data conflicts with `restored`, the state to which this member was restored.
+ * Peers that were restored at the same log index conflict if they were restored to different data.
+ * If there are no such peers, any peer that has advanced past that index conflicts, because it
+ * shows that only this member was restored.
  */
 function findDifferent(
   results: readonly ProbeResult[],

@@ -1,20 +1,23 @@
 // etcd's corruption checks, which compare HashKV (state/mvcc/hash.ts) between members. Each is
 // enabled by one of etcd's flags and, as in etcd, responds by raising the CORRUPT alarm or by
-// refusing to start:
+// failing the startup:
 //
 //   at startup         this member compares itself with the others before it serves clients
 //   periodically       the leader compares all members at its current revision
 //   after compactions  the leader compares the hashes that members computed while they compacted
 //
-// The default check (consistency-check.ts) also uses `collectHashes` for peers that run etcd.
+// Quorate's own check (consistency-check.ts), which is enabled by default, also uses
+// `collectHashes` for peers that run etcd.
 //
-// Two hashes are comparable only if they cover the same revision and the same compaction. Two more
-// quirks of HashKV have caused false alarms:
+// Two hashes are comparable only if they cover the same revision and have the same compact
+// revision. Two more quirks of HashKV have caused false alarms:
 //
 // - Revision 0 means the current revision, except after a compaction to revision 0. HashKV then
-//   returns that compaction's stored hash until the member restarts. So we always pass a revision.
-// - If no key is live, the hash includes records that a compaction has yet to delete, and a peer's
-//   progress is not visible. So we do not compare an empty store that has been compacted.
+//   returns that compaction's stored hash until the member restarts. So we always pass an explicit
+//   revision.
+// - If all keys are deleted, the hash includes records that a compaction has yet to delete, and we
+//   cannot see how far a peer's compaction has progressed. So we do not compare an empty store that
+//   has been compacted.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
@@ -101,8 +104,8 @@ export class CorruptionCheck {
 
   /**
    * Compares this member with all reachable members. If `done` receives an error, this member must
-   * not start. If `subset` is given, only those members are compared, and they must have reached
-   * this member's revision.
+   * not start. If `subset` is given, only those members are compared, and a member that has not
+   * reached this member's revision also counts as a mismatch.
    */
   checkAtStart(done: (error: Error | null) => void, subset?: readonly MemberRecord[]): void {
     const { log, memberId, options } = this.#deps;
@@ -178,12 +181,14 @@ export class CorruptionCheck {
     const collect = (local: KeyValueHash, peers: readonly PeerHash[]): void => {
       const digests = new Map([[memberId, checksumText(local.hash)]]);
       for (const { id, response } of peers) {
-        // The peer has applied every entry that this member had, and this member has since caught
-        // up with the peer, so a different revision is itself a mismatch.
+        // Replication lag cannot explain a peer that is behind or ahead, so either counts as a
+        // mismatch. Before it responded, the peer had applied every entry that this member hashed
+        // (`#awaitCaughtUp`). This member has since caught up with the peer (`confirmRead`).
         if (response === Errors.FutureRev) digests.set(id, "behind");
         else if (response instanceof RpcError || response instanceof Error) continue;
         else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
-        // After a compaction to revision 0, a member that has restarted reports -1.
+        // After a compaction to revision 0, a member that has restarted reports -1 as its compact
+        // revision, so treat -1 as 0.
         else if (Math.max(0, response.compactRevision) === Math.max(0, local.compactRevision)) {
           digests.set(id, checksumText(response.hash));
         }
@@ -218,9 +223,10 @@ export class CorruptionCheck {
   }
 
   /**
-   * Calls `done` with the members that have applied every entry committed before this call. The
-   * handler of /downgrade/enabled performs a linearizable read, in etcd too, so it acts as a
-   * barrier.
+   * Calls `done` with the members that have applied every entry committed before this call. It
+   * requests /downgrade/enabled from each member and ignores the content of the response. Both
+   * Quorate and etcd perform a linearizable read for that path, so a successful response proves
+   * that the member has caught up.
    */
   #awaitCaughtUp(
     members: readonly MemberRecord[],
@@ -242,7 +248,10 @@ export class CorruptionCheck {
     });
   }
 
-  /** Repeats a check while this member is the leader. Runs never overlap. */
+  /**
+   * Repeats a check while this member is the leader. Runs never overlap. `at` is the index of the
+   * check's timer in `#timers`.
+   */
   #repeat(at: number, intervalMs: number, check: (done: () => void) => void): void {
     this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
       const scheduleNext = (): void => {
@@ -298,6 +307,10 @@ export class CorruptionCheck {
     return isComparable;
   }
 
+  /**
+   * Raises the alarm for the first corrupted member found. `first` and `second` are the leader's
+   * own hashes from before and after it fetched the peers' hashes.
+   */
   #compare(first: KeyValueHash, second: KeyValueHash, leader: Revisions, peers: PeerHash[]): void {
     const { log, memberId } = this.#deps;
     let corruptedId: bigint | undefined;
@@ -441,7 +454,7 @@ class CompactHashCheck {
 
   /**
    * Compares one hash with the peers' hashes. Returns false if the result is inconclusive because
-   * some peers do not have it, in which case the caller tries an older one.
+   * some peers have no hash for that compaction. The caller then tries an older compaction.
    */
   #isConclusive(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
     const { memberId } = this.#deps;

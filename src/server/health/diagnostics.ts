@@ -7,9 +7,9 @@
 //
 //   GET /quorate/diagnostics/<report>?member=<ID in decimal>  ─►  the Admin API's response message
 //
-// Events and client activity can contain key names and client identities. As for a learner
-// promotion, the caller's token is forwarded and the receiving member checks it, so access to the
-// peer port is not enough to read them.
+// Events and client activity can contain key names and client identities. The caller's token is
+// therefore forwarded and the receiving member checks it, just as when a learner promotion is
+// forwarded. Thus access to the peer port is not enough to read them.
 
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import type { Members } from "../../state/members.ts";
@@ -58,8 +58,9 @@ export class Diagnostics {
   }
 
   /**
-   * Calls `done` with a member's encoded response message, which has no header. A `memberId` of 0
-   * selects this member. Fails with MemberNotFound, or with Unavailable if the peer request fails.
+   * Calls `done` with a member's encoded response message, whose `header` field is not set. A
+   * `memberId` of 0 selects this member. Fails with MemberNotFound, or with Unavailable if the peer
+   * request fails.
    */
   fetch(
     request: { report: DiagnosticReport; memberId: bigint; token: string | undefined },

@@ -2,11 +2,13 @@
 //
 // Acting on a false positive takes a healthy member, or the whole cluster, out of service. So a
 // finding counts only when two consecutive comparisons produce it, and the response is the smallest
-// one that is safe:
+// one that is safe. To quarantine itself, a member takes itself out of service until its database
+// has been replaced (quarantine.ts).
 //
+//   finding                                    response
 //   a majority agrees, but not this member     this member quarantines itself
 //   a majority agrees, including this member   log it; a diverged member quarantines itself
-//   the absent members could tip the balance   log it and wait for them
+//   absent voters could complete a majority    log it and wait for them
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //
 // A member that runs etcd cannot quarantine itself. It is reported, and an operator replaces it.
@@ -33,14 +35,17 @@ interface DivergenceDeps {
   readonly raiseAlarm: () => void;
 }
 
-/** Evaluates a series of comparisons of one kind. */
+/**
+ * Evaluates successive comparisons of the members' digests. Each detector handles one kind of
+ * digest.
+ */
 export class DivergenceDetector {
   readonly #deps: DivergenceDeps;
   readonly #method: string;
   #finding: Finding | undefined;
   #isConfirmed = false;
 
-  /** `method` names the kind of digest in the log. */
+  /** `method` is the name that log messages use for this kind of digest. */
   constructor(deps: DivergenceDeps, method: string) {
     this.#deps = deps;
     this.#method = method;
@@ -56,7 +61,7 @@ export class DivergenceDetector {
     return this.#finding?.suspects.includes(id) ?? false;
   }
 
-  /** Like `suspects`, but only after confirmation. */
+  /** Like `suspects`, but true only once two consecutive comparisons had the same finding. */
   hasDiverged(id: bigint): boolean {
     return this.#isConfirmed && this.suspects(id);
   }

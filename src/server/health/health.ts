@@ -52,7 +52,9 @@ import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources
 
 /** A healthy member responds within milliseconds. */
 const PROBE_TIMEOUT_MS = 1000;
-/** Requests within this time reuse the last round of probes. */
+/**
+ * A report that is requested within this time after a round of probes started reuses its results.
+ */
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
 const REPORT_CACHE_MS = 100;
@@ -61,9 +63,12 @@ const BACKUP_OVERDUE_INTERVALS = 2;
 const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 /** Latencies are the median over this window, so that a single spike is not reported. */
 const LATENCY_WINDOW_MINUTES = 10;
-/** Five minutes of samples. */
+/** A median latency is reported only with at least this many samples, which take five minutes. */
 const MIN_LATENCY_SAMPLES = 30;
-/** Growth over a shorter window does not predict the next few days. */
+/**
+ * Growth is projected only after it has been measured for this long, because a shorter measurement
+ * does not predict the next few days.
+ */
 const MIN_FORECAST_WINDOW_MS: number = 10 * 60_000;
 
 /** The state of automatic backups; see `Backups`. */
@@ -176,8 +181,8 @@ export class Health {
   }
 
   /**
-   * Returns the resources of this member. Prefix quotas are optional, because they reveal key
-   * names.
+   * Returns the resources of this member. The caller can leave out the prefix quotas, because they
+   * reveal key names.
    */
   resources(includePrefixQuotas: boolean): Resource[] {
     const memberResources = this.#resources(this.#deps.processStats?.());
@@ -202,7 +207,11 @@ export class Health {
     };
   }
 
-  /** Returns the timeline of each peer that responds and has continuous backup enabled. */
+  /**
+   * Probes the peers, and passes to `done` the timeline of each peer that responds and has
+   * continuous backup enabled. A timeline is the ID of one history of the cluster. A restore from a
+   * backup starts a new one.
+   */
   requestPeerTimelines(done: (timelines: Map<bigint, string>) => void): void {
     const { clock, consistency } = this.#deps;
     const probedMs = clock.monotonicMs();
@@ -272,7 +281,9 @@ export class Health {
     );
   }
 
-  /** Returns a member's response to the latest round of probes, or undefined if it failed. */
+  /**
+   * Returns a member's response to the latest round of probes, or undefined if its probe failed.
+   */
   #responseOf(id: bigint): PeerChecksumReport["response"] | undefined {
     const latest = this.#deps.consistency.lastResponses.get(id);
     return latest !== undefined && latest.atMs >= this.#probeStartedMs
@@ -329,7 +340,10 @@ export class Health {
     return compareChecksums(samplesByMember);
   }
 
-  /** Returns the lag of a member that sends no report. Only the leader knows it. */
+  /**
+   * Returns the lag of a member that sends no report, as the commit index minus the member's Raft
+   * match index. Only the leader knows the match index, so other members get undefined.
+   */
   #matchLag(id: bigint): number | undefined {
     const { commit, progress } = this.#deps.raft.status();
     const match = progress.get(id)?.match;
@@ -363,7 +377,8 @@ export class Health {
   }
 
   /**
-   * With auto-maintenance, history is reclaimed before the quota fills, so only live data counts.
+   * Evaluates the usage of the backend quota. With auto-maintenance, old revisions are compacted
+   * before the quota fills, so only the current version of each key counts as used.
    */
   #backendQuota(): Resource {
     const { usage, state, options } = this.#deps;
@@ -420,8 +435,8 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
 }
 
 /**
- * Returns undefined for an etcd member, and for a malformed report, which must not crash this
- * member.
+ * Decodes the report in a peer's response. Returns undefined if the peer runs etcd, which sends no
+ * report. Also returns undefined if the report is malformed, so that it cannot crash this member.
  */
 function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | undefined {
   if (typeof latest?.response !== "object" || latest.response.report === undefined)
@@ -437,7 +452,9 @@ function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | un
 const ANONYMOUS_ERROR =
   /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
 
-/** Hides the error of a backup, because it can contain key names, checksums and the location. */
+/**
+ * Hides the error of a backup, because it can contain key names, checksums and the backup location.
+ */
 function withoutError<Status extends { readonly lastError: string }>(status: Status): Status {
   return status.lastError ? { ...status, lastError: "visible to administrators only" } : status;
 }

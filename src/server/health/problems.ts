@@ -1,5 +1,5 @@
-// Turns one member's observations of the cluster into a health status and a list of problems. This
-// module is pure.
+// Turns the observations of one member, called the reporter, into a health status for the cluster
+// and a list of problems. The functions in this module have no side effects.
 //
 // Wrong advice during an outage is worse than none, so every rule follows these conventions:
 //
@@ -46,7 +46,7 @@ interface ClusterObservation {
   readonly leaderId: bigint;
   readonly unixMs: number;
   readonly uptimeMs: number;
-  /** Each member's `status` is not set yet. */
+  /** The members, without their `status`, which `evaluateCluster` computes. */
   readonly members: readonly MemberHealth[];
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
@@ -137,7 +137,11 @@ function hasTlsError({ probeError }: MemberHealth): boolean {
   return /\b(tls|x509): /.test(probeError);
 }
 
-/** An established Raft stream keeps working after the certificate that opened it has expired. */
+/**
+ * Reports whether Raft messages can reach the member. That can be true even if probes fail with a
+ * TLS error, because an established Raft stream keeps working after the certificate that opened it
+ * has expired.
+ */
 function isConnected(member: MemberHealth): boolean {
   return member.reachable || (member.raftConnected && hasTlsError(member));
 }
@@ -312,7 +316,8 @@ function replicationProblems(cluster: Cluster): Problem[] {
 }
 
 function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] {
-  // Running one member is a deliberate choice, but two members are less available than one.
+  // Warn only about two voters. A single member is a deliberate choice, whereas two members are
+  // less available than one.
   if (voters.length !== 2 || !hasQuorum) return [];
   const learner = members.find(({ role }) => role === "learner");
   return [
@@ -686,14 +691,15 @@ function onHost(command: string, member: MemberHealth): string {
 }
 
 /**
- * Returns the command that shows a member's process or log, or none if its supervisor is not known.
- * A member that has never reported is assumed to be deployed like the reporter.
+ * Returns the command that shows a member's process or log, or none if it is not known which
+ * service manager (systemd or kubeadm) runs the member. A member that has never reported is assumed
+ * to be deployed like the reporter.
  */
 function serviceCommand(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
   const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);
   const supervisor = (member.report ?? reporter?.report)?.supervisor ?? "";
   if (supervisor === "kubeadm") {
-    // Not kubectl, because the API server may be down along with etcd.
+    // Suggest crictl rather than kubectl, because the API server may be down along with etcd.
     const logs = "crictl logs --tail 50 $(crictl ps -a -q --name etcd --latest)";
     return [onHost(what === "status" ? "crictl ps -a --name etcd" : logs, member)];
   }

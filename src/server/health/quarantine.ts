@@ -3,19 +3,20 @@
 // Corruption can surface anywhere: in the middle of a transaction, a commit or a compaction. No
 // attempt is made to recover from those half-finished states. As in crash-only software, the member
 // restarts instead (inside the same process), so that there is only one recovery path, the one that
-// also handles corruption found at startup:
+// also handles corruption found at startup. The states, with the events between them:
 //
-//   serving ─ corruption ─► stopping ─ restart ─► repairing ─ snapshot ─► restart ─► serving
+//   serving ─ corruption ─► stopping ─ restart ─► repairing ─ snapshot and restart ─► serving
 //
-//   stopping    commits are frozen and `db` is renamed to `db.corrupted`. A leader steps down.
-//   repairing   the member runs on an empty placeholder database (boot.ts). It keeps its log
-//               and its vote, so it still counts toward the quorum, but it never leads, applies
-//               only membership changes and rejects clients. Meanwhile it fetches a snapshot from a
-//               peer (repair.ts).
+//   stopping    database commits stop, and the file `db` is renamed to `db.corrupted`. If the
+//               member is the leader, it steps down.
+//   repairing   the member runs on an empty placeholder database (boot.ts). It still votes and
+//               stores log entries, so it counts toward the quorum. It rejects clients, applies
+//               only membership changes, and never becomes the leader. Meanwhile it fetches a
+//               snapshot from a peer (repair.ts).
 //
 // The rename is the only persistent state: a data directory with `db.corrupted` and no `db` is
-// quarantined. Both transitions are therefore atomic and survive a crash, and neither this member
-// nor etcd can start from the corrupted file by accident.
+// quarantined. Entering and leaving quarantine are therefore atomic and survive a crash, and
+// neither this member nor etcd can start from the corrupted file by accident.
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -39,7 +40,7 @@ interface QuarantineDeps {
   readonly tickMs: number;
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
-  /** Stops everything that uses the state. Raft and the peer transport keep running. */
+  /** Stops everything that uses the state machine. Raft and the peer transport keep running. */
   readonly stopServices: () => void;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -88,6 +89,7 @@ export class Quarantine {
     });
   }
 
+  /** Waits until this member is no longer the leader, then `ticksLeft` more ticks, and restarts. */
   #restartAsFollower(ticksLeft: number): void {
     const { clock, raft, tickMs, restart } = this.#deps;
     if (!raft.isLeader && ticksLeft === 0) restart();

@@ -1,4 +1,5 @@
-// Replaces the database of a quarantined member (quarantine.ts) with a copy from a healthy peer.
+// Replaces the database of a quarantined member with a copy from a healthy peer. A member is
+// quarantined (taken out of service) when its database is corrupted; see quarantine.ts.
 //
 //   POST /quorate/repair?member=ID   asks the peer to send a snapshot to that member
 //   GET  /quorate/repair?member=ID   200 while the peer is sending one
@@ -10,8 +11,9 @@
 // discloses no data to its caller.
 //
 // The repair does not change the log. Startup accepts any database whose applied index lies between
-// the log's last snapshot record and its last entry. The copy is therefore put in place only once
-// the log has durably caught up with the copy, and no snapshot records are written in the meantime.
+// the WAL's last snapshot record and its last entry. To keep the copy in that range, it is
+// installed only once the WAL durably contains the entry at the copy's applied index, and no
+// snapshot records are written in the meantime.
 
 import type { Logger } from "../../base/log.ts";
 import {
@@ -60,7 +62,7 @@ export class Repair {
   readonly #deps: RepairDeps;
   #timer: Timer | undefined;
   #attempts = 0;
-  /** The verified snapshot that is waiting for the log to catch up. */
+  /** The verified snapshot, which is installed once this member's log has reached its index. */
   #received: SnapshotMetadata | undefined;
   #isStopped = false;
 
@@ -77,7 +79,10 @@ export class Repair {
     this.#timer?.cancel();
   }
 
-  /** Called when a peer's database has been verified and stored under its index. */
+  /**
+   * Called when a peer's database has been verified and stored in a file named after the snapshot's
+   * index.
+   */
   received(snapshot: SnapshotMetadata): void {
     if (this.#isStopped) return;
     this.#received = snapshot;
@@ -92,7 +97,8 @@ export class Repair {
 
   #attempt(): void {
     const { raft, members, memberId, snapshots } = this.#deps;
-    // Try the leader first, because it is the most up to date. Rotate after each failed attempt.
+    // Try the leader first, because it is the most up to date. After each failed attempt, start
+    // with the next peer in the list.
     const peers = members.all().filter(({ id }) => id !== memberId);
     peers.sort((a, b) => Number(b.id === raft.lead) - Number(a.id === raft.lead));
     const first = this.#attempts % Math.max(1, peers.length);
@@ -183,7 +189,7 @@ export function handleRepairRequest(
     readonly members: Members;
     readonly memberId: bigint;
     readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
-    /** True if this member's own data is in doubt. */
+    /** True if the consistency check suggests that this member's own data may have diverged. */
     readonly isSuspect: boolean;
   },
 ): PeerResponse {

@@ -21,7 +21,7 @@ export interface ProcessStats {
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];
   readonly requests: RequestTotals;
-  /** The peer probers' round-trip times, with one histogram per peer. */
+  /** The round-trip times of the probes that this member sends, with one histogram per peer. */
   readonly peerRoundTripSeconds?: readonly Histogram[];
   /** See `MemberReport.supervisor` in proto/quorate.proto. */
   readonly supervisor: string;
@@ -99,8 +99,8 @@ export function evaluateResource(
 
 /**
  * Reports memory as RSS against the limit of the cgroup or host, so that it matches `top` and
- * `kubectl top`. Admission control rejects new keys well before that limit, so the projection and
- * the severity follow admission control instead.
+ * `kubectl top`. The member starts rejecting writes of new keys well before that limit, so the
+ * projected time and the severity refer to the point at which those rejections start.
  */
 export function evaluateMemory(
   rssBytes: number,
@@ -108,7 +108,9 @@ export function evaluateMemory(
   growthPerMs: number,
 ): Resource {
   const { limitBytes, headroomBytes, pressure } = stats;
-  // Negative headroom without pressure is garbage that has not been collected yet.
+  // The headroom is how much more the process can allocate before new keys are rejected. If it is
+  // negative but `pressure` does not report a shortage, the excess is garbage that has not been
+  // collected yet, so no exhaustion is projected (-1).
   const exhaustedInMs = headroomBytes > 0 ? project(0, growthPerMs, headroomBytes) : -1;
   const measurement = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
   const resource = evaluateResource(measurement, pressure === "exhausted" ? 0 : exhaustedInMs);

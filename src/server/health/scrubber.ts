@@ -2,10 +2,11 @@
 // do. Startup does not read every record (state/mvcc/index-checkpoint.ts), and clients may not read
 // a corrupted page for months, by which time the other replicas could be corrupted too.
 //
-// A pass pins one committed state and verifies it (storage/verify.ts). The backend reports any
+// A pass is one verification of the whole database (storage/verify.ts). It reads the database as of
+// one commit, and pins that state so that its pages are not reused. The backend reports any
 // corruption that the pass finds. The first pass begins at startup. A pass is rate-limited by
-// pauses between its steps. It does not run in the member's JobQueue, which would give it half of
-// the thread.
+// pauses between its steps. It does not run in the member's JobQueue, because the queue would let
+// it use half of the main thread's time.
 //
 // A pinned state keeps the file from shrinking, so a defragmentation cancels the pass, which starts
 // over afterwards.
@@ -18,7 +19,10 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
 
-/** About a tenth of one core with 256-byte values. A 2 GiB database takes under a minute. */
+/**
+ * At this rate, a pass uses about a tenth of one core if values are 256 bytes, and verifies a 2 GiB
+ * database in under a minute.
+ */
 const MAX_BYTES_PER_SECOND = 64 << 20;
 /** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
@@ -98,7 +102,8 @@ export class Scrubber {
     }
     job.whenReady(() => {
       if (this.#pass !== pass) return;
-      // Do not pause after a step that ended early at a disk read, because the read was a pause.
+      // Do not pause after a step that ended early at a disk read, because waiting for the disk has
+      // already slowed the pass.
       this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
     });
   }
@@ -107,7 +112,8 @@ export class Scrubber {
     const { clock, log, mvcc, intervalMs } = this.#deps;
     const tookMs = clock.monotonicMs() - pass.beganMs;
     this.#pass = undefined;
-    // Schedule first, because `finish` may quarantine the member, which stops the scrubber.
+    // Schedule first, because `finish` may quarantine the member (take it out of service). That
+    // calls `stop`, which must be able to cancel the new timer.
     this.#schedule(Math.max(intervalMs, IDLE_FACTOR * tookMs));
     const error = pass.finish();
     if (error !== null) {

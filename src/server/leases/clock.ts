@@ -1,7 +1,8 @@
-// Lease expiry. Only the leader (the "primary" lessor, in etcd's terms) times leases, on its
-// monotonic clock. It revokes expired leases through Raft, so that all members delete the same keys
-// at the same revision. A new leader does not know when each lease was last renewed, so it gives
-// every lease its full TTL, or its last checkpointed TTL, plus an election timeout.
+// Lease expiry. Only the leader (the "primary" lessor, in etcd's terms) tracks when leases expire,
+// on its monotonic clock. It revokes expired leases through Raft, so that all members delete the
+// same keys at the same revision. A new leader does not know when each lease was last renewed, so
+// it gives every lease its full TTL, plus an election timeout. If the previous leader recorded a
+// lease's remaining TTL in the Raft log (a "checkpoint"), that value replaces the full TTL.
 //
 //   timer fires ─┬ renewed since: reinsert into the heap
 //                └ expired ─► confirm leadership ─► LeaseRevoke ─┬ applied: remove the timer
@@ -41,14 +42,17 @@ import type { ReadWaiter } from "../replication/reads.ts";
 
 /** Maximum number of revokes per second, as in etcd. */
 const REVOKES_PER_SECOND = 1000;
-/** Delay before retrying a renewal whose checkpoint reset could not be committed. */
+/**
+ * Renewing a checkpointed lease first commits an entry that clears the checkpoint. If that fails,
+ * the renewal is retried after this delay.
+ */
 const RESET_RETRY_MS = 50;
 /** The number of in-flight revokes allowed regardless of their key count, as in etcd. */
 const MIN_OUTSTANDING_REVOKES = 16;
 /**
  * A revoke takes two round trips, so reaching the full rate over a slow link needs more revokes in
- * flight. The extra revokes may delete only a limited number of keys, because client writes queue
- * behind them.
+ * flight. This higher limit applies only while the revokes in flight delete fewer than
+ * `MAX_OUTSTANDING_REVOKED_KEYS` keys in total, because client writes queue behind them.
  */
 const MAX_OUTSTANDING_REVOKES = 256;
 const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
@@ -73,7 +77,8 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly retryMs: number;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   /**
-   * Reports whether Raft considers this member the leader. It changes before `demote` is called.
+   * Reports whether Raft considers this member the leader. When leadership is lost, this returns
+   * false even before `demote` is called.
    */
   readonly isLeader: () => boolean;
   readonly propose: Proposals["propose"];
@@ -88,7 +93,7 @@ export class LeaseClock implements LeaseListener {
   readonly #leases: Leases;
   readonly #timers = new LeaseTimers();
   readonly #checkpoints: LeaseCheckpoints;
-  /** The timers of expired leases for which late renewals are waiting. */
+  /** The timers of expired leases that have renewals waiting for the revoke to be applied. */
   readonly #expired = new Set<LeaseTimer>();
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
@@ -171,8 +176,8 @@ export class LeaseClock implements LeaseListener {
       timer.waiting.push(renewal);
       this.#expired.add(timer);
     } else if (timer.isCheckpointed) {
-      // The renewal arrived in time, so the lease must not expire while the reset is being
-      // committed.
+      // The renewal arrived in time, so the lease must not expire while the entry that clears its
+      // checkpoint is being committed.
       timer.expiryMs = this.#clock.monotonicMs() + timer.lease.ttl * 1000;
       this.#checkpoints.reset(timer, (isWritten) => {
         if (isWritten) this.#renewNow(timer, renewal);
@@ -214,6 +219,7 @@ export class LeaseClock implements LeaseListener {
 
   checkpointed(lease: Lease): void {
     // A previous leader may have proposed this checkpoint before this leader renewed the lease.
+    // Count it, so that the next renewal clears it.
     const timer = this.#timers.find(lease.id);
     if (lease.remainingTtl > 0 && timer?.isCheckpointed === false) timer.checkpointCount++;
   }
@@ -327,7 +333,7 @@ export class LeaseClock implements LeaseListener {
     this.#releaseSlot(timer);
   }
 
-  /** Frees the revoke's in-flight slot. */
+  /** Stops counting the revoke toward the limits on revokes in flight. */
   #releaseSlot(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
     this.#outstanding.delete(timer);
@@ -398,7 +404,7 @@ export class LeaseTimerStarter implements Job {
     for (let left = LEASES_PER_STEP; left > 0; left--) {
       const { value: lease, done } = this.#remaining.next();
       if (done === true) return true;
-      // The lease may have been revoked since the iteration began, or started already.
+      // Since the iteration began, the lease may have been revoked or its timer may have started.
       if (this.#leases.find(lease.id) !== lease) continue;
       if (this.#timers.find(lease.id) === undefined) this.start(lease);
     }
@@ -431,15 +437,16 @@ export class LeaseTimerStarter implements Job {
     const count = (this.#counts.get(second) ?? 0) + 1;
     this.#counts.set(second, count);
     if (count === EXPIRIES_PER_SECOND) this.#nextFreeSecond.set(second, second + 1);
-    // Path compression: the next lease with the same expiry skips the full seconds.
+    // Path compression: the next lease with the same expiry skips the seconds that are at capacity.
     if (second > requested) this.#nextFreeSecond.set(requested, second);
     return Math.max(expiryMs, second * 1000);
   }
 }
 
 // Lease checkpoints. The leader writes the remaining TTLs to the log, so that a new leader does not
-// reset leases to their full TTL. Otherwise a lease would never expire if leaders change more often
-// than its TTL.
+// reset leases to their full TTL. Otherwise a lease would never expire if the time between leader
+// changes is shorter than its TTL. A renewal must clear ("reset") the checkpoint with another log
+// entry.
 //
 //   granted or renewed ─► half of the TTL elapses ─► checkpoint ─► half of the remainder …
 //   renewed after a checkpoint ─► a reset of the checkpoint is committed ─► renewal acknowledged
@@ -447,14 +454,14 @@ export class LeaseTimerStarter implements Job {
 // Clients renew after a third of the TTL, so healthy leases are never checkpointed.
 //
 // In etcd, checkpoints require the LeaseCheckpoint feature gate. An etcd leader without it never
-// resets a checkpoint, so each renewal would grant only the remaining TTL. Without the gate we
-// therefore write private checkpoints, which etcd ignores (state/lease/leases.ts). With the gate we
-// write shared checkpoints, which etcd members apply too.
+// resets a checkpoint. If it had applied one of ours, each renewal would grant only the
+// checkpointed TTL. Without the gate we therefore write private checkpoints, which etcd ignores
+// (state/lease/leases.ts). With the gate we write shared checkpoints, which etcd members apply too.
 //
-// A private checkpoint travels in an extension field of a ClusterMemberAttrSet request that repeats
-// the leader's own attributes, which is a no-op for etcd. It is not a LeaseCheckpoint entry because
-// tools that parse the WAL, such as etcd's robustness suite, abort on entry types that etcd does
-// not write with default flags.
+// A private checkpoint travels in an extension field of a ClusterMemberAttrSet request that sets
+// the leader's attributes to their current values, so the request is a no-op for etcd. It is not a
+// LeaseCheckpoint entry because tools that parse the WAL, such as etcd's robustness suite, abort on
+// entry types that etcd does not write with default flags.
 
 /** Maximum interval between shared checkpoints, which etcd members also apply. */
 const MAX_SHARED_CHECKPOINT_INTERVAL_MS = 300_000;
@@ -542,7 +549,8 @@ class LeaseCheckpoints {
       timer.checkpointCount++;
       checkpoints.push({ id: timer.lease.id, remainingTTL });
     }
-    // If the write fails, the next leader only gives these leases more time than necessary.
+    // A failure of the write below is ignored, because the next leader then merely gives these
+    // leases more time than necessary.
     if (checkpoints.length === 0) return;
     const { sharesCheckpoints } = this.#deps;
     this.#write(
@@ -612,7 +620,10 @@ export class LeaseTimer {
   checkpointMs = 0;
   /** The maximum delay until the next checkpoint. */
   checkpointGapMs: number = Number.POSITIVE_INFINITY;
-  /** The number of checkpoints that this leader has proposed or found. */
+  /**
+   * The number of this lease's checkpoints that this leader has proposed or inherited from earlier
+   * leaders.
+   */
   checkpointCount: number;
   /** How many of those checkpoints have been cleared by a committed reset. */
   resetCount = 0;
@@ -634,7 +645,8 @@ export class LeaseTimer {
 }
 
 /**
- * Removed timers are purged from the heap when they exceed both this count and half of the heap.
+ * Removed timers stay in the heap at first. They are purged when their number exceeds both this
+ * count and half of the heap.
  */
 const MAX_REMOVED_TIMERS = 1000;
 

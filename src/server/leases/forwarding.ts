@@ -1,10 +1,10 @@
-// Forwards lease requests over the peer port to the leader, because only it tracks lease expiry. If
-// the leader changes, the request is retried on the new one until it times out.
+// Forwards lease requests to the leader's peer port, because only the leader tracks lease expiry.
+// If the leader changes, the request is retried on the new one until it times out.
 //
-// With a Quorate leader, renewals that arrive in the same event-loop iteration are batched. An etcd
-// leader needs one request, and therefore one connection, per renewal in flight. Requests in flight
-// are limited and clients are served round-robin, so a client with thousands of renewals delays
-// only itself.
+// If the leader runs Quorate, renewals that arrive in the same event-loop iteration are batched. A
+// leader that runs etcd needs one request, and therefore one connection, per renewal in flight.
+// Requests in flight are limited and clients are served round-robin, so a client with thousands of
+// renewals delays only itself.
 //
 //   renew       POST <leader>/quorate/leases    see renewal-batch.ts
 //               POST <leader>/leases            a LeaseKeepAliveRequest
@@ -39,7 +39,7 @@ import {
 const MAX_IN_FLIGHT = 512;
 /** Bounds the work per event-loop iteration, because each request may open a TLS connection. */
 const REQUESTS_PER_ITERATION = 16;
-/** Bounds the renewals per event-loop iteration to a few milliseconds. */
+/** Limits the renewals per event-loop iteration, so that sending them takes a few milliseconds. */
 const RENEWALS_PER_ITERATION = 2 * MAX_RENEWAL_BATCH_SIZE;
 /**
  * Maximum number of queued requests. Above the limit, the client with the most queued requests has
@@ -49,8 +49,8 @@ const MAX_QUEUED = 50_000;
 /** Delay before a request without a usable response is retried. */
 const RETRY_MS = 50;
 /**
- * The timeout of one attempt, in election timeouts, after which the leader may have changed.
- * Renewals and time-to-live requests are idempotent, so retrying is safe.
+ * The timeout of one attempt, measured in election timeouts. After that long, the leader may have
+ * changed. Renewals and time-to-live requests are idempotent, so retrying is safe.
  */
 const ELECTION_TIMEOUTS_PER_ATTEMPT = 2;
 
@@ -61,7 +61,10 @@ export interface LeaseForwardingDeps {
   readonly members: Members;
   readonly memberId: bigint;
   readonly options: { readonly electionMs: number };
-  /** Reports whether this member is the primary lessor. */
+  /**
+   * Reports whether this member is the primary lessor, which tracks lease expiry: it is the leader
+   * and has applied all entries of earlier terms.
+   */
   readonly isPrimary: () => boolean;
 }
 
@@ -230,8 +233,8 @@ export class LeaseForwarding {
       requestPeer(
         { network, urls: leader.peerUrls, request, read },
         (deliver: Delivery | Error) => {
-          // Discard a response that arrived while this member was paused, because the lease may
-          // have expired since.
+          // Discard a response that is handled after the timeout, which happens if this process was
+          // paused. The lease may have expired since the leader responded.
           const isLate = clock.monotonicMs() - startMs >= timeoutMs;
           this.#finish(isLate || deliver instanceof Error ? live : deliver());
         },

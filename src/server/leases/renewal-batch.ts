@@ -1,5 +1,5 @@
-// The wire format of POST /quorate/leases, which renews many leases in one round trip. etcd's
-// POST /leases takes one lease per request, and etcd responds to this path with 404.
+// The wire format of POST /quorate/leases, which renews many leases in one round trip. etcd's POST
+// /leases takes one lease per request, and etcd responds to POST /quorate/leases with 404.
 //
 //   request    lease IDs
 //   response   for each ID: its TTL in seconds, 0 if the lease does not exist, or RETRY_TTL
@@ -9,7 +9,10 @@
 export const RENEWAL_BATCH_PATH = "/quorate/leases";
 /** Maximum number of leases per request. The leader renews a full batch in about a millisecond. */
 export const MAX_RENEWAL_BATCH_SIZE = 1024;
-/** The leader could not complete this renewal in time, or is no longer the leader. */
+/**
+ * Sent in place of a TTL if the renewal should be retried, because the leader could not complete it
+ * in time or is no longer the leader.
+ */
 export const RETRY_TTL = -1n;
 
 const NUMBER_BYTES = 8;

@@ -22,8 +22,9 @@ import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-bat
 /** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
 const MAX_REQUEST_BYTES = 64 * 1024;
 /**
- * How long a batch waits for renewals that need a log entry to be applied. An expired lease may
- * wait much longer for its revocation, and must not hold up the renewals of other clients.
+ * How long the response to a batch of renewals waits for those that cannot complete until a log
+ * entry is applied. The renewal of an expired lease waits for the lease's revocation, which may
+ * take much longer, and must not hold up the renewals of other clients.
  */
 const BATCH_WAIT_MS = 250;
 
@@ -151,7 +152,9 @@ function timeToLive(
 }
 
 /**
- * Completes a LeaseInternalResponse. `bytes` has space for the wrapper and `head` before the keys.
+ * Builds a LeaseInternalResponse in place. `head` is an encoded LeaseTimeToLiveResponse without its
+ * keys. `bytes` begins with free space for the wrapper (the outer tag and length) and for `head`,
+ * followed by the encoded keys, if any.
  */
 function internalResponse(head: Uint8Array, bytes: Uint8Array): Uint8Array {
   const length = bytes.length - MAX_WRAPPER_BYTES;

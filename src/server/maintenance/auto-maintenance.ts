@@ -1,4 +1,5 @@
-// The only component that initiates compactions. It executes both parts of the policy:
+// Runs all compactions that no client has requested, and other automatic maintenance. Two modules
+// decide what to do:
 //
 // - retention.ts: etcd's retention flags. These compactions follow etcd's schedule and print etcd's
 //   log lines, in every --auto-maintenance mode, because the operator asked for them explicitly.
@@ -8,11 +9,13 @@
 // Actions from policy.ts run one at a time, except that a compaction may overlap with a
 // defragmentation. Each action is logged, recorded as an event and counted.
 //
-//   check ─ decide ──► none │ warn ─ logged once an hour
-//                      observe: logged, not executed
-//                      on: act ──► done: decide again immediately, because a compaction may enable
-//                               │        a defragmentation, and that may clear the alarm
-//                               └► failed: retried with exponential backoff
+// `check` asks policy.ts for a decision. "none" does nothing, and "warn" is logged once an hour.
+// What happens to any other action depends on the --auto-maintenance mode:
+//
+//   observe   The action is logged but not executed.
+//   on        The action is executed. If it succeeds, `check` runs again immediately, because a
+//             compaction may enable a defragmentation, and that may allow disarming the alarm.
+//             If it fails, it is retried with exponential backoff.
 
 import { durationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -52,7 +55,10 @@ const RETRY_FIRST_MS = 30_000;
 const URGENT_RETRY_FIRST_MS = 200;
 const MAX_RETRY_MS = 3600_000;
 
-/** The backoff key for urgent compactions. */
+/**
+ * The key in `#backoff` for urgent compactions, which run when the quota or memory is about to run
+ * out.
+ */
 const URGENT_BACKOFF_KEY = "compact urgently";
 
 interface MaintenanceEvent {
@@ -212,14 +218,16 @@ export class AutoMaintenance {
       const tookMs = clock.monotonicMs() - beganMs;
       const result = failure === null ? "done" : `failed: ${failure}`;
       this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter: size(), tookMs });
-      // A snapshot that is being sent can pin the end of the file. Back off if a defragmentation
-      // reclaimed less than half of the free space.
+      // A snapshot that is being sent can keep pages at the end of the file in use, so that the
+      // file cannot shrink. Therefore back off if a defragmentation reclaimed less than half of the
+      // free space.
       const isEffective =
         decision.action !== "defragment" ||
         2 * (bytesBefore - size()) >= inputs.fileBytes - inputs.inUseBytes;
       if (failure === null && isEffective) this.#backoff.delete(backoffKeyOf(decision));
       else this.#backOff(backoffKeyOf(decision));
-      // Let the estimate decay slowly, because the host may become busy again.
+      // Update the estimate of how long a compaction takes. After a fast compaction, lower it by at
+      // most half, because the host may become busy again.
       if (isCompaction && failure === null) {
         this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
       }
@@ -361,7 +369,7 @@ function eventOf(decision: Exclude<Decision, { action: "none" }>) {
 const SAMPLES_PER_WINDOW = 20;
 
 export class WriteRate {
-  /** Bytes written within the window, measured from the last sample before it. */
+  /** Bytes written within the window, counted from the last sample before the window's start. */
   writtenBytes = 0;
   readonly #windowMs: number;
   readonly #samples: { readonly atMs: number; readonly bytes: number }[] = [];
@@ -389,11 +397,13 @@ export class WriteRate {
 // Before the leader compacts, it queries its peers for the history that their clients still need. A
 // compaction is urgent if the quota or memory is about to run out.
 //
-//   peer                          normal compaction           urgent compaction
-//   reports its needs             up to what its clients need up to what its unsynced watchers need
-//   runs etcd                     skipped                     as far as necessary
-//   unreachable for < 5 minutes   skipped                     as far as necessary
-//   unreachable for longer        proceeds                    as far as necessary
+// The table shows how far each kind of compaction goes, depending on the state of a peer:
+//
+//   peer                          normal compaction          urgent compaction
+//   reports its needs             keeps what clients need    keeps what unsynced watchers need
+//   runs etcd                     does not run               ignores the peer
+//   unreachable for < 5 minutes   does not run               ignores the peer
+//   unreachable for longer        ignores the peer           ignores the peer
 //
 // Accepting writes takes priority over keeping history, so a full quota overrides what a peer might
 // need. After five minutes, an unreachable peer's clients have moved to other members. If the peer

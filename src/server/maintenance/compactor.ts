@@ -1,10 +1,11 @@
 // Runs scheduled compactions in the background. The work (state/mvcc/compaction.ts) is divided into
 // time slices with pauses in between, to limit the impact on request latency.
 //
-// `--compaction-sleep-interval` is the minimum pause per batch of records. The pause is divided
-// among the batch's slices, because five slices in a row would noticeably delay requests. Deletions
-// reach the disk with the backend's next regular commit. In contrast, etcd commits after each
-// batch, which blocks the log for two syncs every few milliseconds.
+// `--compaction-sleep-interval` is the minimum pause per batch of records. A batch takes several
+// slices, and each slice is followed by its share of that pause. Pausing only after the whole batch
+// would noticeably delay requests, because about five slices would run in a row. Deletions reach
+// the disk with the backend's next regular commit. In contrast, etcd commits after each batch,
+// which blocks the Raft log for two disk syncs every few milliseconds.
 
 import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
@@ -24,18 +25,22 @@ import { LOW_WATERMARK } from "./policy.ts";
  */
 const PAUSE_FACTOR = 8;
 /**
- * A compaction gets 50% of the main thread while writes or another compaction are waiting for it,
- * or when it cannot keep up with the write rate.
+ * Replaces `PAUSE_FACTOR` while writes or another compaction are waiting for the current
+ * compaction, or when it cannot keep up with the write rate. The compaction then gets 50% of the
+ * main thread.
  */
 const URGENT_PAUSE_FACTOR = 1;
 /**
- * A compaction is falling behind if the store is half full and clients have written this fraction
- * of the quota since the compaction began.
+ * A compaction is falling behind if at least half of the quota is in use and clients have written
+ * this fraction of the quota since the compaction began.
  */
 const FALLING_BEHIND_RATIO = 1 / 32;
 /** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
 const MAX_PAUSE_MS = 50;
-/** Retry delay while readers or the index checkpoint still need the revisions. */
+/**
+ * Retry delay while the revisions to delete are still needed by readers or by the index checkpoint
+ * (the saved copy of the key index that speeds up startup).
+ */
 const BLOCKED_RETRY_MS = 10;
 /**
  * Limits the bytes that one commit deletes, because a commit holds the affected pages in memory.
@@ -121,6 +126,7 @@ export class Compactor {
     const beganMs = this.#clock.monotonicMs();
     let result = compaction.step();
     // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
+    // While writes are waiting for space, run further steps until the time slice is used up.
     for (
       let left = SLICE_STEPS - 1;
       left > 0 && result === "records" && this.#hasWaitingWrites();
@@ -154,7 +160,10 @@ export class Compactor {
     }
   };
 
-  /** Schedules the next slice of records, after a commit if too many deletions are pending. */
+  /**
+   * Schedules the next slice of records. If too many deletions are uncommitted or the backend is
+   * overloaded, it commits first.
+   */
   #continueAfter(pauseMs: number): void {
     const pause = (): void => {
       if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);

@@ -2,9 +2,11 @@
 // function is pure, every case is one row of a table-driven test, and the simulator can run the
 // production code.
 //
-// The priorities are, in order: accept writes, keep five minutes of history, keep the file small.
+// The priorities are, in order: accept writes, keep five minutes of history, keep the database file
+// small. History means the superseded revisions of keys, and a watermark is a threshold expressed
+// as a fraction of the quota.
 //
-//   bytes in use                                     history
+//   bytes in use                                     what happens to history
 //   below the low watermark                          kept
 //   above the low watermark                          kept for 5 minutes
 //   the quota could fill up during a compaction      compacted as far as necessary ("urgent")
@@ -15,9 +17,10 @@
 // Below the low watermark, clients can read all history, as with etcd's defaults. Above it, every
 // revision returned in a response stays readable for five minutes, so that a client can fetch the
 // next page of a list, start a watch from a list's revision, or reconnect. History that a watcher
-// has not received is compacted only as a last resort, and history that a retention flag covers is
-// never compacted. The window is shortened during a write flood (`HistoryWindow`), because five
-// minutes would not fit in the quota, and when memory is nearly full.
+// has not received is compacted only as a last resort, and history that --auto-compaction-retention
+// covers is never compacted. The five-minute window is shortened in two cases: during a write flood
+// (see `HistoryWindow`), because five minutes of history would not fit in the quota, and when
+// memory is nearly full.
 
 import { percent } from "../../base/human-size.ts";
 
@@ -25,19 +28,26 @@ import { percent } from "../../base/human-size.ts";
 export const LOW_WATERMARK = 0.5;
 /** Operators are warned when this fraction of the quota is in use. */
 const HIGH_WATERMARK = 0.75;
-/** Recent history is compacted at this fraction of the quota, or earlier at high write rates. */
+/**
+ * Even history within the five-minute window is compacted when this fraction of the quota is in
+ * use, or earlier at high write rates.
+ */
 export const CRITICAL_WATERMARK = 0.95;
 /** The fraction of the quota that an urgent compaction frees; more at high write rates. */
 const URGENT_RECLAIM_RATIO = 0.2;
 /**
- * The initial estimate of a compaction's duration, used until one has been measured. It covers the
- * 100 ms between decisions, the query to the peers, and the scan of the key index.
+ * Until a compaction has been measured, its duration is estimated as this base plus the costs per
+ * record and per byte below. The base covers the 100 ms between decisions, the query to the peers,
+ * and the scan of the key index.
  */
 const COMPACTION_BASE_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
 /** A compaction hashes all values at about 100 MB/s, given its 11% share of the main thread. */
 const COMPACTION_MS_PER_BYTE = 1e-5;
-/** The next compaction may take longer than the last, and clients may write faster. */
+/**
+ * The safety factor for the space that is reserved for writes during a compaction. The next
+ * compaction may take longer than the last, and clients may write faster.
+ */
 const RESERVE_FACTOR = 2;
 /**
  * How much history to keep above the low watermark. Kubernetes informers reconnect within minutes.
@@ -60,6 +70,7 @@ const MIN_DEFRAGMENTATION_GAIN = 1 / 256;
  * A file above this fraction of the quota is defragmented even if it is below `MAX_BLOAT_FACTOR`.
  */
 const FILE_WATERMARK = 0.85;
+/** The fraction of the quota that a defragmentation due to `FILE_WATERMARK` must reclaim. */
 const MIN_NEAR_QUOTA_GAIN = 0.05;
 /** Disarm NOSPACE when less than this fraction of the quota is in use. */
 const DISARM_WATERMARK = 0.9;
@@ -68,8 +79,9 @@ const QUOTA_ASSUMED_BYTES: number = 2 * 1024 ** 3;
 /** Bytes that a record takes in a page besides its key and value. */
 const RECORD_OVERHEAD_BYTES = 16;
 /**
- * Size of a fresh copy relative to its records: pages are not quite full, and there are meta pages,
- * the freelist and small buckets.
+ * A defragmented copy of the database is larger than its records by this factor plus
+ * `COPY_BASE_BYTES`, because pages are not quite full, and there are meta pages, the freelist and
+ * small buckets.
  */
 const COPY_OVERHEAD = 1.05;
 const COPY_BASE_BYTES: number = 32 * 1024;
@@ -94,7 +106,7 @@ export interface PolicyInputs {
   readonly maxHistoryRecords: number;
   readonly currentRevision: number;
   readonly compactRevision: number;
-  /** The revision that was current one history window ago. */
+  /** The revision that was current when the history window began, normally 5 minutes ago. */
   readonly windowRevision: number;
   /** The oldest revision that a watcher has not received yet; Infinity if there is none. */
   readonly watchedRevision: number;
@@ -108,13 +120,19 @@ export interface PolicyInputs {
   /** `isNoSpace` is true if any member has raised NOSPACE, `isNoSpaceLocal` if this member has. */
   readonly isNoSpace: boolean;
   readonly isNoSpaceLocal: boolean;
-  /** True during the backoff after a failed compaction. Other actions are still considered. */
+  /**
+   * Each `is…Blocked` field is true during the backoff after that action has failed. Other actions
+   * are still considered.
+   */
   readonly isCompactionBlocked: boolean;
   readonly isUrgentCompactionBlocked: boolean;
   readonly isDefragmentationBlocked: boolean;
   /** True while a compaction runs or its freed space is not visible yet. */
   readonly isCompacting: boolean;
-  /** Compactions continue during a defragmentation, so that history cannot fill the quota. */
+  /**
+   * True while a defragmentation runs. Compactions continue in the meantime, so that history cannot
+   * fill the quota.
+   */
   readonly isDefragmenting: boolean;
 }
 
@@ -146,7 +164,7 @@ export function decide(inputs: PolicyInputs): Decision {
   return defragmentation.action === "none" ? compaction : defragmentation;
 }
 
-/** Estimates the size of a fresh copy of the file. */
+/** Estimates the size of the database file after a defragmentation. */
 export function estimateDefragmentedBytes(
   inputs: Pick<PolicyInputs, "liveBytes" | "historyBytes" | "recordCount">,
 ): number {
@@ -185,7 +203,10 @@ function decideForMemory(inputs: PolicyInputs): Decision | undefined {
   return decision.revision > inputs.compactRevision ? decision : undefined;
 }
 
-/** Keeps the history that a watcher has not received, unless that would reclaim too little. */
+/**
+ * Returns the decision to compact to `target`. The compaction stops earlier to keep history that a
+ * watcher has not received, unless it would then fall short of `minRevision`.
+ */
 function urgentCompaction(
   { watchedRevision }: PolicyInputs,
   cause: string,
@@ -221,7 +242,7 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   const goalRevision = Math.min(retainedRevision, revisionToReclaim(inputs, goalBytes));
   const target = isUrgent ? Math.max(oldestRecentRevision, goalRevision) : oldestRecentRevision;
   // The reclaimable space is only an estimate, so just before writes are rejected, compact
-  // everything that the retention flag allows.
+  // everything that --auto-compaction-retention allows.
   const isLastResort = usage >= CRITICAL_WATERMARK;
   const minRevision = Math.min(
     revisionToReclaim(inputs, minGainBytes),
@@ -308,14 +329,17 @@ interface Sample {
 
 /**
  * Tracks which history counts as recent: the last five minutes, or less during a write flood. A
- * flood means that clients have continuously written half of the quota, so fast that five minutes
- * of history would not fit. Keeping as much history as fits would gain only a few seconds, and
- * would hold the store so close to its quota that any delay in compaction stalls writes.
+ * flood is a period of at least `MIN_FLOOD_MS` in which clients write so fast that five minutes of
+ * history would not fit in the quota, and write at least half of the quota in total. The window
+ * then shrinks to `FLOOD_WINDOW_RATIO` of the quota. Keeping as much history as fits would gain
+ * only a few seconds, and would hold the store so close to its quota that any delay in compaction
+ * stalls writes.
  */
 export class HistoryWindow {
   readonly #quotaBytes: number;
   /**
-   * Oldest first. The first sample predates the window, unless the process is younger than that.
+   * Oldest first. The first sample predates the window, unless the process started within the
+   * window.
    */
   readonly #samples: Sample[] = [];
   /**

@@ -1,6 +1,7 @@
-// Tracks the oldest revision that clients have read within the history window, because a client
-// that pages through a list will read at the same revision again. Reads are grouped in one-minute
-// buckets, so a revision is remembered for up to a minute longer than the window.
+// Tracks the oldest revision that clients have read within the history window (the last five
+// minutes), so that auto-maintenance can avoid compacting it. A client that pages through a list
+// will read at the same revision again. Reads are grouped in one-minute buckets, so a revision is
+// remembered for up to a minute longer than the window.
 
 import { HISTORY_WINDOW_MS } from "./policy.ts";
 
@@ -12,7 +13,10 @@ export class RecentReaders {
   readonly #oldest = new Float64Array(BUCKETS).fill(Number.POSITIVE_INFINITY);
   #minute = 0;
 
-  /** Records a read at an explicit revision, or a revision that a client may continue from. */
+  /**
+   * Records a read at an explicit revision, or a revision at which a client may read the next page
+   * of a list.
+   */
   record(revision: number, nowMs: number): void {
     this.#rotate(nowMs);
     const at = this.#minute % BUCKETS;

@@ -1,11 +1,14 @@
 // The part of the compaction policy that implements etcd's --auto-compaction-mode and
 // --auto-compaction-retention. It only decides; auto-maintenance.ts proposes the compactions.
 //
-//   periodic 10h   the revision is sampled every tenth of an hour (of the period, if shorter):
-//                  ├──── 10 h ────┤
-//                  0h … 9h  10h   at 10 h revision(0 h) is compacted,
-//                     1h … 10h 11h   at 11 h revision(1 h), then every hour
-//   revision 1000  every 5 minutes: the current revision - 1000
+// In periodic mode, one cycle is an hour, or the retention period if that is shorter. The current
+// revision is sampled ten times per cycle. The first compaction is due after a full period, and
+// later ones once per cycle. For example, with a period of 10 hours, the store is compacted after
+// 10 hours to the revision sampled at the start, after 11 hours to the one sampled at 1 hour, and
+// so on.
+//
+// In revision mode with a retention of 1000, the store is compacted every 5 minutes to the current
+// revision minus 1000.
 //
 // A failed compaction is retried at the next interval, with the revision that is due then.
 // Followers take samples too, so that a new leader can continue the schedule immediately.
@@ -20,7 +23,7 @@ const REVISION_INTERVAL_MS = 5 * 60_000;
 
 export class Retention {
   readonly setting: AutoCompaction;
-  /** The interval at which the caller must call `sample`, and `due` on the leader. */
+  /** The interval at which the caller must call `sample` and, on the leader, also `due`. */
   readonly intervalMs: number = REVISION_INTERVAL_MS;
   /** etcd's log fields for the setting. */
   readonly logFields: Fields;

@@ -1,5 +1,5 @@
-// Decides when auto-maintenance runs, and gathers the measurements that its policy (policy.ts)
-// evaluates.
+// Decides when auto-maintenance (automatic compaction and defragmentation) checks whether to act,
+// and gathers the measurements that its policy (policy.ts) evaluates. The checks run:
 //
 //   normally        every 10 s; every second while the NOSPACE alarm is active
 //   under pressure  also after applied entries, at most every 100 ms. Pressure means that the file
@@ -32,7 +32,7 @@ import { RecentReaders } from "./recent-readers.ts";
 const CHECK_INTERVAL_MS = 10_000;
 /** The interval between checks while the NOSPACE alarm is active. */
 const NOSPACE_INTERVAL_MS = 1000;
-/** Minimum time between two decisions under pressure. */
+/** Minimum time between two checks under pressure. */
 const MIN_CHECK_INTERVAL_MS = 100;
 
 interface SchedulerDeps {
@@ -104,8 +104,8 @@ export class MaintenanceScheduler {
     const isBelowWatermark = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
     if (isBelowWatermark && !state.alarms.isActive(AlarmType.NOSPACE)) return;
     const leftMs = this.#lastCheckMs + MIN_CHECK_INTERVAL_MS - clock.monotonicMs();
-    // Delay the check instead of skipping it, because the last entry may be an alarm, after which
-    // nothing is applied.
+    // Delay the check instead of skipping it, because this batch may have raised the NOSPACE alarm.
+    // Writes are then rejected, so no later entry would trigger the check.
     if (leftMs > 0) this.#pressureTimer ??= clock.after(leftMs, this.#check);
     else this.#check();
   }
@@ -140,7 +140,10 @@ export class MaintenanceScheduler {
     });
   }
 
-  /** Protects a revision that a client has read from being compacted within the history window. */
+  /**
+   * Records that a client has read at `revision`, which protects the revision from automatic
+   * compaction for the next five minutes (`HISTORY_WINDOW_MS`).
+   */
   recordRead(revision: number): void {
     const { clock, state } = this.#deps;
     if (revision >= state.mvcc.compactRevision) this.#readers.record(revision, clock.monotonicMs());

@@ -1,7 +1,9 @@
 // Starts and stops a member.
 //
-//   start   listen to peers ─► verify a restored backup ─► tick ─► start services ─► campaign
-//   stop    transfer leadership ─► stop services ─► drain the loop ─► checkpoint ─► close files
+//   start   listen to peers ─► if just restored from a backup, compare data with the peers
+//           ─► start the Raft tick timer ─► start services ─► campaign
+//   stop    transfer leadership ─► stop services ─► let the Raft loop finish its work
+//           ─► save a checkpoint of the key index, to speed up the next start ─► close files
 //
 // Services are the components with background activity. Raft is not one of them, so a quarantined
 // member (one whose database is corrupted) stops all services but keeps voting.
@@ -127,8 +129,9 @@ export class Lifecycle {
   }
 
   /**
-   * Ends all activity after a fatal error, for an application that continues without the member.
-   * The application closes the files, because a write to them may still be in flight.
+   * Ends all activity after a fatal error, for an application that embeds the member and keeps
+   * running without it. This method does not close the files, because a write to them may still be
+   * in flight. The application must close them.
    */
   abandon(): void {
     if (this.#isStopping) return;
@@ -154,8 +157,8 @@ export class Lifecycle {
       loop.stop(() => checkpointer.saveFinal(close));
       return;
     }
-    // Do not wait for the loop, because an error may have interrupted it, or it may be waiting for
-    // a snapshot that only the next startup installs.
+    // A quarantined member does not wait for the Raft loop to finish. An error may have interrupted
+    // the loop, or the loop may be waiting for a snapshot that only the next startup installs.
     loop.stop(() => {});
     const closeWhenIdle = (): void => {
       if (wal.isIdle) close();
@@ -185,7 +188,8 @@ export class Lifecycle {
   }
 
   corrupted(error: CorruptionError): void {
-    // A shutdown in progress would wait forever for its last commit.
+    // If a shutdown is already in progress, it would wait forever for its final database commit, so
+    // report a fatal error instead of entering quarantine.
     if (this.#isStopped && !this.#isQuarantined) this.fatal(error);
     else this.#deps.quarantine.enter(error);
   }
@@ -197,7 +201,10 @@ export class Lifecycle {
     else this.fatal(new Error("the member must be restarted to enter or leave quarantine"));
   }
 
-  /** Notifies the owner after a delay, so that the other members learn of the removal too. */
+  /**
+   * Handles this member's removal from the cluster. The owner, which stops the member, is notified
+   * only after a delay, so that the other members have time to learn of the removal too.
+   */
   removed(): void {
     if (this.#isRemoved) return;
     this.#isRemoved = true;

@@ -1,6 +1,8 @@
-// Connects the Ready loop (replication/loop.ts) to the rest of the member, and limits the damage
-// from corruption. A CorruptionError during apply quarantines the member, after which entries are
-// no longer applied but the loop keeps running.
+// Connects the loop that handles Raft's Ready batches (replication/loop.ts) to the rest of the
+// member, and limits the damage from corruption. A CorruptionError during apply quarantines the
+// member, which takes it out of service until its database is repaired (health/quarantine.ts). The
+// loop keeps running in quarantine, but applies nothing except membership changes during the
+// repair.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -88,7 +90,10 @@ export class LoopCallbacks implements LoopHooks {
     return true;
   }
 
-  /** Begins `entry`, or continues the current one. Returns false if more slices are needed. */
+  /**
+   * Starts to apply `entry`, or continues the partly applied entry if `entry` is undefined. A large
+   * entry is applied in several time slices. Returns false if it is not finished yet.
+   */
   #applyStep(entry: Entry | undefined): boolean {
     try {
       const isDone =
@@ -128,8 +133,9 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   /**
-   * During a downgrade, a snapshot may be recorded at any entry, and the WAL must already contain a
-   * commit index that covers that entry.
+   * Whether a committed entry may be applied before the WAL has recorded it as committed. This is
+   * false during a downgrade, because a snapshot may then be recorded at any entry, and the WAL
+   * must already contain a commit index that covers that entry.
    */
   get canApplyEarly(): boolean {
     return !this.#deps.state.members.downgrade.enabled;
@@ -152,7 +158,8 @@ export class LoopCallbacks implements LoopHooks {
       this.#deps.installer.replace(index, done);
       return;
     }
-    // Startup installs a recorded snapshot, which also ends the quarantine.
+    // A quarantined member restarts instead. Startup finds the snapshot that `recordSnapshot` saved
+    // and installs it, which also ends the quarantine.
     this.#deps.restart();
   }
 

@@ -97,12 +97,15 @@ export interface Member {
   readonly maintenance: MaintenanceScheduler;
   /** Undefined if automatic backups are off. */
   readonly backups: Backups | undefined;
-  /** Undefined if continuous backup is off. */
+  /** Uploads committed Raft entries between full backups. Undefined if continuous backup is off. */
   readonly archiver: Archiver | undefined;
   readonly health: Health;
   readonly consistency: ConsistencyCheck;
   readonly corruption: CorruptionCheck;
   readonly scrubber: Scrubber;
-  /** Set only while the member is quarantined and is waiting for a copy of a peer's database. */
+  /**
+   * Set only while the member is quarantined (out of service because its database is corrupted) and
+   * is waiting for a copy of a peer's database.
+   */
   readonly repair: Repair | undefined;
 }

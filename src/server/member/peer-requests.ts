@@ -4,7 +4,7 @@
 //   GET  /version              GET /members            POST /members/promote/<ID in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
 //
-// Quorate adds these paths under /quorate/:
+// Quorate adds these paths under /quorate/. Each is followed by the file that implements it:
 //
 //   checksums     health/consistency-check.ts        leases        leases/renewal-batch.ts
 //   repair        health/repair.ts                   diagnostics   health/diagnostics.ts
@@ -64,7 +64,10 @@ type Respond = (response: PeerResponse) => void;
 
 const CLUSTER_ID = "x-etcd-cluster-id";
 const PROMOTE_PREFIX = "/members/promote/";
-/** The paths that a quarantined member serves, because they need no state. */
+/**
+ * The only paths that a member serves while it is quarantined (out of service because its database
+ * is corrupted). They do not need the database.
+ */
 const QUARANTINE_PATHS: readonly string[] = ["/version", CHECKSUMS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
@@ -167,7 +170,8 @@ export class PeerRequests {
   }
 
   /**
-   * Being a peer is not enough to promote a member. The forwarded token must be an administrator's.
+   * Handles a MemberPromote call that a peer has forwarded. Coming from a peer does not authorize
+   * the request: it must carry the auth token of an administrator.
    */
   #promote(path: string, { headers = {} }: PeerRequest, respond: Respond): void {
     const { promotion, log, auth } = this.#deps;
@@ -250,7 +254,10 @@ export class PeerRequests {
   }
 }
 
-/** Peers use the status code and the error message to decide whether to retry. */
+/**
+ * Returns the response for a failed promotion. Peers use the status code and the error message to
+ * decide whether to retry.
+ */
 function failedPromotion(error: RpcError): PeerResponse {
   if (error === Errors.MemberNotFound) return plainText(404, "membership: ID not found");
   if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_MESSAGE);

@@ -1,6 +1,8 @@
 // Applies committed entries to the state machine and triggers their side effects: responding to the
 // client, starting lease expiry on a new leader, waking the compactor and updating the peers.
 //
+// Each type of entry takes its own path:
+//
 //   entry ─┬ normal, empty   the first of a term, or a conf change that the leader rejected
 //          ├ normal          apply ─► outcome ─► proposals.settle
 //          └ conf change     validate ─► Raft ─► members ─► peers
@@ -57,7 +59,10 @@ export interface ApplierDeps {
 
 export class Applier {
   readonly #deps: ApplierDeps;
-  /** The term in which this member last became the primary lessor (leases/clock.ts). */
+  /**
+   * The term in which this member last became the primary lessor: the leader that tracks lease
+   * expiry (leases/clock.ts).
+   */
   #promotedTerm = 0;
   /** The entry that is partly applied, if any. */
   #partial:
@@ -69,8 +74,8 @@ export class Applier {
   }
 
   /**
-   * Applies an entry. Returns false if only the first slice is done; the caller must then call
-   * `applySlice`.
+   * Applies an entry. A large entry is applied in several short steps, called slices. Returns false
+   * if only the first slice is done. The caller must then call `applySlice` until it returns true.
    */
   apply(entry: Entry): boolean {
     if (entry.type === EntryType.Normal) return this.#applyNormal(entry);
@@ -83,8 +88,8 @@ export class Applier {
   }
 
   /**
-   * Applies an entry to the placeholder state of a quarantined member, which tracks only the
-   * membership and the applied index.
+   * Applies an entry on a quarantined member, whose data is corrupted and awaits replacement. Such
+   * a member has a placeholder state that tracks only the membership and the applied index.
    */
   applyMembership(entry: Entry): void {
     const { state } = this.#deps;
@@ -155,8 +160,8 @@ export class Applier {
   }
 
   /**
-   * Handles an empty entry. The first one marks the start of a term. Raft substitutes later ones
-   * for conf changes that the leader rejected.
+   * Handles an empty entry. The first empty entry of a term marks the start of that term. Any later
+   * one is the replacement for a conf change that the leader rejected.
    */
   #applyEmpty({ term }: Entry): void {
     const { raft, proposals, reads, listener } = this.#deps;

@@ -1,13 +1,15 @@
-// Applies committed entries in time slices. Usually an entry is applied in the event-loop iteration
-// in which it becomes committed and durable. But one entry can delete a million keys, and thousands
-// of entries can become ready together after a disk stall. The queue then applies one slice per
-// iteration, so that the WAL, peers and readers are served in between.
+// Applies committed entries in time slices (periods of at most about `SLICE_MS`), and yields to the
+// event loop between slices. Usually an entry is applied in the event-loop iteration in which it
+// becomes committed and durable. But one entry can delete a million keys, and thousands of entries
+// can become ready together after a disk stall. The queue then applies one slice per iteration, so
+// that the WAL, peers and readers are served in between.
 //
 //   add ─► fits in the current slice ─► applied immediately ─► applied()
 //     └──► queued ─► slice ─ yield ─ slice … ────────────────► applied() after each, then onDrained
 //
-// Entries are always applied in log order. They also wait while the backend is overloaded, because
-// the WAL can be faster than the database, and the backlog would otherwise exhaust memory.
+// Entries are always applied in log order. Applying also pauses while the backend has too many
+// uncommitted changes. The WAL can be faster than the database, so those changes would otherwise
+// exhaust memory.
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
@@ -16,8 +18,8 @@ import type { Entry } from "../../raft/ready.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 
 /**
- * Maximum number of queued entries. At this limit the loop stops taking entries from Raft, which
- * applies backpressure to the peers.
+ * Maximum number of queued entries. At this limit the member's Ready loop stops taking entries from
+ * Raft, which applies backpressure to the peers.
  */
 const MAX_QUEUED_ENTRIES = 5000;
 const MAX_QUEUED_BYTES = 64 << 20;
@@ -25,20 +27,27 @@ const MAX_QUEUED_BYTES = 64 << 20;
 const TRIM_BATCH_SIZE = 1000;
 
 export interface ApplyHooks {
-  /** Applies an entry. Returns false if slices are left, for which the queue calls `applySlice`. */
+  /**
+   * Applies an entry. Returns false if the entry is too large to apply in one step. The queue then
+   * calls `applySlice` until the entry is complete.
+   */
   apply(entry: Entry): boolean;
-  /** Applies the next slice. Returns true when the entry is completely applied. */
+  /**
+   * Applies the next part of a partly applied entry. Returns true when the entry is completely
+   * applied.
+   */
   applySlice(): boolean;
   /**
-   * Called after a batch of entries, or a slice of one, was applied: sends responses and resumes
-   * waiting reads.
+   * Called after a batch of entries, or a part of a large entry, was applied: sends responses and
+   * resumes waiting reads.
    */
   applied(): void;
   /** True while the backend has too many uncommitted changes. */
   readonly isOverloaded: boolean;
   /**
-   * Calls `task` once the records that the last slice needed have been prefetched, or immediately
-   * if it needed none. Between entries, it also waits until the backend is no longer overloaded.
+   * Calls `task` when applying can continue. If the last step needed records that were not cached,
+   * that is once they have been read from disk. Between entries, it also waits until the backend is
+   * no longer overloaded. If there is nothing to wait for, it calls `task` immediately.
    */
   whenReady(task: () => void): void;
   /** The reading of the monotonic clock after the last entry was applied. */

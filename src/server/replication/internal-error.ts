@@ -8,13 +8,19 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Fields, Logger } from "../../base/log.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** Clients do not retry on this code, which matters because the request may have taken effect. */
+/**
+ * Clients do not retry on the code Internal, which matters because the request may have taken
+ * effect.
+ */
 const INTERNAL_ERROR: RpcError = new RpcError(
   Code.Internal,
   "etcdserver: the request failed because of an internal error; see the member's log",
 );
 
-/** If a read fails with this code, clients retry it on another member. */
+/**
+ * The error of a member that is out of service because its database is corrupted. The code is
+ * Unavailable, so that clients retry a read on another member.
+ */
 export const quarantined: RpcError = new RpcError(
   Code.Unavailable,
   "etcdserver: member is quarantined because its database is corrupted",

@@ -1,25 +1,28 @@
 // The Raft Ready loop, the only place where Raft, the WAL, the peers and the state machine meet.
-// Each Ready cycle runs these steps:
+// Each Ready cycle runs these steps. A leader sends its messages before the WAL write, and a
+// follower sends them after it:
 //
 //   raft.ready() ─► (leader) send ─► WAL: one write for all new entries ─► (follower) send
 //        ▲                               │ meanwhile: apply durable, committed entries
 //        └── advance ◄───────────────────┘
 //
 // This yields group commit: proposals that arrive during a write share the next write, and the
-// previous group is applied and acknowledged while that write is in progress.
+// entries of the previous write are applied and acknowledged while the next is in progress.
 //
-// Some peer messages need not wait for the write in progress: acknowledgments that commit the
-// previous group, heartbeats and forwarded requests. They are handled early (`Raft.earlyReady`). A
-// leader therefore survives a slow disk. It transfers leadership only if a follower's disk is
-// faster.
+// Some peer messages need not wait for the write in progress: acknowledgments that commit
+// previously written entries, heartbeats and forwarded requests. They are handled during the write
+// (`Raft.earlyReady`). A leader with a slow disk therefore keeps its leadership. It transfers
+// leadership only if a follower's disk is faster.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
-// loop waits for that queue to drain when it is full, after a conf change (because Raft counts
-// votes by the applied configuration), and before it records a snapshot from the leader.
+// loop waits for that queue to drain in three cases: when the queue is full, after a conf change
+// (because Raft counts votes by the applied configuration), and before it records a snapshot from
+// the leader in the WAL.
 //
-// Installing such a snapshot can take minutes, but the WAL can continue after it as soon as it is
-// recorded. In the meantime this member stores and acknowledges entries, responds to heartbeats and
-// votes. Raft withholds committed entries until the new state is in place.
+// Installing such a snapshot can take minutes, but later entries can be appended to the WAL as soon
+// as the snapshot is recorded there. During the installation, this member still votes, responds to
+// heartbeats, and stores and acknowledges entries. Raft withholds committed entries from the state
+// machine until the installation is complete.
 //
 // Two invariants hold: a follower sends its messages only after its entries are durable, and an
 // entry is applied only once it is durable on this member. etcd lost an acknowledged write because
@@ -49,6 +52,7 @@ export interface LoopHooks extends ApplyHooks {
   /** Called when the leader has changed or reads were confirmed. */
   onRaftUpdate(ready: Pick<Ready, "softState" | "readStates">): void;
   /**
+   * Whether entries that commit during a WAL write may be applied before that write completes.
    * False while the WAL and the database must be written in strict order, as during a downgrade.
    */
   readonly canApplyEarly: boolean;
@@ -84,16 +88,19 @@ export class Loop {
   #submittedCommit = 0;
   #isLeader = false;
   /**
-   * True if this member is the leader and the only voter, so there are no messages to handle early.
+   * True if this member is the leader and the only voter, so no peer messages need handling during
+   * a WAL write.
    */
   #isOnlyVoter = false;
+  /** False while the current Ready is waiting to be written to the WAL. */
   #isWritten = true;
+  /** True during the call to `wal.append`, which may invoke its callback synchronously. */
   #isInAppend = false;
   /** When a follower was first seen to have stored entries that this leader is still writing. */
   #diskLagSinceMs = 0;
   /** True while a recorded snapshot is being installed. */
   #isReplacing = false;
-  /** The size of the entries stored since the installation began. */
+  /** The size of the entries stored, but not applied, since the snapshot installation began. */
   #withheldBytes = 0;
   #isScheduled = false;
   #isStopped = false;
@@ -134,7 +141,10 @@ export class Loop {
     if (this.#currentReady !== undefined || this.#raft.hasReady()) this.wake();
   }
 
-  /** The commit index last passed to the WAL. A snapshot record must not be ahead of it. */
+  /**
+   * The commit index last passed to the WAL. A snapshot record in the WAL must not have a higher
+   * index.
+   */
   get submittedCommit(): number {
     return this.#submittedCommit;
   }
@@ -223,8 +233,8 @@ export class Loop {
       this.#commitDeferral.begin();
       const ready = this.#raft.ready();
       this.#currentReady = ready;
-      // Read the role once per cycle. If it changed during the write, messages could otherwise be
-      // sent twice or not at all.
+      // Read the role once per cycle, because it decides whether messages are sent before or after
+      // the write. Otherwise, a role change during the write could send them twice or not at all.
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#appliedCount = 0;
@@ -372,12 +382,12 @@ function isConfChange(entry: Entry): boolean {
 // Defers messages that only carry a new commit index, so that the index can be piggybacked on the
 // next entries, which a leader under load sends a moment later. A separate message costs every
 // member a Ready cycle, a response and a write. With a single client, such messages were a third of
-// all messages. A member whose client is waiting for the index still gets it immediately
+// all messages. A follower that needs the index to respond to a client still gets it immediately
 // (raft/replication.ts). The cost is that watchers on other members see a change a few milliseconds
 // later.
 //
-//   entries ─► entries ─► committed … entries ─► committed … … … … send the commit index
-//      └─ ≤ 5 ms apart ─┘    └ piggybacked          └──── 5 ms ────┘
+// The leader defers only while it sends batches of entries at most 5 ms apart. If no entries follow
+// within 5 ms of a commit, it sends the commit index in a separate message.
 
 /**
  * Maximum time for which a new commit index is deferred. The leader also counts as under load if
@@ -402,7 +412,10 @@ class CommitDeferral {
     this.#wake = deps.wake;
   }
 
-  /** Decides whether Raft may defer commit indexes. Called before the loop takes its messages. */
+  /**
+   * Decides whether Raft may defer commit indexes. Called before the loop takes Raft's outgoing
+   * messages.
+   */
   begin(): void {
     this.#raft.defersCommits =
       this.#isUnderLoad && this.#clock.monotonicMs() - this.#lastMs <= MAX_COMMIT_DELAY_MS;

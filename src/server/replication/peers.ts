@@ -35,13 +35,19 @@ export interface PeersDeps {
   readonly clusterId: bigint;
   readonly tickMs: number;
   readonly electionMs: number;
-  /** This member's peer URLs as configured, used until its own addition is applied. */
+  /**
+   * This member's peer URLs as configured, used until it has applied the configuration change that
+   * adds it to the cluster.
+   */
   readonly configuredPeerUrls: readonly string[];
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
   readonly receiver: SnapshotReceiver;
   readonly sender: SnapshotSender;
-  /** True if this member is quarantined, and so accepts snapshots that bypass Raft. */
+  /**
+   * True if this member is quarantined (out of service because its database is corrupted). It then
+   * accepts repair snapshots, which bypass Raft.
+   */
   readonly isRepairing?: boolean;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member has been removed from the cluster and must stop permanently. */
@@ -173,8 +179,8 @@ export class Peers implements PeerHandlers {
       "removed-remote-peer-urls": urls,
     });
     if (id === this.memberId) this.#deps.onRemoved();
-    // If the removed member was the leader, do not wait for an election timeout, because its
-    // messages are now ignored.
+    // Messages from the removed member are now ignored. Tell Raft, so that it does not wait for an
+    // election timeout if that member was the leader.
     else this.#raft.reportGone(id);
   }
 
@@ -249,14 +255,17 @@ export class Peers implements PeerHandlers {
     metrics.heartbeatSendFailures.add();
   }
 
-  /** Called when the leader changes, to reset the heartbeat times. */
+  /**
+   * Called when the leader changes, to reset the heartbeat times and to pass held proposals to
+   * Raft.
+   */
   leaderChanged(): void {
     this.#heartbeatMs.clear();
     this.tick();
     this.#deps.wake();
   }
 
-  /** Releases the proposals that were waiting for a leader. */
+  /** Passes to Raft the forwarded proposals that were held while there was no leader. */
   tick(): void {
     this.#proposals.release(this.#deps.clock.monotonicMs());
   }
@@ -278,9 +287,11 @@ export class Peers implements PeerHandlers {
     return this.#members.isRemoved(id);
   }
 
+  /** Handles an incoming Raft message. */
   message(message: Message): void {
     if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) return;
-    // A snapshot message is only valid together with its database, which arrives through the sink.
+    // A snapshot message is only valid together with its database, so it must arrive through
+    // `snapshot` below.
     if (message.type === MessageType.MsgSnap) return;
     if (message.type === MessageType.MsgProp) {
       this.#proposals.offer(message, this.#deps.clock.monotonicMs());
@@ -288,6 +299,7 @@ export class Peers implements PeerHandlers {
     this.#deps.wake();
   }
 
+  /** Handles an incoming MsgSnap. Returns the sink to which the transport writes the database. */
   snapshot(message: Message): SnapshotSink {
     if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) {
       return new RejectingSink(new Error("the snapshot is not for this member"));
@@ -304,10 +316,12 @@ export class Peers implements PeerHandlers {
     this.#deps.wake();
   }
 
+  /** Called when connections to all of a peer's URLs are rejected, so its process has exited. */
   refused(id: bigint): void {
     if (!this.#isStopped) this.#raft.reportGone(id);
   }
 
+  /** Called when a peer reports that this member was removed from the cluster. */
   removed(): void {
     this.#deps.onRemoved();
   }
@@ -338,16 +352,16 @@ function isAcknowledgment({ type, reject }: Message): boolean {
   return type === MessageType.MsgAppResp && !reject;
 }
 
-// Holds proposals that followers have forwarded while this member cannot accept them, because it is
-// transferring leadership or has just lost it and does not know the new leader. Raft would drop
-// them silently and their clients would time out, so every planned leader restart would fail some
+// Holds forwarded proposals while this member cannot accept them. That happens while it transfers
+// leadership, and after it has lost leadership until it knows the new leader. Raft would drop them
+// silently and their clients would time out, so every planned leader restart would fail some
 // writes.
 //
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
 /**
- * Maximum number of held messages. Followers forward fewer during an election, because each
- * follower sends only one message per Ready cycle.
+ * Maximum number of held messages. An election normally ends before this limit is reached, because
+ * each follower forwards only one message per Ready cycle.
  */
 const MAX_HELD_MESSAGES = 1000;
 

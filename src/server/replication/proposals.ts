@@ -2,10 +2,14 @@
 // an InternalRaftRequest with a unique ID and passes it to Raft. When the entry is applied,
 // `settle` finds the waiting caller by that ID.
 //
-//   api ─ propose ─► entry bytes (slab) ─► Raft ─► state.apply ─ settle ─► api
+//   API handler ─ propose ─► encoded entry ─► Raft ─► state.apply ─ settle ─► API handler
+//
+// A request ID has 64 bits (request-ids.ts). `high` is its upper 16 bits, which are constant for a
+// member. `low` is its lower 48 bits, which identify the request within this member.
 //
 // A proposal is held back before it reaches Raft in two cases: while there is no leader or
-// leadership is being transferred, and while a write is waiting for compaction to free space.
+// leadership is being transferred, and while a write is waiting for compaction to free space in the
+// database ("waiting for space" below).
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import { assert } from "../../base/assert.ts";
@@ -27,7 +31,10 @@ import type { Timeouts } from "./timeouts.ts";
 
 /** Waits for an entry to be applied. Exactly one of `settle` and `fail` is called, once. */
 export interface Waiter {
-  /** Set by `propose`. Waiters on hot paths declare it up front to keep their V8 shape stable. */
+  /**
+   * Set by `propose`. Waiters on hot paths declare it up front, so that setting it does not change
+   * their hidden class in V8.
+   */
   proposedAtMs?: number;
   /** The size of the proposed entry. Also set by `propose`. */
   entryBytes?: number;
@@ -53,8 +60,8 @@ export function maxUncommittedBytes(options: ProposalSizes): number {
 type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
 
 /**
- * Maximum number of requests waiting for a leader and, separately, waiting for space. Further
- * requests are rejected immediately.
+ * Maximum length of each of the two queues: the requests waiting for a leader, and the requests
+ * waiting for space. Further requests are rejected immediately.
  */
 const MAX_HELD_PROPOSALS = 5000;
 /** How often to check for free space. A compaction frees some space with each commit. */
@@ -107,7 +114,8 @@ export interface Proposer {
 }
 
 /**
- * The load of the proposal pipeline, for backpressure. See `Proposals` for each property.
+ * Tells admission control how busy the proposal pipeline is, so that it can apply backpressure.
+ * `Proposals` documents each property.
  */
 export interface ProposalLoad {
   readonly applyBacklog: number;
@@ -344,6 +352,7 @@ export class Proposals implements Proposer, ProposalLoad {
   /**
    * Called when a leader's first entry is applied. All entries of earlier terms in its log have
    * been applied by then, so older proposals that are still pending were lost in the leader change.
+   * `expire` fails them after a grace period, which starts now.
    */
   firstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostMs !== Number.POSITIVE_INFINITY) return;
@@ -372,8 +381,8 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /**
-   * Reports whether a caller on this member waits for the entry. If none does, apply can skip the
-   * entry's reads.
+   * Reports whether a caller on this member waits for the entry. If none does, the state machine
+   * can skip the reads that only the response needs.
    */
   isAwaited(idHigh: number, idLow48: number): boolean {
     return idHigh === this.#ids.high && this.#waiting.get(idLow48) !== undefined;
@@ -384,7 +393,8 @@ export class Proposals implements Proposer, ProposalLoad {
    * those that were lost with an earlier leader.
    */
   expire(): void {
-    // A transfer may have failed, or the leader may have been lost and found between two Readys.
+    // Retry the held requests, because no Ready reports a new leader if a leadership transfer
+    // fails, or if the leader is lost and found again between two Readys.
     if (this.#awaitingLeader.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
     const before = this.#clock.monotonicMs() - this.#timeoutMs;
     const failures: Failure[] = [];
@@ -427,6 +437,7 @@ export class Proposals implements Proposer, ProposalLoad {
 // hashing nor allocation, and the oldest waiter is always at its tail:
 //
 //   slot of an ID = ID mod size        tail ─► … □ ■ □ ■ ■ ■ ◄─ newest
+//                                      ■ has a waiter, □ is empty
 //
 // With a Map, these lookups took 5% of the time of a put. The drawback of the ring is that every ID
 // from `tail` to the newest occupies a slot, so one slow request keeps all later slots in use until
@@ -501,7 +512,7 @@ export class WaiterRing<Waiter> {
   }
 }
 
-/** Fills the array, so that V8 does not turn it into a dictionary. */
+/** Fills the array with undefined, so that V8 does not store it as a slow, sparse array. */
 function emptySlots<Waiter>(length: number): (Waiter | undefined)[] {
   return new Array<Waiter | undefined>(length).fill(undefined);
 }

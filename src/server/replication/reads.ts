@@ -1,10 +1,10 @@
 // Linearizable reads (ReadIndex, Raft dissertation §6.4). A read may be served once the leader has
 // confirmed its leadership and this member has applied everything that was committed when the read
-// arrived. Reads are batched: all reads that arrive before a ReadIndex round starts share that
-// round.
+// arrived. Reads are batched: one ReadIndex request (a round) is in progress at a time, and all
+// reads that arrive in the meantime share the next round.
 //
-//   confirm() ──► next ──(round starts)──► raft.readIndex(id) ──► read index known
-//                                                └──► waiting for appliedIndex ≥ it ──► ready
+//   confirm() ──► wait for the next round ──► raft.readIndex(id) ──► Raft returns the read index
+//             ──► wait until that index is applied ──► waiter.ready()
 //
 // In a single-member cluster, the leader needs no confirmation. Entries are applied as soon as they
 // commit, so nearly every read is served immediately and without allocation.
@@ -27,7 +27,7 @@ export interface ReadWaiter {
   fail(error: RpcError): void;
 }
 
-/** The barrier of a linearizable read. See `Reads` for each property. */
+/** Makes a read wait until it can be served linearizably. `Reads` documents each property. */
 export interface ReadBarrier {
   readonly isReady: boolean;
   readonly mayBeStale: boolean;
@@ -39,7 +39,8 @@ interface Round {
   readonly startedAtMs: number;
   readonly waiters: ReadWaiter[];
   /**
-   * The IDs sent to Raft for this round. Raft may silently drop a request, so there can be several.
+   * The IDs sent to Raft for this round. There can be several, because Raft may silently drop a
+   * request, and each retry has a new ID.
    */
   readonly contexts: Set<bigint>;
   lastSentMs: number;
@@ -65,8 +66,9 @@ export class Reads implements ReadBarrier {
   #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
-   * Confirmed reads whose index has not been applied yet, in ascending order of index. Reads with
-   * index 0 are only waiting for a partially applied entry to finish.
+   * Confirmed reads whose index has not been applied yet, in ascending order of index. Index 0 is a
+   * placeholder for reads whose index has been applied, but which must wait because a later entry
+   * is partially applied.
    */
   #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
   readonly #responses: ResponseQueue<ReadWaiter>;
@@ -98,8 +100,9 @@ export class Reads implements ReadBarrier {
   }
 
   /**
-   * True if the local state may lag behind the cluster's and `wait` can catch up, which requires a
-   * leader. A permission check that fails in this state must be repeated after catching up.
+   * True if the local state may lag behind the cluster's and a leader is known, so that the caller
+   * can use `wait` to catch up. If a permission check fails while this is true, the caller must
+   * call `wait` and repeat the check.
    */
   get mayBeStale(): boolean {
     return !this.isReady && this.#raft.lead !== 0n;
@@ -107,7 +110,8 @@ export class Reads implements ReadBarrier {
 
   /**
    * True if this member is the only voter and has committed an entry in its term. Before that, the
-   * commit index may be behind acknowledged writes, because it is not synced on its own.
+   * commit index may be behind acknowledged writes, because a change of the commit index alone is
+   * not synced to disk and can be lost in a restart.
    */
   get #isSoleLeader(): boolean {
     const raft = this.#raft;
@@ -184,7 +188,7 @@ export class Reads implements ReadBarrier {
     }
   }
 
-  /** Releases the reads whose index has been applied. */
+  /** Serves the reads whose index has been applied. */
   notifyApplied(): void {
     while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
       this.#responses.add(this.#unapplied.shift()!.waiters, this.#release);
@@ -203,7 +207,10 @@ export class Reads implements ReadBarrier {
     }
   };
 
-  /** Postpones a read until the partially applied entry is finished. */
+  /**
+   * Postpones a read while an entry is partially applied. A large entry is applied in several
+   * steps, and `readableIndex` is -1 between them.
+   */
   #postpone(waiter: ReadWaiter): void {
     const first = this.#unapplied[0];
     if (first?.index === 0) first.waiters.push(waiter);

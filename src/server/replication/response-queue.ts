@@ -1,6 +1,6 @@
 // Sends a large batch of responses without blocking the event loop. One ReadIndex round, leader
 // change or election can complete 100,000 requests together, so the responses are sent in order, in
-// time slices.
+// short steps between which the event loop can do other work.
 
 import type { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
@@ -24,7 +24,10 @@ export class ResponseQueue<Item> implements Job {
     this.#jobs = new JobQueue(clock);
   }
 
-  /** Calls `respond` for each item, after all earlier items. This usually happens synchronously. */
+  /**
+   * Calls `respond` for each item, after all items that were added earlier. The calls usually
+   * happen before this method returns.
+   */
   add(items: readonly Item[], respond: (item: Item) => void): void {
     if (items.length === 0) return;
     this.#groups.push({ items, respond, next: 0 });

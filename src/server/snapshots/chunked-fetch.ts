@@ -1,13 +1,13 @@
 // Extends etcd's snapshot transfer with two endpoints that a follower pulls from in chunks:
 //
-//   GET /quorate/index       the database's index checkpoint, so that the follower need not rebuild
-//                            the key index by reading every record
+//   GET /quorate/index       the index checkpoint, a file with a copy of the in-memory key index,
+//                            so that the follower need not rebuild it by reading every record
 //   GET /quorate/database    the rest of the database, to resume after a broken connection
 //
 // Both are optimizations. The database stores the ID of its checkpoint, and the checkpoint is
-// checksummed, so on any error the follower just continues without the checkpoint. An etcd leader
-// responds with 404. An etcd follower never sends these requests, so the leader does not keep a
-// failed transfer open for an etcd follower.
+// checksummed, so a wrong or damaged checkpoint is detected. On any error, the follower continues
+// without the checkpoint. An etcd leader responds with 404. An etcd follower never sends these
+// requests, so the leader does not keep a failed transfer open for an etcd follower.
 //
 // The peer port may have no TLS, and the database holds every value and password hash. Each
 // transfer therefore has a random secret, which the leader sends only to the follower's peer URL,
@@ -55,11 +55,14 @@ const IDLE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 const MAX_RETRIES = 40;
 /**
- * How long a follower that has the whole database waits for the checkpoint. The leader times out
- * after a minute.
+ * How long a follower that has the whole database waits for the checkpoint. This must be less than
+ * the minute for which the leader waits for the follower's response.
  */
 const CHECKPOINT_TIMEOUT_MS = 20_000;
-/** Leaves the last free disk space to the WAL and the database itself. */
+/**
+ * With less free disk space than this, the follower stops fetching the checkpoint, to leave the
+ * space to the WAL and the database.
+ */
 const MIN_FREE_BYTES = 4 * WAL_RESERVE_BYTES;
 /** The suffix of an incomplete file. */
 const PARTIAL_SUFFIX = ".part";
@@ -67,12 +70,16 @@ const PARTIAL_SUFFIX = ".part";
 // The leader's side.
 
 interface TransferFile extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch"> {
+  /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
   readonly number: number;
 }
 
 /** A database that is being sent to a follower, with its index checkpoint. */
 export class OutgoingSnapshot {
-  /** What the transport sends. The database stays open while the follower fetches the rest. */
+  /**
+   * The database as the peer transport reads it for POST /raft/snapshot. Closing this source does
+   * not close the database, because the follower may still fetch the rest in chunks.
+   */
   readonly source: SnapshotSource;
   readonly #clock: Clock;
   readonly #database: BackendSnapshot;
@@ -236,6 +243,7 @@ export interface FetchSource {
 }
 
 interface Chunk {
+  /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
   readonly number: number;
   readonly bytes: Uint8Array;
   readonly positionBytes: number;
@@ -397,8 +405,8 @@ export class CheckpointFetcher {
 
 /**
  * Resumes receiving a database at `positionBytes` after the connection to the leader broke. `done`
- * is never called synchronously. Fails if the leader has since started a transfer of a later
- * transaction, whose pages can differ even at the same applied index.
+ * is never called synchronously. Fails if the leader is now sending the database as of a later
+ * storage transaction, because its pages can differ even at the same applied index.
  */
 export function resumeDatabase(
   deps: FetchDeps,

@@ -1,15 +1,18 @@
-// Writes checkpoints of the key index next to the database (state/mvcc/index-checkpoint.ts), so
-// that startup need not read every record. A checkpoint is written at shutdown, before the database
-// is sent to a follower, and periodically to speed up the restart after a crash.
+// Writes checkpoints: files next to the database that hold a copy of the in-memory key index
+// (state/mvcc/index-checkpoint.ts). They exist so that startup need not read every record. A
+// checkpoint is written at shutdown, before the database is sent to a follower, and periodically to
+// speed up the restart after a crash.
 //
 //   write and sync the file ─► commit its ID in the database ─► remove the previous file
 //
-// The database stores the checkpoint's random ID, so a database copied from elsewhere never matches
-// a local file. Every commit revalidates the ID (storage/commit-queue.ts), so startup also detects
-// commits by other programs. On any error, startup falls back to reading the records.
+// The database stores the checkpoint's random ID (`backend.savedIndex`, 0 if there is none), so a
+// database copied from elsewhere never matches a local file. Every commit stores the ID together
+// with its bbolt transaction ID (storage/commit-queue.ts), so startup also detects if another
+// program has written to the database since. On any error, startup falls back to reading the
+// records.
 //
 // A compaction invalidates the checkpoint, so a new one is written before any records are deleted,
-// unless writes are waiting for the space.
+// unless the compaction is urgent, which means that writes are waiting for the space that it frees.
 
 import { dirname } from "node:path/posix";
 import { pushAll } from "../../base/lists.ts";
@@ -31,24 +34,27 @@ import { READ_AT_START_BYTES } from "../options.ts";
 const PREFIX = "quorate-index-";
 const ID_RANGE = 2 ** 48;
 /**
- * A checkpoint is due when the records that it would cover exceed a size threshold. At shutdown and
- * before a transfer to a follower, that threshold is divided by this factor.
+ * A checkpoint is due when the records written since the previous one exceed a size threshold. At
+ * shutdown and before a transfer to a follower, that threshold is divided by this factor.
  */
 const FINAL_THRESHOLD_DIVISOR = 64;
 /** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
-/** The pause after a checkpoint, as a multiple of its duration. This limits the cost to 2%. */
+/**
+ * The pause after a checkpoint, as a multiple of its duration. This limits checkpointing to 2% of
+ * the time.
+ */
 const PAUSE_FACTOR = 50;
 /**
- * The pause is shorter before a compaction, because the compaction costs more than the checkpoint
- * anyway.
+ * Replaces `PAUSE_FACTOR` when a compaction needs a new checkpoint. The pause is shorter, because
+ * the compaction costs more than the checkpoint anyway.
  */
 const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const KEY_BYTES = 150;
 /**
- * The bytes of records that a follower can read in less time than it takes to checkpoint one key.
- * Before a transfer, the threshold is raised by this amount per key.
+ * Checkpointing one key takes longer than a follower needs to read this many bytes of records.
+ * Before the database is sent to a follower, the threshold is raised by this amount per key.
  */
 const READ_BYTES_PER_KEY = 16;
 
@@ -74,7 +80,7 @@ export class IndexCheckpointer {
   /** When the last checkpoint ended, and how long it took. */
   #endedMs = -Infinity;
   #tookMs = 0;
-  /** `backend.writtenBytes` at the start of the current checkpoint. */
+  /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #savedBytes: number;
   #isSaving = false;
   /** The compaction progress that the checkpoint reflects. */
@@ -133,9 +139,10 @@ export class IndexCheckpointer {
   }
 
   /**
-   * Reports whether a compaction may continue its scan of the keys, which would invalidate a
-   * checkpoint that is being written. If no checkpoint exists, this method starts one first,
-   * because a compaction can take a long time.
+   * Reports whether a compaction may continue its pass over the key index. That pass would
+   * invalidate a checkpoint that is being written, so only an urgent compaction may continue during
+   * the write. If no checkpoint exists, this method starts one first, because a compaction can take
+   * a long time.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { savedIndex, sizeInUseBytes } = this.#deps.backend;
@@ -243,7 +250,10 @@ export class IndexCheckpointer {
     }
   }
 
-  /** Encodes a few keys per event-loop iteration, and waits for each section to be written. */
+  /**
+   * Encodes a few keys per event-loop iteration. Whenever a section of the checkpoint file is
+   * complete, waits until it is written.
+   */
   #write(
     checkpoint: IndexCheckpointWriter,
     writer: PartsWriter,

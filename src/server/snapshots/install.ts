@@ -1,23 +1,24 @@
 // Installs a snapshot from the leader, whose database has already been received as <index>.snap.db.
-// The order of the steps makes a crash at any point recoverable:
+// The methods `record` and `replace` order their steps so that a crash at any point is recoverable:
 //
 //   record    1. Write the .snap file. Startup ignores it until the WAL refers to it.
 //             2. Reset the WAL to the snapshot. From now on, startup installs <index>.snap.db.
 //   replace   3. Rename the database into place and sync the directory.
 //             4. Replace the in-memory state.
 //
-// After `record`, the WAL accepts new entries and the member acknowledges them
-// (replication/loop.ts).
+// After `record`, the WAL accepts new entries and the member acknowledges them, even if `replace`
+// has not finished (replication/loop.ts).
 //
-// Before the rename, the new key index is built in time slices while clients read the old state, so
-// both indexes are in memory for a while. The leader's index checkpoint arrives long before a large
-// database does, and is preloaded as soon as it arrives.
+// Before the rename, the new key index is built in short steps (time slices) while clients read the
+// old state, so both indexes are in memory for a while. The leader also sends its index checkpoint,
+// a saved copy of its key index. The checkpoint arrives long before a large database does, so it is
+// loaded in advance (preloaded).
 //
 // Reads that run in time slices finish before the replacement, and synced watchers catch up from
 // the new history. The `Backend` and `State` objects and their components are reused, and only
-// their data is replaced. Code that holds that data across event-loop iterations therefore needs a
-// pin (`mvcc.pins`), and any component of `State` that caches data needs a method to clear the
-// cache, which `State.replace` must call.
+// their data is replaced. Code that holds that data across event-loop iterations therefore needs to
+// register as a reader with a pin (`mvcc.pins`), and any component of `State` that caches data
+// needs a method to clear the cache, which `State.replace` must call.
 
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
@@ -74,6 +75,7 @@ interface PreparedSnapshot {
  */
 class IncomingIndex {
   readonly keys: KeySpaceLoader;
+  /** The ID of the index checkpoint that is being loaded, or 0 if there is none. */
   readonly savedIndex: number;
   /** Set once the database has arrived. */
   store: Store | undefined;
@@ -166,7 +168,8 @@ export class SnapshotInstaller {
     log.info("applying snapshot", fields);
     const base = { index, term, confState: confState! };
     dataDir.saveSnapshot(base, snapshot.data, (error) => {
-      // A quarantine has shut the member down, and the restart may have removed the temporary file.
+      // The WAL is closed if the member was shut down in the meantime to quarantine its corrupted
+      // data. Ignore any error then, because the restart may have removed the temporary .snap file.
       if (wal.isClosed) return;
       if (error !== null) {
         done(error);
@@ -206,7 +209,10 @@ export class SnapshotInstaller {
     });
   }
 
-  /** Drops the preloaded index and aborts a running `replace`, which the next startup completes. */
+  /**
+   * Drops the preloaded index and aborts a running `replace`. The next startup then finishes
+   * installing the snapshot.
+   */
   stop(): void {
     this.#isStopped = true;
     this.#takePreloaded()?.close();

@@ -1,13 +1,17 @@
 // Truncates the Raft log, on disk and in memory.
 //
-// On disk: every `--snapshot-count` entries or 256 MiB, the database is committed. A `.snap` file
-// and a WAL record then state that the database contains everything up to that entry, so that older
-// WAL segments can be purged.
+// On disk: a snapshot is recorded every `--snapshot-count` entries or 256 MiB of WAL. It does not
+// copy the database. Instead, the database is committed, and a `.snap` file and a WAL record then
+// state that it contains everything up to that entry, so that older WAL segments can be purged. The
+// steps are:
+//
+//   1. Commit the database.
+//   2. Write the `.snap` file, which etcd 3.6 needs to start from this data directory.
+//   3. Append the snapshot record to the WAL.
+//   4. Release the older WAL segments, which allows the periodic purge to delete them.
 //
 // In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
 // compacted down to the catch-up entries that a slow follower may still need.
-//
-//   database committed ─► .snap (etcd 3.6 starts from it) ─► WAL record ─► release ─► purge
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -66,8 +70,9 @@ export interface LogSnapshotDeps {
   readonly options: LogSnapshotOptions;
   readonly snapshotIndex: number;
   /**
-   * Lets continuous backup delay a snapshot, because a restart cannot read the entries before the
-   * snapshot.
+   * Called before a snapshot is saved. Continuous backup, which archives log entries, can delay the
+   * snapshot by calling `proceed` later. It needs this because a member that restarts cannot read
+   * the entries before its latest snapshot.
    */
   readonly beforeTruncation?: (index: number, proceed: () => void) => void;
   readonly fatal: (error: Error) => void;
@@ -77,11 +82,13 @@ export class LogSnapshots {
   /** While true, no new snapshot is recorded, so the WAL is not truncated. */
   isSuspended = false;
   readonly #deps: LogSnapshotDeps;
+  /** The applied index at the last in-memory compaction. */
   #lastInMemory: number;
   /** The size of the WAL at the last in-memory compaction. */
   #compactedAtBytes = 0;
+  /** The index of the newest snapshot that is recorded on disk or being recorded. */
   #lastOnDisk: number;
-  /** The size of the log at the last snapshot. */
+  /** The size of the WAL at the last on-disk snapshot. */
   #lastSizeBytes = 0;
   #isSaving = false;
   /** True while a snapshot from the leader is being installed. */
@@ -112,7 +119,10 @@ export class LogSnapshots {
     wal.release(index);
   }
 
-  /** Called when the database that came with this snapshot has replaced the member's own. */
+  /**
+   * Called when the database that came with the leader's snapshot at `index` has replaced the
+   * member's own database.
+   */
   onSnapshotInstalled(index: number): void {
     this.#isReplacing = false;
     this.#deps.dataDir.removeDatabasesBefore(index + 1);
@@ -170,8 +180,8 @@ export class LogSnapshots {
   }
 
   /**
-   * Saves a snapshot now. Also called when the cluster version is lowered, so that older members
-   * can start from it.
+   * Saves a snapshot now. Also called when the cluster version is lowered, so that an older etcd
+   * version can start from the snapshot.
    */
   saveNow(index: number, term: number): void {
     if (this.#isSaving) return;
@@ -207,7 +217,8 @@ export class LogSnapshots {
     if (isOutdated()) return;
     const beganMs = clock.monotonicMs();
     dataDir.saveSnapshot(snapshot, membership, (error) => {
-      // The member has stopped, and a restart in this process may have removed the temporary file.
+      // Ignore the result if the member has stopped. If it was then restarted in the same process,
+      // its startup may have removed the temporary `.snap` file and so caused an error here.
       if (wal.isClosed) return;
       if (error !== null) {
         fatal(error);
@@ -233,15 +244,17 @@ export class LogSnapshots {
     const { clock, wal, backend, dataDir, options } = this.#deps;
     this.#purgeTimer = clock.after(PURGE_INTERVAL_MS, () => {
       if (options.maxWals > 0) wal.purge(options.maxWals);
-      // Raft ignores a snapshot that arrives too late, which leaves a whole database unused.
+      // Delete databases that were received from the leader but never installed. Raft ignores a
+      // snapshot that arrives too late, which leaves its database file on disk.
       dataDir.removeDatabasesBefore(Math.min(this.#lastOnDisk, backend.durableAppliedIndex));
       if (options.maxSnapshots <= 0) {
         this.#schedulePurge();
         return;
       }
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
-      // Do not purge during an installation. A newer database may have arrived, but the WAL still
-      // needs the older one that is being installed.
+      // Stop purging while a snapshot from the leader is being installed. A newer database may have
+      // arrived, and the purge could then delete the older one that is being installed, which the
+      // WAL still needs.
       const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
       clock.jobs.internal.run({ step }, { operation: "snapshot purge", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();

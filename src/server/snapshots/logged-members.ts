@@ -3,10 +3,12 @@
 // Up to 3.5, etcd loads the membership from the v2 store in the `.snap` file and from the later log
 // entries. Those versions never read the copy in the database, so bugs in that copy went unnoticed:
 //
-//   3.4             did not delete removed members. They would count as voters, which can prevent
-//                   the cluster from electing a leader (etcd #13196, #20967).
-//   3.5.1 – 3.5.19  never updated a member. Promoted learners are still learners, so one member of
-//                   two would accept writes alone (#19557). New peer URLs and names are missing.
+//   3.4             did not delete removed members. If the copy were trusted, they would count as
+//                   voters, which can prevent the election of a leader (etcd #13196, #20967).
+//   3.5.1 – 3.5.19  never updated a member's record. A promoted learner is still listed as a
+//                   learner, so in a two-member cluster the other member would consider itself the
+//                   only voter and accept writes alone (#19557). New peer URLs and names are
+//                   missing.
 //
 // Later versions load the membership from the database, and so does Quorate. We therefore compare
 // the database with the WAL whenever another program wrote the database last.
@@ -98,7 +100,10 @@ export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
   return members.confState().voters.length > 0 ? members : undefined;
 }
 
-/** Returns the members at a log snapshot; undefined if its `.snap` file does not have them. */
+/**
+ * Returns the membership stored in the v2 store of the snapshot's `.snap` file, or undefined if
+ * that file does not contain one.
+ */
 export function dumpedMembers({
   disk,
   snapDirectory,

@@ -1,12 +1,15 @@
 // Receives a database snapshot from the leader. It is written to a temporary file, synced, verified
-// and renamed, and only then passed to Raft. If the connection breaks, this member resumes the
-// transfer (chunked-fetch.ts). On any other failure, such as a full disk or corruption, the
+// and renamed, and only then passed to Raft. If the connection breaks, this member fetches the rest
+// from the leader (chunked-fetch.ts). On any other failure, such as a full disk or corruption, the
 // transfer is rejected and the leader retries.
 //
 //   write … write ─► tmp-<index>.snap.db ─► sync ─► verify ─► <index>.snap.db ─► raft
 //
 // The file is synced every few megabytes, because syncing a gigabyte in one go would stall all
 // other disk writes.
+//
+// The member also fetches the leader's checkpoint, a saved copy of the key index, so that it need
+// not rebuild the index by reading every record.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -27,8 +30,8 @@ import type { SnapshotInstaller } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * The number of bytes between two syncs. A sync takes tens of milliseconds. The same amount can be
- * received during the sync, so that disk and network I/O overlap.
+ * The number of bytes between two syncs. A sync takes tens of milliseconds. Up to this many further
+ * bytes can be received while a sync is running, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
@@ -37,7 +40,10 @@ interface SnapshotReceiverDeps extends FetchDeps {
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
   readonly installer: Pick<SnapshotInstaller, "checkpointArrived" | "transferEnded">;
-  /** Passes the message to Raft, or to the repair that requested it. */
+  /**
+   * Passes the MsgSnap to Raft. If this member requested the snapshot to replace its corrupted
+   * database, passes it to that repair instead.
+   */
   readonly step: (message: Message) => void;
 }
 
@@ -109,7 +115,7 @@ class FileSink implements SnapshotSink {
   #syncError: Error | null = null;
   #afterSync: (() => void) | undefined;
   #isFinished = false;
-  /** Fetches the rest after the connection broke. */
+  /** The fetch of the rest of the database, which starts if the connection breaks. */
   #resumedFetch: { stop(): void } | undefined;
 
   constructor(
@@ -272,9 +278,10 @@ class FileSink implements SnapshotSink {
   }
 
   /**
-   * True if this member has already committed the snapshot's index, because the leader did not
-   * learn that an earlier transfer succeeded. That transfer's database may be open under the same
-   * path, so renaming over it would lose later writes.
+   * True if this member has already committed the snapshot's index. That happens when the leader
+   * resends a snapshot because it did not learn that the earlier transfer succeeded. The new file
+   * must then be discarded: the earlier transfer's database may be open under the same path, and
+   * renaming over it would lose later writes. A snapshot that repairs corruption is never obsolete.
    */
   get #isObsolete(): boolean {
     return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);

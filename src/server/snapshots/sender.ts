@@ -1,9 +1,14 @@
 // Sends the database to a follower that needs entries which have been compacted from the log. Raft
-// only signals that a snapshot is needed. We send the current applied state: a commit that is
-// pinned for the duration of the transfer, with the index, term and configuration of exactly that
-// commit. Raft retains the entries that the follower will need afterward (`Raft.maxCompactIndex`).
+// only signals that a snapshot is needed. We send the current applied state: the database as of one
+// backend commit, with the index, term and configuration of exactly that commit. The commit is
+// pinned (its pages are not reused) for the duration of the transfer. Raft retains the entries that
+// the follower will need afterward (`Raft.maxCompactIndex`).
 //
-// A quarantined member requests the same transfer outside of Raft (health/repair.ts).
+// A quarantined member (one whose data was found to be corrupted) requests the same transfer
+// outside of Raft, to repair its database (health/repair.ts).
+//
+// The steps of a transfer are below. An index checkpoint is a saved copy of the key index. It is
+// written only if that is faster than having the follower rebuild the index from the database.
 //
 //   MsgSnap ─► index checkpoint ─► backend.snapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
@@ -27,8 +32,8 @@ import type { IndexCheckpointer } from "./index-checkpointer.ts";
  */
 const MAX_IN_FLIGHT = 16;
 /**
- * Maximum attempts to pin a commit that includes the latest conf change. The first retry usually
- * succeeds.
+ * Maximum attempts to pin a backend commit that includes the latest conf change. The first retry
+ * usually succeeds.
  */
 const MAX_ATTEMPTS = 10;
 
@@ -92,7 +97,10 @@ export class SnapshotSender {
     return [...this.#inFlight].some(({ to }) => to === id);
   }
 
-  /** Handles a follower's chunk request. Returns false for any other request. */
+  /**
+   * Handles a follower's request for a chunk of the database that is being sent to it. Returns
+   * false for any other request.
+   */
   handleFetch(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
     const fetchRequest = parseFetch(request);
     if (fetchRequest === undefined) return false;
@@ -124,8 +132,8 @@ export class SnapshotSender {
     const ready = (database: BackendSnapshot): void => {
       const index = database.appliedIndex;
       if (this.#configurationIndex > index && attempts > 1) {
-        // A configuration change came after this commit, and the previous configuration is no
-        // longer known.
+        // A configuration change came after this commit, and the configuration as of the commit is
+        // no longer known. Retry with a newer commit.
         database.close();
         this.#pin(message, attempts - 1);
       } else if (this.#configurationIndex > index || !this.#fillMetadata(message, database)) {
@@ -189,7 +197,8 @@ export class SnapshotSender {
 }
 
 /**
- * Reports whether a MsgSnap is meant for health/repair.ts. A MsgSnap from Raft always has a term.
+ * Reports whether a MsgSnap repairs a quarantined member (health/repair.ts). Such a message has
+ * term 0, whereas a MsgSnap from Raft always has a nonzero term.
  */
 export function isForRepair({ term }: Message): boolean {
   return term === 0;

@@ -2,12 +2,14 @@
 // is identified as in writers.ts: by user, certificate, address and user agent.
 //
 // A read costs two WeakMap lookups and a few additions, and allocates only for the first read on a
-// connection. In contrast to writers.ts, a new client never evicts another client, because with
-// more clients than rows, eviction would cost a table scan on most reads. Clients beyond the limit
-// share one overflow row until `evictIdle` frees some rows.
+// connection. The statistics are kept in a table with one row per client, up to MAX_CLIENTS. In
+// contrast to writers.ts, a new client never evicts another client, because with more clients than
+// rows, eviction would cost a table scan on most reads. Clients beyond the limit share one overflow
+// row until `evictIdle` frees some rows.
 //
 // Slow and expensive requests are aggregated by client, method and key range, so that one client
-// that repeats a request cannot push out all others. Watchers are counted only on demand.
+// that repeats a request cannot push all other entries out of the list. Watchers are counted only
+// on demand.
 
 import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -180,6 +182,7 @@ export class ClientActivity {
   #recordCostly(client: ClientSelector, request: CompletedRequest): void {
     const { method, bounds: { key, rangeEnd } = { key: "", rangeEnd: "" } } = request;
     // A paginated list starts each page at another key, but all pages have the same range end.
+    // Grouping by range end therefore combines the pages into one entry.
     const id = `${idOf(client)}\n${method}\n${rangeEnd || key}`;
     const previous = this.#costly.get(id);
     this.#costly.delete(id);

@@ -1,9 +1,9 @@
-// An in-memory log of the events that explain a change in the console's charts: restarts,
+// An in-memory log of the events that explain a change in the web console's charts: restarts,
 // elections, membership changes, compactions and backups.
 //
-// Each kind has its own limit, because Kubernetes compacts every five minutes and would otherwise
-// push out the one election that an operator is looking for. Events contain no key names, except
-// possibly in the error of a failed backup.
+// Each kind of event has its own limit on the number of events kept, because Kubernetes compacts
+// every five minutes and would otherwise push out the one election that an operator is looking for.
+// Events contain no key names, except possibly in the error of a failed backup.
 
 import type { Clock } from "../../io/io.ts";
 import { decodeMember, type Members } from "../../state/members.ts";
@@ -33,7 +33,10 @@ export class EventLog {
     return [...this.#byKind.values()].flat();
   }
 
-  /** See `ClusterEvent` in proto/quorate.proto for the options. */
+  /**
+   * Records an event. `options.sequence` is the term, Raft index or revision that identifies the
+   * same event on all members, or 0 for a local event (see `ClusterEvent` in proto/quorate.proto).
+   */
   record(kind: EventKind, text: string, options: EventOptions = {}): void {
     const { sequence = 0, failed = false } = options;
     const events = this.#byKind.get(kind) ?? [];

@@ -7,7 +7,7 @@ export type RequestTotals = Readonly<RequestCounts>;
 
 export const NO_REQUESTS: RequestTotals = { reads: 0, failedReads: 0, writes: 0, failedWrites: 0 };
 
-/** Short, so that the status recovers soon after the failures stop. */
+/** The window is short, so that the health status recovers soon after the failures stop. */
 const WINDOW_MS = 60_000;
 
 export class RequestWindow {
@@ -19,7 +19,10 @@ export class RequestWindow {
     while (this.#samples[0]!.atMs < atMs - WINDOW_MS) this.#samples.shift();
   }
 
-  /** Returns the requests in the last minute, plus at most one sampling interval. */
+  /**
+   * Returns the request counts since the oldest sample, given the current totals. They cover the
+   * last minute, and at most one sampling interval more.
+   */
   recent(now: RequestTotals): RequestCounts {
     const start = this.#samples[0]?.totals ?? NO_REQUESTS;
     return {

@@ -5,8 +5,9 @@
 import type { Histogram } from "../../base/metrics.ts";
 
 /**
- * How a value is derived from a reading: as is (a gauge), as the increase of a counter, or as a
- * percentage of the elapsed time.
+ * How the stored value is derived from a reading. "level" stores a gauge unchanged. "added" stores
+ * a counter's increase since the previous sample. "percent" stores the increase of a counter of
+ * milliseconds as a percentage of the elapsed time.
  */
 type SeriesKind = "level" | "added" | "percent";
 
@@ -82,6 +83,7 @@ export class SampleRing {
   readonly #values: Float64Array;
   /** When each sample was read. NaN for a missed or stale sample. */
   readonly #timesMs: Float64Array;
+  /** The previous reading of each series, from which increases are computed. */
   readonly #before = new Float64Array(SERIES.length);
   readonly #countsBefore = new Map<Percentile, Float64Array>();
   #count = 0;
@@ -94,7 +96,8 @@ export class SampleRing {
   }
 
   /**
-   * Records a sample if a full step has elapsed. Missed steps (after a pause) are marked unknown.
+   * Records a sample if `stepMs` has elapsed since the previous one. If samples were missed because
+   * the process was paused, their values are marked unknown.
    */
   record(sample: Sample): void {
     const elapsedMs = sample.atMs - this.lastMs;
@@ -121,7 +124,10 @@ export class SampleRing {
     });
   }
 
-  /** Returns the last values of one series, by default all, oldest first; -1 where unknown. */
+  /**
+   * Returns the newest `maxCount` values of one series (by default all values), oldest first. An
+   * unknown value is -1.
+   */
   values(name: SeriesName, maxCount?: number): number[] {
     return this.#last(
       SERIES.findIndex(([seriesName]) => seriesName === name),
@@ -197,7 +203,10 @@ function quantile(
 // that one commit frees and the next reuses would count as growth.
 
 const GROWTH_STEP_MS = 60_000;
-/** Shorter trends are misleading, because a new process is still filling its caches and WAL. */
+/**
+ * The minimum time span of samples from which `trend` is computed. A shorter span is misleading,
+ * because a new process is still filling its caches and WAL.
+ */
 const MIN_TREND_MS: number = 6 * HOUR_MS;
 
 export interface SizeSample {

@@ -26,8 +26,8 @@ const GROWTH_CHECK_INTERVAL_MS = 60_000;
  */
 const MIN_SCAN_CACHE_MS = 5000;
 /**
- * Larger stores cache the result for longer (a minute per million keys), so that open web consoles
- * cannot keep the member busy. Totals per prefix are not cached.
+ * For larger stores, the result of a key scan is cached for longer (a minute per million keys), so
+ * that open web consoles cannot keep the member busy. Totals per prefix are not cached.
  */
 const SCAN_CACHE_MS_PER_KEY = 0.06;
 const MAX_SCAN_CACHE_MS = 300_000;
@@ -97,8 +97,8 @@ export class UsageMonitor {
   }
 
   /**
-   * Returns the number of consecutive minutes in which keys were created directly under a node of
-   * the prefix tree.
+   * Returns for how many consecutive minutes, up to now, keys have been created directly under the
+   * key prefix that `node` represents (state/accounting/prefix-tree.ts).
    */
   readonly consecutiveGrowthMinutes = (node: number): number => this.#growthMinutes[node]!;
 
@@ -131,7 +131,10 @@ export class UsageMonitor {
     });
   }
 
-  /** Appends a sample to the time series. Called about every 10 s. See `Sample` for `isStale`. */
+  /**
+   * Appends a sample to the time series. Called about every 10 s. `isStale` is true if the member
+   * is out of contact with the cluster, so that its revision may be old.
+   */
   sample(stats: ProcessSample | undefined, isStale: boolean): void {
     const { state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;

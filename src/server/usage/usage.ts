@@ -15,16 +15,18 @@ export interface PrefixRow {
   readonly prefix: string;
   /** Levels below the requested prefix. */
   readonly depth: number;
-  /** The sums, indexed by Column. */
+  /** The usage counters (keys, bytes, writes and so on) of this prefix, indexed by `Column`. */
   readonly sums: Float64Array;
   largestBytes: number;
   largestKey: string;
+  /** True if some prefixes under this one are counted in their parent and have no row. */
   isTruncated: boolean;
 }
 
 /**
- * Returns the rows of `prefix` and up to `maxDepth` levels under it, in preorder. Deeper subtrees
- * are included in their parents' sums. Returns undefined if the prefix is not tracked.
+ * Returns the rows of `prefix` and up to `maxDepth` levels under it, in preorder. A row's sums
+ * include all keys under its prefix, at any depth. Returns undefined if the prefix tree has no
+ * separate node for `prefix`.
  */
 export function prefixRows(
   space: SpaceUsage,
@@ -45,7 +47,7 @@ export function prefixRows(
     }
   };
   visit(newRow(space, node, prefix, 0, scan));
-  // Omit prefixes that are always tracked but have never had a key.
+  // Some prefixes have a node even if they have never had a key. Omit those empty rows.
   return rows.filter(({ depth, sums }) => depth === 0 || sums.some((sum) => sum > 0));
 }
 
@@ -95,7 +97,8 @@ export function largestPrefixesText(space: SpaceUsage): string {
 
 // `TopKeysScan` scans all keys for the largest values, overall and per prefix, and for the most
 // frequently written keys. Maintaining these statistics incrementally would slow down every put. A
-// scan of a million keys takes a few milliseconds, is time-sliced, and runs only on request.
+// scan of a million keys takes a few milliseconds, is split into short steps, and runs only on
+// request.
 
 /** Length of the lists of largest and most frequently written keys. */
 const TOP_KEY_COUNT = 20;
@@ -109,7 +112,9 @@ export interface ScannedKey {
 }
 
 interface Candidate {
+  /** The integer that identifies the key in the key index. */
   readonly slot: number;
+  /** The number by which keys are ranked: the size or the version. */
   readonly weight: number;
 }
 
@@ -200,7 +205,8 @@ function sortedCandidates(heap: Heap<Candidate>): Candidate[] {
 
 // Detects common usage patterns that fill a store:
 //
-//   rewritten-key      one key is rewritten constantly, and its history fills the store (Patroni)
+//   rewritten-key      one key is rewritten constantly, and its history fills the store
+//                      (for example by Patroni, the PostgreSQL failover manager)
 //   polled-lock        `prefix/leaseid` keys are created and deleted rapidly (TryLock in a loop)
 //   empty-leases       many leases have no keys
 //   unexpired-events   keys are created without a lease and are never updated or deleted
@@ -214,7 +220,7 @@ interface Finding {
 
 /** Minimum number of writes to report a rewritten key. */
 const MIN_REWRITES = 1000;
-/** A key is reported only if it was written within this fraction of the most recent revisions. */
+/** A key is reported only if its last write is among the newest 5% of all revisions. */
 const RECENT_REVISIONS_RATIO = 0.05;
 const MAX_REWRITTEN_KEYS = 5;
 const MIN_LOCK_ROUNDS = 100;
@@ -223,11 +229,14 @@ const MAX_REMAINING_LOCKS_RATIO = 0.1;
 const MIN_EMPTY_LEASES = 100;
 const MIN_EVENTS = 1000;
 /**
- * A prefix is an event stream only if at most this fraction of its keys is updated, deleted or
- * leased.
+ * A prefix is reported as unexpired-events only if at most this fraction of its keys is updated,
+ * deleted or leased.
  */
 const MAX_MODIFIED_EVENTS_RATIO = 0.05;
-/** Minimum number of consecutive minutes with new keys, which excludes one-time imports. */
+/**
+ * A prefix is reported as unexpired-events only if keys were created under it in this many
+ * consecutive minutes. That excludes one-time imports.
+ */
 const MIN_EVENT_STREAM_MINUTES = 30;
 
 interface PatternInput {

@@ -1,12 +1,12 @@
 // Counts writes and bytes per client, in bounded memory. A client is identified by user,
 // certificate, address and user agent, so one that opens a connection per request is still counted
-// as a single client. The connection's `ClientInfo` caches the client's row, so that a put costs
-// only a few additions.
+// as a single client. Each client's counters form one row. The connection's `ClientInfo` caches
+// that row in `memo`, so that a put costs only a few additions.
 //
 // The number of rows is fixed, and eviction follows the Space-Saving algorithm (Metwally et al.,
 // 2005): a new client replaces the one with the fewest writes and inherits that count as its error
-// bound. Every client with more than 1/MAX_WRITERS of all writes is therefore listed, regardless of
-// churn.
+// bound. Every client with more than 1/MAX_WRITERS of all writes is therefore listed, no matter how
+// many other clients come and go.
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 
@@ -21,7 +21,10 @@ export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
 
 class WriterRow {
   readonly key: string;
-  /** Not truncated, because `#cachedRow` compares it. Only administrators can choose user names. */
+  /**
+   * Not truncated, because `#cachedRow` compares it with the full user name. That is safe, because
+   * only administrators can choose user names.
+   */
   readonly user: string;
   readonly certificateName: string;
   /** The client's address without the port. */
@@ -31,7 +34,10 @@ class WriterRow {
   readonly counts: number[] = [0, 0, 0, 0];
   bytes = 0;
   rejected = 0;
-  /** The error bound: the write count inherited from the evicted row. */
+  /**
+   * The most writes that this client can have made before it got this row. It is the weight of the
+   * row that was evicted to make room.
+   */
   readonly maxUncountedWrites: number;
   lastMs = 0;
   /** True after eviction. Connections that have cached the row must look it up again. */
@@ -85,7 +91,10 @@ export class Writers {
     if (row !== null) row.rejected++;
   }
 
-  /** Counts a write that was rejected before `record`, so that a blocked client is still listed. */
+  /**
+   * Counts a throttled write, for which `record` is never called. It creates the client's row if
+   * needed, so that a client is listed even if all its writes are rejected.
+   */
   throttled(client: ClientInfo, user: string): void {
     this.#cachedRow(client, user);
     this.rejected(client);

@@ -6,10 +6,10 @@
 //        root  nodes, one per "/"   the key itself is counted in its directory
 //
 // A node counts only the keys directly in it, and callers sum over subtrees. When the tree is full,
-// the smallest leaves are folded into their parents, which become *closed*: a closed node counts
-// its unknown subdirectories itself instead of creating children. Later removals are subtracted
-// from the same node, so all sums stay exact and only small prefixes lose detail. A closed node
-// reopens once it is empty.
+// the smallest leaves are folded into their parents, which become *closed*: a closed node creates
+// no new children, and instead counts the keys of any subdirectory that has no node. When such a
+// key is removed, it is subtracted from the same closed node, so all sums stay exact and only small
+// prefixes lose detail. A closed node reopens once it is empty.
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
@@ -58,6 +58,7 @@ export class PrefixTree {
   readonly #closed: Uint8Array;
   readonly #children: (Map<string, number> | undefined)[] = [undefined];
   readonly #free: number[] = [];
+  /** Nodes that are never pruned (see `pin`). */
   readonly #pinned = new Set<number>();
   /**
    * Nodes that are exempt from pruning, like `#pinned`, but only until the next call to
@@ -87,7 +88,7 @@ export class PrefixTree {
     };
   }
 
-  /** Loads checkpointed nodes into an empty tree. Does not touch the counters. */
+  /** Loads the nodes that `save` returned into an empty tree. Does not touch the counters. */
   load({ names, parents, closed, free }: SavedTree): void {
     this.#pinned.clear();
     this.#free.length = this.#children.length = this.#names.length = 0;
@@ -156,9 +157,9 @@ export class PrefixTree {
   }
 
   /**
-   * Protects the nodes of `prefixes` from pruning, and releases the previous call's prefixes.
-   * Without that release, the nodes of deleted quotas would eventually fill the tree. Calls `prune`
-   * whenever the tree is full.
+   * Protects the nodes of `prefixes` from pruning, and releases the previous call's prefixes. The
+   * prefixes are the ones that have a quota, so without that release, the nodes of deleted quotas
+   * would eventually fill the tree. Calls `prune` whenever the tree is full.
    */
   setProtectedPrefixes(prefixes: readonly string[], prune: () => void): void {
     const protectedNodes = new Set<number>();

@@ -1,6 +1,6 @@
 // The backend quota, and etcd's estimates of how much a request adds to the database. The file size
-// and the reclaimable space differ between members, so when an entry is applied, they may affect
-// the response but never the replicated state.
+// and the reclaimable space differ between members, so when an entry is applied, these two values
+// may affect the response but must never affect the replicated state.
 
 import { PutView, readPut } from "../../wire/kv-requests.ts";
 
@@ -20,8 +20,8 @@ export class Quota {
 
   /**
    * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
-   * the quota. `reclaimableBytes` returns the part of the file that does not count against the
-   * quota.
+   * the quota. `reclaimableBytes` returns the size of the part of the database file that
+   * auto-maintenance can reclaim, which does not count against the quota.
    */
   constructor(
     quotaBytes: number,

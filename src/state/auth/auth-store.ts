@@ -1,8 +1,8 @@
 // The replicated auth store: users, roles, and whether authentication is enabled.
 //
 // Every successful change except AuthEnable increments the auth revision. A request that was
-// authenticated at an older revision is rejected at apply time, so it never runs with permissions
-// that have changed since.
+// authenticated at an older auth revision is rejected at apply time, so it never runs with outdated
+// permissions. The state is stored in three buckets (key ─► value):
 //
 //   bucket auth        authEnabled, authRevision
 //   bucket authUsers   name ─► User { password (bcrypt), roles in order, options }
@@ -126,7 +126,10 @@ export class AuthStore {
     this.listener?.permissionsReduced();
   }
 
-  /** Takes over the state of `other`, loaded from a snapshot. Call `finishRestore` afterward. */
+  /**
+   * Replaces this store's state with the state of `other`, which was loaded from a snapshot. Call
+   * `finishRestore` afterward.
+   */
   adopt(other: AuthStore): void {
     this.#users = other.#users;
     this.#roles = other.#roles;

@@ -3,8 +3,9 @@
 // when an entry is applied, and also in the API layer before a request is proposed or served
 // locally.
 //
-// Its decisions must match etcd's exactly, or the members of a mixed cluster would diverge. Each
-// `check*` method returns the error to reject the request with, or null if the request is allowed.
+// Its decisions must match etcd's exactly, or a cluster with both etcd and Quorate members would
+// diverge. Each `check*` method returns the error to reject the request with, or null if the
+// request is allowed.
 
 import { decodeLeaseRevokeRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -27,7 +28,7 @@ const put = new PutView();
 const range = new RangeView();
 const deletion = new DeleteView();
 
-/** The offsets of a request's keys. */
+/** The byte offsets of the `key` and `range_end` fields in an encoded request. */
 interface KeySpan {
   readonly keyStart: number;
   readonly keyEnd: number;
@@ -48,8 +49,9 @@ export class Authorizer {
 
   /**
    * Authorizes the request `bytes[start … end)`, whose `RequestField` is `field`. Administrative
-   * requests are not covered; see `PermissionChecker.checkAdmin`. If the result is a
-   * `LeaseCheckJob`, run it and call again.
+   * requests are not covered; see `PermissionChecker.checkAdmin`. The returned error may be a
+   * `LeaseCheckJob` (a subclass of RpcError), which means that the keys attached to a lease have
+   * not been checked yet. Run that job, then call this method again.
    */
   check(
     user: AuthInfo,
@@ -117,7 +119,10 @@ export class Authorizer {
     return this.#checkSpan(user, "read", bytes, viewCompare(bytes, start, end));
   }
 
-  /** Checks one operation of a transaction, given its `OpField`. Ignores nested transactions. */
+  /**
+   * Checks one operation of a transaction, given its `OpField`. Returns null for a nested
+   * transaction, whose compares and operations the caller must check individually.
+   */
   checkOp(
     user: AuthInfo,
     field: number,

@@ -13,7 +13,8 @@ const MIN_LONG_RANGE_LENGTH = 50;
 /** The number of out-of-order pairs that partial insertion sort fixes before it gives up. */
 const MAX_SHIFTS = 5;
 /**
- * The number of comparisons in a ninther. If all are inversions, the range is likely descending.
+ * The number of comparisons in a ninther. If all of them find an out-of-order pair (an inversion),
+ * the range is probably in descending order.
  */
 const MAX_INVERSIONS = 12;
 
@@ -32,7 +33,10 @@ class Sorter<Item> {
     this.#isLess = isLess;
   }
 
-  /** Sorts [from, to). Falls back to heapsort after `badPivotsLeft` more bad pivots. */
+  /**
+   * Sorts [from, to). Falls back to heapsort after `badPivotsLeft` more pivots have produced
+   * unbalanced partitions.
+   */
   sort(from: number, to: number, badPivotsLeft: number): void {
     let start = from;
     let end = to;
@@ -132,7 +136,8 @@ class Sorter<Item> {
       if (at === end) return true;
       if (end - start < MIN_LONG_RANGE_LENGTH) return false;
       this.#swap(at, at - 1);
-      // As in Go, the bound is 0, not `start`. No item before `start` is larger, so this is safe.
+      // As in Go, the bound is 0, not `start`. This is safe because no item before `start` is
+      // larger than an item in the range.
       if (at - start >= 2) this.#shiftLeft(at - 1, 0);
       for (let next = at + 1; next < end && this.#less(next, next - 1); next++) {
         this.#swap(next, next - 1);

@@ -3,9 +3,9 @@
 //
 // For well-formed requests any structure would do: a range is covered if the granted ranges span it
 // without a gap. But a request may contain an inverted range (end before start), and etcd's result
-// then depends on the shape of its tree. All members must accept or reject such a transaction
-// alike, so this tree reproduces etcd's shape, with the same insertion order, tie-breaking and
-// rotations.
+// then depends on the shape of its tree. All members must make the same decision on such a request,
+// even if some of them run etcd, so this tree reproduces etcd's shape, with the same insertion
+// order, tie-breaking and rotations.
 //
 // Keys are latin1 strings. An end of "" means unbounded.
 
@@ -166,7 +166,8 @@ function visit(node: Node | undefined, from: string, to: string, cover: Coverage
   if (node === undefined) return true;
   const where = side(from, to, node.from, node.to);
   if (where < 0) return visit(node.left, from, to, cover);
-  // For inverted ranges, the argument order matters from here on.
+  // Keep the argument order of this `side` call. Swapping the two ranges can change the result if
+  // one of them is inverted.
   if (where > 0 && side(node.from, node.maxTo, from, to) !== 0) return true;
   if (!visit(node.left, from, to, cover)) return false;
   if (where === 0 && !cover.add(node)) return false;
@@ -179,7 +180,7 @@ function side(from: string, to: string, otherFrom: string, otherTo: string): num
   return compare(from, otherTo) >= 0 ? 1 : 0;
 }
 
-/** Compares by bytes; "" comes last. */
+/** Compares by bytes, except that "" (unbounded) is greater than every key. */
 function compare(a: string, b: string): number {
   if (a === b) return 0;
   if (a === "") return 1;

@@ -34,6 +34,7 @@ export class PermissionChecker {
   #generation = -1;
   readonly #leasePermissions: LeasePermissions;
 
+  /** `keyOf` returns the key in a slot, which is the key's integer ID in the key index. */
   constructor(authStore: AuthStore, keyOf: (slot: number) => string) {
     this.#authStore = authStore;
     this.#leasePermissions = new LeasePermissions(authStore, (user, slot) =>
@@ -76,8 +77,9 @@ export class PermissionChecker {
 
   /**
    * Checks that the user may revoke the lease or attach keys to it. That requires write access to
-   * all its keys, because revoking deletes them. Returns a `LeaseCheckJob` if there are too many
-   * keys to check in one step.
+   * all its keys, because revoking deletes them. If there are too many keys to check in one step,
+   * the returned error is a `LeaseCheckJob` (a subclass of RpcError). The caller must then run that
+   * job and call this method again.
    */
   checkLease(user: AuthInfo, lease: Lease | undefined): RpcError | null {
     if (lease === undefined || !this.#authStore.isEnabled) return null;
@@ -213,7 +215,8 @@ class LeasePermissions {
       const error = check(cached.deniedSlot);
       if (error !== null) return error;
     }
-    // Always check one key, to detect an outdated auth revision.
+    // Check one key even if the result is cached, because that check also rejects a user who was
+    // authenticated at an outdated auth revision.
     for (const slot of slots.keys()) {
       const error = check(slot);
       if (error !== null) return error;

@@ -1,5 +1,5 @@
-// Apply handlers for auth log entries. All except Authenticate require the root role. As in etcd,
-// the role is checked before anything else, including alarms.
+// The handlers that apply auth requests from the Raft log. All except Authenticate require the root
+// role. As in etcd, the role is checked before anything else, including alarms.
 
 import type { Job } from "../../base/job.ts";
 import { decodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";

@@ -1,5 +1,5 @@
 // A role's permissions, sorted by key as in etcd. If several permissions have the same key, a new
-// grant is compared only with the first of them.
+// grant can replace only the first of them (if their ranges are equal).
 //
 // A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
 // keep that fast, permissions stay encoded, and keys are held as strings, which compare faster than
@@ -162,8 +162,9 @@ export function grantPermission(
 //   role a   ├────┤      ├─────────┤
 //   role b        ├──────┤                 together they cover ├──────────────┤
 //
-// Small unions are merged, because a user may have many roles. Inverted ranges fall back to
-// `PermissionTree`, which reproduces etcd's behavior for them.
+// Small unions are merged into one, because a user may have many roles. If a permission or a
+// request has an empty or inverted range (one whose end is not after its start), the check uses
+// `PermissionTree` instead, which reproduces etcd's behavior for such ranges.
 
 /** The maximum number of ranges to merge. Merging them takes a fraction of a millisecond. */
 const MAX_MERGED_RANGES = 1000;

@@ -53,7 +53,10 @@ export class LeaseKeysEncoder implements Job {
     return false;
   }
 
-  /** Keys that are attached during collection may be missed. */
+  /**
+   * Collects the next batch of keys. Keys that are attached to the lease between steps may be
+   * missed.
+   */
   #collect(): void {
     for (let left = KEYS_PER_STEP; left > 0; left--) {
       const { value: slot, done } = this.#attached.next();

@@ -1,9 +1,12 @@
 // Replicated lease state: each lease's TTL and attached keys. Expiry is not decided here, because
 // this layer has no clock. The leader tracks expiry (server/leases/) and proposes a revocation.
 //
-// Keys are identified by their slots (integer IDs in the key index). An attached key is always
-// live, so its slot does not change. Attachments are not persisted. Startup rebuilds them from each
-// key's newest record.
+// Keys are identified by their slots (integer IDs in the key index). A key that is attached to a
+// lease has not been deleted, so its slot does not change. Attachments are not persisted. Startup
+// rebuilds them from each key's newest record.
+//
+// A checkpoint is a log entry that records a lease's remaining TTL, so that a new leader does not
+// restart the full TTL.
 
 import { assert } from "../../base/assert.ts";
 import { IncrementalSort } from "../../base/incremental-sort.ts";
@@ -96,7 +99,10 @@ export class Leases implements LeaseAttachments {
     });
   }
 
-  /** Takes over the leases of `other`, loaded from a snapshot. Does not notify the listener. */
+  /**
+   * Replaces all leases with the leases in `other`, which was loaded from a snapshot. Does not
+   * notify the listener.
+   */
   adopt(other: Leases): void {
     this.epoch.adopt(other.epoch);
     this.#leases = other.#leases;
@@ -151,8 +157,8 @@ export class Leases implements LeaseAttachments {
 
   /**
    * Records a lease's remaining TTL in seconds. Ignores unknown leases. `isPrivate` marks a
-   * checkpoint that only Quorate members apply. Pass `persist` if the cluster version persists
-   * checkpoints.
+   * checkpoint that only Quorate members apply. `persist` also writes the checkpoint to the
+   * database; set it if the cluster version calls for that.
    */
   checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
@@ -252,9 +258,11 @@ function newLease(id: bigint, ttl: number): Lease {
 // Tracks whether private lease checkpoints, which only Quorate members apply, are still valid.
 //
 // A Quorate leader checkpoints remaining TTLs in the log, and resets a lease's checkpoint through
-// the log before it acknowledges a renewal. etcd members ignore both entries, because they would
-// otherwise expire leases early. A renewal on an etcd leader leaves no trace in the log, however,
-// so checkpoints are valid only during an unbroken sequence of Quorate leaders. Each such sequence
+// the log before it acknowledges a renewal. Both kinds of entry are private, because etcd members
+// that applied them would expire leases early.
+//
+// An etcd leader renews leases without writing to the log, which leaves the checkpoints outdated.
+// They are therefore valid only during an unbroken sequence of Quorate leaders. Each such sequence
 // is an epoch. A leader "declares itself" as Quorate by committing a lease checkpoint entry in its
 // own term:
 //
@@ -323,7 +331,7 @@ class LeaseEpoch {
 }
 
 // Incrementally deletes all keys of a lease within the open transaction. Keys are deleted in byte
-// order, so that all members assign the same sub revisions.
+// order, so that all members assign the same sub-revisions to the deletions.
 
 export class DeleteLeaseKeysJob implements Job {
   readonly #mvcc: Mvcc;

@@ -2,15 +2,15 @@
 // the store, not copied.
 
 /**
- * The maximum number of stale buffer references that `clear` leaves for the next transaction to
- * overwrite.
+ * `clear` empties `buffers` only if the transaction had more changes than this. Otherwise the stale
+ * references stay in the array until later transactions overwrite them.
  */
 const MAX_STALE_REFS = 64;
 
 export class TxnChanges {
   /**
-   * The maximum number of changes to list. Watchers read larger transactions from the store, in
-   * slices.
+   * The maximum number of changes that the arrays below hold. Watchers read the changes of a larger
+   * transaction from the store, a few at a time.
    */
   readonly #maxListed: number;
 

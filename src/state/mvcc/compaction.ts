@@ -1,7 +1,7 @@
 // Incremental MVCC compaction. It deletes superseded revisions in small steps, so that requests
 // keep being served in between. A job goes through these phases:
 //
-//   schedule  reads below the revision start to fail; meta/scheduledCompactRev is written
+//   schedule  write meta/scheduledCompactRev; from now on, reads below that revision fail
 //   index     compact the key index, some keys per step; this determines the keep set (hash.ts)
 //   records   scan the records in order: hash each one, and queue it unless it is in the keep set
 //   delete    delete the queued records, during the scan or after the next index checkpoint
@@ -9,18 +9,19 @@
 //
 // The keep set contains each key's newest revision at or below the compact revision.
 //
-// Loading an index checkpoint (index-checkpoint.ts) replays the records written after it, so
-// deleting those records would invalidate the checkpoint. The server can therefore defer the
-// deletions until it has written a new checkpoint. That way a usable checkpoint exists at all
-// times.
+// An index checkpoint is a copy of the key index on disk (index-checkpoint.ts). Loading it replays
+// the records written after it, so deleting those records would invalidate the checkpoint. The
+// server can therefore defer the deletions until it has written a new checkpoint. That way a usable
+// checkpoint exists at all times.
 //
-// Jobs run one at a time, in FIFO order. After a crash the two meta keys differ and the job runs
-// again, which is safe because it is idempotent. This module has no clock: the server calls `step`
-// and paces the record scan.
+// Jobs run one at a time, in FIFO order. If a crash interrupts a job, scheduledCompactRev and
+// finishedCompactRev differ, so the job runs again, which is safe because it is idempotent. This
+// module has no clock: the server calls `step` and paces the record scan.
 //
-// Scripts typically compact to a revision and abort on an error. A client's first request for a
-// revision therefore succeeds even if auto-maintenance has already compacted past that revision.
-// While auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
+// Auto-maintenance compacts on its own, which could break scripts that compact to a revision and
+// abort on an error. A client's request therefore succeeds if no client has requested that revision
+// or a later one before, even if auto-maintenance has already compacted past it. While
+// auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
 // clients have requested.
 
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
@@ -40,9 +41,10 @@ const DELETES_PER_SCANNED_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
 /**
- * The in-memory progress of the compaction to `revision`. If `main` is 0, the compaction has not
- * started. Otherwise the key index is compacted, and the obsolete records before revision (`main`,
- * `sub`) have been subtracted from the space usage statistics.
+ * The in-memory progress of the compaction to `revision`. `main` and `sub` are the revision that
+ * the record scan has reached. If `main` is 0, the compaction has not started. Otherwise the key
+ * index is compacted, and the obsolete records before revision (`main`, `sub`) have been subtracted
+ * from the space usage statistics.
  */
 export interface CompactionProgress {
   readonly revision: number;
@@ -134,7 +136,10 @@ export class Compaction {
     this.#batchLimit = batchLimit;
   }
 
-  /** The fraction of a batch that the last step processed. */
+  /**
+   * The number of records that the last step processed, as a fraction of the batch size
+   * (--compaction-batch-limit).
+   */
   get batchFraction(): number {
     return this.#stepRecordCount / this.#batchLimit;
   }
@@ -163,13 +168,17 @@ export class Compaction {
     return null;
   }
 
-  /** Resumes an unfinished compaction after a restart. It stores no hash. */
+  /**
+   * Resumes an unfinished compaction after a restart. Unlike a scheduled compaction, it does not
+   * save a hash for HashKV.
+   */
   resume(progress: CompactionProgress): void {
     this.#add(new CompactionJob(progress, this.#mvcc.compactRevision, false));
   }
 
   /**
-   * The in-memory progress. An incomplete index pass counts as not started, because repeating it is
+   * How far compaction has been applied to the key index and the space usage statistics. A job that
+   * has not finished its pass over the index counts as not started, because repeating that pass is
    * harmless.
    */
   get counted(): CompactionProgress {
@@ -248,7 +257,7 @@ export class Compaction {
     space.compacted(index.findText(key), key, tombstone, end - start);
   }
 
-  /** Scans one slice of records. Returns true if the scan is complete. */
+  /** Scans as many records as one step allows. Returns true if the scan is complete. */
   #scanRecords(job: CompactionJob): boolean {
     const keepSet = job.keepSet!;
     const hasher = job.hasher!;

@@ -15,7 +15,10 @@ const NO_LEASES = { isAnyAttached: false, attach(): void {}, detach(): void {} }
 
 export interface ContentSummary {
   readonly revision: number;
-  /** Live keys, without the empty key that `snapshot restore --bump-revision` leaves behind. */
+  /**
+   * The number of live keys, not counting the empty key that `snapshot restore --bump-revision`
+   * leaves behind.
+   */
   readonly keyCount: number;
   /** The unsigned 32-bit checksum of all live keys. */
   readonly checksum: number;

@@ -49,7 +49,10 @@ export class FileRecords implements RecordStore {
     return findRecord(this.#store.db.view, [], main, sub, found) && !found.tombstone;
   }
 
-  /** Blocks on the disk, which is fine for offline tools. */
+  /**
+   * Always completes `read`, even if it has to wait for the disk. Blocking is acceptable in offline
+   * tools.
+   */
   attempt(read: () => void): boolean {
     read();
     return true;

@@ -12,9 +12,9 @@
 // `KeepSet`).
 //
 // Each compaction also hashes the records as they were before that compaction. The last ten of
-// these hashes are retained for members to compare. This reproduces an etcd quirk: compacting
-// revision 0 stores a hash for revision 0, and a later request for the current revision (revision
-// 0) returns that stored hash.
+// these hashes are retained for members to compare. We also reproduce an etcd quirk: compacting at
+// revision 0 stores a hash for revision 0. A later request for revision 0, which normally means the
+// current revision, returns that stored hash.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -234,7 +234,8 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
 
 // The keep set of a compaction: for each key, the newest revision at or below the compact revision.
 // etcd materializes this set, which can have millions of entries. We instead answer each membership
-// query from the key index during the scan, and cache only the results of long history walks.
+// query from the key index during the scan, and cache a result only if finding it required a long
+// search through the key's revisions.
 
 /**
  * A lookup in a key's history is cached if the number of nodes that it visited exceeds this
@@ -246,7 +247,10 @@ export class KeepSet {
   readonly #index: KeyIndex;
   readonly #atMain: number;
   readonly #withTombstones: boolean;
-  /** Maps a slot to its kept revision. `main` is 0 if none is kept. */
+  /**
+   * Maps a slot (a key's ID in the key index) to the key's kept revision. `main` is 0 if none is
+   * kept.
+   */
   readonly #longWalks = new Map<number, { main: number; sub: number }>();
 
   /** With `withTombstones`, the set also includes tombstones exactly at `atMain`. */
@@ -277,7 +281,8 @@ export class KeepSet {
   }
 
   /**
-   * Reports whether the key has a kept revision, and leaves it in the history's `found*` fields.
+   * Reports whether the key has a kept revision, and leaves that revision in the `found*` fields of
+   * `index.history`.
    */
   findKeptRevision(slot: number): boolean {
     const history = this.#index.history;

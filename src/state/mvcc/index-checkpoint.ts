@@ -3,19 +3,20 @@
 //
 //   head │ keys │ nodes │ keys │ keys │ … │ nodes │ tail       8192 keys per section, in key order
 //
-// A keys section holds keys with their newest revisions, and a nodes section holds older revisions
-// (see key-history.ts). Sections use the index's in-memory layout, so the loader uses their arrays
-// without copying them.
+// A keys section holds keys, each with a row: a fixed-size entry for its newest revision. A nodes
+// section holds history nodes: linked-list entries for older revisions (see key-history.ts). A slot
+// is the integer ID of a key in the index. Sections use the index's in-memory layout, so the loader
+// uses their arrays without copying them.
 //
 // This is a fuzzy checkpoint, taken while clients keep writing. If it starts at revision r, each
 // key is copied at r or later. The loader therefore replays all records after r, and skips any
 // record that the key's checkpointed history already includes.
 //
 // Compaction would delete records that this replay needs, so it defers its deletions until there is
-// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). A compaction's
-// index pass must not run while a checkpoint is being written. Its record scan can take minutes on
-// a large store and may overlap with a checkpoint, in which case the checkpoint stores the scan's
-// progress.
+// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). A compaction
+// first removes old revisions from the index, and this must not happen while a checkpoint is being
+// written. It then scans the records in the database. That scan can take minutes on a large store
+// and may overlap with a checkpoint, in which case the checkpoint stores the scan's progress.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -27,14 +28,21 @@ import type { Mvcc } from "./mvcc.ts";
 
 /** The on-disk format version. Checkpoints with any other version are rejected. */
 const FORMAT = 6;
-/** Must equal the number of slots per segment in the index's arrays. */
+/**
+ * The index splits its arrays into fixed-size parts, and the loader uses each section as one such
+ * part. This number must therefore equal the number of slots per part.
+ */
 const SECTION_KEYS = 8192;
-/** Keys and nodes per step: about 0.5 ms if the keys are scattered in memory. */
+/**
+ * The number of keys, and of history nodes, that one step copies. A step takes about 0.5 ms if the
+ * keys are scattered in memory.
+ */
 const STEP_KEYS = 256;
 const STEP_NODES = 4096;
 const Kind = { Head: 1, Keys: 2, Nodes: 3, Tail: 4 } as const;
 /** The section header: the kind and up to three lengths, as 32-bit words. */
 const HEADER_WORDS = 4;
+/** The size of a row in 64-bit floats. */
 const ROW_DOUBLES = 4;
 
 /** Thrown for a checkpoint that is corrupted or does not match the database. */
@@ -68,7 +76,10 @@ interface Tail {
   readonly nodeCount: number;
   readonly tree: ReturnType<Mvcc["space"]["tree"]["save"]>;
   readonly totals: readonly number[];
-  /** For each prefix tree node, the bytes and the number of checkpointed live keys. */
+  /**
+   * Two numbers for each node of the prefix tree, which tracks space usage per key prefix: the
+   * total size of its live keys in the checkpoint, and their count.
+   */
   readonly live: readonly number[];
   readonly checksumSum: number;
 }
@@ -93,19 +104,21 @@ export class IndexCheckpointWriter {
   readonly #deletedTotal: number;
   readonly #slots: Uint32Array;
   /**
-   * Stages the rows of the current section, and the history nodes that do not fill a section yet.
+   * Buffers the rows of the current section, and the history nodes that do not fill a section yet.
    */
   readonly #history = new KeyHistory();
   readonly #arena = new KeyArena();
   #checksums = new Int32Array(SECTION_KEYS);
   #sizes = new Uint32Array(SECTION_KEYS);
+  /** Each key's node in the prefix tree. These are unrelated to history nodes. */
   #nodes = new Uint16Array(SECTION_KEYS);
   #leased: [slot: number, lease: bigint][] = [];
   #checksumSum = 0;
   readonly #live = new Float64Array(2 * MAX_PREFIX_NODES);
-  /** `#slots[#next … #end)` are collected but not copied yet. */
+  /** `#slots[#next … #end)` are the keys that `#collect` has listed but that are not copied yet. */
   #next = 0;
   #end = 0;
+  /** The key at which `#collect` continues, or undefined once all keys are listed. */
   #from: string | undefined = "";
   #keyCount = 0;
   /** The next node of a long history that is only partly copied, or 0. */
@@ -176,7 +189,8 @@ export class IndexCheckpointWriter {
 
   /**
    * Copies the collected keys, stopping at the end of the section or at a key with a long history.
-   * It copies column by column so that the CPU can overlap the cache misses of several keys.
+   * It copies one field of all keys before the next field, so that the CPU can overlap the cache
+   * misses of several keys.
    */
   #copyKeys(): void {
     const { index, space, checksums } = this.#mvcc;
@@ -263,7 +277,10 @@ interface Columns {
   readonly leased: readonly (readonly [slot: number, lease: bigint])[];
 }
 
-/** Concatenates a header and arrays. Order the arrays by descending element size for alignment. */
+/**
+ * Concatenates a header and arrays. The caller must order the arrays by descending element size, so
+ * that each array is aligned.
+ */
 function encodeSection(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
   const words = new Uint32Array(HEADER_WORDS);
   words.set(head);

@@ -3,11 +3,14 @@
 //
 // Each block holds the keys of 8192 slots with prefix compression. It starts with a base key (the
 // first key stored), and for every key it stores only the suffix after the prefix shared with the
-// base key. An index checkpoint assigns slots in key order, so suffixes are short after a restart.
+// base key. An index checkpoint (the saved copy of the key index that a restart loads) assigns
+// slots in key order, so suffixes are short after a restart. A block has three arrays:
 //
-//   bytes    23 /registry/pods/web/a-17 │ 9 │ b-03 │ …     length-prefixed base key, then suffixes
-//   starts   suffix offset << 8 | length of the shared prefix
-//   lengths  suffix length
+//   bytes    the length of the base key (one byte), the base key, and then all suffixes
+//   starts   for each slot: (offset of its suffix in `bytes`) << 8 | length of the shared prefix
+//   lengths  for each slot: the length of its suffix
+//
+// With the base key "/pods/a-17", the key "/pods/b-03" shares 6 bytes and has the suffix "b-03".
 //
 // New suffixes are appended. The space of removed keys is reclaimed when the block next fills up.
 
@@ -19,7 +22,10 @@ const BLOCK_SLOTS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_SLOTS - 1;
 /** Large enough for the longest base key. */
 const INITIAL_BYTES = 256;
-/** Longer keys are stored as strings, so that a block stays small enough to copy in one step. */
+/**
+ * Longer keys are stored as strings, so that a block stays small enough to copy without stalling
+ * the event loop.
+ */
 const MAX_INLINE_KEY_BYTES = 1000;
 /** Stored in place of a suffix length to mark a key that is stored as a string. */
 const LONG_KEY_MARKER = 0xffff;

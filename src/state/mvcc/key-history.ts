@@ -6,13 +6,16 @@
 // only older revisions go into a linked list. Both live in typed arrays, so a put creates no
 // garbage.
 //
+// `main` and `sub` are the two parts of a revision, and `created` is the key's create revision.
+//
 //   row of a slot (32 bytes)                       node (16 bytes), newest first
 //   ┌──────┬─────────┬─────────┬─────┬──────┐      ┌──────┬─────┬──────┐   ┌──────┬─────┬──────┐
 //   │ main │ created │ version │ sub │ list ┼─────►│ main │ sub │ next ┼──►│ main │ sub │ next ┼─►
 //   └──────┴─────────┴─────────┴─────┴──────┘      └──────┴─────┴──────┘   └──────┴─────┴──────┘
 //   version > 0: the key is live, and this is its KeyValue.version plus 1 (the offset is needed
 //                because `etcdutl` can write a record with version 0)
-//   version < 0: the key is deleted, `main` is its tombstone, and -version has the same offset
+//   version < 0: the key is deleted, `main` is the revision of its tombstone, and -version is the
+//                last KeyValue.version plus 2 (the tombstone counts as one more version)
 //   version = 0: the slot is unused
 //
 // In the list, each earlier generation starts with its tombstone, flagged with CLOSES in `sub`. The
@@ -43,6 +46,7 @@ const NODE_MASK = NODES - 1;
 /** Set in a node's `sub` if the node is a tombstone that ends an older generation. */
 const CLOSES = 0x8000_0000;
 
+/** A fixed-size block of rows or of list nodes. Both arrays are views of the same memory. */
 interface Segment {
   readonly doubles: Float64Array;
   readonly words: Uint32Array;
@@ -55,7 +59,11 @@ function newSegment(words: number): Segment {
 
 const NO_SEGMENT = newSegment(0);
 
-/** Wraps a checkpoint array without copying it, unless it is partial and needs space to grow. */
+/**
+ * Makes a segment from an array that was loaded from a checkpoint (a copy of the index on disk). A
+ * full array is used without copying. A shorter one is copied, so that the segment has space to
+ * grow.
+ */
 function segmentOf(saved: Float64Array, words: number): Segment {
   if (saved.length === words) {
     const { buffer, byteOffset } = saved;
@@ -67,7 +75,7 @@ function segmentOf(saved: Float64Array, words: number): Segment {
 }
 
 export class KeyHistory {
-  /** The result of the last successful `find`, `compact` or `search`. */
+  /** The result of the last successful `find*` or `compact` call. */
   foundMain = 0;
   foundSub = 0;
   foundCreated = 0;
@@ -218,7 +226,8 @@ export class KeyHistory {
 
   /**
    * Drops the revisions that no read at or above `atMain` can see. Returns true if none remain and
-   * the key must be removed. Leaves the kept revision in the `found*` fields, as `search` does.
+   * the key must be removed. Leaves the kept revision in the `found*` fields, as
+   * `findKeptByCompaction` does.
    */
   compact(slot: number, atMain: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
@@ -245,8 +254,9 @@ export class KeyHistory {
   }
 
   /**
-   * Finds the revision that a compaction at `atMain` keeps. `foundMain` is 0 if there is none, and
-   * `foundVersion` is negative for a tombstone. Returns the last list node to retain, or 0.
+   * Finds the one revision at or below `atMain` that a compaction at `atMain` keeps. `foundMain` is
+   * 0 if there is none, and `foundVersion` is negative for a tombstone. Returns the last list node
+   * to retain, or 0.
    *
    * As in etcd, it picks the oldest generation that is still open or was closed at or after
    * `atMain`, and within that generation the newest revision at or below `atMain`.
@@ -338,7 +348,10 @@ export class KeyHistory {
     return this.copyNodes(list, target, maxNodes);
   }
 
-  /** Continues `copyRow`. A list's nodes are contiguous in `target`. */
+  /**
+   * Copies up to `maxNodes` more nodes of the list that `copyRow` started to copy. Returns the
+   * first node that was not copied, or 0. A list's nodes are contiguous in `target`.
+   */
   copyNodes(first: number, target: KeyHistory, maxNodes: number): number {
     let node = first;
     for (let left = maxNodes; node !== 0 && left > 0; left--) {
@@ -355,7 +368,10 @@ export class KeyHistory {
     return this.#rows[slot >>> ROW_BITS]!.doubles.subarray(0, count * ROW_WORDS);
   }
 
-  /** Removes and returns the full node segments, and also the partial segment if `isComplete`. */
+  /**
+   * Removes and returns the full node segments, and also the partly filled last segment if
+   * `isComplete` says that no more nodes will be added.
+   */
   takeNodes(isComplete: boolean): Float64Array[] {
     const taken: Float64Array[] = [];
     const end = isComplete ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;

@@ -9,6 +9,10 @@
 //   slot       ──► KeyArena ──► key
 //
 // A key costs about 80 bytes plus its prefix-compressed suffix. Compaction frees slots for reuse.
+//
+// At startup, the index is loaded from a checkpoint (a saved copy of the index), or "restored" by
+// reading the database's records, or both. `main` and `sub` are the two parts of a revision, as in
+// etcd.
 
 import { assert } from "../../base/assert.ts";
 import { Job } from "../../base/job.ts";
@@ -19,7 +23,9 @@ import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
 import { sortSlots } from "./key-sort.ts";
 
-/** Checkpointed keys added to the hash table per step: about 0.5 ms. */
+/**
+ * The number of keys from a checkpoint that are added to the hash table per step (about 0.5 ms).
+ */
 const HASH_SLOTS_PER_STEP = 2048;
 const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
 
@@ -44,8 +50,8 @@ export class KeyIndex {
   #order: KeyOrder;
 
   /**
-   * With `savesMemory`, a restore inserts each key in order instead of sorting all keys at the end.
-   * That needs no memory beyond the index itself, but takes longer.
+   * With `savesMemory`, a restore inserts each key into the B+ tree immediately instead of sorting
+   * all keys at the end. That needs no memory beyond the index itself, but takes longer.
    */
   constructor(hashKey: HashKey, savesMemory = false) {
     this.#savesMemory = this.#isInOrder = savesMemory;
@@ -196,7 +202,8 @@ export class KeyIndex {
 
   /**
    * Presizes this empty index for a checkpoint of `keyCount` keys. `isComplete` is false if many
-   * more keys will be restored afterward, in which case one sort at the end is faster.
+   * more keys will be restored from the database afterward. In that case, sorting all keys once at
+   * the end is faster than keeping the B+ tree up to date.
    */
   reserve(keyCount: number, isComplete: boolean): void {
     this.#isInOrder = isComplete || this.#savesMemory;
@@ -223,8 +230,8 @@ export class KeyIndex {
 
   /**
    * Adds a batch of checkpointed keys to the hash table. Returns true once all are added. Until
-   * then, no key may be removed, and lookups fall back to the B+ tree so that startup does not have
-   * to wait.
+   * then, no key may be removed. Startup does not have to wait for this, because a lookup that
+   * misses in the incomplete hash table falls back to the B+ tree.
    */
   hashLoadedKeys(): boolean {
     const first = this.#hashedEnd;
@@ -306,11 +313,14 @@ const SHARD_BITS = 10;
 const SHARDS = 1 << SHARD_BITS;
 const SHARD_SHIFT = 32 - SHARD_BITS;
 
-/** log2 of the words per cell. */
+/** A cell consists of two 32-bit words. This is log2 of that number. */
 const CELL_SHIFT = 1;
 const CELL = 1 << CELL_SHIFT;
 const INITIAL_CELLS = 8;
-/** A shard doubles above this load factor. That keeps probes short, at 1.3 to 2.7 cells per key. */
+/**
+ * A shard doubles above this load factor. That keeps probe sequences short. The table then has 1.3
+ * to 2.7 cells for each key.
+ */
 const MAX_LOAD_FACTOR = 0.75;
 
 export class KeyTable {
@@ -336,7 +346,7 @@ export class KeyTable {
     for (let i = 0; i < SHARDS; i++) this.#allocateShard(i, cells);
   }
 
-  /** Returns a signed word, which V8 passes around without boxing. */
+  /** Returns a signed 32-bit integer, which V8 passes around without boxing. */
   hash(bytes: Uint8Array, start: number, end: number): number {
     return keyedHash(this.#hashKey, bytes, start, end);
   }
@@ -384,7 +394,8 @@ export class KeyTable {
     this.#counts[shard]!--;
     for (let at = (hole + CELL) & mask; cells[at] !== 0; at = (at + CELL) & mask) {
       const home = (cells[at + 1]! << CELL_SHIFT) & mask;
-      // Move the cell into the hole only if its home position is at or before the hole.
+      // Move the cell into the hole only if its home position (the first cell to probe for its
+      // hash) is at or before the hole.
       if (((at - home) & mask) < ((at - hole) & mask)) continue;
       cells[hole] = cells[at]!;
       cells[hole + 1] = cells[at + 1]!;

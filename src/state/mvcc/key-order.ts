@@ -1,3 +1,6 @@
+// Keeps all keys of the key index in sorted order (`KeyOrder`). Each key is represented by its
+// slot, an integer ID. A key is live if it is not deleted at the current revision.
+
 import { pushAll } from "../../base/lists.ts";
 import { padArray } from "./key-arena.ts";
 import type { KeyHistory } from "./key-history.ts";
@@ -5,12 +8,14 @@ import type { KeyHistory } from "./key-history.ts";
 // Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
 // is the four bytes that follow the prefix shared by all keys in the list.
 //
-//   prefix = 14      /registry/pods/default/a7   ─► heads   "/def"
-//                    /registry/pods/kube-system/b           "/kub"
-//                    /registry/pods/monitoring/c            "/mon"
+//   key                             head, with `prefix` = 14 (the length of "/registry/pods")
+//   /registry/pods/default/a7       "/def"
+//   /registry/pods/kube-system/b    "/kub"
+//   /registry/pods/monitoring/c     "/mon"
 //
-// Heads are contiguous in memory, whereas comparing full keys costs three cache misses per step,
-// which would dominate the cost of an insert. Full keys are compared only to break ties.
+// Heads are contiguous in memory, whereas comparing full keys costs three CPU cache misses per
+// search step, which would dominate the cost of an insert. Full keys are compared only to break
+// ties.
 
 /** Flipping the top bit makes signed comparison of heads match unsigned byte order. */
 const SIGN = 1 << 31;
@@ -83,7 +88,9 @@ export abstract class AbbreviatedKeys {
     this.size--;
   }
 
-  /** Call after truncating the list, because the remaining keys may share a longer prefix. */
+  /**
+   * Recomputes the heads if the keys now share a longer prefix. Call it after truncating the list.
+   */
   protected tighten(): void {
     if (this.size > 0 && this.#sharedByAll() > this.prefix) this.rebuild();
   }
@@ -134,12 +141,12 @@ function lowerBound(heads: Int32Array, from: number, to: number, head: number): 
   return low;
 }
 
-// The slots (integer IDs) of all keys, in key order: a counted B+ tree with a fixed height of
-// three.
+// The slots (integer IDs) of all keys, in key order: a B+ tree with a fixed height of three, whose
+// nodes count their live keys.
 //
-//   groups        [ … ]                           live key count, first key of each leaf
-//     leaves      [ ≤ 256 ] [ ≤ 256 ] …           live key count
-//       slots     [ ≤ 256 ] [ ≤ 256 ] [ ≤ 256 ] …
+//   root        an array of groups
+//     group     up to 256 leaves, the first key of each leaf, and the number of live keys
+//       leaf    up to 256 slots, and the number of live keys
 //
 // A group holds up to 65,536 keys, so the root array stays short (about 250 entries at ten million
 // keys) and no fourth level is needed. The live counts let `countLive` work without visiting the
@@ -162,7 +169,10 @@ type KeyOf = (slot: number) => string;
 
 class Leaf extends AbbreviatedKeys {
   live = 0;
-  /** Restored leaves are views of one shared array. A short leaf gets its own copy to grow. */
+  /**
+   * In leaves that were loaded in bulk (`KeyOrder.append`), this is a view of one shared array. If
+   * the view is shorter than `LEAF_SLOTS`, it is copied before the leaf grows.
+   */
   slots: Uint32Array;
   readonly #keyOf: KeyOf;
   /** Caches the leaf's first key, because most searches compare with it. */
@@ -268,7 +278,10 @@ export class KeyOrder {
   readonly #keyOf: KeyOf;
   readonly #history: KeyHistory;
   readonly #groups: Group[] = [];
-  /** The result of the last `#seek`. */
+  /**
+   * The position that the last `#seek` found: the indices of the group, of the leaf in that group,
+   * and of the slot in that leaf.
+   */
   #group = 0;
   #leaf = 0;
   #position = 0;
@@ -319,7 +332,9 @@ export class KeyOrder {
     if (isLive) this.#addLive(1);
   }
 
-  /** Records that a key was created again or deleted. */
+  /**
+   * Updates the live counts after a deleted key was created again (1) or a key was deleted (-1).
+   */
   changeLive(key: string, by: 1 | -1): void {
     this.#seek(key, true);
     this.#addLive(by);
@@ -349,7 +364,7 @@ export class KeyOrder {
 
   /**
    * Appends sorted slots whose keys are greater than all existing keys, and takes ownership of the
-   * array. Pass `areLive` to skip checking each slot.
+   * array. Pass `areLive` if all the keys are known to be live, to skip checking each slot.
    */
   append(slots: Uint32Array, areLive = false): void {
     let group = this.#groups.at(-1);
@@ -479,7 +494,8 @@ export class KeyOrder {
   #split(): void {
     const group = this.#groups[this.#group]!;
     const leaf = group.leaves[this.#leaf]!;
-    // Split unevenly on append, so that ascending inserts leave nearly full leaves and groups.
+    // If the new key goes at the end of the group, split unevenly, so that ascending inserts leave
+    // nearly full leaves and groups.
     const atEnd = this.#position === leaf.size && this.#leaf === group.size - 1;
     const kept = atEnd ? leaf.size - APPEND_SPLIT_ENTRIES : leaf.size >>> 1;
     const next = new Leaf(this.#keyOf);

@@ -1,16 +1,19 @@
-// Sorts the slots of the key index by their keys, after a restore has added the keys in revision
-// order.
+// Sorts the slots (integer IDs of keys) of the key index by their keys. This is needed after the
+// index has been rebuilt from the database, because the rebuild adds the keys in revision order.
 //
-// This is a most-significant-digit radix sort that reads the keys from the arena one byte at a
-// time. A comparison sort would need every key as a string, which takes several times as much
-// memory and keeps the garbage collector busy. The radix sort needs 10 bytes per key, and it reads
-// each key only up to the byte that makes the key unique.
+// This is a most-significant-digit radix sort that reads the keys from their storage (`KeyArena`)
+// one byte at a time. A comparison sort would need every key as a string, which takes several times
+// as much memory and keeps the garbage collector busy. The radix sort needs 10 bytes per key, and
+// it reads each key only up to the byte that makes the key unique.
 
 import type { KeyArena } from "./key-arena.ts";
 
 /** A digit is a byte plus 1, or 0 after the end of the key, so that a prefix sorts first. */
 const DIGITS = 257;
-/** A step visits one to two times this many slots: about 0.5 ms if most visits miss the cache. */
+/**
+ * A step (the work between two yields) visits between this many and twice this many slots. That
+ * takes about 0.5 ms if most visits miss the CPU cache.
+ */
 const STEP_VISITS = 4096;
 
 /** Returns the slots 0 … `count` - 1 in the order of their keys. Each `yield` ends a step. */
@@ -21,7 +24,10 @@ export function* sortSlots(
   const order = new Uint32Array(count);
   const unsorted = new Uint32Array(count);
   const digits = new Uint16Array(count);
-  /** First the size of each digit's bucket, then its next free position. Zero between ranges. */
+  /**
+   * One element per digit. It first counts the keys with that digit, and then holds the position in
+   * `order` for the next such key. All elements are reset to 0 after each range is processed.
+   */
   const buckets = new Uint32Array(DIGITS);
   /** The lowest and highest digit in the current range. */
   let [lowest, highest] = [0, 0];
@@ -51,7 +57,10 @@ export function* sortSlots(
     order[slot] = slot;
     if (slot % (64 * STEP_VISITS) === 0) yield;
   }
-  /** Triples of start, end and depth. The keys of `order[start, end)` share `depth` bytes. */
+  /**
+   * A stack of the ranges that remain to be sorted, as triples of start, end and depth. The keys of
+   * `order[start, end)` have the same first `depth` bytes.
+   */
   const ranges = count > 1 ? [0, count, 0] : [];
   while (ranges.length > 0) {
     const depth = ranges.pop()!;
@@ -70,7 +79,7 @@ export function* sortSlots(
       buckets[digit] = at;
       at += size;
     }
-    // Within a common prefix, there is only one bucket and nothing moves.
+    // If all keys in the range have the same digit at this depth, no slot has to move.
     for (let at = start; at < end && lowest < highest; at += STEP_VISITS) {
       const until = Math.min(end, at + STEP_VISITS);
       distribute(at, until);

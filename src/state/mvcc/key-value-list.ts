@@ -5,7 +5,8 @@ import { KeyValueChunks } from "../../wire/key-value.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 
 /**
- * The maximum number of stale buffer references that `clear` leaves for later entries to overwrite.
+ * If the list has at most this many entries, `clear` leaves their references in `buffers` for later
+ * entries to overwrite. Otherwise it truncates the array.
  */
 const MAX_STALE_REFS = 64;
 

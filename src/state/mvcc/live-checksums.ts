@@ -41,7 +41,10 @@ export class LiveChecksums {
     chunk[at] = checksum;
   }
 
-  /** Appends saved checksums for the next slots. All arrays but the last must be full. */
+  /**
+   * Appends one chunk of checksums from an index checkpoint, for the next slots. Every chunk except
+   * the last must have `CHUNK_SLOTS` elements.
+   */
   load(saved: Int32Array): void {
     this.#chunks.push(padArray(saved, Int32Array, CHUNK_SLOTS));
   }

@@ -12,9 +12,10 @@
 //
 // An empty store is at revision 1, so the first change has main revision 2.
 //
-// A long transaction runs in slices and is paused in between. Reads during a pause see the state at
-// `currentRevision`, because all the transaction's records have a later revision. Unversioned state
-// (live key counts, lease attachments) is partially updated during a pause and must not be read.
+// A long transaction runs in short steps, called slices, and is paused between them so that other
+// work can run. Reads during a pause see the state at `currentRevision`, because all the
+// transaction's records have a later revision. Unversioned state (live key counts, lease
+// attachments) is partially updated during a pause and must not be read.
 
 import { assert } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
@@ -35,7 +36,7 @@ import type { RecordStore } from "./record-store.ts";
 import { SpaceUsage } from "./space-usage.ts";
 
 const KEY_TAG = (1 << 3) | 2;
-/** The default for `sliceKeys`: about 0.5 ms of work. */
+/** The default number of keys that one step of a large request reads: about 0.5 ms of work. */
 const SLICE_KEYS = 512;
 
 /** The keys attached to leases; implemented by `lease/leases.ts`. */
@@ -67,8 +68,8 @@ export class Mvcc {
   checksums: LiveChecksums = new LiveChecksums();
   /**
    * Whether multi-key reads verify each record's checksum. Verification makes listing small values
-   * about 33% more expensive, so the scrubber (the background check of all records) disables it
-   * after its first pass. Single-key reads always verify.
+   * about 33% more expensive, so it is turned off once the scrubber (the background check of all
+   * records) has completed its first pass. Single-key reads always verify.
    */
   verifiesRanges = true;
   index: KeyIndex;
@@ -77,8 +78,8 @@ export class Mvcc {
   /** Earlier revisions are compacted; -1 before the first compaction. */
   compactRevision = -1;
   /**
-   * The revisions that multi-step readers are using. Compaction waits for these readers, so every
-   * pin must be released.
+   * The revisions in use by reads that take several steps. Each such read holds a pin on its
+   * revision. Compaction waits for these readers, so every pin must be released.
    */
   readonly pins: RevisionPins = new RevisionPins();
   /** The number of keys that one step of a large request reads. */
@@ -309,7 +310,7 @@ export class Mvcc {
     return error;
   }
 
-  /** Appends the current record of the key, if it exists. */
+  /** Appends the key's current record to `target`. Returns false if the key does not exist. */
   pushRecordOf(slot: number, target: KeyValueList): boolean {
     if (!this.findRecordOf(slot, this.readRevision)) return false;
     target.push(this.records.foundBytes, this.records.foundStart, this.records.foundEnd);

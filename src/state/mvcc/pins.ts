@@ -1,8 +1,9 @@
-// Reference counts for the revisions that multi-step readers are using. A compaction deletes
-// nothing that is visible at or above its revision, so it waits only for older pins, and new
-// readers cannot starve it.
+// Reference counts for the revisions that are in use by readers that run over several event-loop
+// iterations. Such a reader pins its revision, so that a compaction does not delete the records
+// that it needs. A compaction deletes nothing that is visible at or above its own revision, so it
+// waits only for pins of older revisions, and new readers cannot starve it.
 
-/** A pin that blocks every compaction. */
+/** Pinning this value blocks every compaction, because it is below all revisions. */
 export const ALL_REVISIONS = -1;
 
 export class RevisionPins {
@@ -23,7 +24,10 @@ export class RevisionPins {
     this.count--;
   }
 
-  /** Aborts the readers that a slow client could stall. All other readers finish on their own. */
+  /**
+   * Aborts the readers in `revocable`, which a slow client could stall. All other readers finish on
+   * their own.
+   */
   revoke(): void {
     for (const abort of [...this.revocable]) abort();
   }

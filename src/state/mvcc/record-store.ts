@@ -1,6 +1,7 @@
 // The interface between the state machine and the backend: MVCC records in the "key" bucket,
 // addressed by revision, and plain entries in the other buckets. `storage/backend.ts` implements it
-// in production, and tests also use an in-memory implementation.
+// in production, and tests also use an in-memory implementation. A record is the encoded KeyValue
+// of one revision of a key. `main` and `sub` are the two parts of a revision, as in etcd.
 
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
@@ -8,16 +9,22 @@ import type { RecordCopies } from "../../storage/record-copies.ts";
 import type { RecordUse } from "../../storage/revision-search.ts";
 import type { BucketName } from "../../storage/schema.ts";
 
-/** The number of value bytes that cost about as much to read as the fixed work per record. */
+/** Reading this many bytes of a value takes about as long as the fixed overhead of one record. */
 const BYTES_PER_COST_UNIT = 4096;
 
-/** Returns the cost of a record of `sizeBytes`, in units of a step's record budget. */
+/**
+ * Returns how many small records a record of `sizeBytes` counts as. Incremental jobs use this to
+ * limit the work that they do in one step.
+ */
 export function recordCost(sizeBytes: number): number {
   return 1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT);
 }
 
 export interface RecordStore {
-  /** Reserves a record and returns its offset in `recordBuffer`. Fill it synchronously. */
+  /**
+   * Reserves space for a new record and returns its offset in `recordBuffer`. The caller must write
+   * the record there synchronously.
+   */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number;
   /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
@@ -30,7 +37,7 @@ export interface RecordStore {
   readonly foundEnd: number;
   /**
    * Runs `read` without blocking on the disk. On the first cache miss it aborts `read` and returns
-   * false. The caller should then end its step and retry in the next step.
+   * false. The caller should then yield, and retry later (see `afterPrefetch`).
    */
   attempt(read: () => void): boolean;
   /**
@@ -56,7 +63,10 @@ export interface RecordStore {
   /** Visits a bucket's entries in key order, starting after the key `after` if it is given. */
   forEach(bucket: BucketName, visit: EntryVisitor, after?: Uint8Array): void;
 
-  /** Blocks commits until `setApplied`, so that an entry applied in slices commits atomically. */
+  /**
+   * Blocks commits until `setApplied`, so that a Raft entry that is applied in several steps is
+   * committed to the database atomically.
+   */
   holdBatch(): void;
   /** Records the applied log position in the same batch as the entry's writes. */
   setApplied(index: number, term: number): void;

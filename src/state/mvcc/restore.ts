@@ -1,10 +1,11 @@
 // Rebuilds the in-memory MVCC state at startup by scanning the records in revision order. Keys go
 // into the hash table as they are read and are sorted once at the end, which is several times
-// faster than inserting each in order.
+// faster than inserting each in order. The key index identifies each key by a number, called its
+// slot.
 //
-// With an index checkpoint (index-checkpoint.ts), only the records after the checkpoint are read.
-// The caller must use the marker stored in the database to ensure that the checkpoint belongs to
-// this database.
+// An index checkpoint is a saved copy of the key index (index-checkpoint.ts). If there is one, it
+// is loaded first and only the later records are read. The caller must ensure that the checkpoint
+// belongs to this database, by opening only the checkpoint whose ID the database stores.
 
 import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -132,7 +133,10 @@ export class Restore {
     }
   }
 
-  /** The compaction progress of the loaded keys. A checkpoint may be ahead of the database. */
+  /**
+   * How far compaction has progressed in the loaded index. A checkpoint may reflect a compaction
+   * whose records have not been deleted from the database yet.
+   */
   get #compactionProgress(): CompactionProgress {
     return this.#loader?.counted ?? fullyScanned(this.#compactRevisions[0]!);
   }
@@ -262,14 +266,18 @@ const MAX_DIRECTORY_BYTES = 256;
 
 /**
  * A direct-mapped cache from a directory (a key up to its last slash) to the slot of a key in that
- * directory. Keys in one directory share a prefix tree node. Looking that node up by name would
- * need a string for each key and each level, and took a sixth of the time of a restore.
+ * directory. Keys in one directory share a node in the tree that counts space usage per prefix
+ * (`mvcc.space`). Looking that node up by name would need a string for each key and each level, and
+ * took a sixth of the time of a restore.
  */
 class DirectoryCache {
   readonly #names = new Array<string | undefined>(1 << DIRECTORY_BITS).fill(undefined);
   readonly #slots = new Uint32Array(1 << DIRECTORY_BITS);
 
-  /** Returns an earlier slot in the directory of the key `bytes[start, end)`, or else `slot`. */
+  /**
+   * Returns the cached slot of another key in the same directory as the key `bytes[start, end)`. If
+   * there is none, returns `slot`.
+   */
   findOrAdd(slot: number, bytes: Uint8Array, start: number, end: number): number {
     let length = end - start;
     while (length > 0 && bytes[start + length - 1] !== SLASH) length--;
@@ -293,8 +301,8 @@ const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
 
 /**
- * Maps slots to lease IDs in 8 bytes per slot. A Map would be as large as the lease attachments
- * built from it, and startup must not need more memory than the running member did.
+ * Maps slots to lease IDs in 8 bytes per slot. A Map would be as large as the leases' key sets that
+ * are later built from it, and startup must not need more memory than the running member did.
  */
 class LeaseIds implements LeaseLookup {
   /** Sparse: a block is allocated only once one of its keys has a lease. */

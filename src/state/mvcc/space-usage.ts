@@ -1,17 +1,23 @@
-// Incremental space accounting by key prefix. A live key's newest record counts as live data, and
-// all other records count as history until compaction deletes them.
+// Incremental space accounting by key prefix. A record is one stored revision of a key. A live (not
+// deleted) key's newest record counts as live data, and all other records count as history until
+// compaction deletes them.
 //
 //   put       live += new record - old record     history += old record
 //   delete    live -= old record                  history += old record + tombstone
 //   compact                                       history -= each deleted record
 //   restore   replays each record as a put or a delete
 //
-// For each slot (a key's integer ID in the key index), we cache the record size and the prefix tree
-// node, so a put costs only a few additions. The tree is walked only for a new key, or when
-// compacting a key that has left the index.
+// The counters are in a `PrefixTree`, which has one node per "directory" (a key prefix that ends
+// with a slash). For each slot (a key's integer ID in the in-memory key index), we cache the size
+// of the key's newest record and the node that counts the key, so a put costs only a few additions.
+// The tree is walked only for a new key, or when compacting a record whose key is no longer in the
+// index.
 //
 // A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
-// Page overhead is not included.
+// Page overhead is not included. `valueBytes` always means the size of the encoded KeyValue.
+//
+// An index checkpoint is a file with a copy of the key index and of this accounting data. It saves
+// reading every record at startup.
 
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
 import {
@@ -71,7 +77,7 @@ export class SpaceUsage {
     this.addedTo(slot, this.tree.findOrAdd(key));
   }
 
-  /** Like `added`, for a caller that knows the node of the key's directory. */
+  /** Like `addKey`, for a caller that knows the node of the key's directory. */
   addedTo(slot: number, node: number): void {
     if (slot >= this.slotCount) this.slotCount = slot + 1;
     while (slot >>> BLOCK_BITS >= this.#blocks.length) {
@@ -86,7 +92,8 @@ export class SpaceUsage {
   }
 
   /**
-   * Records a put. `lease` is 0n for none. The key is decoded only if it is created with a lease.
+   * Records a put. `lease` is 0n for none. `keyOf` is used to get the key only if the put creates
+   * the key with a lease.
    */
   put(
     slot: number,
@@ -116,7 +123,7 @@ export class SpaceUsage {
     if (endsWithLease(keyOf.keyOf(slot), lease)) counters[row + Column.LockCreates]!++;
   }
 
-  /** Records a deletion; `valueBytes` is the size of the tombstone's record. */
+  /** Records a deletion; `valueBytes` is the size of the tombstone's KeyValue. */
   deleted(slot: number, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
@@ -125,7 +132,7 @@ export class SpaceUsage {
     counters[row + Column.WrittenBytes]! += TOMBSTONE_BYTES + valueBytes;
   }
 
-  /** Counts a record at startup, in revision order. Call `added` before a key's first record. */
+  /** Counts a record at startup, in revision order. Call `addKey` before a key's first record. */
   restored(slot: number, tombstone: boolean, valueBytes: number): void {
     const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
@@ -181,9 +188,11 @@ export class SpaceUsage {
   }
 
   /**
-   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals` was
-   * captured at the start of the checkpoint, whereas the keys were copied later. The caller must
-   * therefore call `replayed` for each later record that the checkpointed keys already include.
+   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`, the
+   * result of `recordTotals`, was captured at the start of the checkpoint, whereas the keys were
+   * copied later. The caller must therefore call `countReplayedRecord` for each record that was
+   * written after `totals`, the result of `recordTotals`, was captured and that the checkpointed
+   * keys already include.
    */
   finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
     this.tree.load(tree);
@@ -212,12 +221,15 @@ export class SpaceUsage {
     if (tombstone) counters[row + Column.Tombstones]!++;
   }
 
-  /** Tracks these prefixes separately, replacing the previous call's prefixes. */
+  /**
+   * Protects the tree nodes of these prefixes from pruning, so that their usage is tracked
+   * separately. The prefixes of the previous call lose that protection.
+   */
   setProtectedPrefixes(prefixes: readonly string[]): void {
     this.tree.setProtectedPrefixes(prefixes, () => this.#prune());
   }
 
-  /** Returns the sum of a column over all prefixes. */
+  /** Returns the sum of one counter (a `Column` value) over all prefixes. */
   total(column: number): number {
     const { counters, idEnd } = this.tree;
     let sum = 0;
@@ -247,8 +259,9 @@ export class SpaceUsage {
   }
 
   /**
-   * Prunes the prefix tree, which takes a few milliseconds per million keys. Pruning is rare,
-   * because directories that were merged into their parents stay merged.
+   * Frees tree nodes by merging the smallest directories into their parents, and updates the cached
+   * node of every slot. This takes a few milliseconds per million keys. Pruning is rare, because
+   * directories that were merged into their parents stay merged.
    */
   #prune(): void {
     const moved = this.tree.prune();

@@ -1,13 +1,13 @@
-// Reads a bucket incrementally, because it may be large. For example, there may be a million
+// Reads a bbolt bucket incrementally, because it may be large. For example, there may be a million
 // leases.
 
 import type { Job } from "../../base/job.ts";
 import type { BucketName } from "../../storage/schema.ts";
 import type { RecordStore } from "./record-store.ts";
 
-/** Entry bytes per step: about 0.5 ms of decoding. */
+/** The number of bytes of entries to visit per step. Decoding them takes about 0.5 ms. */
 const STEP_BYTES = 50_000;
-/** The fixed cost per entry, in bytes of the step budget. */
+/** Each entry counts toward `STEP_BYTES` with this many bytes plus the size of its value. */
 const ENTRY_OVERHEAD_BYTES = 100;
 
 /** Returns the job that visits all entries of the bucket in key order. */

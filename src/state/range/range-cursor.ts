@@ -54,11 +54,17 @@ function scanLimitOf(view: RangeView): number {
 }
 
 // An incremental, index-only scan of a range at one revision. It applies the limit and the filters
-// and counts the total. Subclasses handle each selected key.
+// and counts the keys in the range. Subclasses handle each selected key.
 
-/** Scratch space for slots. It is used only within a step, so all scans share it. */
+/**
+ * Scratch space for slots (the numeric IDs of keys in the key index). It is used only within a
+ * step, so all scans share it.
+ */
 const slotScratch = new Uint32Array(1024);
-/** The number of key history nodes that cost about as much to walk as visiting one key. */
+/**
+ * Work is budgeted in units of one visited key. Walking this many nodes of a key's revision history
+ * costs about one unit.
+ */
 const NODES_PER_KEY_COST = 64;
 
 export abstract class KeyScan {
@@ -71,7 +77,9 @@ export abstract class KeyScan {
   readonly #to: string | undefined;
   /** The number of keys to select, or Infinity for all. */
   readonly #scanLimit: number;
-  /** True when the total is known and the scan may stop early. */
+  /**
+   * True if the number of keys in the range is known in advance, so the scan may stop at the limit.
+   */
   readonly #isTotalKnown: boolean;
   readonly #isKeyOrder: boolean;
   #selectedCount = 0;
@@ -176,7 +184,8 @@ export class KeysOnlyEncoder {
 
   /** Appends a KeyValue built from index data. The index does not store the lease. */
   push(kvs: KeyValueList, key: string, created: number, main: number, version: number): void {
-    // Stage the key's bytes after the output area, because the encoder needs them in a buffer.
+    // The encoder needs the key as bytes, so write it temporarily into the same buffer, after the
+    // space for the output.
     const start = this.#reserve(2 * key.length + OVERHEAD_BYTES);
     const target = this.#bytes;
     const keyStart = start + key.length + OVERHEAD_BYTES;
@@ -210,8 +219,8 @@ export class KeysOnlyEncoder {
   }
 }
 
-// Loads a batch of records in revision order, for page locality, and returns them in insertion
-// order. It can pause after any record, because values may be large.
+// Loads a batch of records in revision order, for page locality, and returns them in the order in
+// which they were added. It can pause after any record, because values may be large.
 
 /** The number of value bytes that cost about as much to read as visiting one key. */
 const BYTES_PER_COST_UNIT = 1024;
@@ -226,7 +235,10 @@ export class RecordLoader {
   readonly #mainRevisions: number[] = [];
   readonly #subRevisions: number[] = [];
   #count = 0;
-  /** Indexes in revision order, or undefined to load in insertion order. */
+  /**
+   * Positions in the arrays above, sorted by revision. If undefined, records are loaded in the
+   * order in which they were added.
+   */
   #sequence: number[] | undefined;
   #next = 0;
 
@@ -252,9 +264,9 @@ export class RecordLoader {
   }
 
   /**
-   * Loads records until `budget` is exhausted or a record is not cached. An infinite budget blocks
-   * on the disk instead. Returns the remaining budget, which is 0 if and only if some records are
-   * not loaded yet.
+   * Loads records until `budget` is exhausted or a record is not in the page cache. With an
+   * infinite budget, this method waits for the disk instead of stopping. Returns the remaining
+   * budget, which is 0 if and only if some records are not loaded yet.
    */
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
@@ -354,7 +366,7 @@ export class RangeCursor extends KeyScan {
     if (this.#keysOnlyEncoder === null) {
       this.#loader.add(slot, foundMain, foundSub);
       const { space } = this.mvcc;
-      // The index only knows the size of the newest record.
+      // Sizes are known only for each key's newest record, so older records add no weight.
       if (history.modRevision(slot) === foundMain)
         this.weight += space.sizeOf(slot) / BYTES_PER_COST_UNIT;
       return;

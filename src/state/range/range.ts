@@ -1,4 +1,5 @@
-// Executes RangeRequests against the MVCC store.
+// Executes RangeRequests against the MVCC store. These are the steps, and the files that implement
+// them:
 //
 //   scan    find each key's revision from the index, in key order         range-cursor.ts
 //   load    read the records without copying, interleaved with the scan   range-cursor.ts
@@ -20,7 +21,10 @@ import type { Mvcc } from "../mvcc/mvcc.ts";
 import { isKeyOrder, passesFilters, RangeCursor } from "./range-cursor.ts";
 import { SortedCursor } from "./sorted-cursor.ts";
 
-/** Fills `result` or returns an error. `view` has offsets into `bytes`. */
+/**
+ * Fills `result` or returns an error. `bytes` contains the encoded request, and `view` is the
+ * parsed request, whose key and range end are offsets into `bytes`.
+ */
 export function range(
   mvcc: Mvcc,
   bytes: Uint8Array,
@@ -74,7 +78,10 @@ export interface RangeReader {
    * `close` later.
    */
   step(budget: number): boolean;
-  /** Releases the pinned revision. No further steps are allowed. */
+  /**
+   * Releases the revision that the reader has protected from compaction. No further steps are
+   * allowed.
+   */
   close(): void;
   /** The size of the records that the reader holds in addition to the result. */
   readonly heldBytes?: number;

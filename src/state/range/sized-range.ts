@@ -1,12 +1,15 @@
-// A key-order range that can be streamed, so that a large response is never in memory as a whole.
-// gRPC needs the message size up front, so the range is read in two passes:
+// Encodes the response to a Range request in key order piece by piece, so that a large response is
+// never in memory as a whole. gRPC needs the message size up front, so the range is read in two
+// passes:
 //
-//   measure  scan the index to compute the key count, the encoded size and the total
+//   measure  scan the key index to compute the encoded size, the number of keys to return, and
+//            the response's `count`
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
 // Both passes read the same revision, which is pinned against compaction. Measuring rarely touches
-// the disk, because space accounting knows the size of each key's newest record. A record has to be
-// read only if its key has changed since the requested revision.
+// the disk, because the space usage statistics in memory (`Mvcc.space`) include the size of each
+// key's newest record. A record has to be read only if its key has changed since the requested
+// revision.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
@@ -19,7 +22,10 @@ import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
 
-/** Scratch space. It is used only within a call, so all ranges share it. */
+/**
+ * Scratch space. It is used only within a call, so all ranges share it. A slot is the integer that
+ * identifies a key in the key index (key-index.ts).
+ */
 const slots = new Uint32Array(MAX_COPIES);
 const copies = new RecordCopies();
 /** The slot of each record in `copies`. */
@@ -61,7 +67,7 @@ export class SizedRange {
 
   /**
    * The caller must have checked the revision with `Mvcc.revisionError`. `onRevoked` is called when
-   * a snapshot is about to replace the store, and must call `close`.
+   * a Raft snapshot is about to replace the store. That callback must call `close`.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onRevoked: () => void) {
     this.#mvcc = mvcc;
@@ -167,7 +173,10 @@ export class SizedRange {
     }
   }
 
-  /** Lays out the next KeyValues in `copies` and returns their total size. */
+  /**
+   * Assigns the next KeyValues their positions in `copies.bytes`, and returns their total size.
+   * `copyRecords` copies the stored records to those positions afterward.
+   */
   #listCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
     const count = index.collect(this.#from!, this.#to, slots, this.#keysFor(maxBytes));
@@ -201,7 +210,10 @@ export class SizedRange {
     this.#mvcc.pins.revocable.delete(this.#onRevoked);
   }
 
-  /** Reports whether the key matches, and leaves its revision in the history's `found*` fields. */
+  /**
+   * Reports whether the key exists at the requested revision and passes the request's filters.
+   * Leaves the revision that it found in the `found*` fields of `index.history`.
+   */
   #find(slot: number): boolean {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return false;
@@ -224,7 +236,7 @@ export class SizedRange {
   }
 
   /**
-   * Returns the encoded size of the KeyValue whose revision is in the history's `found*` fields.
+   * Returns the encoded size of the KeyValue that the last `history.find` found.
    */
   #sizeOf(slot: number): number {
     const { index, space, records } = this.#mvcc;

@@ -148,7 +148,10 @@ export class SortedCursor extends KeyScan {
     return new IncrementalSort(selection.count, compare, budget);
   }
 
-  /** Maps an index in the response to the key's position in the selection. */
+  /**
+   * Maps an index in the response to the key's position in `#selection`. There is no sorter for
+   * descending key order, which is simply the scan order reversed.
+   */
   #positionOf(index: number): number {
     return this.#sorter === null ? this.#selection.count - 1 - index : this.#sorter.order[index]!;
   }
@@ -217,7 +220,10 @@ class Selection {
   count = 0;
   readonly #blocks: KeyBlock[] = [];
 
-  /** Appends a key. `rank` is the number to sort by; a sort by value ignores it. */
+  /**
+   * Appends a key. `slot` is its ID in the key index, and `main` and `sub` are its revision. `rank`
+   * is the number to sort by; a sort by value ignores it.
+   */
   push(slot: number, main: number, sub: number, rank: number): void {
     const at = this.count++;
     if (at >>> BLOCK_BITS === this.#blocks.length) {
@@ -298,9 +304,10 @@ class TopKSelect implements Job {
   }
 }
 
-// Records to sort by value, using abbreviated keys. A value's head is the six bytes after the
-// prefix shared by all values, packed into an order-preserving number. Most comparisons need only
-// the heads, which are contiguous in memory, whereas the values are scattered.
+// The records of a range that is sorted by value. To speed up comparisons, each value is
+// abbreviated to a head: the six bytes after the prefix shared by all values, packed into an
+// order-preserving number. Most comparisons need only the heads, which are contiguous in memory,
+// whereas the values are scattered.
 
 const HEAD_BYTES = 6;
 /** The number of bytes that cost about as much to compare as one move in the sort. */
@@ -393,7 +400,10 @@ class ValueColumn {
     return head;
   }
 
-  /** Breaks a tie on the full suffix, because heads cannot distinguish padding from zero bytes. */
+  /**
+   * Compares two values whose heads are equal. It includes the bytes of the heads again, because a
+   * short value's head is padded with zeros, which look the same as real zero bytes.
+   */
   #compareRest(a: number, b: number, budget: StepBudget): number {
     const restA = this.#restOf(a);
     const restB = this.#restOf(b);

@@ -4,9 +4,10 @@
 //
 //   TxnRequest   compare … │ success: put, txn{ compare …, success: range, put }, delete │ …
 //   plan                       put  txn  range  put  delete
-//                                   └─ ends ────────┘ index after its last operation
+//                                   └───────────────┘ `ends` of txn: index after its last operation
 //
-// Planning is incremental, and the flat list lets the later phases pause without recursion.
+// Planning runs in short steps. Because the list is flat, the code that executes it needs no
+// recursion and can also pause between operations.
 
 import type { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -27,13 +28,16 @@ const MAX_OP_FIELD = OpField.Txn;
 
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
-/** Parser state for one open transaction. */
+/** Parser state for a transaction that is still being planned. */
 interface Frame {
   readonly start: number;
   readonly end: number;
   at: number;
   holds: boolean;
-  /** The tag of the branch taken, or 0 in the first pass, which evaluates all compares. */
+  /**
+   * Each transaction is read twice. This is 0 in the first pass, which evaluates the compares. In
+   * the second pass, which collects the operations, it is the protobuf tag of the branch taken.
+   */
   takenTag: number;
   /** This transaction's index in the list of operations, or -1 for the outermost transaction. */
   readonly opIndex: number;
@@ -43,6 +47,7 @@ interface Frame {
 export class TxnPlan implements Job {
   /** True if all compares of the outermost transaction hold. */
   succeeded = false;
+  /** The `OpField` of each operation. */
   readonly fields: number[] = [];
   /**
    * Operation i is `bytes[starts[i] … ends[i])`. For a nested transaction, `starts[i]` is instead 1
@@ -57,7 +62,7 @@ export class TxnPlan implements Job {
   #frame: Frame | null;
   #compare: CompareJob | null = null;
 
-  /** Plans the TxnRequest `bytes[start … end)`, with compares evaluated at the revision. */
+  /** Plans the TxnRequest `bytes[start … end)`, with compares evaluated at `revision`. */
   constructor(mvcc: Mvcc, bytes: Uint8Array, start: number, end: number, revision: number) {
     this.#mvcc = mvcc;
     this.#bytes = bytes;
@@ -395,12 +400,18 @@ function holdsForMissing(compare: CompareView): boolean {
   return matchesOperator(compare, compareTarget(compare, 0, 0, 0));
 }
 
-/** Reports whether the compare needs the stored record because the index lacks its target. */
+/**
+ * Reports whether the compare needs the stored record because the in-memory key index does not hold
+ * the compared field.
+ */
 function needsRecord({ target }: CompareView): boolean {
   return target === CompareTarget.VALUE || target === CompareTarget.LEASE;
 }
 
-/** Evaluates a compare for the revision in the history's `found*` fields. */
+/**
+ * Evaluates a compare for one key. `slot` is the key's ID in the key index. The caller must first
+ * call `history.find`, which leaves the key's revision in the history's `found*` fields.
+ */
 function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint8Array): boolean {
   const { target } = compare;
   const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;

@@ -2,11 +2,16 @@
 // API layer adds. As in etcd, each inner response has a header with only the revision, and a nested
 // transaction has an empty header.
 //
-//   ops          put  txn  range  put  delete      nested operations follow their transaction
-//   TxnResponse  put  txn{ range  put} delete      no field follows a transaction's operations
+// `TxnResult.ops` is a flat list, in which a nested transaction is followed by its own operations.
+// The encoding has the same order, because `responses` is the last field of a TxnResponse. In this
+// example, the range and the second put are nested:
+//
+//   ops          put  txn  range  put  delete
+//   TxnResponse  put  txn{ range  put} delete
 //
 // Sizes are computed from the last operation to the first, and bytes are written from the first to
-// the last. Neither pass recurses, so both can pause.
+// the last. Neither pass recurses, so both can stop at any operation and resume in a later
+// event-loop iteration.
 
 import type { Job } from "../../base/job.ts";
 import {
@@ -20,17 +25,15 @@ import type { KeyValueList } from "../mvcc/key-value-list.ts";
 import type { RangeResult } from "../range/range.ts";
 
 export class OpResult {
-  /** An `OpField` value. */
+  /** The operation's type, as an `OpField` value: its field number in RequestOp and ResponseOp. */
   readonly field: number;
   revision = 0;
   deleted = 0;
   range: RangeResult | null = null;
   previous: KeyValueList | null = null;
-  /**
-   * For a nested transaction: whether its compares succeeded, and the index after its last
-   * operation.
-   */
+  /** For a nested transaction: whether its compares succeeded. */
   succeeded = false;
+  /** For a nested transaction: the index in `TxnResult.ops` after its last operation. */
   end = 0;
   /** The encoded size of the response inside its ResponseOp. Set by `sizeTxnOps`. */
   sizeBytes = 0;
@@ -93,12 +96,18 @@ function sizeTxnOps({ ops }: TxnResult, from: number, to: number): number {
   return visited;
 }
 
-/** Returns the size of TxnResponse fields 2 and 3. All operations must already have sizes. */
+/**
+ * Returns the size of the TxnResponse fields `succeeded` and `responses`. All operations must
+ * already have sizes.
+ */
 function sizeTxnFields({ ops, succeeded }: TxnResult): number {
   return sizeBranch(ops, succeeded, 0, ops.length);
 }
 
-/** Writes TxnResponse fields 2 and 3 in one step. Returns the offset after them. */
+/**
+ * Writes the TxnResponse fields `succeeded` and `responses` in one step. Returns the offset after
+ * them.
+ */
 export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): number {
   let offset = writeSucceeded(txn.succeeded, target, at);
   for (const op of txn.ops) {
@@ -209,7 +218,10 @@ function writeOpTail({ range }: OpResult, target: Uint8Array, at: number): numbe
 /** Operations and KeyValues per step: about 0.25 ms. */
 const STEP_ITEMS = 2048;
 const CHUNK_BYTES = 128 << 10;
-/** Slack at the end of a chunk, enough for an operation's head and tail and a KeyValue's head. */
+/**
+ * Extra space at the end of a chunk. It is enough for the output of `writeOpHead`, `writeOpTail`
+ * and `writeKeyValueHead`.
+ */
 const SPARE_BYTES = 128;
 
 const EMPTY = new Uint8Array(0);
@@ -224,8 +236,9 @@ export class TxnResponseEncoder implements Job {
   /** The chunk being filled, and its write offset. */
   #chunk = EMPTY;
   #end = 0;
-  /** The next operation and KeyValue to write. -1 means that the head is not written yet. */
+  /** The index of the next operation to write, or -1 if `succeeded` is not written yet. */
   #op = -1;
+  /** The index of that operation's next KeyValue, or -1 before `writeOpHead` is called for it. */
   #keyValue = -1;
 
   constructor(txn: TxnResult) {
@@ -298,7 +311,8 @@ export class TxnResponseEncoder implements Job {
       this.#end = copyRange(this.#chunk, this.#end, buffers[at]!, start, end);
       return;
     }
-    // Records are immutable, so a large record can be referenced instead of copied.
+    // The KeyValue does not fit into the current chunk. Its bytes are immutable, so they can become
+    // a chunk of their own without being copied.
     this.#finishChunk();
     this.chunks.push(buffers[at]!.subarray(start, end));
     this.#startChunk();

@@ -31,14 +31,17 @@ import { OpResult, TxnResult } from "./txn-result.ts";
 /** Reports whether a lease with this ID exists. */
 type LeaseExists = (lease: bigint) => boolean;
 
-/** Keys that a range reads per step: about 1 ms from cold pages. */
+/**
+ * The number of keys that a range operation reads per step. That takes about 1 ms if their pages
+ * are not cached.
+ */
 const RANGE_KEYS_PER_STEP = 256;
 
 const put = new PutView();
 /**
- * The maximum total size of the ranges in a transaction. A transaction that exceeds it skips its
- * remaining ranges, and its response is not sent. Without a limit, a transaction could read the
- * whole store 128 times, or more with nesting.
+ * The maximum total size of the results of a transaction's range operations. A transaction that
+ * exceeds it skips its remaining range operations, and its response is not sent. Without a limit, a
+ * transaction could read the whole store 128 times, or more with nesting.
  */
 export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
@@ -47,7 +50,7 @@ const deletion = new DeleteView();
 const oldKeyValue = new KeyValueView();
 
 export interface TxnOptions {
-  /** True if a client is waiting for the response. Otherwise ranges are skipped. */
+  /** True if a client is waiting for the response. Otherwise range operations are skipped. */
   readonly isAwaited: boolean;
   /**
    * True if all operations are ranges. Such a transaction reads at a single revision and does not
@@ -73,7 +76,7 @@ export class TxnJob implements Job {
   /** The range in progress, if it takes several steps. */
   #range: RangeJob | null = null;
   #delete: DeleteJob | null = null;
-  /** The size of the ranges that were read completely. */
+  /** The total size of the results of the range operations that have finished. */
   #readBytes = 0;
 
   constructor(
@@ -121,7 +124,10 @@ export class TxnJob implements Job {
     this.#range?.close();
   }
 
-  /** Checks operations of the plan. Returns undefined if some are not checked yet. */
+  /**
+   * Checks the next batch of operations. Returns the first error, null if all operations of the
+   * plan are valid, or undefined if more operations remain to be checked.
+   */
   #check(): RpcError | null | undefined {
     const { fields } = this.#plan;
     const end = Math.min(fields.length, this.#at + this.#mvcc.sliceKeys);
@@ -203,7 +209,9 @@ export class TxnJob implements Job {
     return true;
   }
 
-  /** Executes an operation. Returns false if it needs further steps. */
+  /**
+   * Executes an operation. Returns false if it needs further steps. `at` is its index in the plan.
+   */
   #executeOp(op: OpResult, at: number): boolean {
     const mvcc = this.#mvcc;
     const bytes = this.#bytes;
@@ -232,6 +240,8 @@ export class TxnJob implements Job {
         op.revision = mvcc.readRevision;
         return true;
       case OpField.Txn:
+        // For a nested transaction, the plan stores no byte offsets. `starts` is 1 if its compares
+        // succeeded, and `ends` is the index after its last operation.
         op.succeeded = starts[at] === 1;
         op.end = ends[at]!;
         return true;
@@ -241,7 +251,10 @@ export class TxnJob implements Job {
     }
   }
 
-  /** Defers the current operation to the next step. */
+  /**
+   * Retries the current operation in the next step, because a record that it needs must first be
+   * read from disk.
+   */
   #postpone(): false {
     (this.result as TxnResult).ops.pop();
     this.#at--;
@@ -256,6 +269,7 @@ export class TxnJob implements Job {
     op.revision = newestRevision;
     if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
       const { range } = op;
+      // `attempt` returns false instead of blocking if the record must be read from disk.
       if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, newestRevision)))
         return true;
     }

@@ -1,16 +1,18 @@
 // Catches up unsynced watchers by reading history from the store, like etcd's syncWatchers.
 //
 // Scheduling is round-robin. A round takes the unsynced watchers whose streams are not blocked,
-// sorts them by revision, and gives each a slice of history. No watcher has to wait for another
-// that is far behind, and watchers at nearby revisions share a single read.
+// sorts them by revision, and gives each a slice of history (a limited range of consecutive
+// revisions). No watcher has to wait for another that is far behind, and watchers at nearby
+// revisions share a single read.
 //
-//   nextRevision   17   17   18 │ 9000 9002 │ 500000            one round, three slices
+//   nextRevision   17   17   18 │ 9000 9002 │ 500000            one round with six watchers
 //                  └─ slice 1 ──┘ └slice 2─┘ └slice 3┘
 //
-// A slice ends at the first revision boundary after 1000 records or 1 MiB of events. A slice serves
-// only as many watchers as fit in one step's budget, so it is usually read and sent before any new
-// revision is applied. A watcher that reaches the current revision becomes synced. A watcher whose
-// next revision has been compacted is canceled.
+// A slice ends at the first revision boundary after 1000 records or 1 MiB of events. Its records
+// are passed to a `FanOut`, which matches them to watchers and sends the events. A slice serves
+// only as many watchers as one call to `step` can send to (`stepCost`), so it is usually read and
+// sent before any new revision is applied. A watcher that reaches the current revision becomes
+// synced. A watcher whose next revision has been compacted is canceled.
 //
 // As in etcd, a catch-up response's header carries the store's current revision, which shows
 // clients how far behind they are. Only a progress notification guarantees that all events up to
@@ -39,6 +41,7 @@ const ROUND_WATCHERS = 10_000;
 
 /** A slice that is being sent. */
 interface Slice {
+  /** The watchers that receive this slice. */
   readonly members: readonly Watcher[];
   readonly throughRevision: number;
 }
@@ -121,7 +124,10 @@ export class CatchUp implements DeliveryGate {
     while (this.#at > 0 && this.#round[this.#at - 1]!.nextRevision > through + 1) this.#at--;
   }
 
-  /** Returns the watchers of the next slice, in a new index. */
+  /**
+   * Returns the watchers of the next slice, and gives the fan-out a new `WatcherIndex` that
+   * contains only them.
+   */
   #nextSliceWatchers(): readonly Watcher[] {
     if (this.#at === this.#round.length) this.#beginRound();
     const members = this.#takeWatchers();
@@ -174,7 +180,10 @@ export class CatchUp implements DeliveryGate {
     this.#largeRevisions.push(large);
   }
 
-  /** Implements `DeliveryGate`. A watcher with a blocked stream stays at `revision`. */
+  /**
+   * Implements `DeliveryGate`. If the watcher's stream is blocked, the watcher leaves this slice
+   * and later resumes at `revision`.
+   */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canSend(watcher)) return true;
     watcher.nextRevision = revision;
@@ -200,7 +209,8 @@ export class CatchUp implements DeliveryGate {
   *#unsyncedWatchers(): Iterator<Watcher> {
     for (const stream of this.ready) {
       for (const watcher of stream.watchers.values()) {
-        // An unsynced watcher that has a group is waiting for a `LargeRevision`, so skip it.
+        // A watcher has a `group` while it is in a `WatcherIndex`. For an unsynced watcher, this
+        // means that it is waiting for a `LargeRevision`, so skip it.
         if (watcher.state === "unsynced" && watcher.group === null) yield watcher;
       }
     }
@@ -250,7 +260,8 @@ export class CatchUp implements DeliveryGate {
     this.#isBeforeLargeRevision = false;
     const { currentRevision } = this.#mvcc;
     const visit: RecordVisitor = (main, _sub, tombstone, bytes, start, end) => {
-      // A paused transaction has already written records, which watchers must not see yet.
+      // A large transaction that is paused between its steps has already written records, which
+      // watchers must not see yet.
       if (main > currentRevision) return false;
       if (main !== last) {
         if (records >= sliceRecords || bytesRead >= sliceBytes) {
@@ -274,7 +285,8 @@ export class CatchUp implements DeliveryGate {
     const store = this.#mvcc.records;
     const isRead = store.attempt(() => store.scanRecords(from, 0, visit));
     if (this.#isBeforeLargeRevision || !isRead) {
-      // The last revision may be incomplete.
+      // The scan stopped at a large revision or a cache miss, so it may have read only part of the
+      // last revision. Discard that revision's events.
       isPartial = true;
       if (last >= from) fanOut.discard(last--);
     }
@@ -296,9 +308,10 @@ export class CatchUp implements DeliveryGate {
 }
 
 // Reads a revision that is too large for one step, such as the deletion of a million keys. Its
-// events are encoded incrementally, once per watcher group, into shared chunks. Clients must
-// receive a revision atomically, so nothing is sent until the last chunk is complete. Each watcher
-// then gets one response, or a series of fragments that split at chunk boundaries.
+// events are encoded incrementally, once per group of watchers with the same range and options,
+// into chunks that the group shares. Clients must receive a revision atomically, so nothing is sent
+// until the last chunk is complete. Each watcher then gets one response, or a series of fragments
+// that split at chunk boundaries.
 
 class LargeRevision {
   readonly revision: number;
@@ -322,7 +335,8 @@ class LargeRevision {
     this.#fanOut = new FanOut(mvcc, limits);
     this.#fanOut.index = this.#index;
     for (const watcher of members) this.#index.add(watcher, revision);
-    // Pin this revision and the one before it, because events may have previous KeyValues.
+    // Protect this revision from compaction, and also the one before it, because events may include
+    // the previous KeyValue.
     mvcc.pins.add(revision - 1);
     mvcc.pins.revocable.add(this.close);
   }
@@ -405,7 +419,8 @@ class LargeRevision {
     const { pins } = this.#mvcc;
     pins.remove(this.revision - 1);
     pins.revocable.delete(this.close);
-    // The watchers before `#next` were already removed, and may have joined another group since.
+    // The watchers before `#next` were already removed from the index, and may have joined another
+    // group since.
     for (; this.#next < this.members.length; this.#next++) {
       this.#index.remove(this.members[this.#next]!);
     }

@@ -2,7 +2,7 @@
 // watcher-index.ts). For a group with several watchers, a small response is encoded once as a
 // template, and each watcher gets a copy with its own watch ID patched in.
 //
-//   │ header: the same for all │ 0x10 id │ events: the same for the group │
+//   │ header (shared) │ watch_id field (differs per watcher) │ events (shared) │
 
 import { BufferPool } from "../../base/buffer-pool.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
@@ -20,11 +20,14 @@ import { type Watcher, type WatchLimits, type WatchSink, WRITE_COST } from "./wa
 const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
 const FRAGMENT_BYTES = 2;
-/** The number of bytes that take about as long to copy as the fixed work for a small response. */
+/**
+ * The cost of sending is measured in units of one small response. Copying this many bytes takes
+ * about as long as one unit.
+ */
 const BYTES_PER_COST_UNIT = 512;
 /**
- * A response at an offset below this value starts a new output buffer, and therefore costs a socket
- * write.
+ * If a response is written at a buffer offset below this value, we assume that it is the first in a
+ * new output buffer, and add the cost of a socket write to its cost.
  */
 const NEW_BUFFER_OFFSET = 64;
 
@@ -62,7 +65,11 @@ export class EventSender {
     this.#limits = deps.limits;
   }
 
-  /** Selects the events for `sendTo`: the batch entries listed in `eventIndexes[from … to)`. */
+  /**
+   * Selects the events for `sendTo`: the batch entries listed in `eventIndexes[from … to)`.
+   * `column` locates their encoded bytes, either with or without prev_kv. `isShared` is true if
+   * several watchers will receive them.
+   */
   prepare(
     batch: EventBatch,
     column: EncodedColumn,
@@ -88,7 +95,10 @@ export class EventSender {
     this.#templates.length = 0;
   }
 
-  /** Sends the prepared response and returns its cost. See `WatchLimits.stepCost`. */
+  /**
+   * Sends the prepared response and returns an estimate of the work, in units of one small
+   * response. See `WatchLimits.stepCost`.
+   */
   sendTo(watcher: Watcher): number {
     const { sink } = watcher.stream;
     const idSize = sizeOfId(watcher.id);
@@ -239,14 +249,15 @@ function sizeOfId(id: number): number {
   return id === 0 ? 0 : 1 + sizeNumber(id);
 }
 
-// A batch of events awaiting delivery, stored as columns of views into the store's records. Each
-// event is encoded lazily as WatchResponse field 11, and the bytes are shared by all its watchers.
+// A batch of events awaiting delivery, stored as parallel arrays that point into the store's
+// records. Each event is encoded lazily as an element of `WatchResponse.events`, and the bytes are
+// shared by all its watchers.
 //
-//   WatchResponse.events, of a put:            0x5a length │ 0x12 length KeyValue │ 0x1a len prev
-//                         of a deletion: 0x5a length │ 08 01 │ 0x12 length key 18 mod │ 0x1a …
+//   put:      EVENTS_TAG, length │ kv (the stored KeyValue)               │ prev_kv (optional)
+//   deletion: EVENTS_TAG, length │ type = DELETE │ kv (key, mod_revision) │ prev_kv (optional)
 //
-// An event has at most two encodings, without and with prev_kv. They are appended to an arena, so
-// one group's events are usually contiguous.
+// An event has at most two encodings, without and with prev_kv. They are appended to one buffer
+// (the arena), so one watcher group's events are usually contiguous.
 
 const EVENTS_TAG = (11 << 3) | 2;
 const TYPE_TAG = 1 << 3;
@@ -258,12 +269,15 @@ const MOD_REVISION_TAG = 3 << 3;
 const ARENA_BYTES = 64 * 1024;
 const largerArenas = new BufferPool();
 /**
- * The maximum number of stale references to small records that `clear` leaves for the next batch to
- * overwrite.
+ * If a batch has at most this many events and its records are small, `clear` keeps the references
+ * to the records, and the next batch overwrites them.
  */
 const MAX_STALE_REFS = 64;
 
-/** Positions of the encoded events in the arena; -1 means not encoded yet. */
+/**
+ * The arena offsets of one encoding (with or without prev_kv) of each event, by event index. A
+ * start of -1 means that the event is not encoded yet.
+ */
 class EncodedColumn {
   readonly starts: number[] = [];
   readonly ends: number[] = [];
@@ -436,8 +450,9 @@ const MAX_RETAINED_BYTES = 16 * 1024 * 1024;
 export class PreviousRecordCache {
   readonly #entries = new Map<string, CacheEntry>();
   #throughRevision = 0;
-  /** The total size of the buffers that cached records refer to, and the most recent buffer. */
+  /** The total size of the buffers that cached records refer to. */
   #retainedBytes = 0;
+  /** The buffer that was last added to `#retainedBytes`, so that it is counted only once. */
   #lastBytes: Uint8Array | undefined;
 
   clear(): void {

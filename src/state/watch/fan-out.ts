@@ -1,13 +1,14 @@
 // Fans events out to watchers. Watchers with the same range and options form a group (see
 // watcher-index.ts). `offer` matches an event against the groups, and adds the event to the batch
-// if any group wants it. `deliver` then sends each group its events. Synced and unsynced watchers
-// use separate instances.
+// if any group wants it. `deliver` then sends each group its events. Watchers that are up to date
+// (synced) and watchers that are catching up from history (unsynced) use separate `FanOut`
+// instances.
 //
 // A response always contains whole revisions. Small revisions are batched, because one response
 // with 50 events is cheaper for a client than 50 responses.
 //
-// A delivery may span several calls. In between, watchers may leave, but none may join and no event
-// may be offered.
+// A delivery may take several calls to `deliver`. Between those calls, watchers may leave, but none
+// may join and no event may be offered.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { EventBatch, type EventSender, type PreviousRecordCache } from "./event-sender.ts";
@@ -32,8 +33,8 @@ export class FanOut {
   /** The groups that have pending events. */
   #dirty: WatcherGroup[] = [];
   /**
-   * The delivery cursor: the index of the current group in `#dirty`, and the range of that group's
-   * `pending` events that the current response contains.
+   * The delivery cursor: the index of the current group in `#pendingGroups`, and the range of
+   * that group's `pending` events that the current response contains.
    */
   #at = 0;
   #from = 0;
@@ -66,7 +67,8 @@ export class FanOut {
   }
 
   /**
-   * Returns true if any watcher wants the event. `previousCache` speeds up prev_kv lookups.
+   * Adds the event to the pending events of each group that wants it, and returns true if there is
+   * such a group. `previousCache` speeds up prev_kv lookups.
    */
   offer(
     revision: number,
@@ -93,9 +95,10 @@ export class FanOut {
   }
 
   /**
-   * Sends pending events until `budget` is exhausted, and returns the remaining budget. Call it
-   * again until `isEmpty`. Each response header carries `headerRevision`, or the revision of the
-   * response's last event if `headerRevision` is 0.
+   * Sends pending events until `budget` is exhausted, and returns the remaining budget. The budget
+   * is an amount of work, in the units of `WatchLimits.stepCost`. Call it again until `isEmpty`.
+   * Each response header carries `headerRevision`, or the revision of the response's last event if
+   * `headerRevision` is 0.
    */
   deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
     const dirty = this.#dirty;
@@ -128,8 +131,8 @@ export class FanOut {
 
   /**
    * Encodes the pending events into immutable chunks instead of sending them. A chunk is at most
-   * `chunkBytes` unless it holds a single event. The events stay pending if a previous KeyValue is
-   * not cached.
+   * `chunkBytes` unless it holds a single event. If an event's prev_kv would have to be read from
+   * disk, this method produces no chunks and all events stay pending.
    */
   encode(
     chunkBytes: number,
@@ -189,7 +192,8 @@ export class FanOut {
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
-        // Loading a previous KeyValue may miss the cache.
+        // If an event's prev_kv is not cached, `attempt` aborts instead of blocking on the disk.
+        // `#to` then stays unchanged, and a later call tries again.
         this.#records.attempt(() => {
           this.#to = this.#endOfResponse(group, from);
         });

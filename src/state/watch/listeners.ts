@@ -1,6 +1,7 @@
 // In-process subscriptions to key changes, used by the Lock and Election services. Thousands of
-// clients may observe one election, so listeners are called incrementally. If the queue overflows,
-// its events are dropped and all listeners are told to re-read their keys.
+// clients may observe one election, so events are queued, and each `step` calls only a few
+// listeners. If the queue overflows, its events are dropped and all listeners are told to re-read
+// their keys.
 
 import { IntervalTree } from "../../base/interval-tree.ts";
 
@@ -8,7 +9,7 @@ export interface KeyEvent {
   readonly key: string;
   readonly revision: number;
   readonly tombstone: boolean;
-  /** The record: a KeyValue, with only the key for a tombstone. */
+  /** `bytes[start, end)` is the encoded KeyValue. For a tombstone, it contains only the key. */
   readonly bytes: Uint8Array;
   readonly start: number;
   readonly end: number;
@@ -17,7 +18,10 @@ export interface KeyEvent {
 /** A null event means that events may have been missed, so the listener must re-read its keys. */
 export type KeyListener = (event: KeyEvent | null) => void;
 
-/** Listeners called per step. Each may search a lock's queue, which takes under a millisecond. */
+/**
+ * Listeners called per step. Each may search the keys of the clients that wait for a lock, which
+ * takes under a millisecond.
+ */
 const CALLS_PER_STEP = 16;
 /** The maximum length of the notification queue. */
 const MAX_QUEUED_EVENTS = 10_000;

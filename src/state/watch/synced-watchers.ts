@@ -1,6 +1,8 @@
-// Delivers changes to synced watchers. Sending one change to 100,000 watchers takes about 500 ms,
-// so delivery is incremental. Changes applied in the meantime are queued, which keeps the watchers
-// synced.
+// Delivers changes to synced watchers. As in etcd, a synced watcher receives changes as they are
+// applied, while an unsynced watcher has to catch up by reading history. Sending one change to
+// 100,000 watchers takes about 500 ms, so delivery is incremental. Changes applied in the meantime
+// are queued, which keeps the watchers synced. The fan-out matches events to watchers and sends the
+// responses.
 //
 //   changes ─ usually ───────────────► fan-out ──► responses, a few thousand per step
 //      └───── during a delivery ─► queue ──┘ ▲
@@ -42,7 +44,7 @@ export class SyncedWatchers implements DeliveryGate {
   readonly #hooks: SyncedHooks;
   readonly #fanOut: FanOut;
   readonly #future = new FutureWatchers();
-  /** During a delivery: the fan-out has been offered everything up to this revision. */
+  /** During a delivery: all events up to this revision have been passed to the fan-out. */
   #offeredRevision = 0;
   #queue: KeyEvent[] = [];
   #queueAt = 0;
@@ -70,7 +72,9 @@ export class SyncedWatchers implements DeliveryGate {
     return this.#fanOut.count;
   }
 
-  /** True when events are pending and more may be added before they must be delivered. */
+  /**
+   * True if events are pending, but the caller may postpone `flush` to batch more events with them.
+   */
   get canDeferFlush(): boolean {
     const { isEmpty, isFull } = this.#fanOut;
     return !isEmpty && !isFull && this.#firstDroppedRevision === 0 && !this.isDelivering;
@@ -170,7 +174,10 @@ export class SyncedWatchers implements DeliveryGate {
     }
   }
 
-  /** Implements `DeliveryGate`. A watcher with a blocked stream becomes unsynced. */
+  /**
+   * Implements `DeliveryGate`. Returns true if a response may be sent to the watcher. If the
+   * watcher's stream is blocked, marks the watcher unsynced and returns false.
+   */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canSend(watcher)) return true;
     this.#fanOut.index.remove(watcher);
@@ -196,7 +203,11 @@ export class SyncedWatchers implements DeliveryGate {
       : this.#mvcc.currentRevision;
   }
 
-  /** Admits the future watchers whose start revision is next. Returns the remaining budget. */
+  /**
+   * Turns the future watchers whose start revision is delivered next into synced watchers. Those
+   * whose start revision has already passed become unsynced. Returns what is left of `budget`, the
+   * amount of work allowed in this step.
+   */
   #admitFuture(budget: number): number {
     let left = budget;
     const next = this.#offeredRevision + 1;
@@ -230,8 +241,8 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /**
-   * Moves whole revisions from the queue to the fan-out, until a response is full or a future
-   * watcher is due. Returns the number of events moved.
+   * Moves whole revisions from the queue to the fan-out, until the fan-out is full or the start
+   * revision of a future watcher is reached. Returns the number of events moved.
    */
   #offerQueued(): number {
     const firstAt = this.#queueAt;
@@ -300,8 +311,8 @@ class FutureWatchers {
   }
 
   /**
-   * Called for each canceled watcher. The watcher stays in the heap until it is due or the heap is
-   * purged.
+   * Called for each canceled watcher. The watcher stays in the heap until `takeDue` reaches it or
+   * the heap is purged.
    */
   noteCanceled(): void {
     const isMany = ++this.#canceledCount > MAX_CANCELED_IN_HEAP;

@@ -11,8 +11,9 @@
 // when its stream exceeds its byte budget because the client is not reading.
 //
 // Each watcher receives every matching event exactly once and in revision order, or is canceled
-// because its next revision was compacted. Stream queues are bounded and large fan-outs are
-// incremental, so watchers never block apply.
+// because its next revision was compacted. The output queue of each stream is bounded, and events
+// for many watchers are delivered in several steps, so watchers never block the applying of Raft
+// entries.
 
 import { assert } from "../../base/assert.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
@@ -150,7 +151,7 @@ export class WatchableStore {
     this.#deps.onWork();
   }
 
-  /** Removes one step's worth of watchers from closed streams. */
+  /** Removes up to `limits.stepCost` watchers from closed streams. */
   #removeClosed(): void {
     let left = this.limits.stepCost;
     for (const stream of this.#closed) {
@@ -207,13 +208,20 @@ export class WatchableStore {
     return true;
   }
 
-  /** Calls `listener` for each future event in [from, to). Returns an unsubscribe function. */
+  /**
+   * Calls `listener`, an in-process subscriber such as the Lock service, for each future event on a
+   * key in [from, to), or on the single key `from` if `to` equals it. Returns an unsubscribe
+   * function.
+   */
   listen(from: string, to: string | undefined, listener: KeyListener): () => void {
     this.flush();
     return this.#listeners.add(from, to, listener);
   }
 
-  /** Receives the changes of a transaction from the store, before its revision is current. */
+  /**
+   * Called by the MVCC store with a transaction's changes, before the store advances its current
+   * revision to that transaction's revision.
+   */
   onChanges(changes: TxnChanges): void {
     this.#synced.offer(changes);
     if (this.#listeners.isEmpty) return;
@@ -253,8 +261,9 @@ export class WatchableStore {
   }
 
   /**
-   * Delivers the pending events. Call it after each batch of entries. If there are too many
-   * watchers for one step, `isDelivering` stays true until `continueDelivery` has sent the rest.
+   * Delivers the pending events. Call it after applying each batch of Raft entries. If there are
+   * too many watchers for one step, `isDelivering` stays true until `continueDelivery` has sent the
+   * rest.
    */
   flush(): void {
     if (!this.isDelivering) {
@@ -264,12 +273,12 @@ export class WatchableStore {
     this.#serveListeners();
   }
 
-  /** Continues a delivery for a few milliseconds. */
+  /** Spends a few milliseconds sending events that `flush` could not send in one step. */
   continueDelivery(): void {
     this.#synced.step();
   }
 
-  /** Calls some of the notified listeners. Returns true when none are left. */
+  /** Calls some of the listeners that have pending events. Returns true when none are left. */
   callListeners(): boolean {
     this.#listeners.step();
     this.hasPendingListeners = this.#listeners.hasPending;
@@ -282,8 +291,8 @@ export class WatchableStore {
   }
 
   /**
-   * Called after a snapshot has replaced the store. Watchers that were synced at revision `before`
-   * catch up on the missed events from history.
+   * Called after a snapshot has replaced the store. `before` is the old store's revision. Watchers
+   * that were synced at that revision catch up on the missed events from history.
    */
   replaced(before: number): void {
     if (this.revision > before) this.#synced.replaced(before);
@@ -292,7 +301,9 @@ export class WatchableStore {
     this.flush();
   }
 
-  /** Removes watchers of closed streams, or sends a slice of history to unsynced watchers. */
+  /**
+   * Removes watchers of closed streams, or sends the next part of the history to unsynced watchers.
+   */
   step(): void {
     if (this.#closed.size > 0) {
       this.#removeClosed();

@@ -24,9 +24,15 @@ export class WatcherGroup {
   readonly since: number;
   members: Watcher[] = noMembers;
   next: WatcherGroup | null = null;
-  /** The first `unservedCount` members have not been sent the response that is being delivered. */
+  /**
+   * While a response is being delivered to the group, the first `unservedCount` watchers in
+   * `members` have not been sent it yet.
+   */
   unservedCount = 0;
-  /** The first `pendingCount` elements are the batch indexes of this group's events, in order. */
+  /**
+   * The events that match this group, as ascending indexes into the batch of events that is being
+   * delivered. Only the first `pendingCount` elements are valid.
+   */
   pending: number[] = nothingPending;
   pendingCount = 0;
 
@@ -50,7 +56,7 @@ export class WatcherGroup {
     return (this.flags & unwanted) === 0 && revision >= this.since;
   }
 
-  /** Adds a member and returns its position in the group. */
+  /** Adds a watcher and returns its position in `members`. */
   join(watcher: Watcher): number {
     // Use a literal, because V8 grows an empty array to a capacity of 17 on the first push.
     if (this.members === noMembers) this.members = [watcher];
@@ -90,8 +96,9 @@ export class WatcherIndex {
     const { group } = watcher;
     assert(group !== null, "removed a watcher that is not in any index");
     const { members } = group;
-    // Swap-remove, keeping the unserved members at the front. An unserved watcher first trades
-    // places with the last unserved member.
+    // Remove the watcher by moving the last element of `members` into its position. Watchers that
+    // have not been sent the current response yet ("unserved") must stay at the front, so an
+    // unserved watcher first trades places with the last unserved one.
     if (watcher.indexInGroup < group.unservedCount) {
       const lastUnserved = members[--group.unservedCount]!;
       members[watcher.indexInGroup] = lastUnserved;

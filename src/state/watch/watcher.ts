@@ -1,5 +1,5 @@
-// Watchers, watch streams and their limits. Only unsynced and future watchers have their own
-// cursor, because all synced watchers share one position.
+// Watchers, watch streams and their limits. A watcher tracks its own next revision only while it is
+// catching up (unsynced) or waiting for a future revision. All synced watchers share one position.
 
 import type { StreamCall } from "../../wire/rpc.ts";
 import type { WatcherGroup } from "./watcher-index.ts";
@@ -45,8 +45,8 @@ export class Watcher {
   readonly stream: WatchStream;
   readonly id: number;
   /**
-   * Replaced by the group's strings when the watcher joins a group, so that equal ranges are stored
-   * only once.
+   * The watched range, as in `WatcherOptions`. When the watcher joins a group (see `group`), these
+   * are replaced by the group's equal strings, so that the range is stored only once.
    */
   from: string;
   to: string | undefined;
@@ -59,11 +59,15 @@ export class Watcher {
   /** True when the watcher has received events since its last progress notification was due. */
   hasRecentEvents = false;
   /**
-   * True if the stream became blocked while a slice of history was being sent (see catch-up.ts).
-   * `nextRevision` must then not advance to the end of that slice.
+   * True if the stream became blocked while this watcher was being sent a slice, which is a batch
+   * of past revisions (see catch-up.ts). The watcher missed the rest of the slice, so
+   * `nextRevision` must not advance to its end.
    */
   isBlockedInSlice = false;
-  /** The watcher's group, and its position in the group's `members`. */
+  /**
+   * The group of watchers with the same range, flags and start revision (watcher-index.ts), and
+   * this watcher's position in the group's `members`.
+   */
   group: WatcherGroup | null = null;
   indexInGroup = -1;
 
@@ -148,14 +152,15 @@ export interface WatchLimits {
   /** The minimum budget per stream, even if that exceeds `totalBytes`. */
   minStreamBytes: number;
   /**
-   * Limits one step to a few milliseconds. The unit is one small response, about 0.5 µs. Large
-   * responses cost more, and so do socket writes (see `WRITE_COST`).
+   * Limits the work done before yielding to the event loop (one step) to a few milliseconds. The
+   * unit is the cost of one small response, about 0.5 µs. Large responses cost more, and so do
+   * socket writes (see `WRITE_COST`).
    */
   stepCost: number;
   /**
-   * Limits the events queued during a delivery. Beyond this limit, all watchers become unsynced.
-   * Delivering one change to 100,000 watchers can take 500 ms, during which up to 30,000 more
-   * changes are applied.
+   * Limits the new events that are queued while earlier events are still being delivered. Beyond
+   * this limit, all watchers become unsynced. Delivering one change to 100,000 watchers can take
+   * 500 ms, during which up to 30,000 more changes are applied.
    */
   queuedEvents: number;
   /** Limits the size of the records that the queued events keep in memory. */
@@ -165,8 +170,8 @@ export interface WatchLimits {
   /** Limits the revisions per response, as etcd does, because clients may rely on it. */
   responseRevisions: number;
   /**
-   * The maximum records in a slice of history for unsynced watchers. A slice takes about 1 ms, and
-   * has no more revisions than one response.
+   * Unsynced watchers catch up in batches of history, called slices. This is the maximum number of
+   * records in a slice. A slice takes about 1 ms, and has no more revisions than one response.
    */
   sliceRecords: number;
   sliceBytes: number;

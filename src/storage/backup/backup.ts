@@ -54,7 +54,8 @@ export function copyBackup(
       digest.update(chunk);
       file.writeNow(chunk, at);
       at += chunk.length;
-      // Sync periodically, so that the reported progress is not followed by one long final sync.
+      // Sync periodically, because otherwise one long sync would follow after the reported progress
+      // has reached 100%.
       if (at % SYNC_EVERY_BYTES === 0) file.syncNow();
       options.onCopied?.(at, databaseBytes);
     }
@@ -91,7 +92,10 @@ export function openDatabase(file: File): Store {
   return new Store(file);
 }
 
-/** Computes `etcdutl snapshot status`. @throws BackupError if the integrity check fails */
+/**
+ * Computes the output of `etcdutl snapshot status`.
+ * @throws BackupError if the integrity check fails
+ */
 export function backupStatus(store: Store): BackupStatus {
   const problems = store.problems();
   if (problems.length > 0) {

@@ -2,6 +2,8 @@
 // backup. The keys are kept, the membership is replaced, and a new WAL starts with the entries that
 // add the members. All members must be restored from the same backup with the same member list.
 //
+// The files written for a cluster of n members:
+//
 //   backup ─► member/snap/db ─► members replaced, revision bumped, applied index n
 //          ─► member/wal: conf changes 1 … n, committed, snapshot n
 //          ─► member/snap/1-n.snap, for etcd 3.6
@@ -21,7 +23,7 @@ import type { WalEntry } from "../wal/record.ts";
 import { Wal } from "../wal/wal.ts";
 import { BackupError, copyBackup } from "./backup.ts";
 
-/** Entries that a file system creates in the root of an empty volume. */
+/** Directory entries that a file system creates in the root of an empty volume. */
 const VOLUME_ENTRIES: ReadonlySet<string> = new Set(["lost+found"]);
 /** The first term of the new cluster's log. */
 const TERM = 1;
@@ -52,8 +54,8 @@ export interface RestoreOptions {
   /** Sorted by ascending id. */
   readonly members: readonly RestoredMember[];
   /**
-   * Added to the last revision; all earlier revisions are then compacted. 0 leaves the revision
-   * unchanged.
+   * The amount to add to the backup's latest revision. All revisions before the resulting revision
+   * are then compacted. 0 leaves the revision unchanged.
    */
   readonly bumpRevision: number;
   /** Reports the progress of the copy, which dominates the restore time. */
@@ -104,7 +106,8 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
       done(null);
       return;
     }
-    // Run the cleanup as a step, because after a simulated power loss it can throw too.
+    // Run the cleanup through `runInOrder`, which catches exceptions, because the cleanup can throw
+    // too after a simulated power loss.
     const removeAll: Step = (next) => {
       const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
       for (const leftover of [paths.member, ...log]) disk.remove(leftover);
@@ -156,8 +159,9 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   const batch = { ...BATCH, backgroundScanMinBytes: BACKGROUND_SCAN_MIN_BYTES };
   const backend = Backend.open({ ...common, ...batch, onFatal: done });
   if (options.skipHashCheck) {
-    // This is how an operator salvages a database that fails its checksum. The flag is also needed
-    // for every plain copy of `db`, so the operator may not know about the corruption.
+    // An operator uses --skip-hash-check to salvage a database that fails its checksum. But the
+    // flag is also needed to restore any plain copy of `db`, so the operator may be unaware of any
+    // corruption and needs a warning.
     const [error] = backend.problems();
     if (error !== undefined)
       log.warn("restoring a corrupted database without repairing it", { error });

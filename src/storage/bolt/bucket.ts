@@ -1,5 +1,5 @@
-// Read access to a bucket in one committed state. A state's pages are immutable while it is the
-// latest state or is pinned by a reader.
+// Read access to a bbolt bucket as of one committed transaction. The pages of that version of the
+// database do not change while it is the latest version or while a reader has pinned it.
 
 import {
   BoltError,
@@ -16,7 +16,10 @@ import type { PageCache } from "./page-cache.ts";
 
 /** The value of a leaf element that represents a bucket. */
 export interface BucketHeader {
-  /** Page id of the root; 0 when the bucket is inline. */
+  /**
+   * The ID of the root page, or 0 if the bucket is inline. An inline bucket is small enough that
+   * its only page is stored directly after this header, in the parent's leaf.
+   */
   readonly root: number;
   readonly sequence: number;
   /** The single page of an inline bucket. */

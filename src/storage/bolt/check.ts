@@ -1,7 +1,7 @@
-// Checks the structure of one committed state, like `bbolt check`. etcd rejects a file that fails
-// that check, so our tests run this check after every commit. It also verifies that each element's
-// data lies within its page, that inline buckets are valid, and that all leaves of a tree are at
-// the same depth.
+// Checks the structure of a bbolt file as of one committed transaction, like `bbolt check`. etcd
+// rejects a file that fails that check, so our tests run this check after every commit. It also
+// verifies that each element's data lies within its page, that inline buckets are valid, and that
+// all leaves of a tree are at the same depth.
 //
 // The check is a generator, so that a running member can spread it over many event-loop iterations.
 // It bypasses the page cache, which could mask corruption on disk, and it reuses its buffers.
@@ -27,14 +27,17 @@ import { ReadAhead } from "./page-cache.ts";
 import { ReusedMemory } from "./scan.ts";
 
 export interface CheckOptions {
-  /** The pages that are free or pending. Without them, leaked pages are not detected. */
+  /**
+   * The pages that are free, or that will be free once no reader uses them. If this is omitted,
+   * leaked pages are not detected.
+   */
   readonly free?: readonly Span[] | undefined;
   /** The number of problems after which the check stops reading pages. Default: no limit. */
   readonly maxProblems?: number;
   /**
-   * Called for each key-value pair. The value directly follows the key, and `bytes` is reused
-   * afterward. If the callback throws a CorruptionError, the check reports it as a problem in the
-   * current page.
+   * Called for each key-value pair. In `bytes`, the value directly follows the key. `bytes` is
+   * overwritten after the callback returns. If the callback throws a CorruptionError, the check
+   * reports it as a problem in the current page.
    */
   readonly visit?: (
     bucket: string,
@@ -109,6 +112,7 @@ class StateChecker {
     }
   }
 
+  /** Marks pages as in use, and reports any that are out of range, free or already in use. */
   reserve(first: number, count: number, what: string): void {
     // A corrupted count may be in the billions, so stop at the first page that does not exist.
     const end = Math.min(first + count, Math.max(first, this.#pageCount) + 1);
@@ -179,7 +183,10 @@ class StateChecker {
     }
   }
 
-  /** Returns null after reporting an invalid page, and undefined if the page is not in memory. */
+  /**
+   * Returns null after reporting an invalid page, and undefined if the page is still being fetched
+   * from disk, in which case the caller must try again.
+   */
   #load(id: number, depth: number): Page | null | undefined {
     let page: Page | undefined;
     const read = (): void => {

@@ -1,6 +1,6 @@
-// Copies one committed state into another database in key order, which leaves no free or
-// underfilled pages. The caller chooses the size of each target transaction, and must keep the
-// source pinned until the copy is complete.
+// Copies a read-only view of a database into another database in key order, which leaves no free or
+// underfilled pages. The caller chooses the size of each target transaction, and must keep the view
+// pinned (so that its pages are not reused) until the copy is complete.
 
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import type { View } from "./db.ts";
@@ -8,10 +8,10 @@ import { type ScanMemory, scanBucket } from "./scan.ts";
 import type { Tree } from "./tree.ts";
 import type { Tx } from "./tx.ts";
 
-/** Entries copied between two yields. */
+/** The maximum number of entries, and of bytes, that are copied between two yields. */
 const YIELD_ENTRIES = 128;
 const YIELD_BYTES = 64 << 10;
-/** The page fill factor. The remaining space absorbs later changes. */
+/** The fraction of each page that is filled. The remaining space absorbs later changes. */
 const COPY_FILL_FACTOR = 0.9;
 /** The estimated cost of copying one entry and one byte, in microseconds. */
 const COST_ENTRY = 0.5;

@@ -1,5 +1,6 @@
 // A database in bbolt's file format: a copy-on-write B+tree with one writer and any number of
-// pinned readers. `Db` holds the latest committed state, the freelist and the write transaction.
+// readers. A reader "pins" a committed state to keep its pages from being reused. `Db` holds the
+// latest committed state, the freelist and the write transaction.
 //
 // This directory is synchronous and deterministic. Unlike bbolt, it does not use mmap: it reads
 // through a `PageSource` and returns the pages to write, so the caller controls all I/O.
@@ -74,7 +75,10 @@ export class Db {
   readonly freelist: Freelist = new Freelist();
   readonly #source: PageSource;
   #view: View;
-  /** The high-water mark in the older meta page. Unknown until the first commit. */
+  /**
+   * The page count (bbolt's high-water mark) in the older of the two meta pages. Unknown until the
+   * first commit.
+   */
   #previousPageCount = Infinity;
   #tx: Tx | undefined;
   /** The unused page count at the start of the write transaction, before it freed any pages. */
@@ -94,10 +98,10 @@ export class Db {
   }
 
   /**
-   * Loads the freelist from the file, or rebuilds it by scanning the tree. Transactions may run
-   * concurrently if the scanned state is pinned. Until the scan finds free pages, those
-   * transactions grow the file. The generator yields the pages that it will read next, so that the
-   * caller can prefetch them.
+   * Loads the freelist from the file, or rebuilds it by scanning the tree. Write transactions may
+   * run during the scan if the caller has pinned the scanned state. Until the scan finds free
+   * pages, they allocate pages at the end of the file. The generator yields the pages that it will
+   * read next, so that the caller can prefetch them.
    * @throws BoltError if a page is corrupted or referenced twice
    */
   *loadFreelist(): Generator<Span, void> {
@@ -113,13 +117,17 @@ export class Db {
     return this.#view;
   }
 
-  /** The size up to the high-water mark, which is what etcd reports. The file itself is longer. */
+  /**
+   * The size of all pages allocated so far, which etcd reports as the database size. The file
+   * itself is longer.
+   */
   get sizeBytes(): number {
     return this.#view.meta.pageCount * this.pageSize;
   }
 
   /**
-   * The size of the pages that the latest state does not use, even if a reader still needs them.
+   * The size of the pages that the latest state does not use. This includes pages that a reader of
+   * an older state still needs.
    */
   get freeBytes(): number {
     const isWriting = this.#tx !== undefined;
@@ -160,7 +168,7 @@ export class Db {
     this.#view = new View(this.cache, tx.newMeta);
   }
 
-  /** Keeps the pages of the last state unchanged until `unpin`. */
+  /** Keeps the pages of the latest state unchanged until `unpin`. */
   pin(): View {
     this.freelist.pin(this.#view.meta.txid);
     return this.#view;
@@ -207,8 +215,8 @@ export function emptyFile(pageSize: number = DEFAULT_PAGE_SIZE): Uint8Array {
 
 const MAX_READ_BYTES = 1 << 20;
 /**
- * The maximum distance between two pages that are read together with the pages in between. One
- * sequential read is faster than several small reads.
+ * If two needed pages are at most this far apart, one read fetches both and the pages in between.
+ * One sequential read is faster than several small reads.
  */
 const MAX_STRIDE_PAGES = 16;
 /** Pages added to the freelist in a step. */

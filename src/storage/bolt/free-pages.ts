@@ -1,6 +1,7 @@
-// A page allocator: a bitmap of free pages under a segment tree that stores the longest free run in
-// each subtree. It finds the lowest run of a given length in O(log n). Preferring low pages keeps
-// the end of the file free, so that it can be truncated.
+// A page allocator: a bitmap of free pages under a segment tree that stores the longest run
+// (sequence of contiguous free pages) in each subtree. It finds the lowest run of a given length in
+// O(log n). Preferring low pages keeps the end of the file free, so that it can be truncated. In
+// the bitmap below, 1 is a free page.
 //
 //                 longest 5                 Each node also stores the lengths of the runs
 //             ┌───────┴───────┐             at its left and right edges, because a run
@@ -110,7 +111,10 @@ export class FreePages {
     return start;
   }
 
-  /** Returns the window of at least `count` pages below `limit` that has the most free pages. */
+  /**
+   * Finds the range of contiguous pages below page `limit` that contains the most free pages. The
+   * range's length is `count`, rounded up to whole bitmap words.
+   */
   emptiestWindow(count: number, limit: number): Span {
     const wordCount = Math.min(Math.ceil(count / WORD_PAGES), this.#words.length);
     let free = 0;
@@ -126,7 +130,7 @@ export class FreePages {
     return { start: bestWord * WORD_PAGES, count: wordCount * WORD_PAGES };
   }
 
-  /** Removes the free pages within [from, to) and returns them. */
+  /** Marks the free pages within [from, to) as allocated and returns them. */
   deleteWithin(from: number, to: number): Span[] {
     const spans: Span[] = [];
     this.forEach((start, count) => {
@@ -252,7 +256,10 @@ export class PageSet {
     this.#words[at]! |= 1 << (page & 31);
   }
 
-  /** @throws BoltError if a page is already in the set, which means that two nodes claim it */
+  /**
+   * @throws BoltError if a page is already in the set, which means that two B+tree nodes claim that
+   * page
+   */
   addNew(start: number, count: number): void {
     for (let page = start; page < start + count; page++) {
       if (this.has(page)) throw new BoltError(`page freed twice: ${page}`);

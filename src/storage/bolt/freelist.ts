@@ -2,10 +2,11 @@
 //
 // free → (allocate) → used → (free in transaction f) → pending → (release) → free
 //
-// A page allocated in transaction a and freed in transaction f belongs to states a through f−1. It
-// must not be overwritten while one of those is the last durable state or is pinned by a reader.
-// `release` runs at the start of a write transaction, when all earlier meta pages are durable, so
-// only readers matter: a pending page becomes free once no reader pins a state r with a ≤ r < f.
+// State n is the content of the database after transaction n has committed. A page allocated in
+// transaction a and freed in transaction f belongs to states a through f−1. It must not be
+// overwritten while one of those is the last durable state or is pinned by a reader. `release` runs
+// at the start of a write transaction, when all earlier meta pages are durable, so only readers
+// matter: a pending page becomes free once no reader pins a state r with a ≤ r < f.
 //
 // The allocating txid (a) is recorded only while there are readers. Otherwise it defaults to 0,
 // which is safe because a future reader cannot pin a state older than the last durable state.
@@ -32,8 +33,8 @@ export class Freelist {
   /** The number of pages in `#pending` and `#pinnedRuns`. */
   #pendingPages = 0;
   /**
-   * A page ID that is set while the file is being shrunk. `allocateUpTo` prefers a short run of
-   * pages below this ID to a long run beyond it.
+   * A page ID while the file is being shrunk, and otherwise Infinity. `allocateUpTo` prefers a
+   * short run of pages below this ID to a long run beyond it.
    */
   contiguousBelow: number = Infinity;
   /**
@@ -41,12 +42,16 @@ export class Freelist {
    * free pages cannot be allocated until `unreserve` is called.
    */
   #reserved: Span = { start: 0, count: 0 };
+  /** The free pages in `#reserved`. */
   #withheld: Span[] = [];
   #withheldPages = 0;
   readonly #readers = new Map<number, number>();
   readonly #allocatedBy = new Map<number, number>();
 
-  /** False until `addInitial` has received all free pages of the state that was opened. */
+  /**
+   * False until `addInitial` has received all free pages of the state that was opened. They are
+   * found by a scan of the file.
+   */
   isComplete = false;
   /** The estimated number of free pages that `addInitial` has yet to receive. */
   #missingPages = 0;
@@ -105,7 +110,7 @@ export class Freelist {
     return this.#free.lowest(count);
   }
 
-  /** Allocates an extent of up to `maxCount` pages, for a writer that uses them one at a time. */
+  /** Allocates up to `maxCount` contiguous pages, for a writer that uses them one at a time. */
   allocateUpTo(maxCount: number): Span | null {
     const span = this.#free.allocateUpTo(maxCount, this.contiguousBelow);
     if (span !== null) this.#unused.delete(span.start, span.count);
@@ -117,7 +122,10 @@ export class Freelist {
     this.#free.add([span]);
   }
 
-  /** Returns the first page of the free run at the end of a file; `pageCount` if there is none. */
+  /**
+   * Returns the first page of the free run at the end of a file of `pageCount` pages, or
+   * `pageCount` if the last page is not free.
+   */
   endOfUsed(pageCount: number): number {
     return this.#free.startOfRunBefore(pageCount);
   }

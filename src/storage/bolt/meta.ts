@@ -1,6 +1,6 @@
-// The two meta pages. A commit takes effect by writing one of them as its last step, and the valid
-// page with the higher txid defines the current state. The checksum is FNV-1a 64 over the preceding
-// 56 bytes.
+// The two meta pages of a bbolt file, whose fields are shown below. A commit takes effect by
+// writing one of them as its last step, and the valid page with the higher txid defines the current
+// state. The checksum is FNV-1a 64 over the preceding 56 bytes.
 //
 //   magic u32 │ version u32 │ pageSize u32 │ flags u32 │ root page u64 │ sequence u64
 //   freelist page u64 │ high-water mark u64 │ txid u64 │ checksum u64
@@ -23,7 +23,7 @@ const VERSION = 2;
 const META_BYTES = 64;
 const CHECKSUM_OFFSET = 56;
 const FREELIST_OFFSET = 32;
-/** Both words of the freelist page ID have this value if the freelist is not stored. */
+/** Both 32-bit halves of the freelist page ID have this value if the freelist is not stored. */
 const FREELIST_ABSENT_WORD = 0xffffffff;
 export const FREELIST_ABSENT = -1;
 /** The end offset of the meta structure within its page. */
@@ -111,7 +111,10 @@ export function encodeMetaPage(meta: Meta, page: number = meta.txid % 2): Uint8A
   return bytes;
 }
 
-/** FNV-1a 64 in two 32-bit words: the prime is 2^40 + 435. */
+/**
+ * Computes FNV-1a 64 in two 32-bit halves. The multiplication uses the fact that the FNV prime is
+ * 2^40 + 435.
+ */
 export function checksum(bytes: Uint8Array, start: number): { low: number; high: number } {
   let low = 0x84222325;
   let high = 0xcbf29ce4;

@@ -1,9 +1,10 @@
 // A node is the mutable, in-memory form of a page, as in bbolt. It is written back as one or more
 // pages.
 //
-// An `Inode` references an element without copying it. The key and value stay in their source
-// buffer (a page or a batch of new records) until the new page is built. Elements that are adjacent
-// in the source are copied together, so a leaf of new records takes a single memcpy.
+// An `Inode` (bbolt's name, unrelated to file system inodes) is one element of a node: a key with
+// its value or child page. It does not copy them. The key and value stay in their source buffer (a
+// page or a batch of new records) until the new page is built. Elements that are adjacent in the
+// source are copied together, so a leaf of new records takes a single memcpy.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -19,6 +20,7 @@ import {
 
 export interface Inode {
   readonly bytes: Uint8Array;
+  /** The offset of the key in `bytes`. The value directly follows the key. */
   readonly at: number;
   readonly keySize: number;
   /** 0 in a branch. */
@@ -114,11 +116,13 @@ const MIN_BRANCH_KEYS = 2;
 const MAX_SHARED_PAGES = 32;
 
 /**
- * Splits a node: returns the end index of the page that starts with the inode at `from`.
+ * Chooses where to split a node into pages. Returns the exclusive end index of the page that starts
+ * with the inode at `from`.
  *
  * Pages are filled up to `fillBytes`. bbolt also puts at least two elements in every leaf, which
- * halves the padding of medium-sized values. We pair elements only if that saves a page, so the
- * file is no larger than bbolt's, and unpaired large values can be read and deleted independently.
+ * halves the space lost to padding when values are medium-sized. We let a second element exceed
+ * `fillBytes` only if that saves a page. The file is therefore no larger than bbolt's, and a large
+ * value that has its own leaf can be read and deleted independently.
  */
 export function splitIndex(node: Node, from: number, pageSize: number, fillBytes: number): number {
   const { inodes } = node;
@@ -167,7 +171,10 @@ export interface PageSlot {
   length: number;
 }
 
-/** Serializes inodes [from, to) as one page, zero-filling the rest of the slot. */
+/**
+ * Serializes inodes [from, to) as one page into `target`, and fills the rest of `target` with
+ * zeros. `overflow` is the number of additional consecutive pages that the page occupies.
+ */
 export function writeNode(
   node: Node,
   from: number,

@@ -1,5 +1,6 @@
-// Allocates pages for a write transaction and coalesces them into runs. Pages that are adjacent in
-// the file are built adjacently in memory, so each run takes a single write.
+// Allocates pages for a bbolt write transaction and coalesces them into runs of consecutive pages.
+// Pages that are adjacent in the file are built adjacently in memory, so each run takes a single
+// write.
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import { BufferPool } from "../../base/buffer-pool.ts";
@@ -38,9 +39,13 @@ export class PageOutput {
   readonly #memory: TxMemory;
   /** The high-water mark after this transaction. */
   pageCount: number;
-  /** Reused for every page, to avoid allocations. */
+  /**
+   * Describes where in memory to build the page that `next` allocated last. The object is reused
+   * for every page, to avoid allocations.
+   */
   readonly slot: PageSlot;
   #used = 0;
+  /** Where the current run starts: its offset in `slot.bytes`, and its page number in the file. */
   #runAt = 0;
   #runPage = 0;
   #runs: Run[] = [];
@@ -48,7 +53,7 @@ export class PageOutput {
   #extentNext = 0;
   #extentEnd = 0;
   #isFinished = false;
-  /** The first page of every allocation. */
+  /** The first page of every allocation that this transaction has made. */
   readonly fresh: PageSet = new PageSet();
   /** All written pages, for cache invalidation. */
   readonly written: Span[] = [];
@@ -64,7 +69,7 @@ export class PageOutput {
   }
 
   /**
-   * Allocates `count` pages and returns the slot to build them in.
+   * Allocates `count` pages and returns the place in memory in which to build them.
    * @param expected the estimated number of upcoming pages, including this page. Those pages are
    * kept contiguous if possible.
    */

@@ -1,8 +1,9 @@
 // A FIFO cache of parsed pages.
 //
-// Pages are stored in slabs. A slab is filled once and never overwritten, so a view into it stays
-// valid for as long as it is referenced, and eviction only drops our reference. Most repeated reads
-// are for branch pages and recent keys, so branch pages have their own queue.
+// Pages are stored in slabs, which are buffers that hold several pages. A slab is filled once and
+// never overwritten, so a view into it stays valid for as long as it is referenced, and eviction
+// only drops our reference. Most repeated reads are for branch pages and recent keys, so branch
+// pages have their own FIFO queue, where leaves cannot displace them.
 //
 // Evicted slabs are expensive garbage: a few dozen megabytes trigger a full garbage collection,
 // which causes a long pause when the key index is large. A leaf is therefore cached only on its
@@ -21,7 +22,10 @@ import {
   viewOf,
 } from "./page.ts";
 
-/** Capacity for single-page leaves. A miss served by the OS page cache costs only 0.5 µs more. */
+/**
+ * Capacity for single-page leaves. A miss costs only 0.5 µs more than a hit, provided that the OS
+ * page cache has the page.
+ */
 const LEAF_CACHE_BYTES = 24 << 20;
 /**
  * Capacity for leaves with overflow pages. It is small because copying a large record costs almost
@@ -42,8 +46,8 @@ const SCRATCH_BYTES = 256 << 10;
  */
 const FILTER_SLOTS = 8192;
 /**
- * Additional filter slots for leaves with overflow pages. The count is prime, because such leaves
- * are often evenly spaced.
+ * Additional filter slots for leaves with overflow pages. The count is prime, because the page IDs
+ * of such leaves are often evenly spaced and would otherwise collide.
  */
 const OVERFLOW_FILTER_SLOTS = 127;
 
@@ -87,7 +91,10 @@ export class PageCache {
     return this.#pages.get(id) ?? this.#load(id, false);
   }
 
-  /** Like `page`, but a leaf may be valid only until the next call. See `isTransient`. */
+  /**
+   * Like `page`, but a leaf may be returned in the scratch buffer, where it is valid only until the
+   * next call. See `isTransient`.
+   */
   transientPage(id: number): Page {
     if (this.#transient?.id === id) return this.#transient;
     return this.#pages.get(id) ?? this.#load(id, true);
@@ -100,7 +107,10 @@ export class PageCache {
     return page.bytes === this.#scratch;
   }
 
-  /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
+  /**
+   * Runs `read`, which is aborted by an exception if it needs a page that is not in memory. In that
+   * case, the page is fetched from disk in the background and the result is false.
+   */
   attempt(read: () => void): boolean {
     if (this.source.attempt !== undefined) return this.source.attempt(read);
     read();
@@ -132,7 +142,7 @@ export class PageCache {
     if (problem !== null) throw pageError(id, pageSize, problem);
     const isBranch = header.flags === PageFlag.branch;
     const length = (1 + header.overflow) * pageSize;
-    // Overflow pages are read directly, so reading ahead would read them twice.
+    // Overflow pages bypass the read-ahead buffer, so reading ahead would read them twice.
     if (header.overflow > 0) this.#readAhead.endSequence();
     const fits = !isBranch && length <= this.#scratch.length;
     if (

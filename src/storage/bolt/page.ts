@@ -25,7 +25,10 @@ export const DEFAULT_PAGE_SIZE = 4096;
 export const PageFlag = { branch: 0x01, leaf: 0x02, meta: 0x04, freelist: 0x10 } as const;
 /** Leaf element flag: the value is a bucket header. */
 export const BUCKET_ELEMENT = 0x01;
-/** A bucket header: root page u64 (0 = the leaf page follows inline), sequence u64. */
+/**
+ * A bucket header: the root page ID (u64), then the sequence (u64). A root page ID of 0 means that
+ * the bucket is inline: its only leaf page directly follows the header.
+ */
 export const BUCKET_HEADER_BYTES = 16;
 /** bbolt's limit on the number of elements per page. */
 export const MAX_ELEMENTS = 0xfffe;
@@ -57,7 +60,10 @@ export interface PageSource {
    */
   read(target: Uint8Array, position: number): number;
   sizeBytes(): number;
-  /** Runs `read`. Returns false if it was aborted on a page cache miss (see `Prefetcher`). */
+  /**
+   * Runs the callback without waiting for the disk. If the callback needs a page that is not
+   * cached, it is aborted and this method returns false (see `Prefetcher`).
+   */
   attempt?(read: () => void): boolean;
 }
 
@@ -72,7 +78,10 @@ export class Page {
   readonly count: number;
   readonly overflow: number;
   readonly isLeaf: boolean;
-  /** A key index, built lazily by the first search (see revision-search.ts). */
+  /**
+   * An index of this page's keys that speeds up searches. The first search builds it (see
+   * revision-search.ts).
+   */
   searchIndex: Float64Array | undefined = undefined;
   /** Offset of `pos` within an element; `ksize` follows. */
   readonly #posOffset: number;

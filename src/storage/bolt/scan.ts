@@ -83,8 +83,8 @@ function scanLeaf(page: Page, from: Uint8Array | null, visit: VisitEntry): boole
 }
 
 /**
- * Reads nearby leaves, and any overflow pages between them, in one extent. Branch pages come from
- * the cache.
+ * Reads nearby leaves, and any overflow pages between them, with a single read of consecutive pages
+ * (an extent). Branch pages come from the page cache.
  */
 class ExtentReader {
   readonly #cache: PageCache;

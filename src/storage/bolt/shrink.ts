@@ -1,16 +1,18 @@
-// Incremental, in-place file shrinking. Each transaction relocates some nodes from the end of the
-// file to lower free pages. Once the end is unused, the high-water mark drops. A sweep is one pass
-// over all buckets, and may span many transactions.
+// Shrinks a bbolt database file incrementally and in place. Each transaction relocates some B+ tree
+// nodes from the end of the file to free pages nearer the start. Once the end is unused, bbolt's
+// high-water mark (the file's page count) drops. A sweep is one pass over all buckets, and may span
+// many transactions.
 //
-//   ■■□■□□■■□□■□│■□□■□■      ■ used, □ free, │ target size
+//   ■■□■□□■■□□■□│■□□■□■      before a sweep (■ used page, □ free page, │ target size)
 //   ■■■■■□■■■□■■│□□□□□□      after one sweep over the tree
 //
-// A multi-page node needs a contiguous free run. If fragmentation stops the file from shrinking,
-// the next sweep creates such a run by reserving the emptiest region and evacuating it.
+// A multi-page node needs a run of contiguous free pages. If fragmentation stops the file from
+// shrinking, the next sweep creates such a run by evacuating the emptiest region of the file: it
+// blocks allocations there and moves the region's nodes elsewhere.
 //
 // Leaves have no parent pointers, so a sweep visits all branch pages (about 1% of the file) in key
 // order, keeping its position across transactions. The pages that it frees follow the usual rule:
-// they are reused only when neither the previous state nor a reader needs them.
+// they are reused only when neither the previous commit nor a reader needs them.
 
 import type { Db } from "./db.ts";
 import type { Span } from "./free-pages.ts";
@@ -31,7 +33,7 @@ interface Sweep extends Relocation {
   bucket: number;
   /** The key to resume at in this bucket, or null to start from the beginning. */
   key: Uint8Array | null;
-  /** The end of the used pages when the sweep started. */
+  /** The page ID just past the last used page when the sweep started. */
   readonly pageCount: number;
 }
 
@@ -57,8 +59,8 @@ export class Shrinker {
   }
 
   /**
-   * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields 0, because
-   * its cost is counted in `tx.work`.
+   * Relocates about `maxWork` nodes. Must be the last change in the transaction. The yielded number
+   * reports work done, and is always 0 here because this work is already counted in `tx.work`.
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
     while (!tx.spillLeaves(STEP_WORK)) yield 0;

@@ -1,16 +1,18 @@
 // The copy-on-write B+tree of one bucket during a write transaction.
 //
-// Modifying a key materializes its leaf and the branches above it as `Node`s, linked by
-// `Inode.child`. At commit, `rebalance` merges underfull nodes. Then `spill` writes every node to
-// newly allocated pages, bottom-up, and each node returns the branch elements that replace it in
-// its parent:
+// Modifying a key loads its leaf and the branches above it into mutable `Node`s. As in bbolt, an
+// `Inode` is one element of a node, and `Inode.child` links a branch to a loaded child. At commit,
+// `rebalance` merges underfull nodes. Then `spill` writes every node to newly allocated pages,
+// bottom-up, and each node returns the branch elements that replace it in its parent. Here, a leaf
+// with the keys f to m has grown and is split into three pages (∙ is an unmodified child):
 //
 //          [ a  f  n ]          f's leaf has grown        [ a  f  h  k  n ]
 //            │  │  │                  ───►                  │  │  │  │  │
 //            ∙ [f…m] ∙                                      ∙ [f] [h] [k] ∙
 //
 // Committed pages are never modified. The hot path, appending records with increasing keys, skips
-// the search. `flushFull` writes full leaves as records are appended, which keeps each step short.
+// the search. `flushFull` writes full leaves as records are appended, which spreads the work out so
+// that the event loop is never blocked for long.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -31,14 +33,14 @@ import {
 import type { PageOutput } from "./output.ts";
 import { BoltError, descend, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
-/** Selects the nodes that `Tree.relocate` moves. */
+/** Selects the nodes that `Tree.relocate` moves to lower pages of the file. */
 export interface Relocation {
   /** Nodes that start within pages [from, to) are moved. */
   readonly from: number;
   readonly to: number;
   /**
-   * A page ID. A node moves only if there is a run of free pages below this ID or below the node's
-   * current page.
+   * A page ID. A node moves only if enough consecutive pages are free below this ID or below the
+   * node's current page.
    */
   readonly below: number;
   /**
@@ -53,7 +55,7 @@ export class Tree {
   readonly #store: TreeStore;
   readonly #writer: NodeWriter;
   readonly #merger: Merger;
-  /** Set by the first change. */
+  /** The root as a mutable node. Undefined until the first change loads it. */
   root: Node | undefined;
   #rootPage: number;
   /**
@@ -68,7 +70,10 @@ export class Tree {
   #lastParent: Node | undefined;
   #lastLeafBytes = 0;
 
-  /** @param root a page id, or the node of an inline bucket */
+  /**
+   * @param root a page ID, or the node of an inline bucket (a small bucket without its own pages)
+   * @param fill the fraction of each page to fill when a node is split
+   */
   constructor(store: TreeStore, root: number | Node, fill: number) {
     this.#store = store;
     const fillBytes = Math.floor(store.pageSize * fill);
@@ -152,7 +157,8 @@ export class Tree {
   }
 
   /**
-   * Merges and writes modified leaves, for about `maxWork` nodes. Returns true when none remain.
+   * Merges and writes modified leaves, stopping after about `maxWork` nodes. Returns true when no
+   * modified leaves remain.
    */
   spillLeaves(maxWork: number): boolean {
     this.#clearCursors();
@@ -358,7 +364,7 @@ export class Tree {
     return true;
   }
 
-  /** Materializes a branch if it or any node under it may have to move. */
+  /** Loads a child branch as a node if it or any node under it may have to move. */
   #branchToMove(
     parent: Node,
     index: number,
@@ -383,7 +389,8 @@ export class Tree {
   }
 
   #levelsFrom(id: number, depth = 0): number {
-    // Only leaves are written before the end of the transaction.
+    // A page that this transaction has already written is a leaf, because branches are written only
+    // at commit.
     const page = this.#store.isFresh(id) ? undefined : this.#store.readPage(id);
     return page === undefined || page.isLeaf
       ? depth + 1
@@ -500,7 +507,7 @@ class Merger {
 
 // Spilling: splits nodes and writes them to newly allocated pages.
 
-/** Limits the extent that is reserved for upcoming nodes. */
+/** The maximum number of consecutive pages to reserve for nodes that are about to be written. */
 const MAX_EXPECTED_PAGES = 256;
 
 /**
@@ -587,7 +594,10 @@ export interface TreeStore {
   free(page: number, count: number): void;
   /** Reports whether this transaction wrote the page, in which case it may not be on disk yet. */
   isFresh(page: number): boolean;
-  /** The work done so far, in nodes read or written. Used to bound the length of a step. */
+  /**
+   * The work done so far, in nodes read or written, where a large node counts as several
+   * (`BYTES_PER_WORK`). Used to limit how long one call blocks the event loop.
+   */
   work: number;
 }
 

@@ -1,8 +1,10 @@
 // A write transaction: collects changes to buckets and computes the pages of the new state.
 //
-// It performs no writes itself. `takeRuns` returns pages as soon as they are final, and `spill`
-// returns the rest along with the meta page. The caller must write the runs, sync, write the meta
-// page, sync again, and only then call `Db.committed`. Until then, reads see the previous state.
+// It performs no writes itself. As in bbolt, to "spill" is to serialize modified nodes into pages.
+// A "run" is a sequence of contiguous pages. `takeRuns` returns runs as soon as they are final, and
+// `spill` returns the rest along with the meta page. The caller must write the runs, sync, write
+// the meta page, sync again, and only then call `Db.committed`. Until then, reads see the previous
+// state.
 
 import { assert } from "../../base/assert.ts";
 import type { BucketHeader } from "./bucket.ts";
@@ -42,6 +44,7 @@ export class Tx implements TreeStore {
   readonly pageSize: number;
   readonly output: PageOutput;
   readonly memory: TxMemory;
+  /** The number of nodes read or written so far. Used to bound the length of a step. */
   work = 0;
   /** The root bucket's sequence number in the new state. */
   sequence: number;
@@ -62,8 +65,8 @@ export class Tx implements TreeStore {
   }
 
   /**
-   * Returns a bucket's tree, creating the bucket if needed. The fill factor is set by the first
-   * call.
+   * Returns a bucket's tree, creating the bucket if needed. `fill` is the fill factor (bbolt's
+   * FillPercent). It is ignored after the first call for a bucket.
    */
   bucket(name: string, fill: number = DEFAULT_FILL_FACTOR): Tree {
     let bucket = this.#buckets.get(name);
@@ -82,6 +85,7 @@ export class Tx implements TreeStore {
     return cache.cached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }
 
+  /** Runs `read` without blocking on the disk. Aborts it and returns false on a cache miss. */
   attempt(read: () => void): boolean {
     return this.#db.cache.attempt(read);
   }
@@ -94,7 +98,10 @@ export class Tx implements TreeStore {
     this.#db.freelist.free(this.txid, page, count);
   }
 
-  /** Writes modified leaves incrementally, before `spill`. Returns true when none remain. */
+  /**
+   * Serializes some of the modified leaves ahead of `spill`, until `work` has grown by about
+   * `maxWork`. Returns true when none remain.
+   */
   spillLeaves(maxWork: number): boolean {
     const workEnd = this.work + maxWork;
     for (const { tree } of this.#buckets.values()) {

@@ -3,7 +3,7 @@
 //   <term>-<index>.snap     one per raft snapshot; the names sort chronologically
 //   <index>.snap.db         a database received with the leader's snapshot; later renamed to `db`
 //   tmp…                    a database that is still being received
-//   ….broken                an unreadable file
+//   ….broken                an unreadable `.snap` file that was renamed
 
 import { crc32c } from "../../base/crc32c.ts";
 import type { Job } from "../../base/job.ts";
@@ -99,6 +99,7 @@ export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
 /**
  * Validates all `.snap` files. If an invalid file has no snapshot record in the WAL, it may come
  * from an interrupted write, so it is renamed to `.broken`.
+ * @param recorded the snapshots recorded in the WAL
  * @throws SnapError if the file of a recorded snapshot is corrupted
  */
 export function checkSnapshots(

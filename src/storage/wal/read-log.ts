@@ -1,6 +1,9 @@
 // WAL replay. Reconstructs raft's startup state from the records: the entries after a snapshot, the
 // last hard state, and the snapshot records. The CRC does not cover a record's type, so this code
 // also validates the order and contents of the records.
+//
+// A segment is one file of the WAL. To save memory, entries that the backend has already applied
+// may be "omitted": left out of the returned entries (see `WalReadOptions`).
 
 import { crc32c } from "../../base/crc32c.ts";
 import { Job } from "../../base/job.ts";
@@ -27,11 +30,11 @@ export interface WalSnapshot {
 
 export interface WalContents {
   readonly metadata: Uint8Array;
-  /** Undefined when none was ever written. */
+  /** The last hard state, or undefined if none was ever written. */
   readonly hardState: HardState | undefined;
   /** The predecessor of `entries[0]`. This is the snapshot, unless entries were omitted. */
   readonly base: { readonly index: number; readonly term: number };
-  /** The contiguous entries after `base`. They own their data. */
+  /** The contiguous entries after `base`. Their data is copied out of the read buffer. */
   readonly entries: WalEntry[];
   /**
    * The small entries that precede `entries` and were left out of it. Empty unless `includeSmall`
@@ -65,7 +68,10 @@ export interface WalReadOptions {
   readonly includeSmall?: boolean;
 }
 
-/** The size limit for `includeSmall`. Conf changes and member attribute updates are smaller. */
+/**
+ * The largest entry that counts as small for `includeSmall`. The limit is high enough to include
+ * conf changes and member attribute updates.
+ */
 const MAX_SMALL_ENTRY_BYTES = 4096;
 
 /**
@@ -78,7 +84,7 @@ const READ_ALL: WalReadOptions = { appliedIndex: 0 };
 /** Size of the memory blocks that hold the data of small entries. */
 const CHUNK_BYTES = 256 * 1024;
 
-/** Bytes read per step, which takes a few milliseconds. */
+/** The number of bytes to read between two yields. Reading them takes a few milliseconds. */
 const STEP_BYTES = 4 * 1024 * 1024;
 
 /** The start of an empty log. */
@@ -157,9 +163,10 @@ function fileSizeBytes(disk: Disk, path: string): number {
 }
 
 /**
- * Returns the committed snapshots, oldest first. A member starts from the last one. The result is
- * empty only if even the initial snapshot record is gone. Sorting is needed because early Quorate
- * versions could write an older record after the record of a leader's snapshot.
+ * Returns the snapshots at or below the last commit index, oldest first. A member starts from the
+ * last one. The result is empty only if even the initial snapshot record is gone. Sorting is needed
+ * because early Quorate versions could record an older snapshot after a snapshot received from the
+ * leader.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
   return Job.finish(validSnapshotsSteps(disk, directory));
@@ -261,14 +268,20 @@ export function readWalMetadata(disk: Disk, directory: string): Uint8Array | und
   return metadata;
 }
 
-/** Drops older segments before a gap, which an interrupted purge can leave. */
+/**
+ * Returns the segments after the last gap in the sequence numbers. An interrupted deletion of old
+ * segments can leave such a gap.
+ */
 function lastContiguousRun(segments: readonly SegmentName[]): readonly SegmentName[] {
   let start = segments.length - 1;
   while (start > 0 && segments[start - 1]!.sequence === segments[start]!.sequence - 1) start--;
   return segments.slice(Math.max(0, start));
 }
 
-/** `includesLastSegment` is true if `segments` includes the WAL's final segment. */
+/**
+ * Calls `visit` for each record in `segments`, and returns where they end. `includesLastSegment` is
+ * true if `segments` includes the WAL's final segment, which alone may end with a torn write.
+ */
 function* readSegments(
   disk: Disk,
   directory: string,
@@ -305,7 +318,10 @@ function* readSegments(
   return tail;
 }
 
-/** Checks that CRC and metadata records are the first two records of a segment, and only those. */
+/**
+ * Checks that a segment starts with a CRC record and then a metadata record, and that neither type
+ * occurs later. `number` is the record's position in the segment, counting from 0.
+ */
 function checkOrder(reader: SegmentReader, number: number): void {
   const { type } = reader;
   if ((number === 0) !== (type === RecordType.Crc)) {
@@ -325,7 +341,7 @@ function visitChecked(reader: SegmentReader, visit: (reader: SegmentReader) => v
   }
 }
 
-/** The fields of one entry, reused to avoid an object per entry. */
+/** The fields of one entry, reused to avoid allocating an object per entry. */
 class EntryFields {
   type: 0 | 1 | 2 = 0;
   term = 0;
@@ -370,7 +386,7 @@ class ReplayCollector {
   readonly #omitted: WalEntry[] = [];
   #base: { readonly index: number; readonly term: number };
   #entries: WalEntry[] = [];
-  /** The size of the retained entries and of all entries. */
+  /** The size of the data in `#entries`. `#sizeBytes` also counts the entries that were dropped. */
   #retainedBytes = 0;
   #sizeBytes = 0;
   readonly #snapshots: WalSnapshot[] = [];
@@ -390,7 +406,8 @@ class ReplayCollector {
     this.#retainBytes = retainBytes;
     this.#skipsApplied = retainBytes === 0 && !includeSmall;
     if (skippedBytes === undefined) return;
-    // The first entry read is below this index, so it becomes the base.
+    // The log's start was skipped, so the base is unknown. With an index of Infinity, `#addEntry`
+    // finds that the first entry is before the base, and makes that entry the new base.
     this.#base = { index: Infinity, term: 0 };
     this.#sizeBytes = skippedBytes;
     this.#hasStartSnapshot = true;
@@ -736,7 +753,7 @@ export class SegmentReader {
   #classifyInvalid(start: number, length: number): "torn" {
     const bodyAt = start + FRAME_BYTES;
     const end = bodyAt + Math.max(0, length);
-    // Only zeros follow, so nothing can be lost.
+    // Only zeros follow the length word, so treating it as a torn write cannot discard a record.
     if (this.#isZero(bodyAt, this.#sizeBytes))
       return this.#torn("trailing garbage after the last record");
     if (length < 0) throw this.corruptionError("invalid record length");

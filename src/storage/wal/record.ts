@@ -1,14 +1,17 @@
 // WAL record encoding, identical to etcd's:
 //
-//   offset  8 bytes      protobuf walpb.Record            pad
+//           8 bytes      protobuf walpb.Record            pad
 //   ──────┬─────────────┬────────┬────────────┬──────────┬──────────────┐
 //         │ length word │ 08 type│ 10 crc     │ 1a n data│ 0 to 7 zeros │   to a multiple of 8
 //   ──────┴─────────────┴────────┴────────────┴──────────┴──────────────┘
 //
+// 08, 10 and 1a are the protobuf tags of the three fields, in hex, and n is the length of the data.
+// A segment is one file of the WAL.
+//
 // The length word is little-endian. Its low 56 bits are the length of the protobuf, and its top
-// byte is 0x80 | pad, or 0 without padding. A zero length word marks the end of a segment's data.
-// The CRC is chained over the data of all records, across segments. Each segment starts with a
-// record that carries the running CRC and no data.
+// byte is 0x80 plus the number of padding bytes, or 0 without padding. A zero length word marks the
+// end of a segment's data. The CRC is chained over the data of all records, across segments. Each
+// segment starts with a record that carries the running CRC and no data.
 
 import { BufferPool } from "../../base/buffer-pool.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -39,15 +42,20 @@ export interface WalEntry {
   readonly data: Uint8Array;
 }
 
+/** The size of the length word that precedes each record. */
 export const FRAME_BYTES = 8;
 const PADDED = 0x80;
 const MAX_CRC_BYTES = 5;
-/** The smallest CRC that needs a full five-byte varint. That applies to 15 of every 16 CRCs. */
+/**
+ * The smallest CRC that needs a full five-byte varint. 15 of every 16 CRCs are at least this large.
+ */
 const MIN_FIVE_BYTE_CRC = 0x1000_0000;
 /** An upper bound on a record's size, excluding its payload. */
 const MAX_OVERHEAD_BYTES = 80;
 
-/** Fits a typical batch. Larger batches use a pooled buffer. */
+/**
+ * The size of the default buffer, which fits a typical batch. Larger batches use a pooled buffer.
+ */
 const BUFFER_BYTES = 256 * 1024;
 const bufferPool = new BufferPool();
 
@@ -169,6 +177,10 @@ export class RecordEncoder {
     return writeUint32(bytes, at + 1, dataLength);
   }
 
+  /**
+   * Writes the CRC and completes the record. If the CRC needs fewer than the five bytes that
+   * `#begin` left for it, the rest of the record is moved up to close the gap.
+   */
   #finish(dataAt: number, end: number): void {
     const bytes = this.#bytes;
     const crc = crc32c(bytes, dataAt, end, this.crc);

@@ -1,10 +1,11 @@
 // Manages the WAL's segment files: appends to the active segment, preallocates the next, rotates at
 // the size limit, and purges old segments. Rotation works as follows:
 //
-//   64 MB written ─► header into the prepared file ─► rename ─► sync directory ─► done
+//   64 MB written ─► write a header to the preallocated file ─► rename it ─► sync the directory
 //
-// Obsolete segments are recycled where possible, because deleting a 64 MB file stalls all writes
-// for 200 ms on a file system with online discard (ext4 with `discard`).
+// Where possible, an obsolete segment is recycled (zeroed and reused as the next segment), because
+// deleting a 64 MB file stalls all writes for 200 ms on a file system with online discard (ext4
+// with `discard`).
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done, File, Timer } from "../../io/io.ts";
@@ -18,8 +19,8 @@ import type { WalOptions } from "./wal.ts";
  */
 const PREALLOCATE_AT_FRACTION = 1 / 4;
 /**
- * The required speed of preallocation, relative to the speed at which the rest of the active
- * segment fills.
+ * Preallocation must progress this many times as fast as the rest of the active segment fills, so
+ * that it finishes before the next segment is needed.
  */
 const PREALLOCATION_SPEED_FACTOR = 1.5;
 /**
@@ -31,8 +32,9 @@ const PREALLOCATION_SPEED_FACTOR = 1.5;
 const MAX_SPARSE_WRITE_BYTES = 1024 * 1024;
 
 /**
- * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, because etcd would
- * use that file without zeroing it and later read the stale records.
+ * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, etcd's name for a
+ * preallocated segment. If etcd were started on this directory, it would use that file without
+ * zeroing it and later read the stale records.
  */
 const RECYCLED_NAME = "reused.tmp";
 
@@ -160,8 +162,9 @@ export class SegmentFiles {
   }
 
   /**
-   * Deletes the oldest released segments until `maxSegments` remain. Does nothing if a segment was
-   * recycled since the last call, because a busy WAL will recycle the remaining segments too.
+   * Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. Does
+   * nothing if a segment was recycled since the last call, because a busy WAL will recycle the
+   * remaining segments too.
    */
   purge(maxSegments: number): void {
     this.#maxSegments = Math.max(1, maxSegments);
@@ -255,13 +258,14 @@ export class SegmentFiles {
   }
 }
 
-// Preallocates the next segment in the background, under a name that readers ignore. Filling it
-// with zeros makes later writes faster. The zeros are written in small, paced chunks so that WAL
-// writes do not queue behind them. If preallocation falls behind, it uses larger chunks and no
-// pauses.
+// Preallocates the next segment in the background, under a temporary name that is ignored when the
+// WAL is read. Filling it with zeros makes later writes faster. The zeros are written in small,
+// paced chunks so that WAL writes do not queue behind them. If preallocation falls behind, it uses
+// larger chunks and no pauses.
 //
-// If the segment is needed before it is filled, the rest stays sparse. Writing 64 MB of zeros takes
-// a second, or more than 30 s on a busy disk, which would delay installing a leader's snapshot.
+// If the segment is needed before it is filled, the rest stays sparse. Installing a leader's
+// snapshot starts a new segment and must not wait for the zeros: writing 64 MB takes a second, or
+// more than 30 s on a busy disk.
 
 const CHUNK_BYTES = 256 * 1024;
 const CATCH_UP_CHUNK_BYTES = 1024 * 1024;
@@ -354,7 +358,8 @@ class SegmentPreallocator {
 
   #recycle(): void {
     this.#file = this.#disk.open(this.path, { mode: "write", durable: this.#durable });
-    // An operator may have archived the segment with a hard link, or may still be copying it.
+    // Do not overwrite a segment that an operator has archived with a hard link or is still
+    // copying. Use a new file instead.
     if (this.#file.linkCount() > 1 || this.#file.isOpenElsewhere()) {
       this.#discard();
       this.#create();

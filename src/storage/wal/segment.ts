@@ -1,10 +1,11 @@
-// WAL segment names: `<sequence>-<first index>.wal`, each as 16 hexadecimal digits. Sequence
-// numbers in a directory are contiguous, because segments are purged oldest first.
+// The WAL is split into files called segments, which are named `<sequence>-<first index>.wal`, each
+// as 16 hexadecimal digits. Sequence numbers in a directory are contiguous, because segments are
+// purged oldest first.
 
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
 
-/** etcd's segment size. The WAL rotates after the write that reaches it. */
+/** etcd's segment size. The WAL starts a new segment after the write that reaches this size. */
 export const SEGMENT_BYTES = 64_000_000;
 
 export interface SegmentName {

@@ -3,7 +3,7 @@
 //
 //   append(entries, state) ─► RecordEncoder ─► one write on an O_DSYNC file ─► done
 //                                                   │ reached 64 MB
-//                                                   └► next segment (segment-files.ts) ─► done
+//                                                   └► next segment file (segment-files.ts) ─► done
 //
 // Only one write is in flight at a time. Whatever arrives meanwhile forms raft's next Ready, which
 // provides group commit. As in etcd, a hard state that changes only the commit index is buffered
@@ -51,7 +51,7 @@ export class Wal {
   readonly #log: Logger;
   readonly #metadata: Uint8Array;
   readonly #encoder: RecordEncoder;
-  /** The file that holds the lock. */
+  /** The open WAL directory, on which this process holds an exclusive lock. */
   readonly #lock: File;
   readonly #files: SegmentFiles;
   #lastIndex: number;
@@ -111,7 +111,7 @@ export class Wal {
     return Job.finish(Wal.openSteps(options, from, readOptions));
   }
 
-  /** The incremental form of `open`. */
+  /** Like `open`, but as a generator that yields between steps, so that other work can run. */
   static *openSteps(
     options: WalOptions,
     from: WalSnapshot,
@@ -253,14 +253,15 @@ export class Wal {
     this.#files.release(index);
   }
 
-  /** Deletes the oldest released segments until `maxSegments` remain. */
+  /** Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. */
   purge(maxSegments: number): void {
     this.#files.purge(maxSegments);
   }
 
   /**
    * Flushes the buffered hard state synchronously and closes the WAL. No append may be in progress.
-   * An in-flight snapshot record still completes, and later records are dropped.
+   * A snapshot record that is being written is still completed. Records saved after this call are
+   * dropped.
    */
   close(): void {
     assert(!this.#isAppending, "WAL closed while an append is in progress");
@@ -310,8 +311,8 @@ export class Wal {
   }
 
   /**
-   * Encodes the entries from index `next`, yielding to the event loop if they are large, then
-   * writes.
+   * Encodes `entries` from array position `next` on, and then writes the encoded bytes. If the
+   * entries are large, it yields to the event loop in between.
    */
   #encode(entries: readonly WalEntry[], next: number, hardState: HardState | undefined): void {
     const encoder = this.#encoder;
@@ -396,7 +397,8 @@ export class Wal {
 
   /** Rotates to the next segment. With `base`, the new segment resets the WAL to that snapshot. */
   #cut(base?: SnapshotRecord): void {
-    // Naming the segment after the base makes replay from that snapshot start here.
+    // A segment's name contains its first index. Using the snapshot's index there makes a replay
+    // from that snapshot start with this segment.
     const firstIndex = base === undefined ? this.#lastIndex + 1 : base.index;
     const header = (): Uint8Array => {
       const encoder = this.#encoder;
@@ -465,7 +467,10 @@ function copyFile(disk: Disk, source: File, path: string): void {
 // a member takes a local snapshot while it installs a snapshot from the leader. A queued record
 // that has been superseded completes without being written.
 
-/** The position of a snapshot. `autoLeave` is encoded only if it is set in `confState`. */
+/**
+ * A WAL record that marks a snapshot's position in the log. The field `confState.autoLeave` is
+ * written only if it is set.
+ */
 interface SnapshotRecord {
   readonly index: number;
   readonly term: number;

@@ -15,7 +15,7 @@ export function encodeBase64(bytes: Uint8Array, start = 0, end: number = bytes.l
 export function decodeBase64(text: string): Uint8Array | undefined {
   const isUrlSafe = text.includes("-") || text.includes("_");
   if (isUrlSafe && (text.includes("+") || text.includes("/"))) return undefined;
-  // Node would decode the low byte of a non-ASCII character.
+  // Reject non-ASCII characters, because Node would decode their low byte as if it were ASCII.
   if (Buffer.byteLength(text) !== text.length) return undefined;
   const hasLineBreaks = text.includes("\n") || text.includes("\r");
   let count = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
@@ -26,7 +26,7 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   }
   if (count % 4 === 1) return undefined;
   const bytes = Buffer.from(text, "base64");
-  // Node skips invalid characters, which makes the result too short.
+  // Node silently skips invalid characters, so a result that is too short means invalid input.
   return bytes.length === Math.floor((count * 3) / 4) ? bytes : undefined;
 }
 

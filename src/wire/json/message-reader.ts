@@ -1,7 +1,7 @@
 // Streaming JSON to protobuf transcoder for the gRPC gateway. It follows Go's protojson: field
 // names as in the .proto file or in lowerCamelCase, 64-bit integers as strings or numbers, enums by
 // name or number, any base64 variant, and unknown fields ignored. Fields are encoded in input
-// order.
+// order. The scanner turns JSON bytes into events, from which the reader writes protobuf:
 //
 //   bytes ─► JsonScanner ─ key, scalar, open, close ─► JsonMessageReader ─► NestedOutput
 //
@@ -47,10 +47,11 @@ interface Frame {
   field: FieldDescriptor | undefined;
   /** True inside the brackets of a repeated field. */
   isInList: boolean;
-  /** Set for a list of numbers, which is written as one packed value. */
+  /** Set while a list of numbers is open, which is written as one packed protobuf field. */
   packed: Nesting | undefined;
   /** Offset of the list in the output. */
   listOffset: number;
+  /** Identifies this message in the output. Undefined for the top-level message. */
   readonly nesting: Nesting | undefined;
 }
 
@@ -64,7 +65,7 @@ export class JsonMessageReader implements JsonEvents {
   readonly #scanner = new JsonScanner(this);
   readonly #output = new NestedOutput();
   readonly #frames: Frame[] = [];
-  /** Open brackets inside a value that is being skipped. */
+  /** The number of open brackets inside the value of an unknown field, which is being skipped. */
   #skipping = 0;
   /** The first field error, deferred until `take`. Syntax errors are thrown immediately. */
   #error: JsonError | undefined;
@@ -76,12 +77,12 @@ export class JsonMessageReader implements JsonEvents {
     this.#root = descriptor;
   }
 
-  /** True when a value is complete and `take` returns it. */
+  /** True when a top-level JSON value is complete, so that `take` can be called. */
   get isDone(): boolean {
     return this.#scanner.isDone;
   }
 
-  /** True between two values. */
+  /** True between two top-level JSON values. */
   get isIdle(): boolean {
     return this.#scanner.isIdle;
   }
@@ -346,7 +347,11 @@ const MAX_NUMBER_BYTES = 10;
 const INT32_MIN = -(2n ** 31n);
 const INT32_MAX = 2n ** 31n - 1n;
 
-/** "unknown": an enum name that does not exist; nothing is written. */
+/**
+ * The result of writing a scalar. "set": a non-default value was written. "zero": the type's
+ * default value was written. "unknown": the enum name does not exist, and nothing was written.
+ * "invalid": the value does not fit the field's type.
+ */
 type WriteResult = "set" | "zero" | "unknown" | "invalid";
 
 /** Writes the value without its tag; `text` is set for a JSON string. */
@@ -406,7 +411,10 @@ function writeBytes(output: NestedOutput, bytes: Uint8Array): WriteResult {
   return bytes.length === 0 ? "zero" : "set";
 }
 
-/** The most digits that protojson expands a mantissa and exponent to. 2^64 has 20 digits. */
+/**
+ * The maximum number of digits in an integer after its exponent is applied, as in protojson. 2^64
+ * has 20 digits.
+ */
 const MAX_INTEGER_DIGITS = 20;
 
 /** A JSON number up to a delimiter. Trailing text can occur only in a quoted number. */
@@ -447,7 +455,8 @@ function trimTrailingZeros(digits: string): string {
 // inserted in one final pass.
 
 /**
- * The maximum size of a message that is shifted immediately. The shift takes about a microsecond.
+ * The maximum size of a "small" message, which is shifted as soon as it ends. The shift takes about
+ * a microsecond.
  */
 const MAX_SHIFT_BYTES: number = 16 * 1024;
 const INITIAL_BYTES = 256;
@@ -459,8 +468,8 @@ class NestedOutput {
   bytes: Uint8Array = Buffer.allocUnsafeSlow(INITIAL_BYTES);
   length = 0;
   /**
-   * The ascending offsets of the length prefixes that are not written yet, because their messages
-   * are unfinished or large.
+   * The offsets, in ascending order, of the length prefixes that are not written yet because their
+   * messages are unfinished or large.
    */
   readonly #prefixOffsets: number[] = [];
   /** The lengths of large messages, parallel to `#prefixOffsets`. */
@@ -547,7 +556,10 @@ class NestedOutput {
   }
 }
 
+/** A handle for a nested message or packed list that `NestedOutput.begin` has started. */
 interface Nesting {
+  /** The index of its length prefix in `#prefixOffsets`. */
   readonly prefixIndex: number;
+  /** The value of `#extraBytes` when it was started. */
   readonly extraBytes: number;
 }

@@ -1,19 +1,26 @@
 // Streaming (SAX-style) JSON scanner. It validates the syntax and reports tokens to `JsonEvents`.
-// Each byte is read once, however the input is split into packets, so a malicious body costs no
-// more than a normal body. The scanner does not recurse: `#open` is an explicit bracket stack.
+// Each byte is read once, however the input is split into packets (the chunks passed to `push`), so
+// a malicious body costs no more than a normal body. The scanner does not recurse: `#open` is an
+// explicit bracket stack.
 //
-//            ┌──────── "," ────────┐
-//            ▼                     │
-//   value ──scalar──────────────► after ──(nothing open)──► done
-//     │                            ▲
-//     ├─"["─► valueOrEnd ──"]"─────┤
-//     └─"{"─► keyOrEnd ────"}"─────┘        key ──":"──► value
+// The states between tokens (see `State`), and what each expects next:
+//
+//   Value       a scalar, "[" or "{"
+//   ValueOrEnd  after "[": the first element, or "]"
+//   KeyOrEnd    after "{": the first key, or "}"
+//   Key         after a comma in an object: the next key
+//   Colon       after a key: ":"
+//   After       after a value in an array or object: "," or the closing bracket
+//   Done        nothing, because the top-level value is complete
 
 import { isUtf8 } from "node:buffer";
 import { namedEscape } from "../../base/go-strings.ts";
 import { latin1 } from "../../base/latin1.ts";
 
-/** A string with its quotes, a number or a literal; valid only during the event. */
+/**
+ * A string with its quotes, a number or a literal; valid only during the `JsonEvents` callback that
+ * receives it.
+ */
 export interface Token {
   readonly bytes: Uint8Array;
   readonly start: number;
@@ -119,7 +126,7 @@ export class JsonScanner implements Token {
     return this.#state === State.Done;
   }
 
-  /** True between two values. */
+  /** True if the next top-level value has not begun yet. */
   get isIdle(): boolean {
     return !this.#hasBegun;
   }
@@ -392,7 +399,8 @@ function continuationBytes(bytes: Uint8Array, start: number, end: number): numbe
   return count;
 }
 
-// The grammar of a JSON number, byte by byte:
+// The grammar of a JSON number, byte by byte. Quoted characters and digits are input, and the other
+// words are the states in `NumberState`:
 //
 //   begin ─┬─ "-" ─► minus ─┬─ "0" ──► zero ───┬─ "." ─► point ─► fraction ─┐
 //          └────────────────┴─ 1…9 ──► whole ──┴────────────┬───────────────┘
@@ -488,7 +496,8 @@ export function validateString(token: Token): StringError | undefined {
 }
 
 /**
- * Validates a string and, unless `plain` is empty, unescapes it into `plain`. Returns the length.
+ * Validates a string and, unless `plain` is empty, unescapes it into `plain`. Returns the number of
+ * bytes written to `plain`, or the error.
  */
 function readString(token: Token, plain: Buffer): number | StringError {
   const { bytes, start, end, hasHighByte } = token;

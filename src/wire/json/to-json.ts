@@ -3,8 +3,8 @@
 // omitted. It works directly on the encoded message and prints fields in wire order. For every API
 // response, that equals declaration order, which is the order that Go prints.
 //
-// Some Go builds put a space after commas and others do not. We print the space, like the builds
-// that the compatibility tests run against.
+// Go's protojson puts a space after commas in some builds of etcd but not in others. In unary
+// responses we print the space, like the builds that the compatibility tests run against.
 
 import { goJson } from "../../base/go-strings.ts";
 import {
@@ -22,8 +22,9 @@ export type JsonStyle = "spaced" | "compact";
 /** The precomputed parts of a field's JSON. */
 interface PrintedField {
   readonly field: FieldDescriptor;
+  /** The text before the value: `"name":`, followed by `[` for a repeated field. */
   readonly label: string;
-  /** The value that is omitted; undefined if every value is printed. */
+  /** The JSON of the field's zero value, which is omitted. Undefined if every value is printed. */
   readonly zero: string | undefined;
 }
 
@@ -201,7 +202,7 @@ export class JsonMessagePrinter {
   readonly #separator: string;
   readonly #frames: Frame[] = [];
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
-  /** Offset of the reader's first byte in the message. */
+  /** The offset of the reader's first byte within the outermost message. */
   #offset = 0;
   /**
    * The input that is not printed yet. `#neededBytes` is the size that it must reach to continue.

@@ -1,5 +1,5 @@
-// Runtime message descriptors for reflective code: the JSON gateway, `-w fields`, and the generic
-// codec (message-codec.ts).
+// Runtime message descriptors for reflective code: the JSON gateway, `etcdctl -w fields`, and the
+// generic codec (message-codec.ts).
 //
 // Generated code describes a message's fields as one string, parsed on first use, because that
 // gives faster startup and smaller bundles than one object per field:
@@ -102,7 +102,7 @@ export function describeMessage<Message, Init>(
   };
 }
 
-/** Go's order on the wire. */
+/** Orders fields as Go's encoder writes them: by number, with the members of oneofs last. */
 function compareFields(a: FieldDescriptor, b: FieldDescriptor): number {
   return Number(a.oneof !== undefined) - Number(b.oneof !== undefined) || a.number - b.number;
 }

@@ -175,7 +175,10 @@ function readField(
   else message[property] = readValue(reader, field, message[property]);
 }
 
-/** If a message field occurs twice, protobuf merges the second value into the first, `before`. */
+/**
+ * If a message field occurs twice, protobuf merges the second value into the first. `before` is the
+ * first value, if any.
+ */
 function readValue(reader: Reader, field: FieldDescriptor, before: unknown): unknown {
   switch (field.type) {
     case "message": {

@@ -5,6 +5,8 @@
 //     └─ readTxnRequest(reader)              at ──────────────► end
 //          enter() ── readCompare ── leave()     at ──► end
 //
+// The arrows on the right show the readable range, from `at` to `end`, which `enter` narrows.
+//
 // As in Go, a known field with an unexpected wire type is treated as unknown. Where the schema maps
 // a 64-bit field to `number`, values are clamped to the largest double that still fits in 64 bits,
 // so that they can be encoded again.
@@ -17,7 +19,10 @@ export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
  */
 const MAX_DEPTH = 1000;
 
-/** Limits group nesting exactly as Go does. Groups are skipped without recursion. */
+/**
+ * Limits the nesting of groups (protobuf's deprecated wire types 3 and 4) exactly as Go does.
+ * Groups are skipped without recursion.
+ */
 const MAX_GROUP_DEPTH = 10_001;
 
 const TWO_TO_32 = 0x1_0000_0000;
@@ -301,5 +306,8 @@ export class ProtoError extends Error {
 export const MALFORMED_MESSAGE = "proto: cannot parse invalid wire-format data";
 export const INVALID_UTF8_MESSAGE = "string field contains invalid UTF-8";
 const TOO_DEEP_MESSAGE = "proto: exceeded maximum recursion depth";
-/** Stricter than Go, which would pick one of the requests. No member relies on that. */
+/**
+ * The error for an InternalRaftRequest in which several request fields are set. This is stricter
+ * than etcd, which would pick one of the requests, but no member relies on that behavior.
+ */
 export const TWO_REQUESTS_MESSAGE = "an entry holds more than one request";

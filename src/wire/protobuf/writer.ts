@@ -14,7 +14,7 @@ const SHORT_COPY_BYTES = 16;
 /** Below this length a loop copies a subrange faster than `set`, which has to allocate a view. */
 const SHORT_RANGE_BYTES = 40;
 
-/** Returns the size of a number in 0 … 2^32 - 1. */
+/** Returns the varint size of a number in 0 … 2^32 - 1. */
 export function sizeUint32(value: number): number {
   return sizeOfBits(32 - Math.clz32(value | 1));
 }
@@ -37,7 +37,7 @@ function sizeOfBits(bits: number): number {
   return (bits * 9 + 64) >>> 6;
 }
 
-/** Returns the size of a length-delimited value, including its length. */
+/** Returns the size of a length-delimited value, including its length prefix. */
 export function sizeDelimited(length: number): number {
   return sizeUint32(length) + length;
 }
@@ -84,8 +84,8 @@ export function writeBool(target: Uint8Array, at: number, value: boolean): numbe
 /**
  * Writes a length prefix and the bytes.
  *
- * @throws TypeError if `bytes` is a string. A string would be copied as zero bytes, and a zero byte
- * as a range end means "all keys".
+ * @throws TypeError if `bytes` is a string. Its characters would be written as 0x00 bytes, which is
+ * dangerous because a range end of 0x00 selects all keys from the start key onward.
  */
 export function writeBytes(target: Uint8Array, at: number, bytes: Uint8Array): number {
   if (typeof bytes === "string") throw new TypeError("expected a Uint8Array, got a string");
@@ -136,7 +136,7 @@ export function writeBytesField(
   return writeBytes(target, at + 1, bytes);
 }
 
-/** Writes bytes without their length. */
+/** Writes bytes without a length prefix. */
 export function copyBytes(target: Uint8Array, at: number, bytes: Uint8Array): number {
   const length = bytes.length;
   if (length < SHORT_COPY_BYTES) {

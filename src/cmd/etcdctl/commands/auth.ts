@@ -102,7 +102,10 @@ interface AccessDecision {
   readonly reason: readonly OutputChunk[];
 }
 
-/** Accepts "put", "KV/Put", "member-add" or "MemberAdd". @throws Exit */
+/**
+ * Returns the gRPC path for a command or method name, such as "put", "KV/Put", "member-add" or
+ * "MemberAdd". @throws Exit
+ */
 function parseMethod(text: string): string {
   const normalize = (name: string): string => name.toLowerCase().replaceAll("-", "");
   const wanted = normalize(text);
@@ -116,7 +119,10 @@ function parseMethod(text: string): string {
   return path;
 }
 
-/** @throws RpcError */
+/**
+ * Decides whether the user `name` may call the gRPC method at `path` on the keys in `range`.
+ * @throws RpcError
+ */
 async function evaluate(
   auth: Auth,
   session: CtlSession,

@@ -1,3 +1,5 @@
+// `etcdctl check perf` and `etcdctl check datascale`.
+
 import { randomBytes } from "node:crypto";
 import { maxOf } from "../../../base/lists.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
@@ -131,7 +133,7 @@ const PAIR_BYTES = 1024;
 
 const MEMORY_METRIC = "process_resident_memory_bytes";
 
-/** Returns the memory use from the member's metrics. @throws Exit if they cannot be read */
+/** Returns the member's resident memory, from its metrics. @throws Exit if they cannot be read */
 async function residentBytes(
   session: CtlSession,
   endpoint: string,

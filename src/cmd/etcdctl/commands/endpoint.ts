@@ -31,7 +31,10 @@ import {
 } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 
-/** @throws Exit */
+/**
+ * Returns the configured endpoints or, with `cluster`, the client URLs of all members.
+ * @throws Exit
+ */
 export async function selectEndpoints(
   session: CtlSession,
   options: { cluster: boolean },

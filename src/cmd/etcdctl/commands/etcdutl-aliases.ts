@@ -21,7 +21,10 @@ export async function runAsEtcdutl(
   if (code !== 0) throw new Exit(code);
 }
 
-/** Wraps a command of etcdutl with all its flags. `Other` is etcdutl's session type. */
+/**
+ * Returns an etcdctl command that accepts the same flags as the etcdutl command `body`, and runs
+ * that command. `Other` is etcdutl's session type.
+ */
 export function etcdutlAlias<Other>(
   command: readonly string[],
   body: CommandBody<Other>,

@@ -365,9 +365,10 @@ export const compactionCommand: CommandBody<CtlSession> = {
   },
 };
 
-// `etcdctl ls` lists one level of keys, like a directory. The keyspace is flat, so this is a skip
-// scan: when a page ends inside a directory, the next page starts after that directory. A directory
-// therefore costs at most one page, regardless of how many keys it contains.
+// `etcdctl ls` lists one level of keys, like a directory. The keyspace is flat, so a directory is
+// just a key prefix that ends with a slash. The command reads the keys in pages (Range requests
+// with a limit). When a page ends inside a directory, the next page starts after that directory. A
+// directory therefore costs at most one page, regardless of how many keys it contains.
 
 const SLASH = 0x2f;
 const ZERO = Uint8Array.of(0);
@@ -398,7 +399,9 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
   const range = keyRange([prefix], { prefix: true, fromKey: false });
   let { key } = range;
   let limit = MIN_PAGE_KEYS;
-  /** The number of keys after the last page, including any that will be skipped. */
+  /**
+   * The number of keys that follow the most recently read page, including any that will be skipped.
+   */
   let remaining = 0;
   for (;;) {
     const page = await read({ key, rangeEnd: range.rangeEnd, limit });
@@ -423,7 +426,10 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
   }
 }
 
-/** Returns the key up to the next slash, or undefined if there is none. */
+/**
+ * Returns the key up to and including the first slash after the prefix, or undefined if there is
+ * none.
+ */
 function directoryOf(key: Uint8Array, prefixLength: number): Uint8Array | undefined {
   // At the top level, a leading slash is part of the first name.
   const from = prefixLength === 0 && key[0] === SLASH ? 1 : prefixLength;

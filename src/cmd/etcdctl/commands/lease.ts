@@ -45,7 +45,9 @@ function failedTo(action: string): (error: unknown) => never {
   };
 }
 
-/** A rejection handler for the commands in which etcd's etcdctl exits with 2 on any RPC error. */
+/**
+ * A rejection handler for the commands in which etcd's etcdctl exits with code 2 on any RPC error.
+ */
 function badConnection(error: unknown): never {
   throw error instanceof RpcError ? new Exit(ExitCode.BadConnection, errorText(error)) : error;
 }
@@ -62,7 +64,9 @@ function headerEntries(header: ResponseHeader | undefined): (readonly [string, b
   return entries.filter(([, value]) => value !== 0 && value !== 0n);
 }
 
-/** Formats the header as top-level JSON members, because Go's lease responses embed the header. */
+/**
+ * Formats the header as top-level JSON properties, because Go's lease responses embed the header.
+ */
 function headerMembers(header: ResponseHeader | undefined): string {
   return headerEntries(header)
     .map(([name, value]) => `"${name}":${value},`)
@@ -235,7 +239,8 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
   const keysJson = keys.length === 0 ? "null" : `["${keys.map(base64).join('","')}"]`;
   return {
     ...headerProtobuf(header),
-    // Bytes bypass the escaping of control characters, so scripts get the same keys as from etcd.
+    // Return a Buffer, because control characters in strings are escaped when they are printed, and
+    // scripts must get the same keys as from etcd.
     simple: () => [Buffer.from(simpleText(response, withKeys))],
     json: () => [
       `{${headerMembers(header)}"id":${id},"ttl":${ttl},"granted-ttl":${grantedTTL},` +

@@ -92,16 +92,19 @@ interrupted. With -l, only prints the leader as it changes.`,
   },
 };
 
-// Shared by `lock` and `elect`, which both queue for ownership of a name and resign on a signal.
+// The code below is shared by `lock` and `elect`. Both wait in a queue for ownership of a name, and
+// give up the ownership when the process is interrupted.
 
 interface Ownership {
   readonly candidate: Candidate;
   readonly lease: LeaseSession;
-  /** Resolves on a signal. All waiters share this promise. */
+  /** Resolves when an OS signal interrupts the process. All code that waits for that shares it. */
   readonly interrupted: Promise<void>;
 }
 
-/** Returns the requested TTL, or logs a warning and returns the default. */
+/**
+ * Returns the requested TTL if it is positive. Otherwise logs a warning and returns the default.
+ */
 function sessionTtl(session: CtlSession, seconds: bigint): number {
   if (seconds > 0n) return Number(seconds);
   const message = "WithTTL(): TTL should be > 0, preserving current TTL";

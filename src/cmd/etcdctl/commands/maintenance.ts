@@ -52,7 +52,8 @@ export const alarmDisarm: CommandBody<CtlSession> = {
     const maintenance = new Maintenance(await session.client());
     const { callOptions } = session;
     const active = await maintenance.alarm({ action: AlarmAction.GET }, callOptions);
-    // Disarming takes several calls but prints one response, which has no header.
+    // Each alarm is disarmed with a separate call. The results are printed as one combined
+    // response, which has no header.
     const disarmed = newAlarmResponse();
     for (const { memberID, alarm } of active.alarms) {
       const request = { action: AlarmAction.DEACTIVATE, memberID, alarm };

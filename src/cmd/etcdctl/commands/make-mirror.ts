@@ -3,7 +3,8 @@
 //   initial sync   paginated range at revision R ─► one put per key
 //   updates        watch from R + 1              ─► one transaction per revision
 //
-// A revision with more than --max-txn-ops changes is split, so it is not applied atomically.
+// A revision with more than --max-txn-ops changes is split into several transactions, so it is not
+// applied atomically.
 
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
@@ -87,7 +88,8 @@ function skipsInitialSync(flags: MirrorFlags): boolean {
 /** Returns a function that renames keys for the destination. */
 function renamer(flags: MirrorFlags): (key: Uint8Array) => Uint8Array {
   const from = bytesOf(flags.prefix.value);
-  // etcd's etcdctl also removes the prefix when --rev is given.
+  // As in etcd's etcdctl, a --rev that skips the initial sync also strips the prefix, even without
+  // --no-dest-prefix.
   const keepsPrefix = !flags.noDestPrefix.value && !skipsInitialSync(flags);
   if (keepsPrefix && flags.destPrefix.value === "") return (key) => key;
   const to = bytesOf(flags.noDestPrefix.value ? "" : flags.destPrefix.value);

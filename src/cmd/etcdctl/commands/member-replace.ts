@@ -1,5 +1,5 @@
 // `etcdctl member replace` assigns a new ID to a member that has lost its data. It uses only etcd's
-// API.
+// standard API, without Quorate's extensions.
 //
 //   remove the old ID ─► add a learner ─► (the operator starts it) ─► promote
 //

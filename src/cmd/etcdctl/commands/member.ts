@@ -69,7 +69,10 @@ export function peerUrls(list: string): string[] {
 
 const idFields: HexFields = new Set(["cluster_id", "member_id", "ID"]);
 
-/** `text` is the output in the simple format. With `--hex`, IDs in JSON are hexadecimal strings. */
+/**
+ * Returns the view of a membership response. `text` is printed for `--write-out=simple`. With
+ * `--hex`, IDs in JSON are hexadecimal strings.
+ */
 function membersView<M>(message: M, descriptor: MessageDescriptor<M>, text: string): View {
   return {
     ...messageView(message, descriptor),
@@ -130,7 +133,8 @@ export async function promoteWhenReady(session: CtlSession, id: bigint): Promise
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
       const { code, message } = error;
-      // An attempt that timed out may have succeeded.
+      // The member is already a voter, because an earlier attempt that timed out may have
+      // succeeded.
       if (message === Errors.MemberNotLearner.message) break;
       const isUnavailable = code === Code.Unavailable || code === Code.DeadlineExceeded;
       if (!isUnavailable && !TEMPORARY_REJECTIONS.includes(message)) {
@@ -222,7 +226,8 @@ is learner.`,
     const level = flags.string("consistency", LINEARIZABLE, "linearizable (l) or serializable (s)");
     return async (session) => {
       if (level.value !== LINEARIZABLE && level.value !== "s") {
-        // etcd's etcdctl prints the default here instead of the given value.
+        // The message names the default ("l") instead of the invalid value, to match etcd's
+        // etcdctl.
         const text = `unknown consistency flag ${quote(LINEARIZABLE)}`;
         throw new Exit(ExitCode.BadFeature, text);
       }

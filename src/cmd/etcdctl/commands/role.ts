@@ -39,7 +39,8 @@ export function permissionRange(flags: FlagSet): (words: readonly string[]) => P
       throw badArguments("--from-key and --prefix flags are mutually exclusive");
     }
     const key = bytesOf(words[0] ?? "");
-    // An empty key means the smallest possible key.
+    // An empty key means the smallest possible key, which is a single zero byte. `EVERYTHING_AFTER`
+    // is that byte, although it is named for its meaning as a range end.
     const first = key.length === 0 ? EVERYTHING_AFTER : key;
     if (!prefix.value && !fromKey.value) {
       return { key: first, rangeEnd: bytesOf(words[1] ?? "") };

@@ -59,7 +59,10 @@ function info(session: CtlSession, message: string, fields: Record<string, strin
   session.console.err(logLine("info", "", "etcdctl/snapshot-save.ts", message, fields));
 }
 
-/** The output. `part` is the temporary file, or undefined if `path` is written directly. */
+/**
+ * The open output. `part` is the path of the temporary file, or undefined if the snapshot is
+ * written directly to `path`.
+ */
 interface Target {
   readonly path: string;
   readonly part: string | undefined;
@@ -170,7 +173,10 @@ function removeQuietly(path: string): void {
   }
 }
 
-/** Formats context errors as plain text, and server errors with their status code. */
+/**
+ * Formats "context canceled" and "context deadline exceeded" as plain text, and server errors with
+ * their status code.
+ */
 function receiveErrorText(error: unknown): string {
   if (!(error instanceof RpcError)) return errorText(error);
   return error.message.startsWith("context ") ? error.message : statusText(error);
@@ -247,7 +253,8 @@ export const snapshotSave: CommandBody<CtlSession> = {
       );
     }
     const { version, isFile } = await save(session, endpoints[0]!, path);
-    // Print nothing, because the snapshot itself may be on standard output, even as /dev/stdout.
+    // Print nothing after writing to a pipe or a device, because it may be standard output (given
+    // as "-" or /dev/stdout), where text would corrupt the snapshot.
     if (!isFile) return;
     session.print(`Snapshot saved at ${path}\n`);
     if (version !== "") session.print(`Server version ${version}\n`);

@@ -219,7 +219,8 @@ function parseCompare(deps: CtlDeps, line: string): CompareInit {
       ? 0
       : parseOrExit(parseNumber, () => invalid(`invalid txn compare request: ${line}`));
   if (result === undefined) throw panic(deps, "Unknown result op");
-  // A lease can only be compared with a number, but the syntax only allows strings.
+  // etcd's client library accepts only a number in a lease comparison, but etcd's etcdctl always
+  // passes it a string, so every lease comparison panics.
   if (target === CompareTarget.LEASE) throw panic(deps, "bad value");
   return {
     key,

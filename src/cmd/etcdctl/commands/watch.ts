@@ -287,7 +287,8 @@ interface ProgramResult {
 
 /**
  * Runs a command and resolves when it exits. It gets an empty standard input and inherits our
- * output streams. The event loop keeps running meanwhile, so a lock's lease is still renewed.
+ * output streams. The event loop keeps running meanwhile, so that `etcdctl lock`, which also uses
+ * this function, keeps renewing its lease.
  */
 export function runProgram(
   words: readonly string[],

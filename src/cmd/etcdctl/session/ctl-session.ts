@@ -81,7 +81,7 @@ export class CtlSession {
     return { connectTimeoutMs: this.callOptions.timeoutMs };
   }
 
-  /** Reports whether a boolean flag of the command or its group is set. */
+  /** Reports whether a boolean flag of the command or its parent command is true. */
   isSet(name: string): boolean {
     return this.flags.lookup(name)?.value === true;
   }
@@ -112,7 +112,8 @@ export class CtlSession {
     try {
       const logFailure = failureLogger(log, config.endpoints);
       const onFailure = (failure: FailedAttempt): void => {
-        // etcd servers lack the admin API. That is expected, and the commands report it themselves.
+        // Do not log Unimplemented errors from Quorate's admin API. They are expected from etcd
+        // servers, and the commands report them themselves.
         const isAdminCall = failure.method.startsWith("/quoratepb.");
         if (!isAdminCall || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
@@ -222,8 +223,8 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
 
 /**
  * Returns the name to verify in server certificates, or undefined to verify the endpoint's host.
- * Secure discovery verifies the domain, as in etcd, because an attacker who can forge SRV records
- * controls the host names.
+ * With --discovery-srv and --insecure-discovery=false, the name is the discovery domain, as in
+ * etcd, because an attacker who can forge SRV records controls the host names.
  */
 export function serverNameOf({ discoverySrv, insecureDiscovery }: CtlGlobals): string | undefined {
   return discoverySrv.value === "" || insecureDiscovery.value ? undefined : discoverySrv.value;
@@ -283,7 +284,8 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   }
   const usesTls = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
   if (!usesTls && serverName === undefined) return undefined;
-  // Reread the files for every connection, because a `watch` can outlive its certificates.
+  // Reread the files for every connection, because `etcdctl watch` can run for longer than its
+  // certificates are valid.
   const file = (path: string) => (path === "" ? undefined : () => readPem(path));
   const tls: ClientTls = {
     cert: file(cert),

@@ -19,7 +19,8 @@ export class Interrupts {
   constructor() {
     this.#firstSignal = new Promise((resolve) => {
       for (const signal of SIGNALS) {
-        // Add our handler before removing the old ones, so that the default action never applies.
+        // Add our handler before removing the old ones. Without any handler, a signal would kill
+        // the process.
         const previousListeners = process.listeners(signal);
         process.on(signal, () => {
           const isSecond = this.#receivedSignal !== undefined;

@@ -30,7 +30,8 @@ export async function promptPassword(console: Console, prompt: string): Promise<
 }
 
 /**
- * Reads a new password: twice if interactive, otherwise as one line of standard input.
+ * Reads a new password. In interactive mode it prompts twice, for confirmation. Otherwise it reads
+ * one line of standard input.
  * @throws Exit if an interactive password is empty or the two entries differ
  */
 export async function newPassword(

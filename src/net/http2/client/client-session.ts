@@ -41,10 +41,10 @@ const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 
 /**
- * If requests are queued or refused and no response arrives within this timeout, the connection
- * counts as exhausted, which means that new streams need a new connection. Waiting longer may not
- * help, because long-lived streams may never free a slot. This is shorter than the timeout of a
- * health check.
+ * A connection counts as exhausted, which means that new streams need a new connection, if no
+ * response arrives within this timeout after a request was queued behind the server's concurrent
+ * stream limit or got REFUSED_STREAM. Waiting longer may not help, because long-lived streams may
+ * never end. This is shorter than the timeout of a health check.
  */
 const EXHAUSTION_TIMEOUT_MS = 500;
 /**
@@ -54,9 +54,10 @@ const EXHAUSTION_TIMEOUT_MS = 500;
  */
 const MAX_CANCELABLE_STREAMS = 50_000;
 /**
- * Request bytes between two probes, which are empty SETTINGS frames. Kernel buffers hide whether a
- * slow link is making progress, but the server's acknowledgments of the probes reveal it. PING
- * frames would work too, but gRPC servers respond to frequent pings with GOAWAY.
+ * After every this many request bytes, the client sends an empty SETTINGS frame as a probe. Kernel
+ * buffers hide whether a slow link is making progress, but the server's acknowledgments of the
+ * probes reveal it. PING frames would work too, but gRPC servers respond to frequent pings with
+ * GOAWAY.
  */
 const PROBE_INTERVAL_BYTES = 32 * 1024;
 
@@ -233,7 +234,10 @@ export class ClientSession {
     this.#writeControl(FrameType.Ping, 0, 0, payload);
   }
 
-  /** Refuses the queued requests, and closes the connection when its last stream has ended. */
+  /**
+   * Fails the queued requests with REFUSED_STREAM, and closes the connection when its last stream
+   * has ended.
+   */
   drain(): void {
     this.#isDraining = true;
     this.#refuseWaiting();
@@ -337,7 +341,7 @@ export class ClientSession {
     stream.windowBytes = this.#peerWindowBytes;
     this.#streams.set(stream.id, stream);
     this.#writeHead(stream);
-    // Send any data that was queued before the stream had a slot.
+    // Send any data that was queued while the stream waited for the concurrent stream limit.
     if (stream.queue.length > 0 || stream.isEnding) {
       this.#blocked.add(stream);
       this.#resume();
@@ -477,10 +481,10 @@ export class ClientSession {
   }
 
   #onGoaway(lastId: number): void {
-    // Refuse queued requests first. Otherwise, closing a stream below would start one of them, and
-    // the server would ignore it.
+    // Fail the queued requests first. Otherwise, closing a stream below would start one of them,
+    // and the server would ignore it.
     this.#refuseWaiting();
-    // The server has not processed streams above `lastId`, so treat them as refused.
+    // The server has not processed streams above `lastId`, so they get REFUSED_STREAM.
     for (const stream of [...this.#streams.values()]) {
       if (stream.id > lastId) this.#close(stream.id, ErrorCode.RefusedStream);
     }
@@ -491,7 +495,7 @@ export class ClientSession {
   //
   //   send ─► window free? ─► output ─► flush on the next tick
   //              │ no                          ▲
-  //              └─► queue of the stream ──────┘ WINDOW_UPDATE, SETTINGS, "drain"
+  //              └─► queue of the stream ──────┘ on WINDOW_UPDATE, SETTINGS or socket "drain"
 
   #writeHead(stream: RequestStream): void {
     const output = this.#output;
@@ -616,7 +620,7 @@ function prefaceErrorText(chunk: Uint8Array, error: ConnectionError): string {
   );
 }
 
-// Per-request client state: both flow-control windows and the data blocked on them.
+// Per-request client state: the stream's send and receive windows, and the data waiting to be sent.
 
 /** The response headers that gRPC uses. */
 export interface ResponseHead {

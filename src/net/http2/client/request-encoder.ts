@@ -1,6 +1,6 @@
 // HPACK encoder for requests (RFC 7541). Nearly all of a client's header fields repeat, so they
-// enter the dynamic table once and then take one byte each. While the table is unchanged, a
-// method's header block is constant, so it is cached.
+// enter the dynamic table once and then take one byte each. While the table is unchanged, the
+// header block for a given gRPC method and metadata is constant, so it is cached.
 //
 // The table depends on the order in which blocks reach the wire, so encode a block only when
 // writing it into the output buffer.
@@ -75,7 +75,8 @@ export class RequestEncoder {
   setPeerLimit(bytes: number): void {
     const limitBytes = Math.min(bytes, MAX_TABLE_BYTES);
     if (limitBytes === this.#limitBytes) return;
-    // Always clear the table, which is simpler than evicting entries individually.
+    // Clear the table on every change of the limit, which is simpler than evicting entries
+    // individually.
     this.#limitBytes = limitBytes;
     this.#hasNewLimit = true;
     this.#insertionNumbers.clear();
@@ -107,7 +108,8 @@ export class RequestEncoder {
       const start = this.#writeNewLimit(target, at);
       const before = this.#insertedCount;
       offset = this.#writeFields(target, start, path, metadata);
-      // A block that inserts table entries must not be replayed.
+      // Cache the block only if it inserted no table entries, because sending it again would insert
+      // them again.
       if (before === this.#insertedCount) {
         const bytes = Uint8Array.from(target.subarray(start, offset));
         this.#blocks.set(path, { metadata, insertedCount: before, bytes });

@@ -57,8 +57,8 @@ function sortTree(rows: readonly PrefixUsage[]): PrefixUsage[] {
 }
 
 /**
- * Returns the first `levels` levels of a sorted tree. It omits a prefix that contains nothing but
- * one longer prefix, because both rows would show the same totals.
+ * Returns the first `levels` levels of a sorted tree. If all of a prefix's data is under one child
+ * prefix, only the child gets a row, because both rows would show the same totals.
  */
 export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUsage[] {
   const folded: PrefixUsage[] = [];

@@ -70,7 +70,8 @@ const HEDGE_AFTER_MS = 1000;
 type Request<Response> = (admin: Admin) => Promise<Response>;
 
 /**
- * Tries the endpoints in order. Returns the first response and the client that received it.
+ * Tries the endpoints in order, moving on when one fails or takes longer than `HEDGE_AFTER_MS`.
+ * Returns the first response and the client that received it.
  * @throws Exit or RpcError if every endpoint fails
  */
 export async function queryAny<Response>(
@@ -110,8 +111,8 @@ export async function queryFirst<Response>(
 
 /**
  * Sends a write to exactly one member, because a write whose outcome is unknown must not be
- * repeated elsewhere. The member is the first Quorate endpoint that responds to a read and has a
- * leader.
+ * repeated elsewhere. To choose the member, it first sends a read that requires a leader, and takes
+ * the first Quorate endpoint on which that read succeeds.
  * @throws Exit or RpcError
  */
 export async function writeOnce<Response>(

@@ -76,8 +76,8 @@ export const quotaRemove: CommandBody<CtlSession> = {
 };
 
 /**
- * Asks for confirmation if the prefix already exceeds the quota. A missing unit, as in
- * `quota set /registry/ 200`, would otherwise stop an application's writes immediately.
+ * Asks for confirmation if the prefix already exceeds the quota. Otherwise a forgotten unit, as in
+ * `quota set /registry/ 200` (200 bytes), would immediately block an application's writes.
  */
 async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promise<void> {
   const prefix = latin1Bytes(quota.prefix);
@@ -88,7 +88,8 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
       await queryFirst(session, (admin) => admin.usage(request, session.callOptions))
     ).prefixes;
   } catch (error) {
-    // NotFound means that the prefix is too small to be tracked, or empty.
+    // NotFound means that the prefix is empty, or has too little data for the member to track its
+    // usage.
     if (codeOf(error) === Code.NotFound) return;
     session.console.err(`warning: failed to check the current usage: ${errorText(error)}\n`);
   }

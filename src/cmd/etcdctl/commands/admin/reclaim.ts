@@ -1,4 +1,5 @@
-// `etcdctl reclaim` clears a NOSPACE alarm: snapshot, compact, defragment, disarm, test write.
+// `etcdctl reclaim` clears a NOSPACE alarm. It saves a snapshot, compacts the history, defragments
+// the members, disarms the alarm, and checks that writes succeed.
 //
 // It uses only etcd's own RPCs, so it also works on clusters with etcd members. It stops at the
 // first error. Every step is idempotent, so the command can be run again afterwards.

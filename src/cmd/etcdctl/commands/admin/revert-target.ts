@@ -35,14 +35,17 @@ export interface TargetRequest {
   readonly point: RestoreTarget;
   /** If not empty, the keys are read from this location even if the live history has them. */
   readonly backupDir: string;
-  /** Empty for the timeline that the members report. */
+  /**
+   * The ID of the cluster history to read from the backups (a restore starts a new history). If
+   * empty, the ID that the members report is used.
+   */
   readonly timeline: string;
   readonly identityFiles: readonly string[];
 }
 
 export interface RevertTarget {
   readonly revision: number;
-  /** Completes the phrase "read from". */
+  /** Tells the user where the old keys come from, such as "the live history". */
   readonly source: string;
   /** Explains how well the revision matches the requested time, if it may not be exact. */
   readonly precision?: string;
@@ -50,7 +53,11 @@ export interface RevertTarget {
   read(): AsyncIterable<KeyValue> | Iterable<KeyValue>;
 }
 
-/** Calls `use`, which must fail only with Exit. @throws Exit or RpcError */
+/**
+ * Finds the revision to revert to and a source for its keys, and passes them to `use`. `use` must
+ * throw only Exit, because other errors may be reported as a failure to read the backups.
+ * @throws Exit or RpcError
+ */
 export async function withTarget(
   session: CtlSession,
   { keyspace, request }: { readonly keyspace: Keyspace; readonly request: TargetRequest },
@@ -107,9 +114,10 @@ async function liveTarget(
 }
 
 /**
- * Looks up the revision at a time. Each member periodically records a sample of its revision and
- * the time. All endpoints are queried, because a member may have been restarting or lagging then.
- * No returned sample includes a later write, so the highest revision is the most precise.
+ * Looks up the revision that was current at `unixMs`. Each member periodically records a sample of
+ * its revision and the time. All endpoints are queried, because a member may have been restarting
+ * or lagging at `unixMs`. Each member returns a revision from at or before that time, so the
+ * highest one is the closest.
  */
 async function bestSamples(session: CtlSession, unixMs: number): Promise<RevisionAtResponse> {
   const responses = await queryAll(session, await endpointClients(session), (admin) =>
@@ -120,7 +128,10 @@ async function bestSamples(session: CtlSession, unixMs: number): Promise<Revisio
   )[0]!;
 }
 
-/** Returns the archives of all members, the most complete first. etcd members report none. */
+/**
+ * Returns the status of each member's continuous backup (its archive), highest revision first. etcd
+ * members report none.
+ */
 async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
   const health = await queryFirst(session, (admin) => admin.status(session.callOptions)).catch(
     (error: unknown) => {

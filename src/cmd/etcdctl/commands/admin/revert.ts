@@ -51,7 +51,8 @@ interface RevertRequest extends RevertOptions, TargetRequest {
 async function runRevert(session: CtlSession, request: RevertRequest): Promise<void> {
   const { prefix, namespace } = request;
   const { callOptions } = session;
-  // Rejected batches are expected and are split, so the client's failure log would only be noise.
+  // Disable the client's failure log. The server is expected to reject some batches of writes,
+  // which `Revert` then splits and retries, so the log would only be noise.
   const client = await session.openClient({ ...(await session.config()), onFailure() {} }, "");
   const kv = new Kv(client);
   const leases = new Lease(client);
@@ -123,7 +124,8 @@ async function planAndApply(
   print(resultText(result));
   const missedCount = result.conflict.count + result.tooLarge.count;
   printJson(failure === undefined && missedCount === 0 ? "reverted" : "incomplete");
-  // A relative --to-time would select a later revision the next time.
+  // Suggest --to-revision, because a relative --to-time such as 10m would select a later revision
+  // on the next run.
   const again = `run the command again with --to-revision=${target.revision}`;
   if (failure !== undefined) {
     throw new Exit(ExitCode.Error, `the revert is incomplete: ${failure}. It is safe to ${again}.`);
@@ -134,7 +136,11 @@ async function planAndApply(
   }
 }
 
-/** Fixes the base revision. Reads are streamed, which bounds the memory of client and member. */
+/**
+ * Returns a reader for the keys under `prefix`, and records the current revision as `baseRevision`,
+ * which the plan compares with the target. Reads are streamed, which bounds the memory of client
+ * and member.
+ */
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
   const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
   const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
@@ -160,13 +166,15 @@ async function* selectKeys(
 }
 
 /**
- * Returns a test for the keys of a Kubernetes namespace under the API server's --etcd-prefix:
+ * Returns a predicate that selects the keys of a Kubernetes namespace. Under the API server's
+ * --etcd-prefix, they have these forms:
  *
  *   namespaces/NAMESPACE
  *   RESOURCE/NAMESPACE/NAME          built-in resources
  *   GROUP/RESOURCE/NAMESPACE/NAME    custom resources, and services/specs and services/endpoints
  *
- * A cluster-scoped GROUP/RESOURCE/NAME also has three segments, but a group always contains a dot.
+ * The key of a cluster-scoped custom resource, GROUP/RESOURCE/NAME, looks like the second form. It
+ * is excluded because a group always contains a dot and a resource does not.
  */
 function namespaceFilter(prefix: string, namespace: string): (key: string) => boolean {
   const pattern = new RegExp(`^(namespaces/${namespace}|([^/.]+|[^/]+/[^/]+)/${namespace}/[^/]+)$`);
@@ -175,6 +183,7 @@ function namespaceFilter(prefix: string, namespace: string): (key: string) => bo
   return (key) => key.startsWith(root) && pattern.test(key.slice(root.length));
 }
 
+/** Returns a nested transaction that writes the key only if its mod revision still matches. */
 function guardedTxn({ key: keyText, modRevision, put }: GuardedWrite): RequestOpInit {
   const key = latin1Bytes(keyText);
   const operation =

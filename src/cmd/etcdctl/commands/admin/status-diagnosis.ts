@@ -52,13 +52,15 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   const merged = { ...best, endpoints };
   const quorums = findCompetingQuorums(reports);
   if (quorums !== undefined) {
-    // The advice for any other problem, such as replacing a member, could now destroy data.
+    // Report only the split brain. During a split brain, following the advice for another problem,
+    // such as replacing a member, could destroy data.
     return { ...merged, ...summarize({ ...merged, problems: [splitBrain(quorums)] }) };
   }
   if (!hasQuorum(best))
     merged.problems = best.problems.map((item) => refineNoQuorum(item, reports, failed));
   for (const other of others) compareWith(merged, other);
-  // A member that returned any response, even an error, is running and must not be replaced.
+  // A member that returned any response, even an error, is running, so the report must not advise
+  // replacing it.
   const runningMemberIds = failed
     .filter(({ failure }) => failure.kind !== "connection")
     .map(({ endpoint }) => memberAt(best, endpoint)?.id);
@@ -137,7 +139,11 @@ function unknownReport(problems: Problem[], endpoints: EndpointStatus[]): Health
 
 // Comparing clusters.
 
-/** A restore changes the IDs of the cluster and its members, but usually not their peer URLs. */
+/**
+ * Reports whether two reports have a member in common, by ID or by peer URL. URLs are compared
+ * because a restore from a backup changes the IDs of the cluster and its members, but usually not
+ * their peer URLs.
+ */
 function sharesMembers(a: HealthReport, b: HealthReport): boolean {
   return a.members.some(({ id, peerUrls }) =>
     b.members.some((item) => item.id === id || item.peerUrls.some((url) => peerUrls.includes(url))),
@@ -355,12 +361,14 @@ function unexplainedFailures(
   report: HealthReport,
   failed: readonly FailedEndpoint[],
 ): FailedEndpoint[] {
-  // An unauthenticated report has no URLs, so a failed endpoint could be any unreachable member.
+  // A report for an unauthenticated client has no URLs, so a failed endpoint could be any
+  // unreachable member.
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // The report already explains "unsupported" (an etcd member) and "auth" (a learner, which
-    // cannot authenticate clients).
+    // Of the other kinds, only a TLS failure is unexplained. The report already explains
+    // "unsupported" (the member runs etcd) and "auth" (the member is a learner, which cannot
+    // authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
     return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
   });

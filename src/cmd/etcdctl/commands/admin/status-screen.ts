@@ -79,7 +79,10 @@ function endpointTable(endpoints: readonly EndpointStatus[]): string {
   return results.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);
 }
 
-/** Shows the worst instance of each kind of resource. The JSON output has all of them. */
+/**
+ * Shows one row for each kind of limited resource: the member or prefix quota with the highest
+ * severity, and among those the fullest. The JSON output lists every member and quota.
+ */
 function resourceTable({ members, prefixQuotas }: HealthReport): string {
   const all = [
     ...members

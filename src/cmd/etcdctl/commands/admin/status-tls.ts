@@ -11,14 +11,14 @@ import { readCredentials } from "../../../../net/tls/read-credentials.ts";
 
 const HANDSHAKE_TIMEOUT_MS = 2000;
 
-/** The values of --cacert and --cert, or "". */
+/** The values of --cacert and --cert. Each is "" if its flag is not set. */
 interface TlsFiles {
   readonly caFile: string;
   readonly certFile: string;
 }
 
 export interface TlsExplanation {
-  /** Formatted like `Problem.summary`. */
+  /** A short lowercase phrase, like the summary of a `Problem` in a health report. */
   readonly summary: string;
   readonly advice: string;
 }

@@ -39,7 +39,8 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
-      // Logging in requires a leader, so a member without a leader serves its report to
+      // If the login failed for a reason other than the credentials, retry without logging in.
+      // Logging in requires a leader, so a member that has no leader serves its report to
       // unauthenticated clients.
       if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
       return request({ username: "" });
@@ -59,7 +60,7 @@ async function classify(
   const message = code === Code.DeadlineExceeded ? "timed out" : failureText(error);
   if (code === Code.Unimplemented) return { kind: "unsupported", message };
   if (AUTH_CODES.includes(code)) return { kind: "auth", message };
-  // The TCP connection was established, so TLS may be what failed.
+  // These errors occur after the TCP connection is established, so TLS may be the cause.
   if (error instanceof ConnectionError && /tls: |server preface|handshake/.test(message)) {
     const { explainTlsFailure } = await import("./status-tls.ts");
     const { cacert, cert } = session.globals;
@@ -116,7 +117,8 @@ Exit codes:
       try {
         if (args.length > 0) throw badArguments("status command accepts no arguments");
         report = await checkCluster(session, cluster.value);
-        // Reports from just before and after the leader's removal look like a split brain.
+        // If the leader was removed from the cluster between two members' reports, those reports
+        // look like a split brain. Check again to rule that out.
         if (report.problems.some(({ code }) => code === "split-brain")) {
           await session.deps.sleep(RECHECK_AFTER_MS);
           report = await checkCluster(session, cluster.value);

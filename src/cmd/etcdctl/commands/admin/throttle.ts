@@ -1,5 +1,5 @@
-// `etcdctl throttle add|list|remove`. The server validates and stores throttles, so the console and
-// these commands behave the same.
+// `etcdctl throttle add|list|remove`. A throttle limits the write rate of selected clients. The
+// server validates and stores throttles, so the web console and these commands behave the same.
 
 import { spanText } from "../../../../base/duration-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";

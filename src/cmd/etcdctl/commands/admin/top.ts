@@ -205,8 +205,8 @@ If the output is not a terminal, it prints once. With -w json, each refresh is o
       let before = await Promise.race([sample(session, clients, prefix), interrupted]);
       while (before !== undefined && remaining > 0) {
         const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
-        // After a failover or a restart, the counters of the two samples are unrelated, so `after`
-        // serves only as the new baseline.
+        // If a different member responded, or the member restarted, the counters of the two samples
+        // are unrelated, so `after` serves only as the new baseline.
         if (after?.source === before.source && after.usage.uptimeMs >= before.usage.uptimeMs) {
           if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
           session.show(frameView(before, after));

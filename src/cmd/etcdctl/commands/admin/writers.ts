@@ -21,7 +21,10 @@ import { rateText } from "./maintenance.ts";
 
 const DEFAULT_LIMIT = 20n;
 
-/** The columns that identify a client. They are named like the selectors of `etcdctl throttle`. */
+/**
+ * The columns that identify a client. They have the names that `etcdctl throttle` uses to select
+ * clients.
+ */
 export const CLIENT_HEADERS: readonly string[] = ["user", "cn", "address", "agent"];
 const COUNT_HEADERS = [
   "writes",
@@ -86,6 +89,7 @@ function writerCells(writer: Writer, uptimeMs: number): string[] {
   const { puts, txns, deletes, leases, bytes, rejected, maxUncountedWrites } = writer;
   const writes = totalWrites(writer);
   return [
+    // A member tracks a limited number of clients, so it may have missed some of this one's writes.
     `${maxUncountedWrites > 0 ? "≥" : ""}${writes}`,
     rateText((1000 * writes) / Math.max(1, uptimeMs)),
     ...[puts, txns, deletes, leases].map(String),
