@@ -15,7 +15,7 @@ const ROUNDS = 15;
 
 /** The baseline: a `SpaceUsage` that records nothing. */
 class NoopSpaceUsage extends SpaceUsage {
-  override added(): void {}
+  override addKey(): void {}
   override put(): void {}
 }
 

@@ -94,7 +94,7 @@ export class Audit {
   }
 
   /** Returns a new stream ID, which correlates the lines of one stream. */
-  nextStream(): number {
+  nextStreamId(): number {
     return ++this.#lastStreamId;
   }
 
@@ -224,7 +224,7 @@ function auditMethod(method: Method, audit: Audit, capture: Capture, path: strin
       return {
         kind: "server-stream",
         handle(call, bytes, start, end) {
-          const stream = `,"stream":${audit.nextStream()}`;
+          const stream = `,"stream":${audit.nextStreamId()}`;
           const request = capture(call, bytes, start, end);
           audit.write(request, succeeded, `${stream},"phase":"begin"`);
           const wrapped = new ObservedStreamCall(call, (result) =>
@@ -295,7 +295,7 @@ class AuditedWatch implements StreamObserver {
     this.#call = call;
     this.#audit = audit;
     this.#capture = capture;
-    this.#streamField = `,"stream":${audit.nextStream()}`;
+    this.#streamField = `,"stream":${audit.nextStreamId()}`;
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {

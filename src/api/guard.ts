@@ -128,14 +128,14 @@ export class Guard {
     stallMeter.label(policy.path, call.origin);
     try {
       const rejection = this.#admit(policy, call, "stream");
-      if (rejection === null) return this.#supervise(call, handle(call, bytes, start, end));
+      if (rejection === null) return this.#closeIfLeaderless(call, handle(call, bytes, start, end));
       if (rejection === CATCH_UP_FIRST) {
         let stream: Cancelable | undefined;
         let isCanceled = false;
         this.#afterReadBarrier(policy, call, bytes.slice(start, end), (...request) => {
           if (!isCanceled) stream = handle(...request);
         });
-        return this.#supervise(call, {
+        return this.#closeIfLeaderless(call, {
           onCancel() {
             isCanceled = true;
             stream?.onCancel();
@@ -174,7 +174,7 @@ export class Guard {
   }
 
   /** Closes the stream if its client requires a leader and the member stays leaderless. */
-  #supervise(call: StreamCall, handler: Cancelable): Cancelable {
+  #closeIfLeaderless(call: StreamCall, handler: Cancelable): Cancelable {
     if (call.metadata("hasleader") !== "true") return handler;
     const release = this.#leaderMonitor.add(call, handler);
     return {
@@ -185,10 +185,10 @@ export class Guard {
     };
   }
 
-  #superviseBidi(call: StreamCall, handler: StreamHandler): StreamHandler {
+  #closeBidiIfLeaderless(call: StreamCall, handler: StreamHandler): StreamHandler {
     if (call.metadata("hasleader") !== "true") return handler;
     return {
-      ...this.#supervise(call, handler),
+      ...this.#closeIfLeaderless(call, handler),
       onMessage: (bytes, start, end) => handler.onMessage(bytes, start, end),
       onEnd: () => handler.onEnd(),
     };
@@ -196,7 +196,7 @@ export class Guard {
 
   /** Wraps a stream so that an exception while handling a message fails only that stream. */
   #isolateErrors(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
-    const supervised = this.#superviseBidi(call, handler);
+    const supervised = this.#closeBidiIfLeaderless(call, handler);
     const abort = (error: unknown): void => {
       // The transport reports malformed messages itself.
       if (error instanceof ProtoError) throw error;

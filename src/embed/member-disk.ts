@@ -107,7 +107,7 @@ class MemberFile implements File {
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
-    this.#begin(done, (end) => this.#file.prefetch(position, lengthBytes, () => end(null)));
+    this.#trackIo(done, (end) => this.#file.prefetch(position, lengthBytes, () => end(null)));
   }
 
   writeNow(bytes: Uint8Array, position: number): void {
@@ -115,11 +115,11 @@ class MemberFile implements File {
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
-    this.#begin(done, (end) => this.#file.write(bytes, position, end));
+    this.#trackIo(done, (end) => this.#file.write(bytes, position, end));
   }
 
   sync(done: Done): void {
-    this.#begin(done, (end) => this.#file.sync(end));
+    this.#trackIo(done, (end) => this.#file.sync(end));
   }
 
   syncNow(): void {
@@ -131,7 +131,7 @@ class MemberFile implements File {
   }
 
   truncateGradually(sizeBytes: number, done: Done): void {
-    this.#begin(done, (end) => this.#file.truncateGradually(sizeBytes, end));
+    this.#trackIo(done, (end) => this.#file.truncateGradually(sizeBytes, end));
   }
 
   linkCount(): number {
@@ -158,7 +158,7 @@ class MemberFile implements File {
     return this.#file;
   }
 
-  #begin(done: Done, start: (end: Done) => void): void {
+  #trackIo(done: Done, start: (end: Done) => void): void {
     if (this.#onIdle !== undefined) return;
     this.#inFlight++;
     start((error) => {

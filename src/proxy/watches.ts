@@ -110,7 +110,7 @@ export class WatchCoalescer {
     survivor.requestProgress();
   }
 
-  leave(watch: UpstreamWatch): void {
+  stopAcceptingMerges(watch: UpstreamWatch): void {
     if (this.#coalesced.get(watch.key) === watch) this.#coalesced.delete(watch.key);
   }
 }
@@ -148,7 +148,7 @@ class UpstreamWatch {
 
   close(): void {
     this.clients.clear();
-    this.#coalescer.leave(this);
+    this.#coalescer.stopAcceptingMerges(this);
     this.#watcher.close();
   }
 
@@ -244,7 +244,7 @@ class UpstreamWatch {
       const { stream } = client;
       if (stream.call.queuedBytes <= MAX_QUEUED_BYTES) continue;
       if (this.clients.size === 1) {
-        this.#coalescer.leave(this);
+        this.#coalescer.stopAcceptingMerges(this);
         await stream.drained();
         this.#catchUp();
         return;

@@ -35,7 +35,7 @@ export class Progress {
   /** Leader ticks since the member's last response. */
   inactiveTicks = 0;
   /** True from the start of a snapshot transfer until the member has caught up with the log. */
-  isRestoring = false;
+  isCatchingUpFromSnapshot = false;
   /**
    * True in probe state while an append with entries awaits its response, and in replicate state
    * while the in-flight window is full.
@@ -61,7 +61,7 @@ export class Progress {
     this.recentActive = false;
     this.inactiveChecks = 0;
     this.inactiveTicks = 0;
-    this.isRestoring = false;
+    this.isCatchingUpFromSnapshot = false;
     this.sentCommit = 0;
     this.awaitedCommit = 0;
     this.#enter("probe");
@@ -81,7 +81,7 @@ export class Progress {
 
   becomeSnapshot(index: number): void {
     this.#enter("snapshot");
-    this.isRestoring = true;
+    this.isCatchingUpFromSnapshot = true;
     this.pendingSnapshot = index;
     this.next = index + 1;
     this.sentCommit = index;

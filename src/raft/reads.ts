@@ -83,7 +83,7 @@ function startRound(core: Core): void {
 }
 
 /** Counts a member's response to a heartbeat that carried `context`. */
-export function confirmReads(core: Core, from: bigint, context: Uint8Array): void {
+export function recordHeartbeatAck(core: Core, from: bigint, context: Uint8Array): void {
   const position = decodePosition(context);
   // This leader never sent that position, so the response confirms nothing.
   if (position <= 0 || position > newestPosition(core)) return;

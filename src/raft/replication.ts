@@ -23,7 +23,7 @@ import { releasePendingReads } from "./reads.ts";
  * The number of election timeouts without a response (30 s by default) after which a member is
  * presumed dead and no longer holds back log compaction.
  */
-const MAX_INACTIVE_CHECKS = 30;
+const MAX_SILENT_ELECTION_TIMEOUTS = 30;
 
 /**
  * Sends pending entries and commit index updates to all followers. Called when a Ready is taken.
@@ -65,7 +65,8 @@ export function hasUnsentCommit(core: Core): boolean {
 export function maxCompactIndex(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;
   for (const member of core.tracker.members) {
-    if (!member.isRestoring || member.inactiveChecks > MAX_INACTIVE_CHECKS) continue;
+    if (!member.isCatchingUpFromSnapshot || member.inactiveChecks > MAX_SILENT_ELECTION_TIMEOUTS)
+      continue;
     const { state, pendingSnapshot, match, next } = member;
     const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
     if (lastIndex >= core.log.offset && lastIndex < lowest) lowest = lastIndex;

@@ -11,7 +11,7 @@ import { UNKNOWN_TERM } from "./log.ts";
 import { switchConfiguration } from "./membership.ts";
 import type { Progress } from "./progress.ts";
 import { appendAsLeader, handleProposal } from "./proposals.ts";
-import { confirmReads, requestRead } from "./reads.ts";
+import { recordHeartbeatAck, requestRead } from "./reads.ts";
 import { type ConfState, EntryType } from "./ready.ts";
 import { advanceCommit, sendAppend } from "./replication.ts";
 
@@ -508,7 +508,7 @@ function handleAcknowledgment(core: Core, member: Progress, index: number): void
     member.becomeReplicate();
   }
   advanceCommit(core);
-  if (member.match >= core.log.commit) member.isRestoring = false;
+  if (member.match >= core.log.commit) member.isCatchingUpFromSnapshot = false;
   // More appends may now fit within the in-flight limit, or there may be a commit index to send.
   core.appendsPending = true;
   if (member.id === core.leadTransferee && member.match === core.log.last) {
@@ -521,7 +521,7 @@ function handleHeartbeatResponse(core: Core, member: Progress, message: Message)
   member.paused = false;
   // The follower is behind or a message was lost. Probe with an append, even if it is empty.
   if (member.match < core.log.last || member.state === "probe") sendAppend(core, member, true);
-  confirmReads(core, message.from, message.context);
+  recordHeartbeatAck(core, message.from, message.context);
 }
 
 /** Handles a send failure: at least one message to the member was lost. */

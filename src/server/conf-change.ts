@@ -5,7 +5,7 @@ import { ProtoError } from "../wire/protobuf/reader.ts";
  * Decodes the ConfChange in a Raft entry. Malformed data yields an empty change, which every member
  * rejects.
  */
-export function changeOf({ data }: { readonly data: Uint8Array }): ConfChange {
+export function confChangeOf({ data }: { readonly data: Uint8Array }): ConfChange {
   try {
     return decodeConfChange(data);
   } catch (error) {

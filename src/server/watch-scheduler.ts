@@ -66,7 +66,7 @@ export class WatchScheduler {
   #fanOutCount = 0;
   #isScheduled = false;
   #isStopped = false;
-  #appliedBefore = 0;
+  #previousAppliedIndex = 0;
   #pauseFactor = MAX_PAUSE_FACTOR;
   #lagCheckedMs = 0;
   #previousLag = 0;
@@ -202,8 +202,8 @@ export class WatchScheduler {
 
   #schedule(tookMs: number): void {
     const applied = this.#backend.appliedIndex;
-    const isBusy = applied !== this.#appliedBefore;
-    this.#appliedBefore = applied;
+    const isBusy = applied !== this.#previousAppliedIndex;
+    this.#previousAppliedIndex = applied;
     if (!isBusy) {
       this.#clock.endOfTurn(this.#step);
       return;

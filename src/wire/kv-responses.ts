@@ -157,11 +157,11 @@ export function writeKeyValues(
  * Returns the size of the last two fields of a RangeResponse, `more` and `count`. `total` is the
  * value of `count`.
  */
-export function sizeRangeEnd(more: boolean, total: number): number {
+export function sizeRangeResponseTail(more: boolean, total: number): number {
   return (more ? 2 : 0) + (total === 0 ? 0 : 1 + sizeNumber(total));
 }
 
-export function writeRangeEnd(
+export function writeRangeResponseTail(
   target: Uint8Array,
   at: number,
   more: boolean,
@@ -188,7 +188,7 @@ export function sizeRangeResponse(
   total: number,
 ): number {
   const keyValueBytes = sizeKeyValues(kvs, 0, kvs.count);
-  return header.size(revision, term) + keyValueBytes + sizeRangeEnd(more, total);
+  return header.size(revision, term) + keyValueBytes + sizeRangeResponseTail(more, total);
 }
 
 /** Writes a RangeResponse; `total` is its field `count`. */
@@ -204,5 +204,5 @@ export function writeRangeResponse(
 ): number {
   const kvsAt = header.write(target, at, revision, term);
   const end = writeKeyValues(target, kvsAt, kvs, 0, kvs.count);
-  return writeRangeEnd(target, end, more, total);
+  return writeRangeResponseTail(target, end, more, total);
 }

@@ -15,11 +15,11 @@ import { Paths } from "../../wire/generated/services.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import {
   sizeKeyValues,
-  sizeRangeEnd,
   sizeRangeResponse,
+  sizeRangeResponseTail,
   writeKeyValues,
-  writeRangeEnd,
   writeRangeResponse,
+  writeRangeResponseTail,
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import { runForCall } from "../common/run-for-call.ts";
@@ -195,7 +195,7 @@ class StreamedRange implements ResponseSource {
     const head = new Uint8Array(header.size(headerRevision, term));
     header.write(head, 0, headerRevision, term);
     this.#head = head;
-    this.#sizeBytes = head.length + sizeBytes + sizeRangeEnd(more, total);
+    this.#sizeBytes = head.length + sizeBytes + sizeRangeResponseTail(more, total);
     this.#abort = this.#call.sendFrom!(this.#sizeBytes, this).abort;
   }
 
@@ -245,8 +245,8 @@ class StreamedRange implements ResponseSource {
 
   #tail(): Uint8Array {
     const { more, total } = this.#range;
-    const tail = new Uint8Array(sizeRangeEnd(more, total));
-    writeRangeEnd(tail, 0, more, total);
+    const tail = new Uint8Array(sizeRangeResponseTail(more, total));
+    writeRangeResponseTail(tail, 0, more, total);
     return tail;
   }
 }
@@ -270,8 +270,10 @@ function sendRangeChunks(member: KvBackend, call: UnaryCall, result: RangeResult
   const { revision, kvs, more, total } = result;
   const head = new Uint8Array(header.size(revision, term));
   header.write(head, 0, revision, term);
-  const tail = new Uint8Array(sizeKeyValues(kvs, 0, kvs.count) + sizeRangeEnd(more, total));
-  writeRangeEnd(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
+  const tail = new Uint8Array(
+    sizeKeyValues(kvs, 0, kvs.count) + sizeRangeResponseTail(more, total),
+  );
+  writeRangeResponseTail(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
   const { chunks, sizeBytes: chunksBytes } = kvs.chunks!;
   const sizeBytes = head.length + chunksBytes + tail.length;
   sendChunks(call, [head, ...chunks, tail], sizeBytes);

@@ -74,7 +74,7 @@ export class KeepAliveCall implements StreamHandler {
   /** The number of unanswered requests whose memory is charged to the client. */
   #chargedCount = 0;
   #isPumping = false;
-  #isDraining = false;
+  #isWaitingForDrain = false;
   #isCheckingKeys = false;
   #hasEnded = false;
 
@@ -135,16 +135,16 @@ export class KeepAliveCall implements StreamHandler {
   /** Returns false if no queued request can start now. */
   #startNext(): boolean {
     const maxWindow = this.#inFlight.count < MAX_MEMBER_IN_FLIGHT ? MAX_WINDOW : MIN_WINDOW;
-    if (this.#queued.length === 0 || this.#window.length >= maxWindow || this.#isDraining) {
+    if (this.#queued.length === 0 || this.#window.length >= maxWindow || this.#isWaitingForDrain) {
       return false;
     }
     if (this.call.queuedBytes > MAX_QUEUED_BYTES) {
-      this.#isDraining = true;
+      this.#isWaitingForDrain = true;
       this.call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
-        this.#isDraining = false;
+        this.#isWaitingForDrain = false;
         this.#pump();
       });
-      return !this.#isDraining;
+      return !this.#isWaitingForDrain;
     }
     const renewal = this.#queued.shift();
     this.#window.push(renewal);

@@ -197,7 +197,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       this.#isCatchingUp = false;
       if (this.stream.isClosed) return;
       this.#create(request, this.#authorize(request));
-      this.#replay();
+      this.#handleQueuedRequests();
     };
     const ready = (): void => {
       this.#caughtUpCount = this.#catchUpCount;
@@ -207,11 +207,11 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   }
 
   /** Handles queued requests in order, until one of them needs another read barrier. */
-  #replay(): void {
+  #handleQueuedRequests(): void {
     for (let count = 0; this.#queued !== undefined && !this.#isCatchingUp; count++) {
       if (this.#queued.length === 0) this.#queued = undefined;
       else if (count === REPLAY_BATCH_SIZE) {
-        this.#member.clock.jobs.clients.enqueue(() => this.#replay());
+        this.#member.clock.jobs.clients.enqueue(() => this.#handleQueuedRequests());
         return;
       } else {
         const { request, sizeBytes, catchUpCount } = this.#queued.shift();

@@ -255,7 +255,7 @@ class Attempt implements Stm {
     for (const key of keys) {
       const name = keyString(key);
       const known = this.#rereadValues.get(name);
-      if (known !== undefined) this.#add(name, known);
+      if (known !== undefined) this.#addToReadSet(name, known);
     }
     const missing = keys.filter((key) => !this.#reads.has(keyString(key)));
     for (let from = 0; from < missing.length; from += MAX_TXN_OPS) {
@@ -266,12 +266,12 @@ class Attempt implements Stm {
       );
       batch.forEach((key, index) => {
         const kv = responses[index]?.responseRange?.kvs[0];
-        this.#add(keyString(key), { key, kv, revision: header?.revision ?? 0 });
+        this.#addToReadSet(keyString(key), { key, kv, revision: header?.revision ?? 0 });
       });
     }
   }
 
-  #add(name: string, result: ReadResult): void {
+  #addToReadSet(name: string, result: ReadResult): void {
     // The callback may already have used an earlier value, so the commit must compare against that.
     if (!this.#reads.has(name)) this.#reads.set(name, result);
     // Serializable isolation pins later reads to this revision. The other levels ignore it.

@@ -140,7 +140,7 @@ export class Registration<Input = string> {
       ]);
       this.#changes?.close();
       if (engine.closed.aborted || this.#closing.signal.aborted) return;
-      if (!isLost && (await this.#restore(session))) continue;
+      if (!isLost && (await this.#recreateKey(session))) continue;
       session.orphan();
       const key = typeof this.#key === "string" ? this.#key : Buffer.from(this.#key).toString();
       onLeaseLost({ key, lease: formatLeaseId(session.lease) });
@@ -172,7 +172,7 @@ export class Registration<Input = string> {
   }
 
   /** Recreates the deleted key. Returns false if its lease has expired. */
-  async #restore(session: Session): Promise<boolean> {
+  async #recreateKey(session: Session): Promise<boolean> {
     for (;;) {
       try {
         await this.#put(session, { signal: this.#closing.signal });

@@ -21,7 +21,7 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import type { CallCount } from "../grpc/metrics.ts";
+import type { GatewayCallMetrics } from "../grpc/metrics.ts";
 import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts";
 import type { GatewayOutput } from "./http-output.ts";
 import {
@@ -44,7 +44,7 @@ export interface GatewayPeer {
 
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly transport = "gateway";
-  readonly count: CallCount;
+  readonly count: GatewayCallMetrics;
   readonly account: MemoryAccount;
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
@@ -64,7 +64,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
    * the call ended for another reason and the handler must still be canceled.
    */
   constructor(options: {
-    count: CallCount;
+    count: GatewayCallMetrics;
     peer: GatewayPeer;
     output: GatewayOutput;
     context: GatewayContext;

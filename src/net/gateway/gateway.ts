@@ -14,7 +14,7 @@ import type { SharedBudget } from "../../io/shared-budget.ts";
 import { METHODS, Paths, type ServiceMethod } from "../../wire/generated/services.ts";
 import { ClientInfo, type MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { CallCount, type GrpcMetrics } from "../grpc/metrics.ts";
+import { GatewayCallMetrics, type GrpcMetrics } from "../grpc/metrics.ts";
 import { deadlineExceeded, unknownMethod } from "../grpc/text.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
@@ -143,7 +143,7 @@ export class JsonGateway {
     let timer: Timer | undefined;
     let incoming: GatewayRequest | undefined;
     const call = new GatewayCall({
-      count: new CallCount(metrics, route.path, () => clock.monotonicMs()),
+      count: new GatewayCallMetrics(metrics, route.path, () => clock.monotonicMs()),
       peer,
       output,
       context: this.#context,

@@ -13,7 +13,7 @@ import {
 import { toJson } from "../../wire/json/to-json.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { Code, type RpcError } from "../../wire/status.ts";
-import { CallCount, GrpcMetrics } from "../grpc/metrics.ts";
+import { GatewayCallMetrics, GrpcMetrics } from "../grpc/metrics.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import { GatewayCall } from "./call.ts";
 import type { GatewayOutput } from "./http-output.ts";
@@ -91,7 +91,7 @@ class Harness {
 
   call(output: GatewayOutput, isUnary = true): GatewayCall {
     return new GatewayCall({
-      count: new CallCount(new GrpcMetrics(new Map()), "", () => 0),
+      count: new GatewayCallMetrics(new GrpcMetrics(new Map()), "", () => 0),
       peer: { origin: undefined as never, network: "", metadata: () => undefined },
       output,
       context: this.context,

@@ -49,13 +49,13 @@ export class GatewayMessages {
     this.#account.charge(message.length);
     this.#waitingBytes += message.length;
     this.#waiting.push(message);
-    if (this.#largeMessage === null) this.#next();
+    if (this.#largeMessage === null) this.#sendQueued();
   }
 
   /** Runs `task` after all previously queued messages have been sent. */
   afterPending(task: () => void): void {
     this.#waiting.push(task);
-    if (this.#largeMessage === null) this.#next();
+    if (this.#largeMessage === null) this.#sendQueued();
   }
 
   /** Called when the client disconnects. */
@@ -65,7 +65,7 @@ export class GatewayMessages {
     this.#largeMessage?.close();
   }
 
-  #next(): void {
+  #sendQueued(): void {
     while (this.#largeMessage === null && this.#waiting.length > 0) {
       const next = this.#waiting.shift()!;
       if (typeof next === "function") next();
@@ -85,7 +85,7 @@ export class GatewayMessages {
       this.#account.charge(-textBytes);
       this.#release(message);
       this.#largeMessage = null;
-      this.#next();
+      this.#sendQueued();
     });
     this.#largeMessage = new LargeMessage({
       context: this.#context,
@@ -176,7 +176,7 @@ export class LargeMessage implements ResponseStream {
     this.#source.close();
   }
 
-  readonly #print = (): void => {
+  readonly #convertNextChunk = (): void => {
     if (this.#isClosed) return;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
     const chunk = this.#source.next(CHUNK_BYTES);
@@ -212,7 +212,7 @@ export class LargeMessage implements ResponseStream {
     }
   }
 
-  readonly #schedule = (): void => this.#context.clock.jobs.clients.enqueue(this.#print);
+  readonly #schedule = (): void => this.#context.clock.jobs.clients.enqueue(this.#convertNextChunk);
 
   /**
    * Aborts the response if the client stops reading, because an unfinished response keeps its

@@ -62,7 +62,7 @@ export class GrpcMetrics {
 }
 
 /** Records one call to the JSON gateway in the gRPC metrics, so that dashboards include it. */
-export class CallCount {
+export class GatewayCallMetrics {
   readonly #metrics: GrpcMetrics;
   readonly #index: number;
   readonly #nowMs: () => number;

@@ -22,7 +22,7 @@ import {
   type HeaderList,
   type HttpExchange,
   ignoreBody,
-  withDate,
+  mergeHeadersAndAddDate,
   withLength,
 } from "./exchange.ts";
 import {
@@ -100,7 +100,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
    * accepted any.
    */
   #writtenBytes = 0;
-  #drainedBytes = 0;
+  #kernelAcceptedBytes = 0;
   #lastProgressMs: number;
 
   constructor(owner: Http1Owner, socket: Socket) {
@@ -146,11 +146,11 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
     if (isLarge) this.#updateCharge();
     if (this.#unread.length > 0) this.#defer();
-    else this.#updateFlow();
+    else this.#pauseOrResumeSocket();
   }
 
   #defer(): void {
-    this.#updateFlow();
+    this.#pauseOrResumeSocket();
     this.#owner.input.enqueue((untilMs) => this.#read(untilMs));
   }
 
@@ -159,7 +159,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
    * pipelined requests is full. Resumes it otherwise. All reasons to pause are checked here,
    * because resuming when only one of them clears would let `#unread` grow unbounded.
    */
-  #updateFlow(): void {
+  #pauseOrResumeSocket(): void {
     if (this.#isHijacked) return;
     const { isPaused, unreadBytes } = this.#reader;
     const isFull = !this.#isClosed && (isPaused || unreadBytes > MAX_PIPELINED_BYTES);
@@ -192,8 +192,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed. The
     // stall timeout therefore also applies in that state.
     const isPipelineFull = this.#reader.unreadBytes > MAX_PIPELINED_BYTES;
-    if ((queuedBytes === 0 && !isPipelineFull) || drainedBytes !== this.#drainedBytes) {
-      this.#drainedBytes = drainedBytes;
+    if ((queuedBytes === 0 && !isPipelineFull) || drainedBytes !== this.#kernelAcceptedBytes) {
+      this.#kernelAcceptedBytes = drainedBytes;
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= stallMs) this.socket.destroy();
     if (this.#exchange !== null) return;
@@ -271,18 +271,18 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#isInHead = false;
     this.#droppedBytes = 0;
     if (this.#isDraining) this.#finish();
-    else if (this.#reader.unreadBytes === 0) this.#next();
-    else this.#owner.input.enqueue(this.#next);
+    else if (this.#reader.unreadBytes === 0) this.#readNextRequest();
+    else this.#owner.input.enqueue(this.#readNextRequest);
   }
 
   pauseBody(): void {
     this.#reader.pause();
-    this.#updateFlow();
+    this.#pauseOrResumeSocket();
   }
 
   resumeBody(): void {
     this.#catchParseError(() => this.#reader.resume());
-    this.#updateFlow();
+    this.#pauseOrResumeSocket();
   }
 
   /**
@@ -316,11 +316,11 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     return { socket, head };
   }
 
-  readonly #next = (): void => {
+  readonly #readNextRequest = (): void => {
     if (this.#isClosed) return;
     this.#catchParseError(() => this.#reader.next());
     this.#updateCharge();
-    this.#updateFlow();
+    this.#pauseOrResumeSocket();
   };
 
   readonly #onData = (bytes: Buffer): void => stallMeter.run(() => this.receive(bytes));
@@ -357,7 +357,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#deadlineMs = this.#owner.clock.monotonicMs() + LINGER_MS;
     this.#closeExchange();
     this.socket.end();
-    this.#updateFlow();
+    this.#pauseOrResumeSocket();
   }
 
   /** Discards unwanted input, and destroys the connection if there is too much. */
@@ -510,7 +510,12 @@ export class Http1Exchange implements HttpExchange {
     if (connection.closesConnection) this.closesConnection = true;
     const sendsClose = this.closesConnection && !this.#isHttp10;
     const close: HeaderList = sendsClose ? [["Connection", "close"]] : [];
-    const lines = [...withDate(this.#extraHeaders, headers), ...length, ...close, ...encoding];
+    const lines = [
+      ...mergeHeadersAndAddDate(this.#extraHeaders, headers),
+      ...length,
+      ...close,
+      ...encoding,
+    ];
     const text = lines.map(([name, value]) => `${name}: ${value}\r\n`).join("");
     const version = this.#isHttp10 ? "HTTP/1.0" : "HTTP/1.1";
     return Buffer.from(`${version} ${status} ${httpStatusText(status)}\r\n${text}\r\n`, "latin1");

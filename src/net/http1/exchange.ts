@@ -68,7 +68,7 @@ export function sendPlainError(exchange: HttpExchange, status: number, text: str
 }
 
 /** Merges the headers in the order that Go's server uses: sorted by name, then Date. */
-export function withDate(
+export function mergeHeadersAndAddDate(
   baseHeaders: ReadonlyMap<string, string>,
   extraHeaders: HeaderList,
 ): [string, string][] {

@@ -75,7 +75,7 @@ export class HttpReader {
    */
   #nameBytes = 0;
   /** Bytes remaining in the body or in the current chunk. */
-  #missingBytes = 0;
+  #remainingBytes = 0;
   #isChunked = false;
   #isReading = false;
   #isPaused = false;
@@ -110,7 +110,7 @@ export class HttpReader {
 
   /** Reports whether the whole message has arrived, except perhaps for trailers. */
   get isComplete(): boolean {
-    return this.#state === "over" || (!this.#isChunked && this.#missingBytes === 0);
+    return this.#state === "over" || (!this.#isChunked && this.#remainingBytes === 0);
   }
 
   /** Parses the received bytes. @throws HttpParseError */
@@ -236,8 +236,8 @@ export class HttpReader {
     if (length !== undefined && !/^\d{1,15}$/.test(length)) {
       throw new HttpParseError(400, "bad Content-Length");
     }
-    this.#missingBytes = this.#isChunked ? 0 : Number(length ?? 0);
-    this.#state = this.#isChunked ? "size" : this.#missingBytes > 0 ? "data" : "over";
+    this.#remainingBytes = this.#isChunked ? 0 : Number(length ?? 0);
+    this.#state = this.#isChunked ? "size" : this.#remainingBytes > 0 ? "data" : "over";
     const framing = this.#hooks.onHead(this.#firstLine, headers);
     if (framing === "another-head") this.next();
     else if (framing === "to-end" && !this.#isChunked && length === undefined) {
@@ -248,11 +248,11 @@ export class HttpReader {
   #readData(): boolean {
     const { bytes, at, end } = this.#input;
     const isToEnd = this.#state === "to-end";
-    const next = isToEnd ? end : Math.min(end, at + this.#missingBytes);
+    const next = isToEnd ? end : Math.min(end, at + this.#remainingBytes);
     if (next === at) return false;
     this.#input.consume(next);
-    if (!isToEnd) this.#missingBytes -= next - at;
-    const isEnd = !isToEnd && this.#missingBytes === 0;
+    if (!isToEnd) this.#remainingBytes -= next - at;
+    const isEnd = !isToEnd && this.#remainingBytes === 0;
     if (isEnd && this.#isChunked) this.#state = "data-end";
     this.#hooks.onBody(at === 0 && next === bytes.length ? bytes : bytes.subarray(at, next));
     if (isEnd && !this.#isChunked) this.#end();
@@ -276,8 +276,8 @@ export class HttpReader {
     } else {
       const [, digits] = CHUNK.exec(line) ?? [];
       if (digits === undefined) throw malformedChunk();
-      this.#missingBytes = Number.parseInt(digits, 16);
-      this.#state = this.#missingBytes === 0 ? "trailers" : "data";
+      this.#remainingBytes = Number.parseInt(digits, 16);
+      this.#state = this.#remainingBytes === 0 ? "trailers" : "data";
     }
   }
 

@@ -11,7 +11,7 @@ import {
   type HeaderList,
   type HttpExchange,
   ignoreBody,
-  withDate,
+  mergeHeadersAndAddDate,
   withLength,
 } from "./exchange.ts";
 import type { HttpHeaders } from "./http-reader.ts";
@@ -166,7 +166,10 @@ class StreamExchange implements HttpExchange, StreamSink {
     if (this.#isClosed || this.hasBegun) return;
     this.hasBegun = true;
     const fields: [string, string][] = [[":status", String(status)]];
-    for (const [name, value] of [...withDate(this.#extraHeaders, headers), ...length]) {
+    for (const [name, value] of [
+      ...mergeHeadersAndAddDate(this.#extraHeaders, headers),
+      ...length,
+    ]) {
       fields.push([name.toLowerCase(), value]);
     }
     this.#stream.sender.sendHead(this.#stream, fields);

@@ -212,7 +212,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
   }
   if (rules.cors === null) return true;
   const origin = pageOriginOf(exchange);
-  if (!isPageAllowed(rules.cors, exchange, origin) || isRebound(rules, exchange, origin)) {
+  if (!isPageAllowed(rules.cors, exchange, origin) || mayBeDnsRebinding(rules, exchange, origin)) {
     sendPlainError(exchange, 403, crossOriginError(origin));
     return false;
   }
@@ -284,7 +284,7 @@ function isRebindableHost(rules: AccessRules, { headers, isSecure }: HttpExchang
  * Reports whether the request may be a DNS rebinding attack: the page calls the host that it was
  * loaded from, and an attacker could control that host name.
  */
-function isRebound(
+function mayBeDnsRebinding(
   rules: AccessRules,
   exchange: HttpExchange,
   origin: string | undefined,

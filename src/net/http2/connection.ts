@@ -264,7 +264,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     writeUint32(bytes, 8, MAX_HEADER_LIST_BYTES);
     this.#sender.sendFrame(FrameType.Settings, 0, 0, bytes);
     const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
-    this.#sender.sendNumber(FrameType.WindowUpdate, 0, increment);
+    this.#sender.sendUint32Frame(FrameType.WindowUpdate, 0, increment);
   }
 
   #sendGoAway(lastStreamId: number, code: ErrorCode, reason: string): void {

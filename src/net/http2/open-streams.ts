@@ -103,7 +103,7 @@ export class OpenStreams implements StreamOwner {
 
   extendWindow(stream: Http2Stream, bytes: number): void {
     stream.receiveWindowBytes += bytes;
-    this.#sender.sendNumber(FrameType.WindowUpdate, stream.id, bytes);
+    this.#sender.sendUint32Frame(FrameType.WindowUpdate, stream.id, bytes);
   }
 
   /** Counts received bytes. Returns false if the client sent more than the window allows. */
@@ -212,7 +212,7 @@ export class OpenStreams implements StreamOwner {
   }
 
   #sendReset(streamId: number, code: ErrorCode): void {
-    this.#sender.sendNumber(FrameType.RstStream, streamId, code);
+    this.#sender.sendUint32Frame(FrameType.RstStream, streamId, code);
     this.#recentlyReset.add(streamId);
   }
 }

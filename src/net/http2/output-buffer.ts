@@ -63,7 +63,8 @@ export class OutputBuffer {
       this.#pool.release(this.bytes);
       // Return the buffers of completed writes to the pool first. TLS writes never complete
       // synchronously, but they have usually completed by the next event-loop iteration.
-      if (this.#inFlight.length > 0 && this.#sink.writableLength === 0) this.#reclaim();
+      if (this.#inFlight.length > 0 && this.#sink.writableLength === 0)
+        this.#releaseWrittenBuffers();
       this.bytes = this.#pool.acquire(size);
     }
   }
@@ -96,10 +97,10 @@ export class OutputBuffer {
 
   onDrain(): void {
     this.isBacklogged = false;
-    this.#reclaim();
+    this.#releaseWrittenBuffers();
   }
 
-  #reclaim(): void {
+  #releaseWrittenBuffers(): void {
     for (const bytes of this.#inFlight) this.#pool.release(bytes);
     this.#inFlight = [];
   }

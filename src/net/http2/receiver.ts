@@ -195,7 +195,11 @@ export class Http2Receiver {
   #consumeWindow(length: number): void {
     this.#windowBytes -= length;
     if (this.#windowBytes * 2 > CONNECTION_WINDOW_BYTES) return;
-    this.#sender.sendNumber(FrameType.WindowUpdate, 0, CONNECTION_WINDOW_BYTES - this.#windowBytes);
+    this.#sender.sendUint32Frame(
+      FrameType.WindowUpdate,
+      0,
+      CONNECTION_WINDOW_BYTES - this.#windowBytes,
+    );
     this.#windowBytes = CONNECTION_WINDOW_BYTES;
   }
 

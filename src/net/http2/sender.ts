@@ -137,7 +137,7 @@ export class Http2Sender {
     }
     if (ending === null) frames.scheduleFlush();
     else {
-      this.#putEnding(stream, ending);
+      this.#writeEnding(stream, ending);
       frames.onResponseComplete();
     }
   }
@@ -189,7 +189,7 @@ export class Http2Sender {
       stream.ending = ending;
       this.#streamsToEnd.push(stream);
     } else {
-      this.#putEnding(stream, ending);
+      this.#writeEnding(stream, ending);
       this.#frames.scheduleFlush();
     }
   }
@@ -204,7 +204,7 @@ export class Http2Sender {
     const ending = this.#streamsToEnd;
     for (let i = 0; i < ending.length; i++) {
       const stream = ending[i]!;
-      if (stream.ending !== null) this.#putEnding(stream, stream.ending);
+      if (stream.ending !== null) this.#writeEnding(stream, stream.ending);
     }
     ending.length = 0;
     this.#frames.isCorked = false;
@@ -220,7 +220,7 @@ export class Http2Sender {
   }
 
   /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
-  sendNumber(type: number, streamId: number, value: number): void {
+  sendUint32Frame(type: number, streamId: number, value: number): void {
     this.#frames.writeNumber(type, streamId, value);
   }
 
@@ -298,10 +298,10 @@ export class Http2Sender {
   /** Advances a stream with an empty backlog to its next chunk or its ending. */
   #advance(stream: Http2Stream): void {
     if (stream.unsentResponse !== null) this.#chunkSender.schedule(stream);
-    else if (stream.ending !== null) this.#putEnding(stream, stream.ending);
+    else if (stream.ending !== null) this.#writeEnding(stream, stream.ending);
   }
 
-  #putEnding(stream: Http2Stream, ending: Ending): void {
+  #writeEnding(stream: Http2Stream, ending: Ending): void {
     this.#frames.writeEnding(stream, ending);
     stream.ending = null;
     this.#owner.onSent(stream);

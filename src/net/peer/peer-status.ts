@@ -16,7 +16,7 @@ interface PeerStatusDeps {
 export class PeerStatus {
   readonly #deps: PeerStatusDeps;
   readonly #id: string;
-  #sinceMs: number | undefined;
+  #activeSinceMs: number | undefined;
 
   constructor(deps: PeerStatusDeps, id: string) {
     this.#deps = deps;
@@ -24,18 +24,18 @@ export class PeerStatus {
   }
 
   get isActive(): boolean {
-    return this.#sinceMs !== undefined;
+    return this.#activeSinceMs !== undefined;
   }
 
   /** The monotonic time at which the peer became active, or undefined while it is inactive. */
   get sinceMs(): number | undefined {
-    return this.#sinceMs;
+    return this.#activeSinceMs;
   }
 
   activate(): void {
-    if (this.#sinceMs !== undefined) return;
+    if (this.#activeSinceMs !== undefined) return;
     const { clock, log, metrics, localId } = this.#deps;
-    this.#sinceMs = clock.monotonicMs();
+    this.#activeSinceMs = clock.monotonicMs();
     log.info("peer became active", { "peer-id": this.#id });
     metrics.activePeers.with(localId, this.#id).add(1);
   }
@@ -47,11 +47,11 @@ export class PeerStatus {
   deactivate(source: string, action: string, reason: string): void {
     const { log, metrics, localId } = this.#deps;
     const error = `failed to ${action} ${this.#id} on ${source} (${reason})`;
-    if (this.#sinceMs === undefined) {
+    if (this.#activeSinceMs === undefined) {
       log.debug("peer deactivated again", { "peer-id": this.#id, error });
       return;
     }
-    this.#sinceMs = undefined;
+    this.#activeSinceMs = undefined;
     const fields = { "peer-id": this.#id, error };
     log.warn("peer became inactive (message send to peer failed)", fields);
     metrics.activePeers.with(localId, this.#id).add(-1);
@@ -61,7 +61,7 @@ export class PeerStatus {
   /** Stops tracking a removed peer, without logging. */
   forget(): void {
     const { metrics, localId } = this.#deps;
-    if (this.#sinceMs !== undefined) metrics.activePeers.with(localId, this.#id).add(-1);
-    this.#sinceMs = undefined;
+    if (this.#activeSinceMs !== undefined) metrics.activePeers.with(localId, this.#id).add(-1);
+    this.#activeSinceMs = undefined;
   }
 }

@@ -25,7 +25,7 @@ export class Prober {
   readonly #context: PeerContext;
   readonly #name: RoundTripper;
   readonly #id: string;
-  readonly #seconds: Histogram;
+  readonly #roundTripSeconds: Histogram;
   #urls: readonly string[];
   #urlIndex = 0;
   #probeTimer: Timer | null = null;
@@ -41,7 +41,7 @@ export class Prober {
     this.#name = name;
     this.#id = hexId(peerId);
     this.#urls = urls;
-    this.#seconds = context.metrics.roundTripSeconds.with(this.#id);
+    this.#roundTripSeconds = context.metrics.roundTripSeconds.with(this.#id);
     this.#probeLater();
     this.#reportLater(UNHEALTHY_REPORT_MS);
   }
@@ -110,7 +110,7 @@ export class Prober {
       const drift = { "clock-drift": `${this.#clockDriftMs}ms`, rtt };
       log.warn("prober found high clock drift", { ...fields, ...drift, ...error });
     }
-    this.#seconds.observe(this.#roundTripMs / 1000);
+    this.#roundTripSeconds.observe(this.#roundTripMs / 1000);
     this.#reportLater(this.#isHealthy ? HEALTHY_REPORT_MS : UNHEALTHY_REPORT_MS);
   }
 }

@@ -238,7 +238,7 @@ export class ChunkedOutput implements FrameOutput {
   /** The pending writes, oldest first. Each owns its buffer until it completes. */
   readonly #writes: { readonly frameCount: number; readonly buffer: Uint8Array }[] = [];
   #queuedFrames = 0;
-  #openFrames = 0;
+  #unflushedFrames = 0;
 
   constructor(sink: ChunkSink, pool: BufferPool) {
     this.#sink = sink;
@@ -247,7 +247,7 @@ export class ChunkedOutput implements FrameOutput {
 
   /** Frames that the kernel has not accepted yet. */
   get frames(): number {
-    return this.#queuedFrames + this.#openFrames;
+    return this.#queuedFrames + this.#unflushedFrames;
   }
 
   get unwrittenBytes(): number {
@@ -272,7 +272,7 @@ export class ChunkedOutput implements FrameOutput {
 
   /** Marks the bytes up to `length` as a complete frame. */
   endFrame(): void {
-    this.#openFrames++;
+    this.#unflushedFrames++;
   }
 
   flush(): void {
@@ -284,9 +284,9 @@ export class ChunkedOutput implements FrameOutput {
     const { bytes, length } = this;
     this.bytes = EMPTY;
     this.length = 0;
-    this.#queuedFrames += this.#openFrames;
-    this.#writes.push({ frameCount: this.#openFrames, buffer: bytes });
-    this.#openFrames = 0;
+    this.#queuedFrames += this.#unflushedFrames;
+    this.#writes.push({ frameCount: this.#unflushedFrames, buffer: bytes });
+    this.#unflushedFrames = 0;
     let size = length - HEAD_BYTES + data.length;
     for (let at = SIZE_DIGITS - 1; at >= 0; at--) {
       bytes[at] = HEX[size & 15]!;

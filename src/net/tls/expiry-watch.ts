@@ -115,7 +115,10 @@ export class ExpiryWatch {
       );
       if (caFile === undefined) return expiries;
       const bundle = caFile.certificates.current();
-      const signed = [...chains.flat(), ...(port === "client" ? this.#clientPerIssuer() : [])];
+      const signed = [
+        ...chains.flat(),
+        ...(port === "client" ? this.#oneCertificatePerIssuer() : []),
+      ];
       const inUse = signed.flatMap((certificate) => this.#issuerOf(certificate, bundle) ?? []);
       // If no CA is known to be in use, the bundle is good for as long as any CA in it is valid.
       const first = byExpiry(inUse)[0] ?? byExpiry(bundle).at(-1);
@@ -153,7 +156,7 @@ export class ExpiryWatch {
   }
 
   /** Returns one client certificate for each CA, because there may be thousands of clients. */
-  #clientPerIssuer(): Iterable<X509Certificate> {
+  #oneCertificatePerIssuer(): Iterable<X509Certificate> {
     const samples = new Map<X509Certificate | undefined, X509Certificate>();
     for (const { issuer, certificate } of this.#clients.values()) samples.set(issuer, certificate);
     return samples.values();

@@ -17,7 +17,7 @@ export class WatchedFiles<Value> {
   readonly #onError: (error: NodeJS.ErrnoException) => void;
   #value: Value;
   /** The files' metadata at the last load attempt, so that each error is reported only once. */
-  #stamp: string;
+  #lastFileMetadata: string;
 
   /** Loads the initial value with `read`, and propagates its error. */
   constructor(
@@ -28,15 +28,15 @@ export class WatchedFiles<Value> {
     this.#files = files.filter((file) => file !== "");
     this.#read = read;
     this.#onError = onError;
-    this.#stamp = this.#currentStamp();
+    this.#lastFileMetadata = this.#currentStamp();
     this.#value = read();
   }
 
   /** Returns the current value. If a changed file cannot be used, the previous value remains. */
   current(): Value {
     const stamp = this.#currentStamp();
-    if (stamp === this.#stamp) return this.#value;
-    this.#stamp = stamp;
+    if (stamp === this.#lastFileMetadata) return this.#value;
+    this.#lastFileMetadata = stamp;
     try {
       this.#value = this.#read();
     } catch (error) {

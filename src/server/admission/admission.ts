@@ -232,7 +232,7 @@ export class Admission {
     if (throttles.isEmpty) return null;
     const { username } = auth.authInfoOf(call);
     if (throttles.admit(username, call.origin)) return null;
-    writers.throttled(call.origin, username);
+    writers.recordThrottled(call.origin, username);
     return Errors.RequestTooManyRequests;
   }
 

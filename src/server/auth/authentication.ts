@@ -99,7 +99,7 @@ export class Authentication implements AuthStoreListener {
     const { authStore } = this.#deps.state;
     if (!authStore.isEnabled) return NO_USER;
     const token = call.metadata("token") ?? call.metadata("authorization");
-    if (token !== undefined) return this.#find(token) ?? Errors.InvalidAuthToken;
+    if (token !== undefined) return this.#findUserByToken(token) ?? Errors.InvalidAuthToken;
     const { commonName } = call.origin;
     if (!this.#options.clientCertAuth || commonName === "" || isForwarded(call)) return NO_USER;
     return { username: commonName, authRevision: authStore.revision };
@@ -253,7 +253,7 @@ export class Authentication implements AuthStoreListener {
     this.#deps.onPermissionsReduced();
   }
 
-  #find(text: string): AuthInfo | undefined {
+  #findUserByToken(text: string): AuthInfo | undefined {
     const { state, clock } = this.#deps;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;
     if (this.#jwt !== undefined) return this.#jwt.find(token, clock.wallMs());

@@ -79,7 +79,7 @@ export class JwtTokens {
   find(text: string, wallMs: number): AuthInfo | undefined {
     let verified = this.#cache.get(text);
     if (verified === undefined) {
-      verified = this.#read(text);
+      verified = this.#verify(text);
       if (verified === undefined) return undefined;
       if (this.#cache.size >= MAX_CACHED_TOKENS) this.#cache = new Map();
       this.#cache.set(text, verified);
@@ -89,7 +89,7 @@ export class JwtTokens {
       : undefined;
   }
 
-  #read(text: string): VerifiedToken | undefined {
+  #verify(text: string): VerifiedToken | undefined {
     if (text.length > MAX_TOKEN_LENGTH || !TOKEN.test(text)) return undefined;
     const [header = "", claims = "", signature = ""] = text.split(".");
     if (decode(header)?.["alg"] !== this.#method) return undefined;

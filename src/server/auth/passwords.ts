@@ -42,7 +42,7 @@ const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exce
 /** Length of "$2a$", the cost and "$": a bcrypt hash without its salt and digest. */
 const HASH_PREFIX_LENGTH = 7;
 /** A salt and digest that match no known password. */
-const NO_PASSWORD = "abcdefghijklmnopqrstuuabcdefghijklmnopqrstuvwxyz01234";
+const DUMMY_SALT_AND_DIGEST = "abcdefghijklmnopqrstuuabcdefghijklmnopqrstuvwxyz01234";
 
 type PasswordDone = (error: RpcError | null) => void;
 
@@ -153,7 +153,9 @@ export class Passwords {
     const { authStore, cost } = this.#deps;
     const root = Buffer.from(authStore.user("root")?.password ?? []).toString();
     const defaultPrefix = `$2a$${String(cost).padStart(2, "0")}$`;
-    return (root === "" ? defaultPrefix : root.slice(0, HASH_PREFIX_LENGTH)) + NO_PASSWORD;
+    return (
+      (root === "" ? defaultPrefix : root.slice(0, HASH_PREFIX_LENGTH)) + DUMMY_SALT_AND_DIGEST
+    );
   }
 
   #enqueue(host: string, job: HashJob): void {

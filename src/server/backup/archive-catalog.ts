@@ -66,7 +66,7 @@ export interface RecoverableRange {
 }
 
 /** Matches the `<cluster ID>-<member ID>` at the start of a file or directory name. */
-const OWNER = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
+const OWNER_IDS = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
 /** The name of a full backup has its time rounded down to a second. */
 const NAME_RESOLUTION_MS = 1000;
 
@@ -78,14 +78,14 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
     return timelines.get(id)!;
   };
   for (const name of await source.list("")) {
-    const [prefix = "", clusterId = "", memberId = ""] = OWNER.exec(name) ?? [];
+    const [prefix = "", clusterId = "", memberId = ""] = OWNER_IDS.exec(name) ?? [];
     const file = prefix === "" ? undefined : parseBackupName(prefix, name);
     if (file === undefined) continue;
     const { timeline = clusterId, index = 0 } = file.base ?? {};
     timelineOf(timeline, clusterId).backups.push({ ...file, memberId, index });
   }
   for (const owner of await source.list(ARCHIVE_DIRECTORY)) {
-    const [, clusterId, memberId = ""] = OWNER.exec(owner) ?? [];
+    const [, clusterId, memberId = ""] = OWNER_IDS.exec(owner) ?? [];
     if (clusterId === undefined) continue;
     const directory = `${ARCHIVE_DIRECTORY}/${owner}`;
     for (const name of await source.list(directory)) {

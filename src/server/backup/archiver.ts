@@ -296,13 +296,13 @@ export class Archiver {
         // The queue may have overflowed in the meantime.
         if (this.#queue[0] === segment) this.queuedBytes -= this.#queue.shift()!.sizeBytes;
         this.uploadedBytes.add(segment.sizeBytes);
-        this.#uploaded(info, path);
+        this.#onUploaded(info, path);
       }
       this.#finish(error);
     });
   }
 
-  #uploaded(info: SegmentInfo, path: string): void {
+  #onUploaded(info: SegmentInfo, path: string): void {
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
     if (info.toMs > 0 && this.#hasFullBackup(info)) this.#recoveryPoint = info;
@@ -359,7 +359,7 @@ export class Archiver {
           }
         }
       }
-      this.#resumed(timeline);
+      this.#finishResume(timeline);
     });
   }
 
@@ -375,13 +375,13 @@ export class Archiver {
       chooseTimeline({ ...this.#deps, requestPeerTimelines }, abandoned, (timeline) => {
         if (this.#isStopped) return;
         const error = attempt(() => saveTimeline(disk, dataDir, timeline));
-        if (error === null) this.#resumed(timeline);
+        if (error === null) this.#finishResume(timeline);
         else this.#finish(error);
       });
     });
   }
 
-  #resumed(timeline: string): void {
+  #finishResume(timeline: string): void {
     if (this.#isStopped) return;
     this.#timeline = timeline;
     this.#startup = undefined;

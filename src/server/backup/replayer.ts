@@ -14,7 +14,7 @@ import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
 import { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
-import { changeOf } from "../conf-change.ts";
+import { confChangeOf } from "../conf-change.ts";
 import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
 import { writeSnapshot } from "./backups.ts";
 import type { ArchivedEntry } from "./segment.ts";
@@ -64,7 +64,7 @@ export class Replayer {
     try {
       await download(deps, backup, path);
       replayer = new Replayer(deps, path, backup.unixMs);
-      replayer.#checkIs(backup);
+      replayer.#checkMatchesBackup(backup);
       return replayer;
     } catch (error) {
       await replayer?.close();
@@ -115,7 +115,7 @@ export class Replayer {
       const outcome = apply(state, index, term, entry.data);
       while (outcome.continuation !== null && !applySlice(state, outcome)) await this.#prefetch();
     } else {
-      state.applyConfChange(index, term, changeOf(entry), () => NO_CONF_STATE);
+      state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }
     if (checksum !== 0 && checksum !== state.mvcc.checksums.sum) {
       throw new Error(`checksum mismatch after replaying entry ${index}`);
@@ -148,7 +148,7 @@ export class Replayer {
     removeQuietly(this.#disk, this.#path);
   }
 
-  #checkIs({ revision, keyCount, base }: FullBackup): void {
+  #checkMatchesBackup({ revision, keyCount, base }: FullBackup): void {
     const found = summarize(this.state.mvcc);
     const expected = summaryText({
       revision,

@@ -18,7 +18,7 @@ type PartialMember = Pick<MemberRecord, "id"> & Partial<MemberRecord>;
 /** The placeholder ID of a member whose record cannot be read. */
 const UNKNOWN_ID = 0n;
 /** The advice for a single-member cluster. */
-const ONLY_MEMBER =
+const SINGLE_MEMBER_ADVICE =
   'restore the newest backup into a new data directory ("etcdutl snapshot restore")';
 
 interface Options extends DataDirOptions {
@@ -40,7 +40,7 @@ export function adviceFor(
   members: readonly PartialMember[] = attempt(() => membersInDatabase(disk, options)) ??
     membersInSnapshot(disk, options),
 ): string {
-  if (members.length === 1) return ONLY_MEMBER;
+  if (members.length === 1) return SINGLE_MEMBER_ADVICE;
   const metadata = attempt(() => readWalMetadata(disk, memberPaths(options).wal));
   const id = metadata === undefined ? undefined : decodeMetadata(metadata).nodeID;
   const local =

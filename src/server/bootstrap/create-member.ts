@@ -489,7 +489,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing: booted.isRepairing,
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
-    onRemoved: () => lifecycle.removed(),
+    onRemoved: () => lifecycle.handleRemoval(),
   });
   const applier = new Applier({
     ...env,
@@ -511,7 +511,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       },
       quotaExceeded: () => spaceAlarm.raise(),
       membershipChanged: (outcome) => {
-        sender.configurationChanged(outcome.index);
+        sender.onConfigurationChanged(outcome.index);
         peers.onConfChange(outcome);
         membership.settle(outcome);
         events.membershipChanged(outcome);
@@ -629,7 +629,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     isAwaited: (high, low) => proposals.isAwaited(high, low),
     onChanges: (changes) => watch.onChanges(changes),
     onFatal: fatal,
-    onCorruption: (error) => lifecycle.corrupted(error),
+    onCorruption: (error) => lifecycle.handleCorruption(error),
     authListener: auth,
   });
 

@@ -34,7 +34,7 @@ import {
 } from "../../wire/generated/messages/raft.ts";
 import { saveTimeline } from "../backup/timeline.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
-import { changeOf } from "../conf-change.ts";
+import { confChangeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import {
   type BackendOptionName,
@@ -140,7 +140,7 @@ function withoutOwnRemoval(
 ): readonly Entry[] {
   const at = entries.findIndex((entry) => {
     if (entry.index <= commit || entry.type !== EntryType.EntryConfChange) return false;
-    const change = changeOf(entry);
+    const change = confChangeOf(entry);
     return change.type === ConfChangeType.ConfChangeRemoveNode && change.nodeId === localId;
   });
   if (at < 0) return entries;
@@ -160,7 +160,7 @@ function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<big
   for (const entry of entries) {
     const isApplied = entry.index <= backend.appliedIndex;
     if (isApplied || entry.type !== EntryType.EntryConfChange) continue;
-    const change = changeOf(entry);
+    const change = confChangeOf(entry);
     if (change.type === ConfChangeType.ConfChangeRemoveNode) found.delete(change.nodeId);
     else if (change.type !== ConfChangeType.ConfChangeUpdateNode) {
       found.set(change.nodeId, change.type === ConfChangeType.ConfChangeAddLearnerNode);

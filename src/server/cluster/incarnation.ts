@@ -278,9 +278,10 @@ class IncarnationGuard implements Network {
         view.find((member) => member.id === wantedId),
       );
       const hasEmptyLog = view.length === 0;
-      const areWeLate =
+      const wasRestoredAfterPeer =
         self !== undefined && !isPublished(self) && !isPublished(members.find(memberId));
-      const isAdmissible = hasEmptyLog || (peer !== undefined && (!isPublished(peer) || areWeLate));
+      const isAdmissible =
+        hasEmptyLog || (peer !== undefined && (!isPublished(peer) || wasRestoredAfterPeer));
       if (isAdmissible) this.#admit(id);
       done(isAdmissible ? undefined : id);
     });

@@ -177,12 +177,12 @@ export class Leadership {
    * existing leader's heartbeat would arrive within a few ticks, so most of the election timeout
    * can be skipped.
    */
-  startElection(): void {
+  shortenFirstElectionWait(): void {
     const { clock, options } = this.#deps;
     if (options.initialElectionTickAdvance === false) return;
     const untilMs = clock.monotonicMs() + PEERS_WAIT_MS;
     const check = (): void => {
-      if (this.#activePeers() > 1) this.#skipTicks();
+      if (this.#activePeerCount() > 1) this.#skipTicks();
       else if (clock.monotonicMs() < untilMs) {
         this.#waitingForPeers = clock.after(PEERS_CHECK_MS, check);
       }
@@ -190,7 +190,7 @@ export class Leadership {
     this.#waitingForPeers = clock.after(PEERS_CHECK_MS, check);
   }
 
-  #activePeers(): number {
+  #activePeerCount(): number {
     const { network, members } = this.#deps;
     return members.all().filter(({ id }) => network.activeSinceMs(id) !== undefined).length;
   }
@@ -205,7 +205,7 @@ export class Leadership {
       "forward-duration": `${ticks * options.tickMs}ms`,
       "election-ticks": electionTicks,
       "election-timeout": `${options.electionMs}ms`,
-      "active-remote-members": this.#activePeers(),
+      "active-remote-members": this.#activePeerCount(),
     });
     for (let tick = 0; tick < ticks; tick++) raft.tick();
     wake();

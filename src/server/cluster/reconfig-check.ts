@@ -37,7 +37,7 @@ export class ReconfigCheck {
       "local-member-id": idText(memberId),
       "requested-member-add": formatMember(added),
     };
-    if (!added.isLearner && !this.#hasEnoughToAdd()) {
+    if (!added.isLearner && !this.#hasEnoughStartedToAdd()) {
       const message = "rejecting member add request; not enough healthy members";
       return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
     }
@@ -99,7 +99,7 @@ export class ReconfigCheck {
     return members.filter(isConnected).length;
   }
 
-  #hasEnoughToAdd(): boolean {
+  #hasEnoughStartedToAdd(): boolean {
     const voters = this.#voters();
     const started = countStarted(voters);
     // Allows a cluster that was restored with one member to grow again.

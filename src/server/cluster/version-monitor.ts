@@ -145,7 +145,7 @@ export class VersionMonitor {
       ["cluster-version", clusterVersion],
       ["minimal-server-version", lowest],
     ] as const) {
-      if (isMinorBelow(target, version)) continue;
+      if (isOneMinorBelow(target, version)) continue;
       const text = `Cannot downgrade from ${name} to downgrade-target`;
       this.#deps.log.error(text, { "downgrade-target": target, [name]: version });
       const error = "invalid downgrade target";
@@ -225,7 +225,7 @@ export function minorOf(version: string): string {
 }
 
 /** Reports whether `lower` is exactly one minor version below `version`. */
-function isMinorBelow(lower: string, version: string): boolean {
+function isOneMinorBelow(lower: string, version: string): boolean {
   const [lowerMajor, lowerMinor] = lower.split(".").map(Number);
   const [major, minor] = version.split(".").map(Number);
   return lowerMajor === major && lowerMinor === minor! - 1;

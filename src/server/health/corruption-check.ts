@@ -152,7 +152,7 @@ export class CorruptionCheck {
           failed(second);
           return;
         }
-        this.#compare(first, second, { currentRevision, compactRevision }, peers);
+        this.#compareAndRaiseAlarm(first, second, { currentRevision, compactRevision }, peers);
         done();
       });
     };
@@ -311,7 +311,12 @@ export class CorruptionCheck {
    * Raises the alarm for the first corrupted member found. `first` and `second` are the leader's
    * own hashes from before and after it fetched the peers' hashes.
    */
-  #compare(first: KeyValueHash, second: KeyValueHash, leader: Revisions, peers: PeerHash[]): void {
+  #compareAndRaiseAlarm(
+    first: KeyValueHash,
+    second: KeyValueHash,
+    leader: Revisions,
+    peers: PeerHash[],
+  ): void {
     const { log, memberId } = this.#deps;
     let corruptedId: bigint | undefined;
     if (
@@ -469,7 +474,7 @@ class CompactHashCheck {
       byHash.set(hash, members);
     }
     if (byHash.size === 1) return this.#isComplete(local, checkedCount, peers.length);
-    this.#logMismatch(local, byHash, peers.length + 1);
+    this.#raiseAlarmsForMismatch(local, byHash, peers.length + 1);
     return true;
   }
 
@@ -504,7 +509,11 @@ class CompactHashCheck {
     return true;
   }
 
-  #logMismatch(local: KeyValueHash, byHash: Map<number, bigint[]>, members: number): void {
+  #raiseAlarmsForMismatch(
+    local: KeyValueHash,
+    byHash: Map<number, bigint[]>,
+    members: number,
+  ): void {
     const { log, memberId, raise } = this.#deps;
     const leader = {
       "leader-id": idText(memberId),

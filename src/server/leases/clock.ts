@@ -318,7 +318,7 @@ export class LeaseClock implements LeaseListener {
       fail: (error: RpcError) => {
         const fields = { "lease-id": leaseText(id), error: error.message };
         log.warn("failed to revoke lease", fields);
-        if (mayStillApply(error)) this.#releaseSlot(timer);
+        if (mayStillApply(error)) this.#removeOutstandingRevoke(timer);
         else this.#onRevokeDone(timer);
       },
     };
@@ -330,11 +330,11 @@ export class LeaseClock implements LeaseListener {
     if (this.#timers.find(timer.lease.id) === timer) {
       this.#timers.retryAt(timer, this.#clock.monotonicMs() + this.#deps.retryMs);
     }
-    this.#releaseSlot(timer);
+    this.#removeOutstandingRevoke(timer);
   }
 
   /** Stops counting the revoke toward the limits on revokes in flight. */
-  #releaseSlot(timer: LeaseTimer): void {
+  #removeOutstandingRevoke(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
     this.#outstanding.delete(timer);
     this.#arm();

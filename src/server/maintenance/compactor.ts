@@ -69,8 +69,8 @@ export class Compactor {
   #isStopped = false;
   #job: CompactionJob | undefined;
   #beganMs = 0;
-  #deletedBefore = 0;
-  #writtenBefore = 0;
+  #deletedCountAtStart = 0;
+  #writtenBytesAtStart = 0;
   /** `Compaction.deletedBytes` when the compactor last requested a commit. */
   #committedBytes = 0;
 
@@ -190,20 +190,22 @@ export class Compactor {
     const { quotaBytes } = this.#state.quota;
     const { sizeInUseBytes, writtenBytes } = this.#backend;
     const isHalfFull = sizeInUseBytes >= LOW_WATERMARK * quotaBytes;
-    return isHalfFull && writtenBytes - this.#writtenBefore >= FALLING_BEHIND_RATIO * quotaBytes;
+    return (
+      isHalfFull && writtenBytes - this.#writtenBytesAtStart >= FALLING_BEHIND_RATIO * quotaBytes
+    );
   }
 
   #begin(job: CompactionJob | undefined): void {
     this.#job = job;
     this.#beganMs = this.#clock.monotonicMs();
-    this.#writtenBefore = this.#backend.writtenBytes;
-    this.#deletedBefore = this.#state.compaction.deletedTotal;
+    this.#writtenBytesAtStart = this.#backend.writtenBytes;
+    this.#deletedCountAtStart = this.#state.compaction.deletedTotal;
   }
 
   #end(job: CompactionJob | undefined): void {
     const tookMs = this.#clock.monotonicMs() - this.#beganMs;
     this.metrics.totalMs.observe(tookMs);
-    const deleted = this.#state.compaction.deletedTotal - this.#deletedBefore;
+    const deleted = this.#state.compaction.deletedTotal - this.#deletedCountAtStart;
     this.metrics.keys.add(deleted);
     this.metrics.lastUnixSeconds.set(Math.floor(this.#clock.wallMs() / 1000));
     this.#log.info("finished scheduled compaction", {

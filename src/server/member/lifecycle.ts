@@ -94,7 +94,7 @@ export class Lifecycle {
     peers.isParticipating = false;
     peers.start(initialPeers);
     const corruption = bootCorruption();
-    if (corruption !== undefined) this.corrupted(corruption);
+    if (corruption !== undefined) this.handleCorruption(corruption);
     consistency.compareRestored((reason) => {
       if (this.#isStopping) return;
       if (reason === null) this.#joinConsensus();
@@ -117,7 +117,7 @@ export class Lifecycle {
     for (const service of services) service.start?.();
     loop.wake();
     leadership.campaignIfAlone();
-    leadership.startElection();
+    leadership.shortenFirstElectionWait();
   }
 
   /** Transfers leadership, stops the loop, commits, and closes the files. */
@@ -187,7 +187,7 @@ export class Lifecycle {
     this.#deps.owner.onFatal(error);
   }
 
-  corrupted(error: CorruptionError): void {
+  handleCorruption(error: CorruptionError): void {
     // If a shutdown is already in progress, it would wait forever for its final database commit, so
     // report a fatal error instead of entering quarantine.
     if (this.#isStopped && !this.#isQuarantined) this.fatal(error);
@@ -205,7 +205,7 @@ export class Lifecycle {
    * Handles this member's removal from the cluster. The owner, which stops the member, is notified
    * only after a delay, so that the other members have time to learn of the removal too.
    */
-  removed(): void {
+  handleRemoval(): void {
     if (this.#isRemoved) return;
     this.#isRemoved = true;
     const { clock, log, owner } = this.#deps;

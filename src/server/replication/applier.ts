@@ -18,7 +18,7 @@ import type { ApplyOutcome } from "../../state/outcome.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { changeOf } from "../conf-change.ts";
+import { confChangeOf } from "../conf-change.ts";
 import { fieldName, type ServerMetrics } from "../server-metrics.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { Proposals } from "./proposals.ts";
@@ -207,7 +207,7 @@ export class Applier {
 
   #applyConfChange(entry: Entry): void {
     const { state, raft, listener } = this.#deps;
-    const change = changeOf(entry);
+    const change = confChangeOf(entry);
     listener.membershipChanged(
       state.applyConfChange(entry.index, entry.term, change, (validated) =>
         raft.applyConfChange(validated),

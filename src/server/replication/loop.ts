@@ -99,7 +99,7 @@ export class Loop {
   /** When a follower was first seen to have stored entries that this leader is still writing. */
   #diskLagSinceMs = 0;
   /** True while a recorded snapshot is being installed. */
-  #isReplacing = false;
+  #isInstallingSnapshot = false;
   /** The size of the entries stored, but not applied, since the snapshot installation began. */
   #withheldBytes = 0;
   #isScheduled = false;
@@ -162,7 +162,7 @@ export class Loop {
   #checkIdle(): void {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#currentReady === undefined || this.#whenDrained !== undefined;
-    if (!isIdle || this.#isReplacing) return;
+    if (!isIdle || this.#isInstallingSnapshot) return;
     const done = this.#whenIdle;
     this.#whenIdle = undefined;
     done?.();
@@ -177,7 +177,7 @@ export class Loop {
 
   /** True while committed entries or a snapshot have yet to be applied. */
   get #isBehind(): boolean {
-    return this.#queue.isBehind || this.#isReplacing;
+    return this.#queue.isBehind || this.#isInstallingSnapshot;
   }
 
   /** Calls `next` when all committed entries have been applied, which is usually immediately. */
@@ -247,7 +247,7 @@ export class Loop {
       // written.
       const first = ready.entries[0];
       if (first !== undefined) this.#durableIndex = Math.min(this.#durableIndex, first.index - 1);
-      if (this.#isReplacing) this.#withheldBytes += payloadBytes(ready.entries);
+      if (this.#isInstallingSnapshot) this.#withheldBytes += payloadBytes(ready.entries);
       if (ready.snapshot !== undefined) {
         const { snapshot } = ready;
         this.#isWritten = false;
@@ -299,16 +299,18 @@ export class Loop {
       }
       this.#durableIndex = index;
       if (!this.#isStopped) {
-        this.#isReplacing = true;
-        this.#hooks.replaceState(index, (replaceError) => this.#onReplaced(index, replaceError));
+        this.#isInstallingSnapshot = true;
+        this.#hooks.replaceState(index, (replaceError) =>
+          this.#onSnapshotInstalled(index, replaceError),
+        );
       }
       if (entries.length > 0) this.#wal.append(entries, undefined, true, this.#onWritten);
       else this.#onWritten(null);
     });
   }
 
-  #onReplaced(index: number, error: Error | null): void {
-    this.#isReplacing = false;
+  #onSnapshotInstalled(index: number, error: Error | null): void {
+    this.#isInstallingSnapshot = false;
     this.#withheldBytes = 0;
     if (this.#isStopped) {
       this.#checkIdle();
@@ -400,7 +402,7 @@ class CommitDeferral {
   readonly #raft: Raft;
   readonly #wake: () => void;
   /** When the last new entries were sent. */
-  #lastMs = Number.NEGATIVE_INFINITY;
+  #lastEntriesSentMs = Number.NEGATIVE_INFINITY;
   /** True if the last two batches of entries were at most MAX_COMMIT_DELAY_MS apart. */
   #isUnderLoad = false;
   #isArmed = false;
@@ -418,15 +420,16 @@ class CommitDeferral {
    */
   begin(): void {
     this.#raft.defersCommits =
-      this.#isUnderLoad && this.#clock.monotonicMs() - this.#lastMs <= MAX_COMMIT_DELAY_MS;
+      this.#isUnderLoad &&
+      this.#clock.monotonicMs() - this.#lastEntriesSentMs <= MAX_COMMIT_DELAY_MS;
   }
 
   /** Called after the loop has taken a leader's messages. */
   onMessagesTaken(hadEntries: boolean): void {
     if (hadEntries) {
       const nowMs = this.#clock.monotonicMs();
-      this.#isUnderLoad = nowMs - this.#lastMs <= MAX_COMMIT_DELAY_MS;
-      this.#lastMs = nowMs;
+      this.#isUnderLoad = nowMs - this.#lastEntriesSentMs <= MAX_COMMIT_DELAY_MS;
+      this.#lastEntriesSentMs = nowMs;
     }
     if (!this.#raft.hasUnsentCommit) {
       this.#deferredSinceMs = undefined;

@@ -171,7 +171,7 @@ export class Proposals implements Proposer, ProposalLoad {
   /** The IDs of the pending requests that were proposed to an earlier leader. */
   #inDoubtIds: readonly number[] = [];
   /** The time at which the requests in `#inDoubtIds` count as lost. */
-  #lostMs = Number.POSITIVE_INFINITY;
+  #lostAtMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
   #isStopped = false;
@@ -339,7 +339,7 @@ export class Proposals implements Proposer, ProposalLoad {
         [...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low),
       );
       this.#inDoubtIds = this.#waiting.ids().filter((low) => !unproposedIds.has(low));
-      this.#lostMs = Number.POSITIVE_INFINITY;
+      this.#lostAtMs = Number.POSITIVE_INFINITY;
     }
     if (this.#awaitingLeader.length === 0) return;
     const queued = this.#awaitingLeader;
@@ -355,8 +355,8 @@ export class Proposals implements Proposer, ProposalLoad {
    * `expire` fails them after a grace period, which starts now.
    */
   firstCommitInTerm(term: number): void {
-    if (term !== this.#term || this.#lostMs !== Number.POSITIVE_INFINITY) return;
-    this.#lostMs =
+    if (term !== this.#term || this.#lostAtMs !== Number.POSITIVE_INFINITY) return;
+    this.#lostAtMs =
       this.#clock.monotonicMs() + LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS * this.#electionMs;
   }
 
@@ -407,7 +407,7 @@ export class Proposals implements Proposer, ProposalLoad {
       this.#take(low);
       failures.push({ waiter, error });
     }
-    if (this.#clock.monotonicMs() >= this.#lostMs) {
+    if (this.#clock.monotonicMs() >= this.#lostAtMs) {
       for (const low of this.#inDoubtIds) {
         const waiter = this.#take(low);
         if (waiter !== undefined) failures.push({ waiter, error: Errors.TimeoutDueToLeaderFail });

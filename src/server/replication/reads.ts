@@ -182,7 +182,7 @@ export class Reads implements ReadBarrier {
 
   #awaitApplied(index: number, waiters: ReadWaiter[]): void {
     if (this.#state.readableIndex >= index) {
-      this.#responses.add(waiters, this.#release);
+      this.#responses.add(waiters, this.#serveRead);
     } else {
       this.#unapplied.push({ index, waiters });
     }
@@ -191,11 +191,11 @@ export class Reads implements ReadBarrier {
   /** Serves the reads whose index has been applied. */
   notifyApplied(): void {
     while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
-      this.#responses.add(this.#unapplied.shift()!.waiters, this.#release);
+      this.#responses.add(this.#unapplied.shift()!.waiters, this.#serveRead);
     }
   }
 
-  readonly #release = (waiter: ReadWaiter): void => {
+  readonly #serveRead = (waiter: ReadWaiter): void => {
     if (this.#state.readableIndex < 0) {
       this.#postpone(waiter);
       return;

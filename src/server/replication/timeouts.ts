@@ -38,18 +38,20 @@ export class Timeouts {
     const { lead } = raft;
     if (lead === 0n) return Errors.Timeout;
     const isConnected =
-      lead === memberId ? this.#hasQuorum(sinceMs) : this.#isConnected(lead, sinceMs);
+      lead === memberId ? this.#hasQuorum(sinceMs) : this.#isConnectedSince(lead, sinceMs);
     return isConnected ? Errors.Timeout : Errors.TimeoutDueToConnectionLost;
   }
 
   #hasQuorum(sinceMs: number): boolean {
     const { members, memberId } = this.#deps;
     const { voters } = members.confState();
-    const count = voters.filter((id) => id === memberId || this.#isConnected(id, sinceMs)).length;
+    const count = voters.filter(
+      (id) => id === memberId || this.#isConnectedSince(id, sinceMs),
+    ).length;
     return count > voters.length / 2;
   }
 
-  #isConnected(id: bigint, sinceMs: number): boolean {
+  #isConnectedSince(id: bigint, sinceMs: number): boolean {
     const activeMs = this.#deps.network.activeSinceMs(id);
     return activeMs !== undefined && activeMs < sinceMs;
   }

@@ -296,7 +296,7 @@ class ChunkFetcher {
     const read = (response: PeerResponse): PeerResponse => response;
     requestPeer({ network, urls, request, read }, (response) => {
       if (this.#isFinished) return;
-      if (!(response instanceof Error)) this.#received(response);
+      if (!(response instanceof Error)) this.#onResponse(response);
       else if (this.#retries++ === MAX_RETRIES) this.#end(false);
       else {
         clock.after(RETRY_MS, () => {
@@ -306,7 +306,7 @@ class ChunkFetcher {
     });
   }
 
-  #received({ status, headers, body }: PeerResponse): void {
+  #onResponse({ status, headers, body }: PeerResponse): void {
     const number = Number(headers[GENERATION_HEADER]);
     if (status !== 200 || !Number.isSafeInteger(number) || body.length === 0) {
       this.#end(false);
@@ -329,7 +329,7 @@ class ChunkFetcher {
 export class CheckpointFetcher {
   readonly #deps: FetchDeps;
   readonly #fetch: ChunkFetcher;
-  readonly #arrived: (savedIndex: number) => void;
+  readonly #onArrived: (savedIndex: number) => void;
   #file: File | undefined;
   #checkpointId = 0;
   #path = "";
@@ -339,7 +339,7 @@ export class CheckpointFetcher {
   /** `arrived` is called when the file is complete and has been renamed. */
   constructor(deps: FetchDeps, source: FetchSource, arrived: (savedIndex: number) => void) {
     this.#deps = deps;
-    this.#arrived = arrived;
+    this.#onArrived = arrived;
     const from = { source, name: INDEX_PATH, at: 0 };
     const writeChunk = (chunk: Chunk, done: Done): void => this.#writeChunk(chunk, done);
     this.#fetch = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
@@ -392,7 +392,7 @@ export class CheckpointFetcher {
       if (isComplete) {
         disk.rename(`${this.#path}${PARTIAL_SUFFIX}`, this.#path);
         disk.syncDirectory(dirname(this.#path), complete);
-        this.#arrived(this.#checkpointId);
+        this.#onArrived(this.#checkpointId);
         return;
       }
     } catch {

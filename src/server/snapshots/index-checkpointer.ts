@@ -128,12 +128,12 @@ export class IndexCheckpointer {
     const { clock } = this.#deps;
     this.#timer = clock.after(INTERVAL_MS, () => {
       this.#schedule();
-      if (this.#isSaving || !this.#hasPaused(PAUSE_FACTOR)) return;
+      if (this.#isSaving || !this.#hasPausedLongEnough(PAUSE_FACTOR)) return;
       if (this.#uncheckpointedBytes >= this.#thresholdBytes) this.#save();
     });
   }
 
-  #hasPaused(pauseFactor: number): boolean {
+  #hasPausedLongEnough(pauseFactor: number): boolean {
     const pausedMs = this.#deps.clock.monotonicMs() - this.#endedMs;
     return pausedMs >= pauseFactor * this.#tookMs;
   }
@@ -164,7 +164,8 @@ export class IndexCheckpointer {
     if (backend.savedIndex === 0 || hasScanned(progress, revision)) return true;
     if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
-    const hasPaused = progress.revision === revision || this.#hasPaused(COMPACTION_PAUSE_FACTOR);
+    const hasPaused =
+      progress.revision === revision || this.#hasPausedLongEnough(COMPACTION_PAUSE_FACTOR);
     const mayTry = this.#triedRevision !== revision && hasPaused;
     if (isWorthwhile && mayTry && !isUrgent) {
       this.#triedRevision = revision;
@@ -182,7 +183,7 @@ export class IndexCheckpointer {
   /** Writes the final checkpoint at shutdown, after the last write. `done` may close the files. */
   saveFinal(done: () => void): void {
     this.#isFinal = true;
-    this.#saveAbove(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);
+    this.#saveIfAboveThreshold(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);
   }
 
   /**
@@ -191,7 +192,7 @@ export class IndexCheckpointer {
    */
   saveForFollower(done: () => void): void {
     const { keyCount } = this.#deps.state.mvcc.index;
-    this.#saveAbove(
+    this.#saveIfAboveThreshold(
       this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
       done,
     );
@@ -202,7 +203,7 @@ export class IndexCheckpointer {
    * checkpoint. A checkpoint that is being written may be far behind or become invalid, so the
    * condition is checked after that write completes.
    */
-  #saveAbove(thresholdBytes: number, done: () => void): void {
+  #saveIfAboveThreshold(thresholdBytes: number, done: () => void): void {
     this.#afterSaving(() => {
       if (!this.#isSaving && this.#uncheckpointedBytes > thresholdBytes) this.#save();
       this.#afterSaving(done);

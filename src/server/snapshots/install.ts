@@ -180,7 +180,7 @@ export class SnapshotInstaller {
           done(walError);
           return;
         }
-        snapshots.recorded(index);
+        snapshots.onLeaderSnapshotRecorded(index);
         done(null);
       });
     });

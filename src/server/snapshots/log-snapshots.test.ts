@@ -72,7 +72,7 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
   const saved: number[] = [];
   snapshots.saveNow = (index) => {
     saved.push(index);
-    snapshots.recorded(index);
+    snapshots.onLeaderSnapshotRecorded(index);
     snapshots.onSnapshotInstalled(index);
   };
   Object.assign(wal, { release() {} });

@@ -39,8 +39,8 @@ const MAX_CATCHUP_BYTES = 512 * 1024 * 1024;
  * take minutes. Without those entries, it would need one snapshot after another. The entries may
  * use this fraction of memory, up to 2 GiB because V8's heap has its own limit.
  */
-const RESTORING_MEMORY_RATIO = 1 / 8;
-const MAX_RESTORING_BYTES = 2 * 1024 ** 3;
+const SNAPSHOT_CATCHUP_MEMORY_RATIO = 1 / 8;
+const MAX_SNAPSHOT_CATCHUP_BYTES = 2 * 1024 ** 3;
 /**
  * The WAL growth that triggers a snapshot. With only etcd's count limit (10,000), 1 MB entries
  * would take 10 GB of disk, and startup would read them all.
@@ -92,7 +92,7 @@ export class LogSnapshots {
   #lastSizeBytes = 0;
   #isSaving = false;
   /** True while a snapshot from the leader is being installed. */
-  #isReplacing = false;
+  #isInstallingSnapshot = false;
   #purgeTimer: Timer | undefined;
   #isStopped = false;
 
@@ -111,8 +111,8 @@ export class LogSnapshots {
   }
 
   /** Called when the WAL has been reset to the leader's snapshot at `index`. */
-  recorded(index: number): void {
-    this.#isReplacing = true;
+  onLeaderSnapshotRecorded(index: number): void {
+    this.#isInstallingSnapshot = true;
     const { wal } = this.#deps;
     this.#lastInMemory = this.#lastOnDisk = index;
     this.#lastSizeBytes = wal.sizeBytes;
@@ -124,7 +124,7 @@ export class LogSnapshots {
    * member's own database.
    */
   onSnapshotInstalled(index: number): void {
-    this.#isReplacing = false;
+    this.#isInstallingSnapshot = false;
     this.#deps.dataDir.removeDatabasesBefore(index + 1);
   }
 
@@ -137,7 +137,7 @@ export class LogSnapshots {
     const term = raft.termAt(index);
     // Raft discards its log as soon as it accepts a snapshot from the leader, which can be before
     // the older entries are applied. Their terms and configuration are then unknown.
-    if (this.#isReplacing || term < 0) return;
+    if (this.#isInstallingSnapshot || term < 0) return;
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, term);
     const count = index - this.#lastInMemory;
@@ -170,7 +170,10 @@ export class LogSnapshots {
     const { maxCompactIndex } = raft;
     const catchupIndex = Math.min(index - options.snapshotCatchupEntries, maxCompactIndex);
     const limitBytes = Number.isFinite(maxCompactIndex)
-      ? Math.min(RESTORING_MEMORY_RATIO * (options.memoryBytes ?? Infinity), MAX_RESTORING_BYTES)
+      ? Math.min(
+          SNAPSHOT_CATCHUP_MEMORY_RATIO * (options.memoryBytes ?? Infinity),
+          MAX_SNAPSHOT_CATCHUP_BYTES,
+        )
       : scaleToMemory(options, MAX_CATCHUP_BYTES);
     const catchupBytes = options.catchupBytes ?? limitBytes;
     const compactIndex = hasFollowers
@@ -255,7 +258,7 @@ export class LogSnapshots {
       // Stop purging while a snapshot from the leader is being installed. A newer database may have
       // arrived, and the purge could then delete the older one that is being installed, which the
       // WAL still needs.
-      const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
+      const step = (): boolean => this.#isStopped || this.#isInstallingSnapshot || job.step();
       clock.jobs.internal.run({ step }, { operation: "snapshot purge", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();
       });

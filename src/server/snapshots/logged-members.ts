@@ -25,7 +25,7 @@ import { type DumpedMembership, decodeV2Store } from "../../storage/snapshot/v2-
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
-import { changeOf } from "../conf-change.ts";
+import { confChangeOf } from "../conf-change.ts";
 
 const NO_MEMBERS: DumpedMembership = { members: [], removed: [], version: undefined };
 /** The path of a member's name and client URLs in the v2 store. */
@@ -93,7 +93,7 @@ export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
     if (entry.index > appliedIndex) break;
     if (entry.type === EntryType.EntryNormal) applyAttributes(members, entry.data);
     else {
-      const change = changeOf(entry);
+      const change = confChangeOf(entry);
       if (members.validate(change) === null) members.apply(change);
     }
   }

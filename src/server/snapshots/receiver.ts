@@ -155,7 +155,7 @@ class FileSink implements SnapshotSink {
     this.#isWriting = true;
     const written = (error: Error | null): void => {
       this.#isWriting = false;
-      if (this.#isFinished) this.#resume();
+      if (this.#isFinished) this.#fetchRest();
       else if (error !== null) {
         this.#isFinished = true;
         this.#warn(error);
@@ -243,14 +243,14 @@ class FileSink implements SnapshotSink {
     if (this.#isFinished) return;
     this.#isFinished = true;
     this.#warn(error);
-    if (!this.#isWriting) this.#resume();
+    if (!this.#isWriting) this.#fetchRest();
   }
 
   #warn(error: Error): void {
     this.#deps.log.warn("failed to receive a database snapshot", { path: this.#path, error });
   }
 
-  #resume(): void {
+  #fetchRest(): void {
     if (this.#isStopped()) {
       this.#discard();
       return;

@@ -69,7 +69,7 @@ export class SnapshotSender {
     this.#random = deps.random.fork("snapshot transfer secrets");
   }
 
-  configurationChanged(index: number): void {
+  onConfigurationChanged(index: number): void {
     this.#configurationIndex = index;
   }
 
@@ -80,7 +80,7 @@ export class SnapshotSender {
     }
     this.#inFlight.add(message);
     this.#deps.checkpointer.saveForFollower(() => {
-      if (!this.#isStopped) this.#pin(message, MAX_ATTEMPTS);
+      if (!this.#isStopped) this.#pinCommitAndSend(message, MAX_ATTEMPTS);
     });
   }
 
@@ -115,7 +115,7 @@ export class SnapshotSender {
     for (const outgoing of this.#outgoing.values()) outgoing.stop();
   }
 
-  #ended(message: Message, isOk: boolean): void {
+  #onTransferEnded(message: Message, isOk: boolean): void {
     this.#inFlight.delete(message);
     if (this.#isStopped || isForRepair(message)) return;
     const { raft, wake } = this.#deps;
@@ -123,11 +123,11 @@ export class SnapshotSender {
     wake();
   }
 
-  #pin(message: Message, attempts: number): void {
+  #pinCommitAndSend(message: Message, attempts: number): void {
     const { backend, log } = this.#deps;
     const failed = (error: Error): void => {
       log.warn("failed to verify the database for a snapshot", { error });
-      this.#ended(message, false);
+      this.#onTransferEnded(message, false);
     };
     const ready = (database: BackendSnapshot): void => {
       const index = database.appliedIndex;
@@ -135,10 +135,10 @@ export class SnapshotSender {
         // A configuration change came after this commit, and the configuration as of the commit is
         // no longer known. Retry with a newer commit.
         database.close();
-        this.#pin(message, attempts - 1);
+        this.#pinCommitAndSend(message, attempts - 1);
       } else if (this.#configurationIndex > index || !this.#fillMetadata(message, database)) {
         database.close();
-        this.#ended(message, false);
+        this.#onTransferEnded(message, false);
       } else {
         this.#transfer(message, index, database);
       }
@@ -188,7 +188,7 @@ export class SnapshotSender {
         return;
       }
       this.#outgoing.delete(to);
-      this.#ended(message, isOk);
+      this.#onTransferEnded(message, isOk);
     });
     this.#outgoing.set(to, outgoing);
     previous?.stop();

@@ -84,7 +84,7 @@ export class SampleRing {
   /** When each sample was read. NaN for a missed or stale sample. */
   readonly #timesMs: Float64Array;
   /** The previous reading of each series, from which increases are computed. */
-  readonly #before = new Float64Array(SERIES.length);
+  readonly #previousReadings = new Float64Array(SERIES.length);
   readonly #countsBefore = new Map<Percentile, Float64Array>();
   #count = 0;
 
@@ -116,8 +116,8 @@ export class SampleRing {
     const readings = { ...sample, ...percentiles };
     SERIES.forEach(([name, , kind], at) => {
       const reading = readings[name];
-      const added = reading - this.#before[at]!;
-      this.#before[at] = reading;
+      const added = reading - this.#previousReadings[at]!;
+      this.#previousReadings[at] = reading;
       if (kind === "level") values[at] = reading;
       else if (isFirst || missed > 0) values[at] = UNKNOWN;
       else values[at] = kind === "added" ? added : (100 * added) / elapsedMs;

@@ -80,7 +80,7 @@ test("users that share a connection are counted separately, even if they are onl
   const writers = new Writers();
   const client = new ClientInfo("10.0.0.1:1", "", "proxy");
   for (const user of ["alice", "bob", "alice"]) writers.record(client, user, WriteKind.Put, 1, 0);
-  writers.throttled(client, "carol");
+  writers.recordThrottled(client, "carol");
   assert.deepEqual(
     writers.top(9).map(({ user, writes, rejected }) => `${user} ${writes} ${rejected}`),
     ["alice 2 0", "bob 1 0", "carol 0 1"],

@@ -95,7 +95,7 @@ export class Writers {
    * Counts a throttled write, for which `record` is never called. It creates the client's row if
    * needed, so that a client is listed even if all its writes are rejected.
    */
-  throttled(client: ClientInfo, user: string): void {
+  recordThrottled(client: ClientInfo, user: string): void {
     this.#cachedRow(client, user);
     this.rejected(client);
   }

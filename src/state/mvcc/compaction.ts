@@ -251,7 +251,7 @@ export class Compaction {
     job.hasher = new KeyValueHasher(job.previous, job.revision, job.keptCount === 0);
   }
 
-  #subtract(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
+  #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
     const { index, space } = this.#mvcc;
     const key = keyOfRecord(bytes, start, end);
     space.compacted(index.findText(key), key, tombstone, end - start);
@@ -270,7 +270,7 @@ export class Compaction {
       if (main < job.scannedMain || (main === job.scannedMain && sub < job.scannedSub)) return;
       job.scannedMain = main;
       job.scannedSub = sub + 1;
-      this.#subtract(tombstone, bytes, start, end);
+      this.#subtractFromSpaceUsage(tombstone, bytes, start, end);
     };
     return job.scan.step(this.#mvcc.records, job.revision, this.#maxStepRecords, visit);
   }

@@ -251,7 +251,7 @@ export class KeepSet {
    * Maps a slot (a key's ID in the key index) to the key's kept revision. `main` is 0 if none is
    * kept.
    */
-  readonly #longWalks = new Map<number, { main: number; sub: number }>();
+  readonly #cachedKeptRevisions = new Map<number, { main: number; sub: number }>();
 
   /** With `withTombstones`, the set also includes tombstones exactly at `atMain`. */
   constructor(index: KeyIndex, atMain: number, withTombstones: boolean) {
@@ -266,13 +266,13 @@ export class KeepSet {
   has(key: Uint8Array, start: number, end: number, main: number, sub: number): boolean {
     const slot = this.#index.find(key, start, end);
     if (slot < 0) return false;
-    const cached = this.#longWalks.get(slot);
+    const cached = this.#cachedKeptRevisions.get(slot);
     if (cached !== undefined) return cached.main === main && cached.sub === sub;
     const history = this.#index.history;
     const hasKeptRevision = this.findKeptRevision(slot);
     const isKept = hasKeptRevision && history.foundMain === main && history.foundSub === sub;
     if (history.visitedNodeCount > LONG_WALK_NODES) {
-      this.#longWalks.set(slot, {
+      this.#cachedKeptRevisions.set(slot, {
         main: hasKeptRevision ? history.foundMain : 0,
         sub: history.foundSub,
       });
@@ -286,7 +286,7 @@ export class KeepSet {
    */
   findKeptRevision(slot: number): boolean {
     const history = this.#index.history;
-    history.search(slot, this.#atMain);
+    history.findKeptByCompaction(slot, this.#atMain);
     return history.foundMain !== 0 && (this.#withTombstones || history.foundVersion > 0);
   }
 }

@@ -111,7 +111,7 @@ export class IndexCheckpointWriter {
   #checksums = new Int32Array(SECTION_KEYS);
   #sizes = new Uint32Array(SECTION_KEYS);
   /** Each key's node in the prefix tree. These are unrelated to history nodes. */
-  #nodes = new Uint16Array(SECTION_KEYS);
+  #prefixNodes = new Uint16Array(SECTION_KEYS);
   #leased: [slot: number, lease: bigint][] = [];
   #checksumSum = 0;
   readonly #live = new Float64Array(2 * MAX_PREFIX_NODES);
@@ -216,7 +216,7 @@ export class IndexCheckpointWriter {
       const node = space.nodeOf(slots[i]!);
       this.#checksums[at + i - first] = checksum;
       this.#sizes[at + i - first] = sizeBytes;
-      this.#nodes[at + i - first] = node;
+      this.#prefixNodes[at + i - first] = node;
       this.#checksumSum = (this.#checksumSum + checksum) | 0;
       this.#live[2 * node]! += sizeBytes;
       if (sizeBytes > 0) this.#live[2 * node + 1]!++;
@@ -237,7 +237,7 @@ export class IndexCheckpointWriter {
       keysSection(rows, this.#arena.blockAt(first, count), {
         checksums: this.#checksums.subarray(0, count),
         sizes: this.#sizes.subarray(0, count),
-        nodes: this.#nodes.subarray(0, count),
+        nodes: this.#prefixNodes.subarray(0, count),
         leased: this.#leased,
       }),
     );

@@ -140,7 +140,7 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
     }
     if (naive.generations.length === 0) continue;
     const kept = naive.search(at);
-    history.search(1, at);
+    history.findKeptByCompaction(1, at);
     assert.equal(history.foundMain !== 0, kept.position >= 0, `kept at ${at}`);
     if (kept.position >= 0) assert.equal(history.foundVersion < 0, kept.isTombstone);
   }

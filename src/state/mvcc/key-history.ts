@@ -237,10 +237,10 @@ export class KeyHistory {
       return true;
     }
     if (words[2 * row + LIST] === 0) {
-      this.search(slot, atMain);
+      this.findKeptByCompaction(slot, atMain);
       return false;
     }
-    const last = this.search(slot, atMain);
+    const last = this.findKeptByCompaction(slot, atMain);
     if (last === 0) {
       this.#freeList(words[2 * row + LIST]!);
       words[2 * row + LIST] = 0;
@@ -261,7 +261,7 @@ export class KeyHistory {
    * As in etcd, it picks the oldest generation that is still open or was closed at or after
    * `atMain`, and within that generation the newest revision at or below `atMain`.
    */
-  search(slot: number, atMain: number): number {
+  findKeptByCompaction(slot: number, atMain: number): number {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const closed = doubles[row + VERSION]! < 0;

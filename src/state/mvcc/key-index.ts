@@ -121,13 +121,13 @@ export class KeyIndex {
   putSlot(slot: number, main: number, sub: number): void {
     const wasLive = this.history.isLive(slot);
     this.history.put(slot, main, sub);
-    if (!wasLive) this.#order.changeLive(this.keyOf(slot), 1);
+    if (!wasLive) this.#order.adjustLiveCount(this.keyOf(slot), 1);
   }
 
   /** Records a deletion. Returns false when the key does not exist. */
   tombstone(slot: number, main: number, sub: number): boolean {
     if (!this.history.tombstone(slot, main, sub)) return false;
-    this.#order.changeLive(this.keyOf(slot), -1);
+    this.#order.adjustLiveCount(this.keyOf(slot), -1);
     return true;
   }
 

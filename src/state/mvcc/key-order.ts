@@ -253,7 +253,7 @@ class Group extends AbbreviatedKeys {
   }
 
   /** Updates the first key of the leaf at `at`. */
-  firstChanged(at: number): void {
+  updateFirstKey(at: number): void {
     const first = this.leaves[at]!.keyAt(0);
     this.#firstKeys[at] = first;
     this.replaceHead(at, first);
@@ -327,7 +327,7 @@ export class KeyOrder {
       }
       const group = this.#groups[this.#group]!;
       group.leaves[this.#leaf]!.insert(this.#position, slot, key);
-      if (this.#position === 0) group.firstChanged(this.#leaf);
+      if (this.#position === 0) group.updateFirstKey(this.#leaf);
     }
     if (isLive) this.#addLive(1);
   }
@@ -335,7 +335,7 @@ export class KeyOrder {
   /**
    * Updates the live counts after a deleted key was created again (1) or a key was deleted (-1).
    */
-  changeLive(key: string, by: 1 | -1): void {
+  adjustLiveCount(key: string, by: 1 | -1): void {
     this.#seek(key, true);
     this.#addLive(by);
   }
@@ -358,7 +358,7 @@ export class KeyOrder {
       if (group.size === 0) this.#groups.splice(this.#group, 1);
       return;
     }
-    if (this.#position === 0) group.firstChanged(this.#leaf);
+    if (this.#position === 0) group.updateFirstKey(this.#leaf);
     this.#mergeWithNext(group, Math.max(0, this.#leaf - 1));
   }
 
@@ -389,8 +389,8 @@ export class KeyOrder {
     const fromPosition = this.#position;
     if (to === undefined) {
       return (
-        this.#liveUpTo(this.#groups.length, 0, 0) -
-        this.#liveUpTo(fromGroup, fromLeaf, fromPosition)
+        this.#countLiveBefore(this.#groups.length, 0, 0) -
+        this.#countLiveBefore(fromGroup, fromLeaf, fromPosition)
       );
     }
     this.#seek(to, false);
@@ -399,8 +399,8 @@ export class KeyOrder {
       return leaf === undefined ? 0 : this.#countLiveSlots(leaf, fromPosition, this.#position);
     }
     return (
-      this.#liveUpTo(this.#group, this.#leaf, this.#position) -
-      this.#liveUpTo(fromGroup, fromLeaf, fromPosition)
+      this.#countLiveBefore(this.#group, this.#leaf, this.#position) -
+      this.#countLiveBefore(fromGroup, fromLeaf, fromPosition)
     );
   }
 
@@ -474,7 +474,7 @@ export class KeyOrder {
     this.#group++;
   }
 
-  #liveUpTo(groupEnd: number, leafEnd: number, positionEnd: number): number {
+  #countLiveBefore(groupEnd: number, leafEnd: number, positionEnd: number): number {
     let live = 0;
     for (let i = 0; i < groupEnd; i++) live += this.#groups[i]!.live;
     const group = this.#groups[groupEnd];

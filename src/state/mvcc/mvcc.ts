@@ -208,7 +208,7 @@ export class Mvcc {
     if (slot >= 0) index.putSlot(slot, main, sub);
     else {
       slot = index.put(keyBytes, keyStart, keyEnd, main, sub);
-      this.space.added(slot, index.keyOf(slot));
+      this.space.addKey(slot, index.keyOf(slot));
     }
 
     const keyLength = keyEnd - keyStart;

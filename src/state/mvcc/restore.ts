@@ -241,17 +241,17 @@ export class Restore {
     if (this.#loader !== undefined) {
       const known = index.find(bytes, view.keyStart, view.keyEnd);
       if (known >= 0 && index.history.hasReached(known, main, sub)) {
-        space.replayed(known, tombstone, end - start);
+        space.countReplayedRecord(known, tombstone, end - start);
         return;
       }
     }
     const slot = index.restore(bytes, view.keyStart, view.keyEnd, record);
     if (slot >= space.slotCount) {
       const sibling = this.#directories.findOrAdd(slot, bytes, view.keyStart, view.keyEnd);
-      if (sibling === slot) space.added(slot, index.keyOf(slot));
-      else space.addedTo(slot, space.nodeOf(sibling));
+      if (sibling === slot) space.addKey(slot, index.keyOf(slot));
+      else space.addKeyToNode(slot, space.nodeOf(sibling));
     }
-    space.restored(slot, tombstone, end - start);
+    space.countRestoredRecord(slot, tombstone, end - start);
     const checksum = recordChecksum(main, sub, tombstone, bytes, start, end);
     checksums.set(slot, tombstone ? 0 : checksum);
     this.recordsSum = (this.recordsSum + checksum) | 0;

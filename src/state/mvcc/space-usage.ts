@@ -72,13 +72,13 @@ export class SpaceUsage {
   }
 
   /** Records that the index has a new key in this slot. */
-  added(slot: number, key: string): void {
+  addKey(slot: number, key: string): void {
     if (this.tree.isFull) this.#prune();
-    this.addedTo(slot, this.tree.findOrAdd(key));
+    this.addKeyToNode(slot, this.tree.findOrAdd(key));
   }
 
   /** Like `addKey`, for a caller that knows the node of the key's directory. */
-  addedTo(slot: number, node: number): void {
+  addKeyToNode(slot: number, node: number): void {
     if (slot >= this.slotCount) this.slotCount = slot + 1;
     while (slot >>> BLOCK_BITS >= this.#blocks.length) {
       this.#blocks.push({
@@ -133,7 +133,7 @@ export class SpaceUsage {
   }
 
   /** Counts a record at startup, in revision order. Call `addKey` before a key's first record. */
-  restored(slot: number, tombstone: boolean, valueBytes: number): void {
+  countRestoredRecord(slot: number, tombstone: boolean, valueBytes: number): void {
     const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const row = nodes[at]! * COLUMNS;
@@ -212,7 +212,7 @@ export class SpaceUsage {
   }
 
   /** Counts a record that the checkpointed keys include but the checkpointed totals do not. */
-  replayed(slot: number, tombstone: boolean, valueBytes: number): void {
+  countReplayedRecord(slot: number, tombstone: boolean, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! +=

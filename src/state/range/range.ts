@@ -125,7 +125,7 @@ export class RangeJob implements Job {
   readonly #reader: RangeReader;
   readonly #result: RangeResult;
   readonly #stepKeys: number;
-  #isRead = false;
+  #isReaderDone = false;
   #isEncoded = true;
 
   constructor(reader: RangeReader, result: RangeResult, stepKeys: number) {
@@ -140,9 +140,9 @@ export class RangeJob implements Job {
   }
 
   step(): boolean {
-    if (this.#isEncoded) this.#isRead = this.#reader.step(this.#stepKeys);
+    if (this.#isEncoded) this.#isReaderDone = this.#reader.step(this.#stepKeys);
     this.#isEncoded = this.#result.kvs.flushIfLarge(KVS_TAG);
-    return this.#isRead && this.#isEncoded;
+    return this.#isReaderDone && this.#isEncoded;
   }
 
   close(): void {

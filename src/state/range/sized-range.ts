@@ -179,7 +179,7 @@ export class SizedRange {
    */
   #listCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
-    const count = index.collect(this.#from!, this.#to, slots, this.#keysFor(maxBytes));
+    const count = index.collect(this.#from!, this.#to, slots, this.#keyCountToLookUp(maxBytes));
     copies.reset(maxBytes);
     let used = 0;
     let last = -1;
@@ -272,7 +272,7 @@ export class SizedRange {
     );
   }
 
-  #keysFor(maxBytes: number): number {
+  #keyCountToLookUp(maxBytes: number): number {
     const expectedKeys = maxBytes / (this.sizeBytes / this.keyCount);
     return Math.min(Math.ceil(expectedKeys) + SPARE_KEYS, slots.length);
   }

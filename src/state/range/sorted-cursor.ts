@@ -327,7 +327,7 @@ class ValueColumn {
   /** The size of all records. */
   sizeBytes = 0;
   /** The length of the common prefix of all values. */
-  #shared = Number.POSITIVE_INFINITY;
+  #commonPrefixLength = Number.POSITIVE_INFINITY;
   #heads = new Float64Array(0);
   #headCount = 0;
   readonly #blocks: ValueBlock[] = [];
@@ -363,8 +363,9 @@ class ValueColumn {
     const view = this.#view;
     viewKeyValue(record, start, end, view);
     const { valueStart, valueEnd } = view;
-    if (this.count > 0) this.#shared = this.#sharedWithFirst(record, valueStart, valueEnd);
-    else this.#shared = valueEnd - valueStart;
+    if (this.count > 0)
+      this.#commonPrefixLength = this.#sharedWithFirst(record, valueStart, valueEnd);
+    else this.#commonPrefixLength = valueEnd - valueStart;
     this.sizeBytes += end - start;
     const at = this.count++;
     if (at >>> BLOCK_BITS === this.#blocks.length) {
@@ -382,7 +383,7 @@ class ValueColumn {
     const { records, valueStarts } = this.#blocks[0]!;
     const first = records[0]!;
     const firstStart = valueStarts[0]!;
-    const length = Math.min(this.#shared, valueEnd - valueStart);
+    const length = Math.min(this.#commonPrefixLength, valueEnd - valueStart);
     let shared = 0;
     while (shared < length && first[firstStart + shared] === record[valueStart + shared]) shared++;
     return shared;
@@ -392,7 +393,7 @@ class ValueColumn {
     const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
     const index = at & BLOCK_MASK;
     const record = records[index]!;
-    const start = valueStarts[index]! + this.#shared;
+    const start = valueStarts[index]! + this.#commonPrefixLength;
     let head = 0;
     for (let i = start; i < start + HEAD_BYTES; i++) {
       head = head * 256 + (i < valueEnds[index]! ? record[i]! : 0);
@@ -414,6 +415,9 @@ class ValueColumn {
   #restOf(at: number): Uint8Array {
     const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
     const index = at & BLOCK_MASK;
-    return records[index]!.subarray(valueStarts[index]! + this.#shared, valueEnds[index]!);
+    return records[index]!.subarray(
+      valueStarts[index]! + this.#commonPrefixLength,
+      valueEnds[index]!,
+    );
   }
 }

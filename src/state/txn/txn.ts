@@ -224,7 +224,7 @@ export class TxnJob implements Job {
       case OpField.Put:
         readPut(bytes, starts[at]!, ends[at]!, put);
         if (put.prevKv && isAwaited) op.previous = new KeyValueList();
-        if (isPreviousUncached(mvcc, bytes, put, isAwaited)) return this.#postpone();
+        if (isPreviousUncached(mvcc, bytes, put, isAwaited)) return this.#retryInNextStep();
         executePut(mvcc, bytes, put, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -235,7 +235,7 @@ export class TxnJob implements Job {
           this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
           return this.#continueOp();
         }
-        if (isPreviousUncached(mvcc, bytes, deletion, isAwaited)) return this.#postpone();
+        if (isPreviousUncached(mvcc, bytes, deletion, isAwaited)) return this.#retryInNextStep();
         op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -255,7 +255,7 @@ export class TxnJob implements Job {
    * Retries the current operation in the next step, because a record that it needs must first be
    * read from disk.
    */
-  #postpone(): false {
+  #retryInNextStep(): false {
     (this.result as TxnResult).ops.pop();
     this.#at--;
     return false;

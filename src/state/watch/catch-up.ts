@@ -322,7 +322,7 @@ class LargeRevision {
   readonly #index = new WatcherIndex();
   readonly #events = new Map<WatcherGroup, EventChunks>();
   #fromSub = 0;
-  #isOffered = false;
+  #hasReadAllRecords = false;
   #next = 0;
   #isOpen = true;
 
@@ -343,7 +343,7 @@ class LargeRevision {
 
   /** True when all events are encoded and can be sent. */
   get isRead(): boolean {
-    return this.#isOffered && this.#fanOut.isEmpty;
+    return this.#hasReadAllRecords && this.#fanOut.isEmpty;
   }
 
   /** True once closed, for example because a snapshot is replacing the store. */
@@ -357,7 +357,7 @@ class LargeRevision {
       this.close();
       return;
     }
-    if (this.#fanOut.isEmpty) this.#offerSome();
+    if (this.#fanOut.isEmpty) this.#readNextRecords();
     this.#fanOut.encode(this.#limits.fragmentBytes, (group, chunk, count) => {
       const events = this.#events.get(group);
       if (events === undefined) {
@@ -369,7 +369,7 @@ class LargeRevision {
     });
   }
 
-  #offerSome(): void {
+  #readNextRecords(): void {
     const { sliceRecords, sliceBytes } = this.#limits;
     const { records } = this.#mvcc;
     let count = 0;
@@ -386,7 +386,7 @@ class LargeRevision {
       return true;
     };
     const read = (): void => records.scanRecords(this.revision, this.#fromSub, visit);
-    this.#isOffered = records.attempt(read) && !isFull;
+    this.#hasReadAllRecords = records.attempt(read) && !isFull;
   }
 
   /**

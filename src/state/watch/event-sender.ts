@@ -374,7 +374,7 @@ export class EventBatch {
     const kvSize = end - start + (tombstone ? 1 + sizeNumber(revision) : 0);
     let size = 1 + sizeDelimited(kvSize) + (tombstone ? 2 : 0);
     if (previous !== null) size += 1 + sizeDelimited(previous.end - previous.start);
-    this.#ensure(1 + sizeDelimited(size));
+    this.#ensureArenaSpace(1 + sizeDelimited(size));
     const target = this.arena;
     let offset = this.#used;
     target[offset++] = EVENTS_TAG;
@@ -396,7 +396,7 @@ export class EventBatch {
     return copyRange(target, offset, previous.bytes, previous.start, previous.end);
   }
 
-  #ensure(sizeBytes: number): void {
+  #ensureArenaSpace(sizeBytes: number): void {
     const needed = this.#used + sizeBytes;
     if (needed <= this.arena.length) return;
     this.arena = largerArenas.grow(this.arena, this.#used, needed);

@@ -31,7 +31,7 @@ export class FanOut {
   readonly #limits: WatchLimits;
   readonly #found: WatcherGroup[] = [];
   /** The groups that have pending events. */
-  #dirty: WatcherGroup[] = [];
+  #pendingGroups: WatcherGroup[] = [];
   /**
    * The delivery cursor: the index of the current group in `#pendingGroups`, and the range of
    * that group's `pending` events that the current response contains.
@@ -47,7 +47,7 @@ export class FanOut {
   }
 
   get isEmpty(): boolean {
-    return this.#dirty.length === 0;
+    return this.#pendingGroups.length === 0;
   }
 
   /** The number of pending events. */
@@ -88,7 +88,7 @@ export class FanOut {
       if (!group.wants(revision, tombstone)) continue;
       if (eventIndex < 0)
         eventIndex = this.#batch.add(revision, key, tombstone, bytes, start, end, previousCache);
-      if (group.pendingCount === 0) this.#dirty.push(group);
+      if (group.pendingCount === 0) this.#pendingGroups.push(group);
       group.addPending(eventIndex);
     }
     return eventIndex >= 0;
@@ -101,7 +101,7 @@ export class FanOut {
    * `headerRevision` is 0.
    */
   deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
-    const dirty = this.#dirty;
+    const dirty = this.#pendingGroups;
     if (dirty.length === 0) return budget;
     let left = budget;
     while (this.#at < dirty.length) {
@@ -110,7 +110,7 @@ export class FanOut {
       if (group.pendingCount > 0) return left;
       this.#at++;
     }
-    this.#dirty = [];
+    this.#pendingGroups = [];
     this.#at = 0;
     this.#batch.clear();
     return left;
@@ -119,14 +119,14 @@ export class FanOut {
   /** Discards the pending events of `revision`, which must be the newest. */
   discard(revision: number): void {
     const { revisions } = this.#batch;
-    for (const group of this.#dirty) {
+    for (const group of this.#pendingGroups) {
       const { pending } = group;
       while (group.pendingCount > 0 && revisions[pending[group.pendingCount - 1]!] === revision) {
         group.pendingCount--;
       }
     }
-    this.#dirty = this.#dirty.filter((group) => group.pendingCount > 0);
-    if (this.#dirty.length === 0) this.#batch.clear();
+    this.#pendingGroups = this.#pendingGroups.filter((group) => group.pendingCount > 0);
+    if (this.#pendingGroups.length === 0) this.#batch.clear();
   }
 
   /**
@@ -138,7 +138,7 @@ export class FanOut {
     chunkBytes: number,
     onChunk: (group: WatcherGroup, chunk: Uint8Array, count: number) => void,
   ): void {
-    const dirty = this.#dirty;
+    const dirty = this.#pendingGroups;
     if (dirty.length === 0) return;
     const batch = this.#batch;
     const isEncoded = this.#records.attempt(() => {
@@ -150,7 +150,7 @@ export class FanOut {
       }
     });
     if (!isEncoded) return;
-    this.#dirty = [];
+    this.#pendingGroups = [];
     const bytes = batch.copyArena();
     for (const group of dirty) {
       const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.plain;

@@ -52,7 +52,7 @@ interface WatchableStoreDeps {
 export class WatchableStore {
   readonly streams: Set<WatchStream> = new Set();
   /** Streams that are closed but still have watchers. */
-  readonly #closed = new Set<WatchStream>();
+  readonly #closedStreams = new Set<WatchStream>();
   readonly limits: WatchLimits;
   readonly #deps: WatchableStoreDeps;
   readonly #mvcc: Mvcc;
@@ -76,7 +76,7 @@ export class WatchableStore {
       hooks: {
         canSend: (watcher) => this.#canSend(watcher.stream),
         fellBehind: (watcher, nextRevision) => this.#addUnsynced(watcher, nextRevision),
-        all: () => allWatchers(this.streams, this.#closed),
+        all: () => allWatchers(this.streams, this.#closedStreams),
       },
     });
     this.#catchUp = new CatchUp({
@@ -130,7 +130,7 @@ export class WatchableStore {
 
   /** True if `step` has work to do. */
   get hasWork(): boolean {
-    return this.#catchUp.hasWork || this.#closed.size > 0;
+    return this.#catchUp.hasWork || this.#closedStreams.size > 0;
   }
 
   /** `onCompacted` is called when a watcher was removed because its next revision was compacted. */
@@ -147,20 +147,20 @@ export class WatchableStore {
     this.streams.delete(stream);
     this.#catchUp.ready.delete(stream);
     if (stream.watchers.size === 0) return;
-    this.#closed.add(stream);
+    this.#closedStreams.add(stream);
     this.#deps.onWork();
   }
 
   /** Removes up to `limits.stepCost` watchers from closed streams. */
   #removeClosed(): void {
     let left = this.limits.stepCost;
-    for (const stream of this.#closed) {
+    for (const stream of this.#closedStreams) {
       for (const watcher of stream.watchers.values()) {
         if (left-- <= 0) return;
         stream.watchers.delete(watcher.id);
         this.#remove(watcher);
       }
-      this.#closed.delete(stream);
+      this.#closedStreams.delete(stream);
     }
   }
 
@@ -305,7 +305,7 @@ export class WatchableStore {
    * Removes watchers of closed streams, or sends the next part of the history to unsynced watchers.
    */
   step(): void {
-    if (this.#closed.size > 0) {
+    if (this.#closedStreams.size > 0) {
       this.#removeClosed();
       return;
     }
@@ -365,7 +365,7 @@ export class WatchableStore {
     watcher.state = "unsynced";
     watcher.nextRevision = nextRevision;
     stream.unsyncedCount++;
-    if (this.#canSend(stream)) this.#makeReady(stream);
+    if (this.#canSend(stream)) this.#scheduleCatchUp(stream);
   }
 
   #removeUnsynced(watcher: Watcher): void {
@@ -382,7 +382,7 @@ export class WatchableStore {
     stream.onCompacted(id, this.#mvcc.compactRevision);
   }
 
-  #makeReady(stream: WatchStream): void {
+  #scheduleCatchUp(stream: WatchStream): void {
     this.#catchUp.ready.add(stream);
     this.#deps.onWork();
   }
@@ -399,7 +399,7 @@ export class WatchableStore {
     this.#catchUp.ready.delete(stream);
     stream.sink.whenDrained(drainedBytes(budgetBytes), () => {
       stream.isBlocked = false;
-      if (!stream.isClosed && stream.unsyncedCount > 0) this.#makeReady(stream);
+      if (!stream.isClosed && stream.unsyncedCount > 0) this.#scheduleCatchUp(stream);
     });
     return false;
   }

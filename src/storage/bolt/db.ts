@@ -89,7 +89,7 @@ export class Db {
    * @throws BoltError if the file is corrupted or truncated
    */
   constructor(source: PageSource, loadsFreelist = true) {
-    const meta = lastMeta(source);
+    const meta = readLatestMeta(source);
     this.#source = source;
     this.pageSize = meta.pageSize;
     this.cache = new PageCache(source, meta.pageSize);
@@ -185,7 +185,7 @@ export class Db {
   }
 }
 
-function lastMeta(source: PageSource): Meta {
+function readLatestMeta(source: PageSource): Meta {
   const meta = readMetas(source);
   const sizeBytes = source.sizeBytes();
   const neededBytes = meta.pageCount * meta.pageSize;

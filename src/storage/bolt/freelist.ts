@@ -45,7 +45,7 @@ export class Freelist {
   /** The free pages in `#reserved`. */
   #withheld: Span[] = [];
   #withheldPages = 0;
-  readonly #readers = new Map<number, number>();
+  readonly #readerCountByTxid = new Map<number, number>();
   readonly #allocatedBy = new Map<number, number>();
 
   /**
@@ -89,12 +89,12 @@ export class Freelist {
 
   /** The number of pending pages that open readers may be keeping from reuse. */
   get pinnedPageCount(): number {
-    return this.#readers.size === 0 ? 0 : this.#pendingPages;
+    return this.#readerCountByTxid.size === 0 ? 0 : this.#pendingPages;
   }
 
   get readerCount(): number {
     let count = 0;
-    for (const readers of this.#readers.values()) count += readers;
+    for (const readers of this.#readerCountByTxid.values()) count += readers;
     return count;
   }
 
@@ -161,7 +161,7 @@ export class Freelist {
 
   /** Records that transaction `txid` allocated the node that starts at page `start`. */
   recordAllocation(txid: number, start: number): void {
-    if (this.#readers.size > 0) this.#allocatedBy.set(start, txid);
+    if (this.#readerCountByTxid.size > 0) this.#allocatedBy.set(start, txid);
   }
 
   free(txid: number, start: number, count: number): void {
@@ -182,7 +182,7 @@ export class Freelist {
       this.#pinnedRuns = [];
       this.#wasUnpinned = false;
     }
-    const readers = [...this.#readers.keys()].sort((a, b) => a - b);
+    const readers = [...this.#readerCountByTxid.keys()].sort((a, b) => a - b);
     if (readers.length === 0) this.#allocatedBy.clear();
     const released: FreedRun[] = [];
     for (const run of candidates) {
@@ -202,15 +202,15 @@ export class Freelist {
 
   /** Keeps the state of `txid` readable until a matching `unpin`. */
   pin(txid: number): void {
-    this.#readers.set(txid, (this.#readers.get(txid) ?? 0) + 1);
+    this.#readerCountByTxid.set(txid, (this.#readerCountByTxid.get(txid) ?? 0) + 1);
   }
 
   unpin(txid: number): void {
-    const count = this.#readers.get(txid) ?? 0;
+    const count = this.#readerCountByTxid.get(txid) ?? 0;
     assert(count > 0, "transaction unpinned more often than pinned", txid);
     this.#wasUnpinned = true;
-    if (count === 1) this.#readers.delete(txid);
-    else this.#readers.set(txid, count - 1);
+    if (count === 1) this.#readerCountByTxid.delete(txid);
+    else this.#readerCountByTxid.set(txid, count - 1);
   }
 
   /** Visits every page that is free or will become free. */

@@ -443,7 +443,7 @@ class Merger {
       } else if (this.#isUnderfull(child)) {
         const merged = this.#mergeAt(parent, i);
         if (merged >= 0) i = merged - 1;
-      } else if (this.#shouldPair(inodes[i - 1]?.child, child)) {
+      } else if (this.#shouldShareLeaf(inodes[i - 1]?.child, child)) {
         this.#join(parent, --i);
       }
     }
@@ -459,7 +459,7 @@ class Merger {
    * Reports whether two leaves with one large value each should share their pages. Only modified
    * leaves qualify, because they are rewritten anyway.
    */
-  #shouldPair(left: Node | undefined, right: Node): boolean {
+  #shouldShareLeaf(left: Node | undefined, right: Node): boolean {
     if (left?.isLeaf !== true || left.inodes.length !== 1 || right.inodes.length !== 1)
       return false;
     const addedBytes = inodeBytes(right.inodes[0]!);

@@ -133,7 +133,7 @@ export class SegmentFiles {
    * Rotates to the next segment, which starts with `header()`. Earlier writes are already durable,
    * so only the header and the rename need syncing.
    */
-  cut(firstIndex: number, header: () => Uint8Array, done: Done): void {
+  rotate(firstIndex: number, header: () => Uint8Array, done: Done): void {
     const next = this.#next ?? this.#newSegment();
     this.#next = next;
     next.take((error, file, isFilled) => {

@@ -334,7 +334,7 @@ export class Wal {
     this.#writeStartMs = this.#clock.monotonicMs();
     this.#state = hardState;
     this.#lastIndex = base.index;
-    this.#cut(base);
+    this.#rotate(base);
   }
 
   readonly #onWritten = (error: Error | null): void => {
@@ -348,7 +348,7 @@ export class Wal {
       this.#finish(error);
       return;
     }
-    if (this.#files.advance(this.#encoder.length)) this.#cut();
+    if (this.#files.advance(this.#encoder.length)) this.#rotate();
     else this.#finish(null);
   };
 
@@ -396,7 +396,7 @@ export class Wal {
   }
 
   /** Rotates to the next segment. With `base`, the new segment resets the WAL to that snapshot. */
-  #cut(base?: SnapshotRecord): void {
+  #rotate(base?: SnapshotRecord): void {
     // A segment's name contains its first index. Using the snapshot's index there makes a replay
     // from that snapshot start with this segment.
     const firstIndex = base === undefined ? this.#lastIndex + 1 : base.index;
@@ -410,7 +410,7 @@ export class Wal {
       if (base !== undefined) encoder.addSnapshot(base);
       return encoder.view();
     };
-    this.#files.cut(firstIndex, header, (error) => this.#finish(error));
+    this.#files.rotate(firstIndex, header, (error) => this.#finish(error));
   }
 }
 

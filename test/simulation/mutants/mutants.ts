@@ -55,7 +55,7 @@ function all(...restores: (() => void)[]): () => void {
 const store = WatchableStore.prototype;
 
 const keepsNoTombstone = (): (() => void) =>
-  replace(KeyHistory.prototype, "search", (search) => {
+  replace(KeyHistory.prototype, "findKeptByCompaction", (search) => {
     return function (this: KeyHistory, slot, atMain) {
       const last = search.call(this, slot, atMain);
       if (this.foundMain === atMain && this.foundVersion < 0) {

@@ -121,7 +121,7 @@ export class ClientSession {
     socket.on("data", (chunk: Buffer) => this.#onChunk(chunk));
     socket.on("drain", () => {
       this.#output.onDrain();
-      this.#resume();
+      this.#sendQueuedData();
     });
     this.#output.ensure(PREFACE.length);
     this.#output.bytes.set(PREFACE, this.#output.length);
@@ -132,7 +132,7 @@ export class ClientSession {
     writeUint32(settings, SETTING_BYTES + 2, STREAM_WINDOW_BYTES);
     this.#writeControl(FrameType.Settings, 0, 0, settings);
     const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
-    this.#writeNumber(FrameType.WindowUpdate, 0, increment);
+    this.#writeUint32Frame(FrameType.WindowUpdate, 0, increment);
   }
 
   get hasStreams(): boolean {
@@ -186,7 +186,7 @@ export class ClientSession {
       stream.isEnding = isLast;
       if (stream.id === 0) return;
       this.#blocked.add(stream);
-      this.#resume();
+      this.#sendQueuedData();
       return;
     }
     const output = this.#output;
@@ -213,11 +213,11 @@ export class ClientSession {
   cancel(stream: RequestStream): void {
     if (stream.id === 0) {
       this.#waiting.delete(stream);
-      this.#drop(stream);
+      this.#discardQueuedData(stream);
       this.#releaseIfIdle();
     } else if (this.#streams.has(stream.id)) {
       if (!stream.hasResponse) this.#canceledCount++;
-      this.#writeNumber(FrameType.RstStream, stream.id, ErrorCode.Cancel);
+      this.#writeUint32Frame(FrameType.RstStream, stream.id, ErrorCode.Cancel);
       this.#close(stream.id, ErrorCode.Cancel);
     }
   }
@@ -225,7 +225,7 @@ export class ClientSession {
   /** Pauses or resumes the stream by withholding window updates. */
   pause(stream: RequestStream, isPaused: boolean): void {
     stream.isPaused = isPaused;
-    if (!isPaused) this.#openWindow(stream);
+    if (!isPaused) this.#replenishStreamWindow(stream);
   }
 
   /** Sends a PING with an 8-byte payload, and calls `onPong` when it is acknowledged. */
@@ -240,7 +240,7 @@ export class ClientSession {
    */
   drain(): void {
     this.#isDraining = true;
-    this.#refuseWaiting();
+    this.#rejectWaitingStreams();
     this.#releaseIfIdle();
   }
 
@@ -308,7 +308,7 @@ export class ClientSession {
         const stream = this.#streams.get(streamId);
         if (streamId === 0) this.#windowBytes += increment;
         else if (stream !== undefined) stream.windowBytes += increment;
-        if (streamId === 0 || this.#blocked.has(stream!)) this.#resume();
+        if (streamId === 0 || this.#blocked.has(stream!)) this.#sendQueuedData();
         break;
       }
       // Ignore PRIORITY and unknown frame types (RFC 9113, 4.1). Server push is disabled.
@@ -344,7 +344,7 @@ export class ClientSession {
     // Send any data that was queued while the stream waited for the concurrent stream limit.
     if (stream.queue.length > 0 || stream.isEnding) {
       this.#blocked.add(stream);
-      this.#resume();
+      this.#sendQueuedData();
     }
     // Stream IDs run out after a billion requests.
     const isExhausted =
@@ -353,7 +353,7 @@ export class ClientSession {
     if (isExhausted) this.#listener.onExhausted();
   }
 
-  #beginWaiting(): void {
+  #beginWaitingStreams(): void {
     for (const stream of this.#waiting) {
       if (this.#streams.size >= this.#maxStreams) return;
       this.#waiting.delete(stream);
@@ -361,7 +361,7 @@ export class ClientSession {
     }
   }
 
-  #refuseWaiting(): void {
+  #rejectWaitingStreams(): void {
     const refused = [...this.#waiting];
     this.#waiting.clear();
     for (const stream of refused) stream.sink.onClosed(ErrorCode.RefusedStream);
@@ -384,7 +384,7 @@ export class ClientSession {
   #onData(flags: number, streamId: number, data: Uint8Array, sizeBytes: number): void {
     this.#unackedBytes += sizeBytes;
     if (this.#unackedBytes >= CONNECTION_WINDOW_BYTES / 2) {
-      this.#writeNumber(FrameType.WindowUpdate, 0, this.#unackedBytes);
+      this.#writeUint32Frame(FrameType.WindowUpdate, 0, this.#unackedBytes);
       this.#unackedBytes = 0;
     }
     const stream = this.#streams.get(streamId);
@@ -393,13 +393,13 @@ export class ClientSession {
     stream.unackedBytes += sizeBytes;
     if (data.length > 0) stream.sink.onData(data);
     if (flags & Flag.EndStream) this.#finish(stream);
-    else this.#openWindow(stream);
+    else this.#replenishStreamWindow(stream);
   }
 
-  #openWindow(stream: RequestStream): void {
+  #replenishStreamWindow(stream: RequestStream): void {
     if (stream.isPaused || stream.unackedBytes < STREAM_WINDOW_BYTES / 2) return;
     if (!this.#streams.has(stream.id)) return;
-    this.#writeNumber(FrameType.WindowUpdate, stream.id, stream.unackedBytes);
+    this.#writeUint32Frame(FrameType.WindowUpdate, stream.id, stream.unackedBytes);
     stream.unackedBytes = 0;
   }
 
@@ -432,7 +432,7 @@ export class ClientSession {
    */
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
-    if (!stream.hasEnded) this.#writeNumber(FrameType.RstStream, stream.id, 0);
+    if (!stream.hasEnded) this.#writeUint32Frame(FrameType.RstStream, stream.id, 0);
     else if (this.#canceledCount > 0) this.#canceledCount--;
     this.#close(stream.id, ErrorCode.NoError);
   }
@@ -441,8 +441,8 @@ export class ClientSession {
     const stream = this.#streams.get(streamId);
     if (stream === undefined) return;
     this.#streams.delete(streamId);
-    this.#drop(stream);
-    if (this.#waiting.size > 0) this.#beginWaiting();
+    this.#discardQueuedData(stream);
+    if (this.#waiting.size > 0) this.#beginWaitingStreams();
     this.#releaseIfIdle();
     stream.sink.onClosed(code);
   }
@@ -472,8 +472,8 @@ export class ClientSession {
       }
     }
     this.#writeControl(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
-    this.#beginWaiting();
-    this.#resume();
+    this.#beginWaitingStreams();
+    this.#sendQueuedData();
     if (this.#isReady) return;
     this.#isReady = true;
     this.#socket.unref();
@@ -483,7 +483,7 @@ export class ClientSession {
   #onGoaway(lastId: number): void {
     // Fail the queued requests first. Otherwise, closing a stream below would start one of them,
     // and the server would ignore it.
-    this.#refuseWaiting();
+    this.#rejectWaitingStreams();
     // The server has not processed streams above `lastId`, so they get REFUSED_STREAM.
     for (const stream of [...this.#streams.values()]) {
       if (stream.id > lastId) this.#close(stream.id, ErrorCode.RefusedStream);
@@ -522,7 +522,7 @@ export class ClientSession {
   }
 
   /** Discards the queued data of a stream that has ended. */
-  #drop(stream: RequestStream): void {
+  #discardQueuedData(stream: RequestStream): void {
     stream.queue.length = 0;
     this.#blocked.delete(stream);
   }
@@ -533,14 +533,14 @@ export class ClientSession {
   }
 
   /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
-  #writeNumber(type: number, streamId: number, value: number): void {
+  #writeUint32Frame(type: number, streamId: number, value: number): void {
     const payload = new Uint8Array(4);
     writeUint32(payload, 0, value);
     this.#writeControl(type, 0, streamId, payload);
   }
 
   /** Sends queued data as far as the windows allow, round-robin with one frame per stream. */
-  #resume(): void {
+  #sendQueuedData(): void {
     let sentAny = this.#blocked.size > 0;
     while (sentAny) {
       sentAny = false;

@@ -92,7 +92,7 @@ log. This command shows the log of the first endpoint that responds.`,
   },
 };
 
-function fullIn(ms: number): string {
+function timeUntilFullText(ms: number): string {
   if (ms < 0) return "-";
   return ms === 0 ? "now" : spanText(ms);
 }
@@ -109,13 +109,13 @@ function forecastView(response: ForecastResponse): View {
       "in use",
       humanSize(dbSizeInUse),
       perHour(response.inUseBytesPerHour),
-      fullIn(response.exhaustedInMs),
+      timeUntilFullText(response.exhaustedInMs),
     ],
     [
       "live",
       humanSize(liveBytes),
       perHour(response.liveBytesPerHour),
-      fullIn(response.liveExhaustedInMs),
+      timeUntilFullText(response.liveExhaustedInMs),
     ],
     ["history", humanSize(historyBytes), perHour(response.historyBytesPerHour), "-"],
   ];

@@ -96,7 +96,7 @@ async function liveTarget(
 ): Promise<RevertTarget | { readonly unavailable: string }> {
   let samples: RevisionAtResponse | undefined;
   try {
-    if ("unixMs" in point) samples = await bestSamples(session, point.unixMs);
+    if ("unixMs" in point) samples = await findRevisionAtTime(session, point.unixMs);
   } catch (error) {
     return { unavailable: error instanceof RpcError ? error.message : errorText(error) };
   }
@@ -119,7 +119,10 @@ async function liveTarget(
  * or lagging at `unixMs`. Each member returns a revision from at or before that time, so the
  * highest one is the closest.
  */
-async function bestSamples(session: CtlSession, unixMs: number): Promise<RevisionAtResponse> {
+async function findRevisionAtTime(
+  session: CtlSession,
+  unixMs: number,
+): Promise<RevisionAtResponse> {
   const responses = await queryAll(session, await endpointClients(session), (admin) =>
     admin.revisionAt({ unixMs }, session.callOptions),
   );
