@@ -38,7 +38,10 @@ interface HealthThresholds {
    * next working day.
    */
   readonly certificateCriticalSeconds: number;
-  /** The follower lag that triggers a warning. Catching up on it takes about a second. */
+  /**
+   * The follower lag that triggers a warning. A follower needs about a second to catch up by this
+   * many entries.
+   */
   readonly raftLagWarningEntries: number;
   /**
    * The sustained p99 WAL write latency that triggers a warning. It equals etcd's default heartbeat

@@ -59,8 +59,8 @@ const MAX_CHILDREN = 1000;
 /** Maximum length of a label value, which bounds the memory used per series. */
 const MAX_LABEL_LENGTH = 256;
 /**
- * The label value of the overflow series, which collects everything that exceeds the two limits
- * above.
+ * The label value of the overflow series. That series collects everything that exceeds the two
+ * limits above.
  */
 const OTHER = "other";
 

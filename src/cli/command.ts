@@ -49,8 +49,8 @@ export interface Command<Context> {
   readonly group?: string;
   readonly hidden?: boolean;
   /**
-   * Disables prefix matching for this command, which normally lets users abbreviate its name.
-   * Otherwise, a command added by Quorate could make an abbreviation of an etcd command ambiguous.
+   * If true, this command cannot be abbreviated. Set it on a command that Quorate adds, so that
+   * abbreviations of etcd's commands stay unambiguous.
    */
   readonly needsFullName?: boolean;
   /** Maximum edit distance at which this command is suggested for a misspelled word. */

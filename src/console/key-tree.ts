@@ -98,8 +98,8 @@ export async function searchKeys(
 }
 
 /**
- * Splits search input into `prefix`, the longest directory at the start of the input that contains
- * keys, and `text`, the rest of the input, which is searched for in that directory.
+ * Splits search input into `prefix` and `text`. `prefix` is the longest directory that starts the
+ * input and contains keys. `text` is the rest of the input, and is searched for in that directory.
  */
 export async function planSearch(input: string, read: ReadKeys): Promise<SearchPlan> {
   for (const prefix of parentPrefixes(input).reverse()) {

@@ -1,5 +1,5 @@
-// Converts keys and values, which are arbitrary bytes, to and from text. Keys are passed as strings
-// with one character per byte.
+// Converts keys and values to and from text. Both can hold arbitrary bytes. Keys are passed as
+// strings with one character per byte.
 
 import { stringify } from "yaml";
 import { decodeUtf8 } from "../wire/protobuf/reader.ts";

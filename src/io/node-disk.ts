@@ -237,8 +237,8 @@ let fcntl: LibcFunction | null | undefined;
 
 /**
  * Finds out whether a file is open through another descriptor. It tries to take a write lease on
- * the file (F_SETLEASE in fcntl(2), unrelated to etcd's leases), which Linux grants only if the
- * file is not open elsewhere.
+ * the file. Linux grants one only if the file is not open elsewhere. File leases (F_SETLEASE in
+ * fcntl(2)) are unrelated to etcd's leases.
  */
 function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
   if (process.platform !== "linux") return "unknown";

@@ -104,8 +104,8 @@ export const QUEUED_BYTES_SOFT_LIMIT: number = 64 * MIB;
 export const QUEUED_OVERHEAD_BYTES = 256;
 
 /**
- * Chunk size of a streamed response, which is a response that is too large to encode in one step.
- * Reading one chunk takes about 0.25 ms.
+ * Chunk size of a streamed response. A response is streamed if it is too large to encode in one
+ * step. Reading one chunk takes about 0.25 ms.
  */
 export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 /** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */

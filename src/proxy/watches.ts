@@ -1,5 +1,5 @@
-// Watch coalescing: many client watchers on the same keys share one upstream watch, which is a
-// watch that the proxy opens on a cluster member.
+// Watch coalescing: many client watchers on the same keys share one upstream watch. The proxy opens
+// that watch on a cluster member.
 //
 // Each watcher starts with a dedicated upstream watch, so that a member validates its permissions
 // and start revision. Once it has caught up, it merges with the watchers that have the same request

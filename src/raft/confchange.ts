@@ -77,7 +77,10 @@ export function asV2(change: ConfChange | ConfChangeV2): ConfChangeV2 {
   };
 }
 
-/** Reports whether this is an empty V2 change, which is the request to exit joint consensus. */
+/**
+ * Reports whether this is an empty V2 change. An empty change is the request to exit joint
+ * consensus.
+ */
 export function isLeaveJoint(change: ConfChangeV2): boolean {
   return (
     change.transition === ConfChangeTransition.ConfChangeTransitionAuto &&

@@ -83,8 +83,8 @@ export class Raft {
 
   /**
    * Advances the logical clock by one tick. The election timer is paused while a Ready is
-   * outstanding, because the member can neither cast nor count votes during the write. Otherwise
-   * elections would never finish on slow disks.
+   * outstanding, because the member can neither cast nor count votes during the write. Without the
+   * pause, elections would never finish on slow disks.
    */
   tick(): void {
     if (this.#core.role === "leader") tickLeader(this.#core);

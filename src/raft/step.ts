@@ -463,8 +463,8 @@ export function tickLeader(core: Core): void {
 }
 
 /**
- * Steps down if no quorum has responded since the last check. Such a leader cannot commit, and the
- * other members may already have elected a replacement.
+ * Steps down if no quorum has responded since the last check. A leader without a quorum cannot
+ * commit, and the other members may already have elected a replacement.
  */
 function checkQuorum(core: Core): void {
   if (!core.tracker.isQuorumActive()) {

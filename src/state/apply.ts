@@ -97,8 +97,8 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     // A leader's first entry is empty.
     if (data.length > 0) applyRequest(state, data, outcome);
   } catch (error) {
-    // An entry that fails to parse may be a request that etcd 3.5 wrote for its v2 store. Ignore
-    // such a request without reporting it as malformed.
+    // An entry that fails to parse may be a request that etcd 3.5 wrote for its v2 store. Ignore v2
+    // requests without reporting them as malformed.
     if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipMalformed(error, outcome);
   }
   if (outcome.continuation === null) finish(state, outcome);

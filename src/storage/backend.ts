@@ -129,8 +129,8 @@ export class Backend {
   }
 
   /**
-   * Looks up a record. Returns false if it does not exist or is a tombstone. Otherwise its value is
-   * `foundBytes[foundStart, foundEnd)`.
+   * Looks up a record. Returns false if it does not exist or is a tombstone. If the result is true,
+   * the value is `foundBytes[foundStart, foundEnd)`.
    */
   findRecord(main: number, sub: number, use?: RecordUse): boolean {
     const found = this.#found;
@@ -485,8 +485,8 @@ export class Backend {
   }
 
   /**
-   * Replaces the database with `from`, which must already be durable, once `isUnused` reports that
-   * the old database has no readers. Uncommitted changes are dropped. Pending commit callbacks are
+   * Replaces the database with `from` once `isUnused` reports that the old database has no readers.
+   * `from` must already be durable. Uncommitted changes are dropped. Pending commit callbacks are
    * called, because the new database supersedes their changes. A failure is fatal.
    */
   replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {

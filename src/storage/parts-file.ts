@@ -3,8 +3,8 @@
 //
 //   length u32 │ crc32 u32 │ bytes     little-endian, repeated
 //
-// The file is written once and read once. It is only a cache (it holds a checkpoint of the key
-// index, which can be rebuilt from the database), so a corrupted file is simply ignored.
+// The file is written once and read once. It holds a checkpoint of the key index. The index can be
+// rebuilt from the database, so a corrupted file is simply ignored.
 
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";

@@ -31,8 +31,8 @@ import { checkRangeView } from "./validate.ts";
 const CHUNK_BYTES = 512 * 1024;
 const MAX_QUEUED_BYTES = 1024 * 1024;
 /**
- * The number of keys in a slice, which is the part of the range that is read in one step (about 1
- * ms if its pages are not cached). Each KiB of value counts as one more key.
+ * The number of keys in a slice. A slice is the part of the range that is read in one step, and
+ * takes about 1 ms if its pages are not cached. Each KiB of value counts as one more key.
  */
 const KEYS_PER_SLICE = 1000;
 

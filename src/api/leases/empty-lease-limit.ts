@@ -1,4 +1,4 @@
-// Admission control for empty leases, which are leases without keys.
+// Admission control for empty leases. A lease is empty if it has no keys.
 //
 // Granting a lease needs no permission, and a lease may live for centuries. A user without any role
 // could therefore fill the member's memory, after which the member would reject new keys from all

@@ -182,7 +182,7 @@ export class KeepAliveCall implements StreamHandler {
 
   /**
    * Runs the job that checks the user's permissions on a lease with many keys, and then restarts
-   * the renewals that needed such a check. A stream runs only one of these jobs at a time.
+   * the renewals that needed this kind of check. A stream runs only one of these jobs at a time.
    */
   #checkKeys(job: LeaseCheckJob): void {
     this.#isCheckingKeys = true;

@@ -258,8 +258,8 @@ function checkReadable(
 
 /**
  * Yields the keys attached to the leases, plus null after each lease so that leases without keys
- * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot, which is the key's numeric
- * ID in the key index, and `keyOf` converts a slot to its key.
+ * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot. A slot is the key's numeric
+ * ID in the key index. `keyOf` converts a slot to its key.
  */
 function* attachedKeys(
   leases: Iterable<Lease>,

@@ -210,7 +210,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   readonly #prefix: string;
   readonly #unsubscribers: (() => void)[] = [];
   #changeListener: KeyListener | undefined;
-  /** True if an event has arrived during the search, which may yield to the event loop. */
+  /** True if an event has arrived during the search. The search may yield to the event loop. */
   #hasChanged = false;
 
   constructor(queue: LockQueue, call: FailableCall, prefix: string) {

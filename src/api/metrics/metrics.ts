@@ -443,7 +443,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 // Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
 // prefixes (two levels deep) and the busiest clients get their own series, and the rest are summed
 // as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and client
-// names through the quoratepb.Admin API. Such a scraper sees only the totals.
+// names through the quoratepb.Admin API. The scraper then sees only the totals.
 
 /**
  * Maximum series per metric. More series would not fit on a dashboard and would inflate every

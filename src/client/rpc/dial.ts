@@ -1,5 +1,5 @@
-// Creates a CallEngine, which sends and retries RPCs, from the user's configuration: endpoints, TLS
-// and credentials.
+// Creates a CallEngine from the user's endpoints, TLS settings and credentials. The engine sends
+// and retries RPCs.
 
 import type { Clock } from "../../io/io.ts";
 import { type Jitter, systemJitter } from "../../io/jitter.ts";

@@ -208,8 +208,8 @@ export class HealthChecker {
     state.lastProbeEndedMs = nowMs;
     if (healthError === undefined) {
       state.lastHealthyMs = nowMs;
-      // The member responds on the new connection, so the earlier timeout was caused by the old
-      // connection. Close the old connection.
+      // After a timeout, `#failOver` reconnects but leaves the old socket open. The member is now
+      // responding, so the old socket caused the timeout. Close it.
       if (route.healthError === UNRESPONSIVE) route.connection.endRenewed?.();
     } else if (route.healthError === undefined) {
       state.unhealthySinceMs = nowMs;
@@ -231,22 +231,16 @@ export class HealthChecker {
   #failOver(route: Route, nowMs: number): void {
     const { connection, calls, healthError } = route;
     const state = this.#probeState(route);
-    const {
-      probes,
-      unhealthySinceMs,
-      lastReconnectMs: reconnectedMs,
-      lastProbeEndedMs: evaluatedMs,
-      backoffMs,
-    } = state;
+    const { probes, unhealthySinceMs, lastReconnectMs, lastProbeEndedMs, backoffMs } = state;
     const isAlternative = (other: Route): boolean =>
       other.isReady &&
       other.healthError === undefined &&
       this.#probeState(other).lastHealthyMs >= unhealthySinceMs;
     const hasNoAlternative = !this.#routes.some(isAlternative);
-    const sinceMs = Math.max(unhealthySinceMs, reconnectedMs);
+    const sinceMs = Math.max(unhealthySinceMs, lastReconnectMs);
     // Do nothing until the connection is ready and a probe has ended since the last reconnect.
     // Until then, `healthError` describes the previous connection.
-    if (!route.isReady || evaluatedMs < reconnectedMs) return;
+    if (!route.isReady || lastProbeEndedMs < lastReconnectMs) return;
     if (hasNoAlternative && nowMs - sinceMs < backoffMs) return;
     if (hasNoAlternative) {
       state.backoffMs = Math.min(
@@ -258,7 +252,7 @@ export class HealthChecker {
     // The address may be a load balancer, so a new connection may reach a healthy member.
     if (
       (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
-      nowMs - reconnectedMs >= RECONNECT_BACKOFF_MS
+      nowMs - lastReconnectMs >= RECONNECT_BACKOFF_MS
     ) {
       state.lastReconnectMs = nowMs;
       abortAll(probes, CONTEXT_CANCELED);

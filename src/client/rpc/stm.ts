@@ -199,8 +199,8 @@ class Attempt implements Stm {
 
   put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {
     const requestPut = { key: toBytes(key), value: toBytes(value), lease };
-    const { key: name, value: content } = requestPut;
-    this.#writes.set(keyString(name), { key: name, value: content, op: { requestPut } });
+    const write = { key: requestPut.key, value: requestPut.value, op: { requestPut } };
+    this.#writes.set(keyString(write.key), write);
   }
 
   delete(key: string | Uint8Array): void {

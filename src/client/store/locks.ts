@@ -197,7 +197,7 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
 /** The argument that `Election.lead` passes to its callback. */
 export class Leadership<Value = string, Input = Value> extends Ownership<Value, Input> {
   /**
-   * Changes the leader's value, which observers of the election see, without another election.
+   * Changes the leader's value without another election. Observers see the new value.
    * @throws EtcdError
    */
   readonly proclaim: (value: Input) => Promise<void>;

@@ -26,7 +26,7 @@ export interface MirrorOptions extends DecodeOptions {
   readonly signal?: AbortSignal | undefined;
   /**
    * How to handle an entry that cannot be decoded. With "throw", `mirror` rejects if the initial
-   * load contains such an entry. Default: keep the last valid value and emit `invalid`.
+   * load contains an undecodable entry. Default: keep the last valid value and emit `invalid`.
    */
   readonly onInvalid?: OnInvalid | undefined;
 }

@@ -16,8 +16,8 @@ import { type Deadline, formatLeaseId, type Key, type RequestOptions, Scope } fr
 /** Options for locks, elections and shared leases. */
 export interface LeaseOptions {
   /**
-   * The lease TTL in seconds, which is how long the lease survives if this process stops renewing
-   * it. Default: 15.
+   * The lease TTL in seconds. The lease survives this long if this process stops renewing it.
+   * Default: 15.
    */
   readonly ttlSeconds?: number | undefined;
   /** Stops waiting; the call then throws the signal's reason. */
@@ -83,7 +83,8 @@ export async function ttlLease(
   const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
   // Keep the lease ID positive and nonzero.
   const tag = BigInt(checksum >>> 1 || 1);
-  // "lease for" precedes the key name in error messages. "read" marks the calls as safe to retry.
+  // Errors will say "lease for <key>". These calls are safe to retry, so they are declared as
+  // "read".
   const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
     scope.call("lease for", name, "read", deadline.remaining(), run);
   try {
@@ -181,7 +182,7 @@ export class SharedLease {
   ): Promise<SharedLease> {
     const { engine, prefix } = scope.options;
     const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
-    // "lease in" precedes the prefix in error messages.
+    // Errors will say "lease in <prefix>".
     const session = await scope.call("lease in", prefix, "write", options, (call) =>
       Session.open({ engine }, { ttlSeconds, call: { ...call, idempotent: true } }),
     );

@@ -104,7 +104,7 @@ function rangesView(timelines: readonly Timeline[]): View {
     })),
   );
   // Each restorable range of revisions gets one table row for each time period that --to-time can
-  // select. A range without such a period gets one row with the time of its full backup.
+  // select. If a range has none, it gets one row with the time of its full backup.
   const rows = ranges.flatMap((range) => {
     const { timeline, clusterId, fromRevision, toRevision, periods, memberIds } = range;
     const times = periods.length > 0 ? periods : [{ from: range.fullBackupTime, to: "-" }];

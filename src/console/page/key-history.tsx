@@ -4,7 +4,7 @@
 // walked backward until it reaches the compaction revision. If the key does not exist at some
 // revision, it may have been deleted earlier. Finding that deletion requires a watch that replays
 // the history. The replay is expensive, so it runs automatically only if the key does not exist
-// now. Otherwise the operator must request it.
+// now. If the key exists, the operator must request the replay.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { diffWithContext } from "../diff.ts";

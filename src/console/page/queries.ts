@@ -14,7 +14,7 @@ export interface Query<T> {
   readonly refresh: () => void;
 }
 
-/** Polls an API method on the connected member, which is the member that serves this page. */
+/** Polls an API method on the member that serves this page. */
 export function useQuery<T>(method: string, body: object, intervalMs: number): Query<T> {
   // While a login is pending, only the status query keeps running. It can still succeed: a member
   // without a leader cannot process logins, so it reports its status to unauthenticated clients.

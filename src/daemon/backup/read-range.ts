@@ -11,8 +11,9 @@ import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
   /**
-   * The ID of the cluster history to read. The backups can hold several of these timelines, because
-   * a restore starts a new one. If undefined, the only timeline that contains `target` is used.
+   * The ID of the timeline to read. A timeline is one history of a cluster. The backups can hold
+   * several, because a restore starts a new one. If undefined, the only timeline that contains
+   * `target` is used.
    */
   readonly timeline: string | undefined;
   readonly target: RestoreTarget;

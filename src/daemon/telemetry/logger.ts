@@ -142,7 +142,7 @@ interface LogOutput {
 
 /**
  * Log sampling, as in etcd: each second, the first 100 lines with the same message are written, and
- * then every 100th. Otherwise a client could fill the disk with failed logins or rejected
+ * then every 100th. Without sampling, a client could fill the disk with failed logins or rejected
  * connections.
  */
 const LINES_PER_SECOND = 100;

@@ -244,7 +244,7 @@ interface ValueKind {
 
 interface ProfileMetadata {
   readonly kinds: readonly ValueKind[];
-  /** The type and unit of `period`, which is the sampling period. */
+  /** The type and unit of the sampling period, `period`. */
   readonly periodKind: ValueKind;
   readonly period: number;
   readonly wallMs: number;

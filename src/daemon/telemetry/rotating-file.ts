@@ -176,7 +176,7 @@ export class RotatingFile {
   }
 
   /**
-   * Schedules a cleanup of old files, which starts after any cleanup in progress. If it fails, the
+   * Schedules a cleanup of old files. It starts after any cleanup in progress. If it fails, the
    * next cleanup retries.
    */
   #tidyLater(): void {

@@ -217,6 +217,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (headers["expect"] !== undefined && wantsBody) {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
+    // A request that declares no body length has no body.
     return "nothing";
   }
 
@@ -505,7 +506,7 @@ export class Http1Exchange implements HttpExchange {
   #head(status: number, headers: HeaderList, length: HeaderList, encoding: HeaderList): Buffer {
     this.hasBegun = true;
     const connection = this.#connection;
-    // Responding before the request is complete makes the connection unusable for another request.
+    // If we respond while the request body is still arriving, the connection cannot be reused.
     if (!connection.isRequestReceived && this.body !== ignoreBody) this.closesConnection = true;
     if (connection.closesConnection) this.closesConnection = true;
     const sendsClose = this.closesConnection && !this.#isHttp10;

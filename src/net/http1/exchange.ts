@@ -29,8 +29,8 @@ export interface HttpExchange {
   /** The client's address and, with TLS, the name in its certificate. */
   readonly origin: ClientInfo;
   /**
-   * The client's IPv4 address or IPv6 /64 prefix, which identifies the clients that count as one
-   * when server resources are shared fairly.
+   * The client's IPv4 address or IPv6 /64 prefix. Clients with the same value count as one when
+   * server resources are shared fairly.
    */
   readonly network: string;
 

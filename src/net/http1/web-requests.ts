@@ -20,7 +20,7 @@ export interface Gateway {
   handle(exchange: HttpExchange): boolean;
   /** Reports whether the request's path accepts a WebSocket. */
   acceptsWebSocket?(exchange: HttpExchange): boolean;
-  /** Serves a WebSocket on such a path. */
+  /** Serves a WebSocket on a path that `acceptsWebSocket` has accepted. */
   handleWebSocket?(exchange: Http1Exchange): void;
   /** Fails all open calls. Called during shutdown, before the connections are destroyed. */
   abortAll?(): void;

@@ -125,7 +125,7 @@ export class Http2Sender {
     if (this.#path === "direct") frames.commitData(stream, this.#reservedBytes);
     else {
       const message = this.buffer;
-      // Otherwise an idle connection would keep its last large message in memory.
+      // Drop the buffer, so that an idle connection does not keep its last large message in memory.
       this.buffer = frames.output.bytes;
       if (this.#path === "queued") {
         this.#enqueue(stream, message, ending);

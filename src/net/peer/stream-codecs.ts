@@ -137,8 +137,8 @@ const KIND_BYTES = 1;
 const ENTRY_OVERHEAD_BYTES = 48;
 
 /**
- * Entry data of at least this size is sent without copying. Otherwise a batch of 1 MB values would
- * be copied once per follower, which takes 10 ms.
+ * Entry data of at least this size is sent without copying. Copying a batch of 1 MB values once per
+ * follower would take 10 ms.
  */
 const MIN_ZERO_COPY_BYTES = 128 << 10;
 

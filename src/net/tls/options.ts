@@ -44,13 +44,13 @@ export function checkOptions(options: TlsOptions): void {
         `key: ${clientKeyFile}, cert: ${clientCertFile}]`,
     );
   }
-  const { allowedCns: cns = [], allowedHostnames: hostnames = [] } = options;
-  if (cns.length > 0 && hostnames.length > 0) {
+  const { allowedCns = [], allowedHostnames = [] } = options;
+  if (allowedCns.length > 0 && allowedHostnames.length > 0) {
     const show = (list: readonly string[]) =>
       `[${list.map((name) => JSON.stringify(name)).join(" ")}]`;
     throw new Error(
       "AllowedCNs and AllowedHostnames are mutually exclusive " +
-        `(cns=${show(cns)}, hostnames=${show(hostnames)})`,
+        `(cns=${show(allowedCns)}, hostnames=${show(allowedHostnames)})`,
     );
   }
 }

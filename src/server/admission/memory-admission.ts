@@ -131,7 +131,7 @@ export class MemoryAdmission {
   /** The maximum number of old revisions that auto-maintenance should keep. */
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /**
-   * Once this many leases have no keys, each client may grant only a few more such leases
+   * Once this many leases have no keys, each client may grant only a few more empty leases
    * (api/leases/empty-lease-limit.ts).
    */
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;

@@ -114,8 +114,8 @@ export class JoinService {
       .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
       .map(({ peerUrls }) => peerUrls);
     // The founders are the members in --initial-cluster. If none of them is in the membership, even
-    // briefly while one is replaced, announce to them too. Otherwise they would not learn that this
-    // cluster exists, and could bootstrap a second one.
+    // briefly while one is replaced, announce to them too. Without the announcement, they would not
+    // learn that this cluster exists, and could bootstrap a second one.
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
     const founders = hasFounder ? [] : options.initialCluster.values();
     for (const urls of [...disconnected, ...founders]) {

@@ -161,7 +161,7 @@ function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
  * The newest timeline is not the default, because it may be an empty cluster that was started by
  * mistake after a disaster.
  *
- * If the backups come from several clusters, the ID is required. Otherwise, a target just outside
+ * If the backups come from several clusters, the ID is required. Without it, a target just outside
  * the range of the intended cluster could select another cluster.
  *
  * @throws Error if there is no such timeline, or more than one

@@ -40,7 +40,7 @@ export function findLastSegment(
 
 /**
  * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
- * the `retained` full backups. This includes such segments that a crash has left partly written.
+ * the `retained` full backups. This applies even to segments that a crash has left partly written.
  */
 export function pruneSegments(
   store: BackupStore,

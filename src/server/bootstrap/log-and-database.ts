@@ -96,7 +96,7 @@ export function checkWalStart(
     );
   }
   // Before etcd 3.5, restoring a backup produced a database with keys but without an applied index.
-  // Such a database is not too old for its log.
+  // A missing applied index therefore does not mean that the database is too old for its log.
   const isRestored = appliedIndex === 0 && state.mvcc.currentRevision > 1;
   if (appliedIndex < snapshot.index && !isRestored) {
     throw new UnusableDataError(

@@ -249,7 +249,7 @@ class IncarnationGuard implements Network {
         this.#requestVouches(suspects, () => {
           this.#probeTimer = undefined;
           // After an unknown sender, schedule another probe even if it has nothing to check. That
-          // limits the rate at which such a sender can trigger probes.
+          // limits the rate at which unknown senders can trigger probes.
           if (results.length > 0 || unknown !== undefined) this.#scheduleProbe(PROBE_INTERVAL_MS);
         });
       },
@@ -258,7 +258,7 @@ class IncarnationGuard implements Network {
 
   /**
    * Admits the peer if possible. Passes its ID to `done` if it responded, but its member list
-   * suggests that it belongs to another incarnation. Otherwise passes undefined.
+   * suggests that it belongs to another incarnation. In all other cases, passes undefined.
    */
   #verify(id: bigint, done: (suspect: bigint | undefined) => void): void {
     const { members, memberId } = this.#deps;

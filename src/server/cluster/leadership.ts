@@ -30,8 +30,8 @@ interface LeadershipDeps {
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
   /**
-   * Reports whether a peer was quarantined (out of service because its database is corrupted) at
-   * the last contact. Such a peer would ignore a leadership transfer.
+   * Reports whether a peer was quarantined at the last contact. A quarantined peer has a corrupted
+   * database and would ignore a leadership transfer.
    */
   readonly isQuarantined: (id: bigint) => boolean;
   /** Notifies the Ready loop that Raft has work. */

@@ -444,9 +444,9 @@ export class LeaseTimerStarter implements Job {
 }
 
 // Lease checkpoints. The leader writes the remaining TTLs to the log, so that a new leader does not
-// reset leases to their full TTL. Otherwise a lease would never expire if the time between leader
-// changes is shorter than its TTL. A renewal must clear ("reset") the checkpoint with another log
-// entry.
+// reset leases to their full TTL. Without checkpoints, a lease would never expire if the time
+// between leader changes is shorter than its TTL. A renewal must clear ("reset") the checkpoint
+// with another log entry.
 //
 //   granted or renewed ─► half of the TTL elapses ─► checkpoint ─► half of the remainder …
 //   renewed after a checkpoint ─► a reset of the checkpoint is committed ─► renewal acknowledged

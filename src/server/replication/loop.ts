@@ -11,18 +11,19 @@
 //
 // Some peer messages need not wait for the write in progress: acknowledgments that commit
 // previously written entries, heartbeats and forwarded requests. They are handled during the write
-// (`Raft.earlyReady`). A leader with a slow disk therefore keeps its leadership. It transfers
-// leadership only if a follower's disk is faster.
+// (`Raft.earlyReady`). A slow disk therefore does not cause an election. If a write stalls for
+// several election timeouts and a follower has stored those entries, the leader transfers
+// leadership to that follower.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain in three cases: when the queue is full, after a conf change
 // (because Raft counts votes by the applied configuration), and before it records a snapshot from
 // the leader in the WAL.
 //
-// Installing such a snapshot can take minutes, but later entries can be appended to the WAL as soon
-// as the snapshot is recorded there. During the installation, this member still votes, responds to
-// heartbeats, and stores and acknowledges entries. Raft withholds committed entries from the state
-// machine until the installation is complete.
+// Installing the leader's snapshot can take minutes, but later entries can be appended to the WAL
+// as soon as the snapshot is recorded there. During the installation, this member still votes,
+// responds to heartbeats, and stores and acknowledges entries. Raft withholds committed entries
+// from the state machine until the installation is complete.
 //
 // Two invariants hold: a follower sends its messages only after its entries are durable, and an
 // entry is applied only once it is durable on this member. etcd lost an acknowledged write because
@@ -44,7 +45,8 @@ export interface LoopHooks extends ApplyHooks {
   begin(): void;
   send(ready: Pick<Ready, "messages">): void;
   /**
-   * Resets the WAL so that it continues after the leader's snapshot, whose database has arrived.
+   * Resets the WAL to start at the index of the leader's snapshot. Called once the snapshot's
+   * database file has been received.
    */
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void;
   /** Replaces the state machine with the recorded snapshot. */
@@ -62,8 +64,8 @@ export interface LoopHooks extends ApplyHooks {
 }
 
 /**
- * How long a follower's disk must be ahead of the leader's, in election timeouts, before the leader
- * transfers leadership. An election on slow disks takes about as long.
+ * The leader transfers leadership if, for this many election timeouts, it is still writing entries
+ * that a follower has already stored. An election on slow disks takes about as long.
  */
 const MAX_DISK_LAG_ELECTION_TIMEOUTS = 2;
 /**
@@ -234,7 +236,8 @@ export class Loop {
       const ready = this.#raft.ready();
       this.#currentReady = ready;
       // Read the role once per cycle, because it decides whether messages are sent before or after
-      // the write. Otherwise, a role change during the write could send them twice or not at all.
+      // the write. If the role were read again after the write, a role change could cause the
+      // messages to be sent twice or not at all.
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#appliedCount = 0;

@@ -1,7 +1,7 @@
 // Generates 64-bit proposal IDs, as in etcd (pkg/idutil). From high to low, an ID consists of 16
 // bits of the member ID, 40 bits of the startup time in milliseconds, and 8 bits of counter. This
 // keeps IDs unique across members and restarts. The lower 48 bits are stored as one increasing
-// number, so the counter overflows into the time. The upper 16 bits never change.
+// number, so the counter carries into the timestamp bits. The upper 16 bits never change.
 
 const MILLISECOND_BITS = 40;
 const COUNTER_SIZE = 256;

@@ -33,6 +33,7 @@ export class Timeouts {
   /** Returns the error for a request that began at `sinceMs`. */
   reason(sinceMs: number): RpcError {
     const { raft, memberId, options } = this.#deps;
+    // Assume that the previous leader failed two election timeouts before this member won.
     const lostMs = this.#electedMs - 2 * options.electionMs;
     if (sinceMs > lostMs && sinceMs < this.#electedMs) return Errors.TimeoutDueToLeaderFail;
     const { lead } = raft;

@@ -153,9 +153,9 @@ export class IndexCheckpointer {
   }
 
   /**
-   * Reports whether a compaction may delete records, which is the case if no checkpoint depends on
-   * them. Otherwise this starts a new checkpoint, and the caller must retry. An urgent compaction
-   * discards the checkpoint instead of waiting.
+   * Reports whether a compaction may delete records. If a checkpoint depends on them, this returns
+   * false and starts a new checkpoint, and the caller must retry. An urgent compaction discards the
+   * checkpoint instead of waiting.
    */
   mayDelete({ revision, isScanned }: CompactionJob, isUrgent: boolean): boolean {
     const { backend } = this.#deps;

@@ -8,8 +8,8 @@
 // The file is synced every few megabytes, because syncing a gigabyte in one go would stall all
 // other disk writes.
 //
-// The member also fetches the leader's checkpoint, a saved copy of the key index, so that it need
-// not rebuild the index by reading every record.
+// The member also fetches the leader's checkpoint. That is a saved copy of the key index, so the
+// member need not rebuild the index by reading every record.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";

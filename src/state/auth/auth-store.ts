@@ -375,7 +375,7 @@ const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
 /**
  * Returns the bcrypt hash that the proposing member put in the request, or undefined if it is not
  * valid base64. Before 3.5, etcd wrote the plaintext password to the raft log, and each member
- * hashed it with its own salt. We ignore such a password, so the user has to set a new one.
+ * hashed it with its own salt. We ignore plaintext passwords, so the user has to set a new one.
  */
 function decodePasswordHash(request: { readonly hashedPassword: string }): Uint8Array | undefined {
   const text = request.hashedPassword.replace(/[\r\n]/g, "");

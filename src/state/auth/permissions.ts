@@ -34,7 +34,7 @@ export class PermissionChecker {
   #generation = -1;
   readonly #leasePermissions: LeasePermissions;
 
-  /** `keyOf` returns the key in a slot, which is the key's integer ID in the key index. */
+  /** `keyOf` returns the key in a slot. A slot is the key's integer ID in the key index. */
   constructor(authStore: AuthStore, keyOf: (slot: number) => string) {
     this.#authStore = authStore;
     this.#leasePermissions = new LeasePermissions(authStore, (user, slot) =>
@@ -137,8 +137,8 @@ export function coversKeys(
 // requires this permission to revoke a lease, to attach a key to it, and to renew it.
 //
 // A lease may have a million keys, and every put with the lease needs this check. The result is
-// therefore cached per user, and only keys attached since the last check are examined. If there are
-// many such keys, the decision is deferred:
+// therefore cached per user, and only keys attached since the last check are examined. If many keys
+// have been attached since then, the decision is deferred:
 //
 //   check() ─► null             allowed
 //           ─► RpcError         rejected

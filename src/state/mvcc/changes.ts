@@ -2,8 +2,8 @@
 // the store, not copied.
 
 /**
- * `clear` empties `buffers` only if the transaction had more changes than this. Otherwise the stale
- * references stay in the array until later transactions overwrite them.
+ * `clear` empties `buffers` only if the transaction had more changes than this. After a smaller
+ * transaction, the stale references stay in the array until later transactions overwrite them.
  */
 const MAX_STALE_REFS = 64;
 

@@ -8,16 +8,16 @@
 //   restore   replays each record as a put or a delete
 //
 // The counters are in a `PrefixTree`, which has one node per "directory" (a key prefix that ends
-// with a slash). For each slot (a key's integer ID in the in-memory key index), we cache the size
-// of the key's newest record and the node that counts the key, so a put costs only a few additions.
-// The tree is walked only for a new key, or when compacting a record whose key is no longer in the
-// index.
+// with a slash). A slot is a key's integer ID in the in-memory key index. For each slot, we cache
+// the size of the key's newest record and the node that counts the key, so a put costs only a few
+// additions. The tree is walked only for a new key, or when compacting a record whose key is no
+// longer in the index.
 //
 // A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
 // Page overhead is not included. `valueBytes` always means the size of the encoded KeyValue.
 //
-// An index checkpoint is a file with a copy of the key index and of this accounting data. It saves
-// reading every record at startup.
+// An index checkpoint is a file with a copy of the key index and of this accounting data. With it,
+// startup does not have to read every record.
 
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
 import {
@@ -92,8 +92,8 @@ export class SpaceUsage {
   }
 
   /**
-   * Records a put. `lease` is 0n for none. `keyOf` is used to get the key only if the put creates
-   * the key with a lease.
+   * Records a put. `lease` is 0n for none. The key itself is looked up only if the put creates it
+   * with a lease.
    */
   put(
     slot: number,
@@ -188,11 +188,10 @@ export class SpaceUsage {
   }
 
   /**
-   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`, the
-   * result of `recordTotals`, was captured at the start of the checkpoint, whereas the keys were
-   * copied later. The caller must therefore call `countReplayedRecord` for each record that was
-   * written after `totals`, the result of `recordTotals`, was captured and that the checkpointed
-   * keys already include.
+   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
+   * comes from `recordTotals` and was captured when the checkpoint began. The keys were copied
+   * later, so they may include records that `totals` does not. The caller must pass each of those
+   * records to `countReplayedRecord`.
    */
   finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
     this.tree.load(tree);

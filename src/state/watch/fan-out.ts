@@ -67,8 +67,8 @@ export class FanOut {
   }
 
   /**
-   * Adds the event to the pending events of each group that wants it, and returns true if there is
-   * such a group. `previousCache` speeds up prev_kv lookups.
+   * Adds the event to the pending events of each group that wants it, and returns true if any group
+   * does. `previousCache` speeds up prev_kv lookups.
    */
   offer(
     revision: number,

@@ -209,8 +209,8 @@ export class WatchableStore {
   }
 
   /**
-   * Calls `listener`, an in-process subscriber such as the Lock service, for each future event on a
-   * key in [from, to), or on the single key `from` if `to` equals it. Returns an unsubscribe
+   * Subscribes in-process code, such as the Lock service. Calls `listener` for each future event on
+   * a key in [from, to), or on the single key `from` if `to` equals it. Returns an unsubscribe
    * function.
    */
   listen(from: string, to: string | undefined, listener: KeyListener): () => void {

@@ -59,7 +59,7 @@ export class Watcher {
   /** True when the watcher has received events since its last progress notification was due. */
   hasRecentEvents = false;
   /**
-   * True if the stream became blocked while this watcher was being sent a slice, which is a batch
+   * True if the stream became blocked while this watcher was being sent a slice. A slice is a batch
    * of past revisions (see catch-up.ts). The watcher missed the rest of the slice, so
    * `nextRevision` must not advance to its end.
    */

@@ -106,8 +106,8 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
       done(null);
       return;
     }
-    // Run the cleanup through `runInOrder`, which catches exceptions, because the cleanup can throw
-    // too after a simulated power loss.
+    // The cleanup can throw too after a simulated power loss. Run it through `runInOrder`, which
+    // catches exceptions.
     const removeAll: Step = (next) => {
       const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
       for (const leftover of [paths.member, ...log]) disk.remove(leftover);

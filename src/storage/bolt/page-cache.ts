@@ -1,6 +1,6 @@
 // A FIFO cache of parsed pages.
 //
-// Pages are stored in slabs, which are buffers that hold several pages. A slab is filled once and
+// Pages are stored in slabs. A slab is a buffer that holds several pages. A slab is filled once and
 // never overwritten, so a view into it stays valid for as long as it is referenced, and eviction
 // only drops our reference. Most repeated reads are for branch pages and recent keys, so branch
 // pages have their own FIFO queue, where leaves cannot displace them.
@@ -108,8 +108,8 @@ export class PageCache {
   }
 
   /**
-   * Runs `read`, which is aborted by an exception if it needs a page that is not in memory. In that
-   * case, the page is fetched from disk in the background and the result is false.
+   * Runs `read`. An exception aborts it if it needs a page that is not in memory. In that case, the
+   * page is fetched from disk in the background and the result is false.
    */
   attempt(read: () => void): boolean {
     if (this.source.attempt !== undefined) return this.source.attempt(read);

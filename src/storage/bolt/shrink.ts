@@ -59,8 +59,8 @@ export class Shrinker {
   }
 
   /**
-   * Relocates about `maxWork` nodes. Must be the last change in the transaction. The yielded number
-   * reports work done, and is always 0 here because this work is already counted in `tx.work`.
+   * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields to let the
+   * caller pause. It always yields 0, because the work done is counted in `tx.work`.
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
     while (!tx.spillLeaves(STEP_WORK)) yield 0;
@@ -98,6 +98,7 @@ export class Shrinker {
       return undefined;
     }
     let region: Span | null = null;
+    // `to` is finite only for a sweep that evacuates a region.
     if (last !== undefined && last.to === Infinity) {
       const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
       const hasFewerStuckPages =
@@ -112,6 +113,8 @@ export class Shrinker {
     freelist.contiguousBelow = from;
     const names = this.#db.view.bucketNames();
     const start = { names, bucket: 0, key: null, stuckPages: 0, largestStuck: 0, pageCount };
+    // A sweep moves the nodes in pages [from, to). A normal sweep moves them only toward the start
+    // of the file. An evacuation may move them to any free run.
     if (region === null) return { ...start, from, to: Infinity, below: 0 };
     return { ...start, from: region.start, to: region.start + region.count, below: Infinity };
   }

@@ -44,7 +44,10 @@ export class Tx implements TreeStore {
   readonly pageSize: number;
   readonly output: PageOutput;
   readonly memory: TxMemory;
-  /** The number of nodes read or written so far. Used to bound the length of a step. */
+  /**
+   * The number of nodes read or written so far. Callers use it to limit how much they do before
+   * yielding to the event loop.
+   */
   work = 0;
   /** The root bucket's sequence number in the new state. */
   sequence: number;

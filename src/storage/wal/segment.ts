@@ -1,4 +1,4 @@
-// The WAL is split into files called segments, which are named `<sequence>-<first index>.wal`, each
+// The WAL is split into files called segments. They are named `<sequence>-<first index>.wal`, each
 // as 16 hexadecimal digits. Sequence numbers in a directory are contiguous, because segments are
 // purged oldest first.
 

@@ -47,7 +47,7 @@ interface Frame {
   field: FieldDescriptor | undefined;
   /** True inside the brackets of a repeated field. */
   isInList: boolean;
-  /** Set while a list of numbers is open, which is written as one packed protobuf field. */
+  /** Set while a list of numbers is open. The list is written as one packed protobuf field. */
   packed: Nesting | undefined;
   /** Offset of the list in the output. */
   listOffset: number;

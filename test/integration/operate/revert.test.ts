@@ -261,7 +261,7 @@ test("revert reads compacted history from the backups that the member reports", 
   const { out } = await run(`--to-revision=${target}`);
   assert.ok(out.includes(`read from the backups in ${location}.`), out);
   assert.equal(Buffer.from((await kv.range({ key })).kvs[0]!.value).toString(), "old");
-  // --backup-dir bypasses the live history, which still has this revision.
+  // --backup-dir reads the backups, although the cluster still has this revision.
   const forced = await run(`--to-revision=${revision} --backup-dir=${location}`);
   assert.match(forced.out, /read from the backups.*1 deleted/s);
 });

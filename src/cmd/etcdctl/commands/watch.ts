@@ -287,8 +287,8 @@ interface ProgramResult {
 
 /**
  * Runs a command and resolves when it exits. It gets an empty standard input and inherits our
- * output streams. The event loop keeps running meanwhile, so that `etcdctl lock`, which also uses
- * this function, keeps renewing its lease.
+ * output streams. The event loop keeps running meanwhile, because `etcdctl lock` also uses this
+ * function and must keep renewing its lease.
  */
 export function runProgram(
   words: readonly string[],

@@ -36,7 +36,7 @@ export interface CtlDeps {
   readonly sleep: (ms: number) => Promise<void>;
   /**
    * Resolves on SIGINT or SIGTERM. A command that wants to clean up must call this before its first
-   * `await`. Otherwise the signal kills the process.
+   * `await`. If it calls later, an early signal kills the process.
    */
   readonly interrupted: () => Promise<void>;
   /** Called once the command has reached its first `await`. */
@@ -129,7 +129,7 @@ export class CtlSession {
 
   /**
    * Called before the process exits. Closes the connections only with `--debug`, so that the log
-   * shows the shutdown. Otherwise it is faster to leave them to the operating system.
+   * shows the shutdown. Without `--debug`, it saves time by leaving them to the operating system.
    */
   end(): void {
     if (!this.globals.debug.value) return;

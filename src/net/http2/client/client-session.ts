@@ -41,8 +41,8 @@ const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 
 /**
- * A connection counts as exhausted, which means that new streams need a new connection, if no
- * response arrives within this timeout after a request was queued behind the server's concurrent
+ * New streams avoid an exhausted connection and need a new one. A connection counts as exhausted if
+ * no response arrives within this timeout after a request was queued behind the server's concurrent
  * stream limit or got REFUSED_STREAM. Waiting longer may not help, because long-lived streams may
  * never end. This is shorter than the timeout of a health check.
  */

@@ -76,8 +76,9 @@ export const quotaRemove: CommandBody<CtlSession> = {
 };
 
 /**
- * Asks for confirmation if the prefix already exceeds the quota. Otherwise a forgotten unit, as in
- * `quota set /registry/ 200` (200 bytes), would immediately block an application's writes.
+ * Asks for confirmation if the prefix already exceeds the quota. Without this check, a forgotten
+ * unit, as in `quota set /registry/ 200` (200 bytes), would immediately block an application's
+ * writes.
  */
 async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promise<void> {
   const prefix = latin1Bytes(quota.prefix);

@@ -33,11 +33,11 @@ export interface Keyspace {
 
 export interface TargetRequest {
   readonly point: RestoreTarget;
-  /** If not empty, the keys are read from this location even if the live history has them. */
+  /** If not empty, the keys are read from this location even if the cluster still has them. */
   readonly backupDir: string;
   /**
-   * The ID of the cluster history to read from the backups (a restore starts a new history). If
-   * empty, the ID that the members report is used.
+   * The ID of the timeline to read from the backups. Each restore starts a new timeline. If empty,
+   * the ID that the members report is used.
    */
   readonly timeline: string;
   readonly identityFiles: readonly string[];
@@ -88,7 +88,7 @@ export async function withTarget(
   }
 }
 
-/** Returns the target in the live history, or the reason why the history does not have it. */
+/** Returns a target that reads from the cluster, or the reason why the cluster cannot serve it. */
 async function liveTarget(
   session: CtlSession,
   keyspace: Keyspace,

@@ -137,9 +137,9 @@ async function planAndApply(
 }
 
 /**
- * Returns a reader for the keys under `prefix`, and records the current revision as `baseRevision`,
- * which the plan compares with the target. Reads are streamed, which bounds the memory of client
- * and member.
+ * Returns a reader for the keys under `prefix`, and records the current revision as `baseRevision`.
+ * The plan compares that revision with the target. Reads are streamed, which bounds the memory of
+ * client and member.
  */
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
   const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
