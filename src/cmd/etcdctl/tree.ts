@@ -462,7 +462,7 @@ const quota: readonly Command<CtlSession>[] = [
 const throttle: readonly Command<CtlSession>[] = [
   {
     name: "add",
-    arguments: "<selector>... (--rate <writes per second> | --block)",
+    arguments: "<condition>... (--rate <writes per second> | --block)",
     short: "Limits or blocks a client's writes on all members",
     load: async () => (await import("./commands/admin/throttle.ts")).throttleAdd,
   },
@@ -473,7 +473,7 @@ const throttle: readonly Command<CtlSession>[] = [
   },
   {
     name: "remove",
-    arguments: "<selector>...",
+    arguments: "<condition>...",
     short: "Removes a throttle before it expires",
     load: async () => (await import("./commands/admin/throttle.ts")).throttleRemove,
   },

@@ -49,7 +49,7 @@ function defineArchiveFlags(flags: FlagSet) {
   const timeline = flags.string(
     "timeline",
     "",
-    'ID of the cluster history to read, from the TIMELINE column of "backup list"',
+    'ID of the timeline to read, from the TIMELINE column of "backup list"',
   );
   const tempDir = flags.string(
     "temp-dir",
@@ -125,7 +125,8 @@ function rangesView(timelines: readonly Timeline[]): View {
 export const listCommand: CommandBody<UtlSession> = {
   long: `Lists the revisions and times that can be restored. It reads only file names, so it needs no
 decryption key; "backup verify" checks the content. MEMBERS counts the members whose files are at
-this location. A row without an end time can be restored only by revision.
+this location. Each row is a range of restorable revisions. If a row shows no end time, restore it
+with --to-revision, because --to-time cannot select it.
 
 A timeline is one history of a cluster. Every restore and every --force-new-cluster starts a new
 timeline, because revision numbers may repeat afterwards.

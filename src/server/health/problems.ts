@@ -209,7 +209,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
       memberId: id,
       summary: `${name} appears to have data from before the last restore`,
       details: [
-        `${reporter} rejects ${name}, because the old data could overwrite newer writes.`,
+        `${reporter} rejects peer connections from ${name}, because the old data could overwrite newer writes.`,
         `${name} can still serve stale serializable reads. Stop it, then replace it.`,
       ],
       runbook: "member-down",
@@ -347,7 +347,8 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       memberId: member.id,
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
-        "The member rejects client requests and cannot become the leader, but it still votes.",
+        "The member rejects client requests. It still votes and stores log entries.",
+        "It cannot become the leader, so this status counts it as a failed member.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",

@@ -353,7 +353,7 @@ export class Loop {
     this.#applyDurable(ready);
     assert(
       this.#appliedCount === ready.committed.length,
-      "committed entries are not durable on this member: durable up to, last committed",
+      "committed entries are not durable on this member (durable index, last committed index)",
       this.#durableIndex,
       ready.committed.at(-1)?.index,
     );

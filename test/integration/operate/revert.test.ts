@@ -94,7 +94,7 @@ test("revert shows its plan, needs confirmation, and is idempotent", async () =>
   const args = `/a/ --to-revision=${revision}`;
   assert.equal(
     (await revert(`${args} --dry-run --yes`)).out,
-    String.raw`Reverting the keys under "/a/" from revision ${base} to revision ${revision}, read from the live history.
+    String.raw`Reverting the keys under "/a/" from revision ${base} to revision ${revision}, read from the cluster.
 
 Restore 2 keys deleted since then:
   "/a/empty"

@@ -45,7 +45,7 @@ export interface TargetRequest {
 
 export interface RevertTarget {
   readonly revision: number;
-  /** Tells the user where the old keys come from, such as "the live history". */
+  /** Tells the user where the old keys come from, such as "the cluster". */
   readonly source: string;
   /** Explains how well the revision matches the requested time, if it may not be exact. */
   readonly precision?: string;
@@ -107,7 +107,7 @@ async function liveTarget(
     if (!isError(error, Errors.Compacted)) throw error;
     return { unavailable: `revision ${revision} has been compacted` };
   }
-  const target = { revision, source: "the live history", read: () => keyspace.read(revision) };
+  const target = { revision, source: "the cluster", read: () => keyspace.read(revision) };
   if (samples === undefined) return target;
   const precision = `The requested time is ${isoTime(samples.unixMs)}. ${precisionText(samples)}`;
   return { ...target, precision };

@@ -226,9 +226,9 @@ If another client changes a key after the plan was made, the key keeps that clie
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
 again. If the lease no longer exists, the key is skipped.
 
-The old values come from the cluster's live history, which is the revisions that have not been
-compacted. Older values come from continuous backup (--backup-continuous). The command gets the
-backup location from the members.
+The old values come from the cluster. If the target revision has been compacted, they come from
+continuous backup (--backup-continuous) instead. The command gets the backup location from the
+members.
 
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,
@@ -266,7 +266,7 @@ It requires permission to read and write the prefix.`,
     const timeline = flags.string(
       "timeline",
       "",
-      'ID of the cluster history to read from --backup-dir, as shown by "etcdutl backup list" (default: the current history)',
+      'ID of the timeline to read from --backup-dir, as shown by "etcdutl backup list" (default: the current timeline)',
     );
     const identityFiles = flags.strings(
       "age-identity",

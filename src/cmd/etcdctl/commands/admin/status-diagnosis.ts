@@ -322,7 +322,7 @@ function refineNoQuorum(
   if (votersWithoutReport.length < voters.length / 2) {
     return {
       ...problem,
-      summary: "quorum is lost: a majority is running, but its members cannot reach each other",
+      summary: "quorum is lost: enough members are running, but they cannot reach each other",
       details: [
         ...problem.details,
         "Repair the network between the members. Do not force a recovery.",
@@ -345,7 +345,7 @@ function refineNoQuorum(
   const names = votersWithoutReport.map(displayName);
   return {
     ...problem,
-    summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")} either`,
+    summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")}`,
     details: [
       ...problem.details,
       `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you force a recovery.`,

@@ -101,8 +101,8 @@ export const statusCommand: CommandBody<CtlSession> = {
   long: `Checks the health of the cluster. Queries every endpoint, compares their reports, and lists each
 problem with the evidence, commands to run, and a runbook. It also works without a quorum.
 
-One member cannot distinguish a network partition from failed peers, or detect a split brain. Pass all
-members in --endpoints, or use --cluster.
+A single member's report cannot distinguish a network partition from failed peers, or reveal a split
+brain. Pass all members in --endpoints, or use --cluster.
 
 Exit codes:
   0  HEALTHY

@@ -22,8 +22,8 @@ import { warnIfNotEnforced } from "./maintenance.ts";
 
 const NS_PER_MS = 1e6;
 
-const SELECTOR_HELP = `A selector is user=NAME, cn=CERTIFICATE-NAME, address=IP or agent=USER-AGENT, with the value that
-"etcdctl writers" shows. If you give several selectors, a client must match all of them.`;
+const SELECTOR_HELP = `A selector is one or more conditions: user=NAME, cn=CERTIFICATE-NAME, address=IP or
+agent=USER-AGENT. Use the values that "etcdctl writers" shows. A client must match all conditions.`;
 
 /** Parses arguments such as `user=shop address=10.0.0.7`. @throws Exit */
 function parseSelector(args: readonly string[]): ClientSelector {
