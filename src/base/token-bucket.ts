@@ -2,7 +2,7 @@
 export class TokenBucket {
   readonly #ratePerSecond: number;
   #tokens: number;
-  #refilledMs: number;
+  #refilledAtMs: number;
 
   /**
    * `nowMs` is a monotonic time here and in all methods. With a rate of 0, the bucket stays empty.
@@ -10,7 +10,7 @@ export class TokenBucket {
   constructor(ratePerSecond: number, nowMs: number) {
     this.#ratePerSecond = ratePerSecond;
     this.#tokens = ratePerSecond;
-    this.#refilledMs = nowMs;
+    this.#refilledAtMs = nowMs;
   }
 
   hasToken(nowMs: number): boolean {
@@ -27,9 +27,9 @@ export class TokenBucket {
   }
 
   #refill(nowMs: number): number {
-    const added = ((nowMs - this.#refilledMs) / 1000) * this.#ratePerSecond;
+    const added = ((nowMs - this.#refilledAtMs) / 1000) * this.#ratePerSecond;
     this.#tokens = Math.min(this.#ratePerSecond, this.#tokens + added);
-    this.#refilledMs = nowMs;
+    this.#refilledAtMs = nowMs;
     return this.#tokens;
   }
 }

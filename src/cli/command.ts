@@ -96,7 +96,7 @@ function takesNextWord(word: string, flags: FlagSet): boolean {
     flag = flags.lookupShort(word[1]!);
   }
   // An unknown flag is assumed to take a value.
-  return flag === undefined || flag.implied === "";
+  return flag === undefined || flag.valueIfOmitted === "";
 }
 
 /** Returns the index of the first word that is neither a flag nor a flag's value, or -1. */

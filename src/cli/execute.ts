@@ -169,7 +169,7 @@ function flagLines(flags: readonly Flag<unknown>[], typed: string): string {
 function awaitsValue(word: string | undefined, flags: readonly Flag<unknown>[]): boolean {
   if (word === undefined || !word.startsWith("-") || word.includes("=")) return false;
   const flag = flags.find((entry) => word === `--${entry.name}` || word === `-${entry.short}`);
-  return flag !== undefined && flag.implied === "";
+  return flag !== undefined && flag.valueIfOmitted === "";
 }
 
 export async function complete<Context>(

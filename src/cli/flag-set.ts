@@ -39,7 +39,7 @@ export interface Flag<Value> {
   /** The default value shown in the help; "" if it is the type's zero value. */
   readonly defaultText: string;
   /** The value implied by a bare flag ("true" for booleans); "" if an argument is required. */
-  readonly implied: string;
+  readonly valueIfOmitted: string;
   value: Value;
   /** True if set on the command line or by the environment. */
   changed: boolean;
@@ -51,7 +51,7 @@ export interface Flag<Value> {
 
 interface FlagType<Value> {
   readonly typeName: string;
-  readonly implied: string;
+  readonly valueIfOmitted: string;
   readonly isZero: (value: Value) => boolean;
   readonly parse: (text: string, before: Value, changed: boolean) => Value;
   readonly show: (value: Value) => string;
@@ -60,7 +60,7 @@ interface FlagType<Value> {
 
 const booleans: FlagType<boolean> = {
   typeName: "",
-  implied: "true",
+  valueIfOmitted: "true",
   isZero: (value) => !value,
   parse: parseBool,
   show: String,
@@ -69,7 +69,7 @@ const booleans: FlagType<boolean> = {
 
 const strings: FlagType<string> = {
   typeName: "string",
-  implied: "",
+  valueIfOmitted: "",
   isZero: (value) => value === "",
   parse: (text) => text,
   show: (value) => value,
@@ -92,7 +92,7 @@ function splitList(text: string): string[] {
 
 const lists: FlagType<readonly string[]> = {
   typeName: "strings",
-  implied: "",
+  valueIfOmitted: "",
   isZero: (value) => value.length === 0,
   // The first occurrence of the flag replaces the default. Later occurrences append to the list.
   parse: (text, before, changed) => (changed ? [...before, ...splitList(text)] : splitList(text)),
@@ -102,7 +102,7 @@ const lists: FlagType<readonly string[]> = {
 
 const integers: FlagType<bigint> = {
   typeName: "int",
-  implied: "",
+  valueIfOmitted: "",
   isZero: (value) => value === 0n,
   parse: (text) => parseInt64(text, 0),
   show: String,
@@ -118,7 +118,7 @@ const unsigned: FlagType<bigint> = {
 /** Durations in nanoseconds. */
 const durations: FlagType<number> = {
   typeName: "duration",
-  implied: "",
+  valueIfOmitted: "",
   isZero: (value) => value === 0,
   parse: parseDuration,
   show: formatDuration,
@@ -155,7 +155,7 @@ export class FlagSet {
       get defaultText() {
         return kind.isZero(value) ? "" : kind.showDefault(value);
       },
-      implied: kind.implied,
+      valueIfOmitted: kind.valueIfOmitted,
       value,
       changed: false,
       set(text) {
@@ -248,7 +248,7 @@ export class FlagSet {
     const flag = this.#flags.get(name);
     if (flag === undefined) throw new FlagError(`unknown flag: --${name}`);
     if (equals >= 0) assign(flag, word.slice(equals + 1));
-    else if (flag.implied !== "") assign(flag, flag.implied);
+    else if (flag.valueIfOmitted !== "") assign(flag, flag.valueIfOmitted);
     else {
       const value = rest.shift();
       if (value === undefined) throw new FlagError(`flag needs an argument: --${name}`);
@@ -257,18 +257,20 @@ export class FlagSet {
   }
 
   #parseShorts(letters: string, rest: string[]): void {
-    for (let left = letters; left !== ""; ) {
-      const letter = String.fromCodePoint(left.codePointAt(0)!);
-      const after = left.slice(letter.length);
+    for (let remainingLetters = letters; remainingLetters !== ""; ) {
+      const letter = String.fromCodePoint(remainingLetters.codePointAt(0)!);
+      const after = remainingLetters.slice(letter.length);
       const flag = this.#shorts.get(letter);
       if (flag === undefined) {
-        throw new FlagError(`unknown shorthand flag: ${quoteCharacter(letter)} in -${left}`);
+        throw new FlagError(
+          `unknown shorthand flag: ${quoteCharacter(letter)} in -${remainingLetters}`,
+        );
       }
-      left = "";
+      remainingLetters = "";
       if (after.length > 1 && after[0] === "=") assign(flag, after.slice(1));
-      else if (flag.implied !== "") {
-        assign(flag, flag.implied);
-        left = after;
+      else if (flag.valueIfOmitted !== "") {
+        assign(flag, flag.valueIfOmitted);
+        remainingLetters = after;
       } else if (after !== "") assign(flag, after);
       else {
         const value = rest.shift();

@@ -15,10 +15,10 @@ class Harness {
   });
 
   begin(name: string, steps: number): void {
-    let left = steps;
+    let remaining = steps;
     const step = (): boolean => {
       this.nowMs += STEP_MS;
-      return --left === 0;
+      return --remaining === 0;
     };
     this.queue.run({ step }, { operation: name, peer: null }, () => void this.ended.push(name));
   }

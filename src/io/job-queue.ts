@@ -153,7 +153,7 @@ export class JobQueue {
 
   #runSlice(job: Job, label: JobLabel, done: () => void, untilMs: number): void {
     stallMeter.label(label.operation, label.peer);
-    for (let left = SLICE_STEPS; left > 0; left--) {
+    for (let remaining = SLICE_STEPS; remaining > 0; remaining--) {
       if (job.step()) {
         done();
         return;
@@ -174,9 +174,9 @@ export class JobQueue {
     const untilMs = nowMs + this.sliceMs;
     if (this.#shortSliceRuns > 0) this.#shortSliceRuns--;
     // Slices that are requeued during this run wait for the next one.
-    let left = this.#waiting.length;
+    let remaining = this.#waiting.length;
     try {
-      while (left-- > 0 && nowMs < untilMs) {
+      while (remaining-- > 0 && nowMs < untilMs) {
         this.#waiting.shift()(untilMs);
         nowMs = this.#clock.monotonicMs();
       }

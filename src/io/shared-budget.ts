@@ -85,7 +85,7 @@ export class SharedBudget {
   evictionCount = 0;
   /** Called with the highest-scoring network when eviction is needed. */
   onFull: (network: string) => void = () => {};
-  #reportedMs = Number.NEGATIVE_INFINITY;
+  #reportedAtMs = Number.NEGATIVE_INFINITY;
   readonly #clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
   /** Accounts with a nonzero balance. */
   readonly #accounts = new Set<MemoryAccount>();
@@ -154,8 +154,8 @@ export class SharedBudget {
       if (networkScore.sum > highestSum) worstNetwork = account.network;
       highestSum = Math.max(highestSum, networkScore.sum);
     }
-    if (nowMs - this.#reportedMs >= MIN_REPORT_INTERVAL_MS) {
-      this.#reportedMs = nowMs;
+    if (nowMs - this.#reportedAtMs >= MIN_REPORT_INTERVAL_MS) {
+      this.#reportedAtMs = nowMs;
       this.onFull(worstNetwork);
     }
     // Evict many accounts in one pass: in each network with at least half the top total score,

@@ -58,7 +58,7 @@ export class StallMeter {
   #longestOperation = "";
   #longestPeer: Peer | null = null;
   #longest = NO_STALL;
-  #reportedMs = Number.NEGATIVE_INFINITY;
+  #reportedAtMs = Number.NEGATIVE_INFINITY;
   #windowStartMs = 0;
   #windowMaxMs = 0;
   #previousWindowMaxMs = 0;
@@ -126,8 +126,9 @@ export class StallMeter {
     this.#rotateWindow(nowMs);
     if (tookMs > this.#windowMaxMs) this.#windowMaxMs = tookMs;
     if (tookMs > this.#longest.tookMs) this.#longest = this.#stall(tookMs);
-    if (tookMs < MIN_REPORTED_STEP_MS || nowMs - this.#reportedMs < MIN_REPORT_INTERVAL_MS) return;
-    this.#reportedMs = nowMs;
+    if (tookMs < MIN_REPORTED_STEP_MS || nowMs - this.#reportedAtMs < MIN_REPORT_INTERVAL_MS)
+      return;
+    this.#reportedAtMs = nowMs;
     this.onStall?.(this.#stall(tookMs));
   }
 
@@ -142,9 +143,9 @@ export class StallMeter {
   }
 
   #rotateWindow(nowMs: number): void {
-    const sinceMs = nowMs - this.#windowStartMs;
-    if (sinceMs < WINDOW_MS) return;
-    this.#previousWindowMaxMs = sinceMs < 2 * WINDOW_MS ? this.#windowMaxMs : 0;
+    const windowElapsedMs = nowMs - this.#windowStartMs;
+    if (windowElapsedMs < WINDOW_MS) return;
+    this.#previousWindowMaxMs = windowElapsedMs < 2 * WINDOW_MS ? this.#windowMaxMs : 0;
     this.#windowMaxMs = 0;
     this.#windowStartMs = nowMs;
   }

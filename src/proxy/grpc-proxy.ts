@@ -274,7 +274,11 @@ export class GrpcProxy {
   /** Retries a read until its revision is at least the highest that any client has seen. */
   async #readMonotonically(forward: () => Promise<Uint8Array>): Promise<Uint8Array> {
     const seen = this.#revision;
-    for (let left = ORDERED_ATTEMPTS * this.#upstream.endpoints.length; left > 0; left--) {
+    for (
+      let remaining = ORDERED_ATTEMPTS * this.#upstream.endpoints.length;
+      remaining > 0;
+      remaining--
+    ) {
       const result = await forward();
       const { revision } = decodeRangeResponse(result).header!;
       this.#revision = Math.max(this.#revision, revision);

@@ -75,7 +75,7 @@ export class Leasing {
   #session: Session | undefined;
   readonly #cache = new Map<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
-  readonly #revokedMs = new Map<string, number>();
+  readonly #revokedAtMs = new Map<string, number>();
   readonly #writes = new Set<readonly WriteRange[]>();
   #onChange: () => void = () => {};
   #changed: Promise<void> = Promise.resolve();
@@ -185,9 +185,9 @@ export class Leasing {
   }
 
   #canCache(name: string): boolean {
-    const revokedMs = this.#revokedMs.get(name) ?? Number.NEGATIVE_INFINITY;
-    if (this.#upstream.clock.monotonicMs() - revokedMs < REVOKE_BACKOFF_MS) return false;
-    this.#revokedMs.delete(name);
+    const revokedAtMs = this.#revokedAtMs.get(name) ?? Number.NEGATIVE_INFINITY;
+    if (this.#upstream.clock.monotonicMs() - revokedAtMs < REVOKE_BACKOFF_MS) return false;
+    this.#revokedAtMs.delete(name);
     return this.#cache.size < MAX_CACHED_KEYS;
   }
 
@@ -305,7 +305,7 @@ export class Leasing {
         const isRevoked = utf8(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
         if (isRevoked || type === EventType.DELETE) this.#cache.delete(name);
         if (!isRevoked) continue;
-        this.#revokedMs.set(name, this.#upstream.clock.monotonicMs());
+        this.#revokedAtMs.set(name, this.#upstream.clock.monotonicMs());
         await this.#release(kv!);
       }
       const onChange = this.#onChange;

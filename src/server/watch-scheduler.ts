@@ -68,7 +68,7 @@ export class WatchScheduler {
   #isStopped = false;
   #previousAppliedIndex = 0;
   #pauseFactor = MAX_PAUSE_FACTOR;
-  #lagCheckedMs = 0;
+  #lagCheckedAtMs = 0;
   #previousLag = 0;
 
   constructor(deps: {
@@ -215,8 +215,8 @@ export class WatchScheduler {
   /** Halves the pauses while the lag grows, and doubles them when it shrinks. */
   #adjustPause(): void {
     const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#lagCheckedMs < LAG_CHECK_MS) return;
-    this.#lagCheckedMs = nowMs;
+    if (nowMs - this.#lagCheckedAtMs < LAG_CHECK_MS) return;
+    this.#lagCheckedAtMs = nowMs;
     const lag = this.#store.lag().maxRevisions;
     const factor = lag > this.#previousLag ? this.#pauseFactor / 2 : this.#pauseFactor * 2;
     this.#pauseFactor = Math.min(MAX_PAUSE_FACTOR, Math.max(MIN_PAUSE_FACTOR, factor));

@@ -591,8 +591,8 @@ export class CommitJob {
 
   #afterWrites(): void {
     if (this.#commit === undefined || this.#writesInFlight > 0) return;
-    const left = this.#runs.length - this.#nextRun;
-    assert(left === 0, "commit finished with unwritten runs", left);
+    const remaining = this.#runs.length - this.#nextRun;
+    assert(remaining === 0, "commit finished with unwritten runs", remaining);
     const { metaPage, metaPosition } = this.#commit;
     const { file } = this.#options.store;
     this.#sync(() => {

@@ -134,13 +134,13 @@ export class Prefetcher implements PageSource {
         fetches.set(next.position, Math.max(next.lengthBytes, fetches.get(next.position) ?? 0));
       }
     }
-    let left = fetches.size;
-    this.#isFetching = left > 0;
+    let remaining = fetches.size;
+    this.#isFetching = remaining > 0;
     if (this.#fetched.size > MAX_RECENT_FETCHES) this.#fetched.clear();
     for (const [position, lengthBytes] of fetches) {
       this.#prefetch(position, lengthBytes, () => {
         this.#fetched.set(position, lengthBytes);
-        if (--left > 0) return;
+        if (--remaining > 0) return;
         this.#startFetches();
         for (const task of tasksAfterFetch) task();
       });

@@ -257,8 +257,8 @@ function sendList<Item extends { readonly length: number }>(
   let next = 0;
   const step = (): boolean => {
     const start = next;
-    for (let left = STEP_BYTES; left > 0 && next < items.length; next++) {
-      left -= ITEM_OVERHEAD_BYTES + items[next]!.length;
+    for (let remainingBudget = STEP_BYTES; remainingBudget > 0 && next < items.length; next++) {
+      remainingBudget -= ITEM_OVERHEAD_BYTES + items[next]!.length;
     }
     const chunk = encode(items.slice(start, next));
     chunks.push(chunk);

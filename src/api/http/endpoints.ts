@@ -196,7 +196,7 @@ class MetricsPage {
     let text = "";
     let page: HttpResponse | undefined;
     const render = (): boolean => {
-      for (let left = METRICS_PER_STEP; left > 0 && page === undefined; left--) {
+      for (let remaining = METRICS_PER_STEP; remaining > 0 && page === undefined; remaining--) {
         const { value, done } = chunks.next();
         if (done === true) page = { status: 200, headers, body: Buffer.from(text) };
         else text += value;

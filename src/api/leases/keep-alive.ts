@@ -109,7 +109,7 @@ export class KeepAliveCall implements StreamHandler {
   complete(renewal: PipelinedRenewal, result: number | RpcError): void {
     if (renewal.result !== undefined) return;
     renewal.result = result;
-    renewal.completedMs = this.member.clock.monotonicMs();
+    renewal.completedAtMs = this.member.clock.monotonicMs();
     this.#inFlight.count--;
     if (renewal === this.#window.first) this.#pump();
   }
@@ -232,11 +232,11 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
   result: number | RpcError | undefined;
   isStarted = false;
-  completedMs = 0;
+  completedAtMs = 0;
   /** The revision for the response header: the store's revision before the renewal. */
   revision = 0;
   readonly #stream: KeepAliveCall;
-  #confirmationRequestedMs = 0;
+  #confirmationRequestedAtMs = 0;
 
   constructor(stream: KeepAliveCall, id: bigint) {
     this.#stream = stream;
@@ -249,7 +249,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
    */
   remainingSeconds(nowMs: number): number {
     if (typeof this.result !== "number") return 0;
-    return Math.max(0, this.result - Math.floor((nowMs - this.completedMs) / 1000));
+    return Math.max(0, this.result - Math.floor((nowMs - this.completedAtMs) / 1000));
   }
 
   /**
@@ -268,7 +268,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
 
   #confirm(): void {
     const { member } = this.#stream;
-    this.#confirmationRequestedMs = member.clock.monotonicMs();
+    this.#confirmationRequestedAtMs = member.clock.monotonicMs();
     if (member.reads.confirm(this)) this.ready();
   }
 
@@ -281,8 +281,8 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     const { member } = this.#stream;
     if (!member.leaseClock.isPrimary) {
       this.#forward(true);
-    } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedMs)) {
-      this.#confirmationRequestedMs = Number.POSITIVE_INFINITY;
+    } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs)) {
+      this.#confirmationRequestedAtMs = Number.POSITIVE_INFINITY;
       member.reads.wait(this);
     } else {
       const rejection = this.#authorize();

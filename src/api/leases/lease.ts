@@ -314,7 +314,7 @@ class LeaseList implements Job {
   }
 
   #collect(): void {
-    for (let left = LEASES_PER_STEP; left > 0; left--) {
+    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
       const lease = this.#count < this.#ids.length ? this.#iterator.next().value : undefined;
       if (lease === undefined) {
         const expiriesMs = this.#expiriesMs;

@@ -344,10 +344,10 @@ class Contender extends QueueCall {
       then(createRevisionOf(member.mvcc, this.key));
       return;
     }
-    const requestedMs = member.clock.monotonicMs();
+    const requestedAtMs = member.clock.monotonicMs();
     const ready = (): void => {
       if (this.isClosed) return;
-      this.#caughtUpMs = requestedMs;
+      this.#caughtUpMs = requestedAtMs;
       this.revision = member.mvcc.currentRevision;
       this.confirm(then);
     };

@@ -31,9 +31,9 @@ for (const readable of [0, 1]) {
     };
     const { records } = mvcc;
     const { scanRecords } = records;
-    let left = readable;
+    let remaining = readable;
     records.scanRecords = (...args) => {
-      if (left-- === 0) throw new Error("read db: input/output error");
+      if (remaining-- === 0) throw new Error("read db: input/output error");
       scanRecords.apply(records, args);
     };
     const other = begin(0);

@@ -311,7 +311,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     const startMs = clock.monotonicMs();
     watch.flush();
     let isDone = false;
-    for (let left = PROGRESS_BATCH_SIZE; left > 0 && !isDone; left--) {
+    for (let remaining = PROGRESS_BATCH_SIZE; remaining > 0 && !isDone; remaining--) {
       const next = watchers.next();
       if (next.done === true) isDone = true;
       else this.#notify(next.value);

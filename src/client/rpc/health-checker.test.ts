@@ -90,7 +90,7 @@ test("an unresponsive connection is replaced immediately, even with a single mem
   const respond = (now: () => Uint8Array) => () => (isHalfOpen ? never : now());
   const only = member(respond(healthy), respond(found));
   const clock = new SkippingClock();
-  only.renew = () => {
+  only.reconnect = () => {
     isHalfOpen = false;
   };
   assert.equal((await connectAt(clock, only).range({ key })).count, 1);
@@ -128,7 +128,7 @@ test("calls recover within two election timeouts when all connections go half-op
     let isHalfOpen = true;
     const respond = (now: () => Uint8Array) => () => (isHalfOpen ? never : now());
     const connection = member(respond(healthy), respond(found));
-    connection.renew = () => {
+    connection.reconnect = () => {
       isHalfOpen = false;
     };
     return connection;

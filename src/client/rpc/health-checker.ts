@@ -210,7 +210,7 @@ export class HealthChecker {
       state.lastHealthyMs = nowMs;
       // After a timeout, `#failOver` reconnects but leaves the old socket open. The member is now
       // responding, so the old socket caused the timeout. Close it.
-      if (route.healthError === UNRESPONSIVE) route.connection.endRenewed?.();
+      if (route.healthError === UNRESPONSIVE) route.connection.closeReplaced?.();
     } else if (route.healthError === undefined) {
       state.unhealthySinceMs = nowMs;
       // The connection may be half-open, in which case reconnecting helps immediately.
@@ -256,7 +256,10 @@ export class HealthChecker {
     ) {
       state.lastReconnectMs = nowMs;
       abortAll(probes, CONTEXT_CANCELED);
-      connection.renew?.(healthError!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
+      connection.reconnect?.(
+        healthError!.message,
+        hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS,
+      );
     }
   }
 }

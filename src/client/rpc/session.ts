@@ -152,15 +152,15 @@ export class Session {
     let exists = true;
     await this.#sleep(this.leftMs / RENEWALS_PER_TTL);
     while (exists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
-      const sentMs = clock.monotonicMs();
+      const sentAtMs = clock.monotonicMs();
       const timeoutMs = Math.min(
-        this.#expiresAtMs - sentMs,
+        this.#expiresAtMs - sentAtMs,
         (this.ttlSeconds * 1000) / TIMEOUTS_PER_TTL,
       );
       try {
         const options = { timeoutMs, signal: this.signal };
         const { ttl } = await this.#service.leaseKeepAliveOnce(this.lease, options);
-        this.#expiresAtMs = sentMs + ttl * 1000;
+        this.#expiresAtMs = sentAtMs + ttl * 1000;
         await this.#sleep((ttl * 1000) / RENEWALS_PER_TTL);
       } catch (error) {
         if (!(error instanceof RpcError)) throw error;

@@ -35,8 +35,8 @@ export class ProgressLine {
     const ratio = total > 0 ? Math.min(1, done / total) : 0;
     const filled = Math.round(ratio * BAR_COLUMNS);
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
-    const left = this.#etaText(nowMs, done, total);
-    const line = `[${bar}] ${(ratio * 100).toFixed(0).padStart(3)}% ${text}${left}`;
+    const eta = this.#etaText(nowMs, done, total);
+    const line = `[${bar}] ${(ratio * 100).toFixed(0).padStart(3)}% ${text}${eta}`;
     this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#width)}`);
     this.#width = line.length;
   }

@@ -537,8 +537,8 @@ function checkAppliedIndex(
     const text = `the applied index is ${appliedIndex}, but the WAL starts at ${log.firstIndex}`;
     report.corrupted(path, `${text}: the database is older than the WAL`, MISMATCH_ADVICE);
   } else {
-    const left = log.lastIndex - appliedIndex;
-    report.ok(`applied index: ${appliedIndex}, ${left} entries behind the WAL`);
+    const unappliedCount = log.lastIndex - appliedIndex;
+    report.ok(`applied index: ${appliedIndex}, ${unappliedCount} entries behind the WAL`);
   }
 }
 

@@ -284,7 +284,7 @@ test("renew reconnects and gives calls in flight a grace period", async () => {
   await reach(channel, "ready");
   const calls = [channel.unary("/x", hello, {}), channel.unary("/x", hello, {})] as const;
   while (held.length < 2) await new Promise(setImmediate);
-  channel.renew("of no use", 100);
+  channel.reconnect("of no use", 100);
   assert.equal(channel.lastError, "of no use");
   answer([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await calls[0]), hello);
@@ -294,7 +294,7 @@ test("renew reconnects and gives calls in flight a grace period", async () => {
   while (held.length < 3) await new Promise(setImmediate);
   assert.equal(peer.sessions.length, 2);
   // Closing the channel also fails the calls on draining connections.
-  channel.renew("again", 3_600_000);
+  channel.reconnect("again", 3_600_000);
   channel.close();
   assert.equal((await failure(last)).code, Code.Unavailable);
 });
@@ -306,13 +306,13 @@ test("calls on a renewed connection continue if it was only slow", async () => {
   await reach(channel, "ready");
   const slow = channel.unary("/x", hello, {});
   while (held.length < 1) await new Promise(setImmediate);
-  channel.renew("silent", 3_600_000);
+  channel.reconnect("silent", 3_600_000);
   await until(() => channel.state === "ready");
   const next = channel.unary("/x", hello, {});
   while (held.length < 2) await new Promise(setImmediate);
   answer([hello])(held[1]!, {});
   await next;
-  channel.endRenewed();
+  channel.closeReplaced();
   answer([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await slow), hello);
 });

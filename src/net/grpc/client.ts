@@ -72,12 +72,12 @@ export interface Connection {
    * Replaces the connection with a new one, because the member that it leads to is unhealthy. Open
    * calls get `graceMs` to finish.
    */
-  renew?(reason: string, graceMs: number): void;
+  reconnect?(reason: string, graceMs: number): void;
   /**
    * Closes the old connection that `renew` replaced, which aborts its calls. Does nothing if that
    * connection has since acknowledged a ping.
    */
-  endRenewed?(): void;
+  closeReplaced?(): void;
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array>;
   stream(path: string, options: CallOptions): ClientStream;
   close(): void;
@@ -183,7 +183,7 @@ export class Channel implements Connection {
     return new Http2Call(session, head, this.#options, options, lostReason);
   }
 
-  renew(reason: string, graceMs: number): void {
+  reconnect(reason: string, graceMs: number): void {
     const session = this.#session;
     if (session === undefined || this.#state !== "ready") return;
     this.#replacedSession = session;
@@ -194,7 +194,7 @@ export class Channel implements Connection {
     setTimeout(() => session.destroy(), graceMs).unref();
   }
 
-  endRenewed(): void {
+  closeReplaced(): void {
     this.#replacedSession?.destroy();
     this.#replacedSession = undefined;
   }

@@ -241,7 +241,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     return this.#reader.isComplete;
   }
 
-  get closesConnection(): boolean {
+  get isDraining(): boolean {
     return this.#isDraining;
   }
 
@@ -508,7 +508,7 @@ export class Http1Exchange implements HttpExchange {
     const connection = this.#connection;
     // If we respond while the request body is still arriving, the connection cannot be reused.
     if (!connection.isRequestReceived && this.body !== ignoreBody) this.closesConnection = true;
-    if (connection.closesConnection) this.closesConnection = true;
+    if (connection.isDraining) this.closesConnection = true;
     const sendsClose = this.closesConnection && !this.#isHttp10;
     const close: HeaderList = sendsClose ? [["Connection", "close"]] : [];
     const lines = [

@@ -394,9 +394,10 @@ class WindowTracker {
 
   #take(id: number, payload: Buffer): void {
     this.connectionBytes -= payload.length;
-    const left = this.streamBytes.get(id)! - payload.length;
-    this.streamBytes.set(id, left);
-    if (payload.length > 0) assert.ok(this.connectionBytes >= 0 && left >= 0, "window exceeded");
+    const remaining = this.streamBytes.get(id)! - payload.length;
+    this.streamBytes.set(id, remaining);
+    if (payload.length > 0)
+      assert.ok(this.connectionBytes >= 0 && remaining >= 0, "window exceeded");
     this.bodies.get(id)!.push(payload);
   }
 }

@@ -386,7 +386,7 @@ export class Keepalive {
   #lastPingMs = Number.NEGATIVE_INFINITY;
   #sentAtLastPing = -1;
   #lastReadMs: number;
-  #pingSentMs = -1;
+  #pingSentAtMs = -1;
 
   constructor(limits: Limits, nowMs: number) {
     this.#limits = limits;
@@ -398,7 +398,7 @@ export class Keepalive {
    * Returns false if there are too many strikes.
    */
   onPing(nowMs: number, hasStreams: boolean, sentCount: number): boolean {
-    const sinceMs = nowMs - this.#lastPingMs;
+    const msSinceLastPing = nowMs - this.#lastPingMs;
     this.#lastPingMs = nowMs;
     if (sentCount !== this.#sentAtLastPing) {
       this.#sentAtLastPing = sentCount;
@@ -406,7 +406,7 @@ export class Keepalive {
       return true;
     }
     const minTimeMs = hasStreams ? this.#limits.keepaliveMinTimeMs : IDLE_MIN_TIME_MS;
-    if (sinceMs < minTimeMs) this.#strikes++;
+    if (msSinceLastPing < minTimeMs) this.#strikes++;
     return this.#strikes <= MAX_STRIKES;
   }
 
@@ -414,17 +414,17 @@ export class Keepalive {
   onTick(nowMs: number, hasRead: boolean): KeepaliveAction {
     if (hasRead) {
       this.#lastReadMs = nowMs;
-      this.#pingSentMs = -1;
+      this.#pingSentAtMs = -1;
       return "none";
     }
     const { keepaliveIntervalMs, keepaliveTimeoutMs } = this.#limits;
     if (keepaliveIntervalMs === 0) return "none";
-    if (this.#pingSentMs >= 0) {
-      const waitedMs = nowMs - this.#pingSentMs;
+    if (this.#pingSentAtMs >= 0) {
+      const waitedMs = nowMs - this.#pingSentAtMs;
       return keepaliveTimeoutMs > 0 && waitedMs >= keepaliveTimeoutMs ? "close" : "none";
     }
     if (nowMs - this.#lastReadMs < keepaliveIntervalMs) return "none";
-    this.#pingSentMs = nowMs;
+    this.#pingSentAtMs = nowMs;
     return "ping";
   }
 }

@@ -86,19 +86,19 @@ function buildTree(): Int16Array {
   let used = NODE_SIZE;
   for (let symbol = 0; symbol < CODE_LENGTHS.length; symbol++) {
     const code = symbolCodes[symbol]!;
-    let left = CODE_LENGTHS[symbol]!;
+    let remaining = CODE_LENGTHS[symbol]!;
     let node = 0;
-    while (left > 8) {
-      left -= 8;
-      const slot = node + ((code >>> left) & 0xff);
+    while (remaining > 8) {
+      remaining -= 8;
+      const slot = node + ((code >>> remaining) & 0xff);
       if (nodes[slot] === 0) {
         nodes[slot] = ~used;
         used += NODE_SIZE;
       }
       node = ~nodes[slot]!;
     }
-    const first = node + ((code << (8 - left)) & 0xff);
-    nodes.fill((symbol << 4) | left, first, first + (1 << (8 - left)));
+    const first = node + ((code << (8 - remaining)) & 0xff);
+    nodes.fill((symbol << 4) | remaining, first, first + (1 << (8 - remaining)));
   }
   return nodes.subarray(0, used);
 }

@@ -65,13 +65,13 @@ function onHead(socket: Socket, answer: (head: string) => void): void {
 }
 
 function times(count: number): { readonly promise: Promise<void>; readonly hit: () => void } {
-  let left = count;
+  let remaining = count;
   let resolve!: () => void;
   const promise = new Promise<void>((go) => {
     resolve = go;
   });
   const hit = (): void => {
-    if (--left === 0) resolve();
+    if (--remaining === 0) resolve();
   };
   return { promise, hit };
 }

@@ -90,11 +90,12 @@ export class BackupSource {
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;
     const consistency = this.#deps.consistency;
-    const probedMs = clock.monotonicMs();
+    const probedAtMs = clock.monotonicMs();
     consistency.probePeers(PEER_TIMEOUT_MS, () => {
       const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
       for (const [id, { atMs, response }] of consistency.lastResponses) {
-        if (atMs >= probedMs && response !== "unsupported") samplesByMember.set(id, response.marks);
+        if (atMs >= probedAtMs && response !== "unsupported")
+          samplesByMember.set(id, response.marks);
       }
       samplesByMember.set(
         memberId,

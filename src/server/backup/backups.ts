@@ -104,7 +104,7 @@ export class Backups {
   readonly #workDirectory: string;
   /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
   #latestMs = Number.NaN;
-  #dueMs = 0;
+  #dueAtMs = 0;
   #retryMs = MIN_RETRY_MS;
   /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
   #earlyBackup = { untilMs: 0, keyCount: 0 };
@@ -136,7 +136,7 @@ export class Backups {
       if (newest !== undefined && newest.unixMs <= wallMs) {
         this.latest = newest;
         this.#latestMs = clock.monotonicMs() - (wallMs - newest.unixMs);
-        this.#dueMs = this.#latestMs + options.intervalMs;
+        this.#dueAtMs = this.#latestMs + options.intervalMs;
         this.#planEarlyBackup(files);
         this.lastFailure = null;
       }
@@ -156,12 +156,12 @@ export class Backups {
     const isEarlyDue =
       nowMs < this.#earlyBackup.untilMs && source.keyCount >= this.#earlyBackup.keyCount;
     const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
-    if (nowMs >= this.#dueMs || isNeeded) this.#begin();
+    if (nowMs >= this.#dueAtMs || isNeeded) this.#begin();
     else this.#schedule();
   }
 
   #schedule(): void {
-    const leftMs = this.#dueMs - this.#deps.clock.monotonicMs();
+    const leftMs = this.#dueAtMs - this.#deps.clock.monotonicMs();
     this.#setTimer(Math.max(1, Math.min(POLL_MS, Math.ceil(leftMs))), () => this.#poll());
   }
 
@@ -293,7 +293,7 @@ export class Backups {
       if (!(names instanceof Error)) this.#deleteExpired(names, files, file);
       this.#planEarlyBackup(files.length > 0 ? files : [file]);
       this.#retryMs = MIN_RETRY_MS;
-      this.#dueMs = clock.monotonicMs() + options.intervalMs;
+      this.#dueAtMs = clock.monotonicMs() + options.intervalMs;
       this.#schedule();
     });
   }
@@ -319,7 +319,7 @@ export class Backups {
   #fail(error: Error): void {
     const { clock, options } = this.#deps;
     this.#report(error.message);
-    this.#dueMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
+    this.#dueAtMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
     this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
     this.#schedule();
   }

@@ -221,9 +221,9 @@ async function findClockConflict(
       onBadFile(segment.path, entries);
       continue;
     }
-    const appliedMs = entries[index - segment.fromIndex - 1]!.unixMs;
-    if (appliedMs > Math.max(latestMs, segment.fromMs)) {
-      const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedMs)}`;
+    const appliedAtMs = entries[index - segment.fromIndex - 1]!.unixMs;
+    if (appliedAtMs > Math.max(latestMs, segment.fromMs)) {
+      const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedAtMs)}`;
       return `the members' clocks disagree (${evidence})`;
     }
   }

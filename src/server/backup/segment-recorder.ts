@@ -102,14 +102,14 @@ export class SegmentRecorder {
     const nowMs = Math.floor(this.#deps.clock.wallMs());
     this.#closeWindowIfStale(nowMs);
     const window = this.#window;
-    const confirmedMs = Math.floor(unixMs);
+    const confirmedAtMs = Math.floor(unixMs);
     if (window !== undefined) {
-      window.confirmedMs = confirmedMs;
-      window.toMs = Math.max(window.toMs, confirmedMs);
-    } else if (confirmedMs <= nowMs && nowMs - confirmedMs <= MAX_CONFIRMATION_AGE_MS) {
+      window.confirmedMs = confirmedAtMs;
+      window.toMs = Math.max(window.toMs, confirmedAtMs);
+    } else if (confirmedAtMs <= nowMs && nowMs - confirmedAtMs <= MAX_CONFIRMATION_AGE_MS) {
       // Only a recent confirmation opens a window. If the member took longer than the maximum age
       // to catch up, it may have fallen behind again.
-      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs, sealedMs: 0 };
+      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs: confirmedAtMs, sealedMs: 0 };
     }
   }
 

@@ -431,7 +431,7 @@ function* restoreWith(
   const loader = State.startLoading(state, checkpoint);
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
-  let loggedMs = beganMs;
+  let loggedAtMs = beganMs;
   let saveAtMs = FIRST_CHECKPOINT_MS;
   let firstRevision = 0;
   while (!loader.step(RECORDS_PER_STEP)) {
@@ -441,14 +441,17 @@ function* restoreWith(
     if (loader.recordCount === 0) firstRevision = revision;
     const leftMs =
       (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - firstRevision);
-    if (nowMs - loggedMs >= PROGRESS_LOG_INTERVAL_MS) {
-      loggedMs = nowMs;
+    if (nowMs - loggedAtMs >= PROGRESS_LOG_INTERVAL_MS) {
+      loggedAtMs = nowMs;
       // Take the lower of two estimates. The one based on revisions is too high after an import of
       // large values, and the one based on bytes is too high after an import of small values.
       const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, loader.readBytes) - 1);
       const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
-      const left = { remaining: durationText(1000 * seconds) };
-      const fields = { records: loader.recordCount, ...(revision > firstRevision ? left : {}) };
+      const etaFields = { remaining: durationText(1000 * seconds) };
+      const fields = {
+        records: loader.recordCount,
+        ...(revision > firstRevision ? etaFields : {}),
+      };
       log.info("restoring kvstore", fields);
       if (loader.recordCount > 0) forecast?.update(tookMs / (tookMs + leftMs));
     }

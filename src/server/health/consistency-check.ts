@@ -105,7 +105,7 @@ export class ConsistencyCheck {
   readonly #deps: ConsistencyCheckDeps;
   #timer: Timer | undefined;
   /** The earliest time for the next HashKV comparison with etcd members. */
-  #hashesDueMs = 0;
+  #hashesDueAtMs = 0;
   #isWaiting = false;
   /** Addresses at which a member of another cluster has responded. */
   readonly #foreignUrls = new Set<string>();
@@ -319,7 +319,7 @@ export class ConsistencyCheck {
     // etcd before 3.6 can compute different hashes after a compaction.
     const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
     const isDue =
-      clock.monotonicMs() >= this.#hashesDueMs ||
+      clock.monotonicMs() >= this.#hashesDueAtMs ||
       this.#hashKvDetector.needsConfirmation ||
       this.#checksumDetector.needsConfirmation;
     if (!isComparable || !isDue) {
@@ -329,7 +329,7 @@ export class ConsistencyCheck {
     corruption.collectHashes((digests) => {
       if (digests !== undefined) {
         const pauseMs = HASH_PAUSE_MS + state.mvcc.space.recordBytes * HASH_PAUSE_PER_BYTE_MS;
-        this.#hashesDueMs = clock.monotonicMs() + pauseMs;
+        this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
         this.#hashKvDetector.observe(digests, quarantined);
       }
       done();

@@ -214,11 +214,12 @@ export class Health {
    */
   requestPeerTimelines(done: (timelines: Map<bigint, string>) => void): void {
     const { clock, consistency } = this.#deps;
-    const probedMs = clock.monotonicMs();
+    const probedAtMs = clock.monotonicMs();
     consistency.probePeers(PROBE_TIMEOUT_MS, () => {
       const timelines = new Map<bigint, string>();
       for (const [id, latest] of consistency.lastResponses) {
-        const archive = latest.atMs >= probedMs ? decodeReport(latest)?.backup?.archive : undefined;
+        const archive =
+          latest.atMs >= probedAtMs ? decodeReport(latest)?.backup?.archive : undefined;
         if (archive !== undefined) timelines.set(id, archive.timeline);
       }
       done(timelines);

@@ -172,8 +172,10 @@ test("after a checkpoint, a renewal is acknowledged only once its reset is commi
   leases.renew(ID, renewal);
   assert.deepEqual([renewed, checkpoints], [[60], []], "a timely renewal writes no entry");
   clock.pass(40_000);
-  const left = checkpoints.map(({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL);
-  assert.deepEqual(left, [30]);
+  const remaining = checkpoints.map(
+    ({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL,
+  );
+  assert.deepEqual(remaining, [30]);
   // The checkpoint has not been applied yet, but another leader may still commit it.
   leases.renew(ID, renewal);
   assert.equal(checkpoints[1]?.quorateCheckpoints[0]?.remainingTTL, 0);

@@ -254,8 +254,8 @@ export class LeaseClock implements LeaseListener {
 
   #arm(): void {
     if (!this.#isPrimary || this.#isStopped) return;
-    const dueMs = Math.min(this.#timers.nextMs, this.#checkpoints.nextMs);
-    const atMs = Math.max(dueMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
+    const dueAtMs = Math.min(this.#timers.nextMs, this.#checkpoints.nextMs);
+    const atMs = Math.max(dueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
     if (atMs >= this.#timerAtMs) return;
     this.#timer?.cancel();
     this.#timerAtMs = atMs;
@@ -401,7 +401,7 @@ export class LeaseTimerStarter implements Job {
   }
 
   step(): boolean {
-    for (let left = LEASES_PER_STEP; left > 0; left--) {
+    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
       const { value: lease, done } = this.#remaining.next();
       if (done === true) return true;
       // Since the iteration began, the lease may have been revoked or its timer may have started.
@@ -615,7 +615,7 @@ export class LeaseTimer {
   readonly lease: Lease;
   expiryMs: number;
   /** The timer's key in the heap. It is never after `expiryMs`, unless a revoke has failed. */
-  dueMs: number;
+  dueAtMs: number;
   /** When the lease's next checkpoint is due; 0 if it needs none. */
   checkpointMs = 0;
   /** The maximum delay until the next checkpoint. */
@@ -634,7 +634,7 @@ export class LeaseTimer {
   constructor(lease: Lease, expiryMs: number) {
     this.lease = lease;
     this.expiryMs = expiryMs;
-    this.dueMs = expiryMs;
+    this.dueAtMs = expiryMs;
     this.checkpointCount = lease.remainingTtl > 0 ? 1 : 0;
   }
 
@@ -652,12 +652,12 @@ const MAX_REMOVED_TIMERS = 1000;
 
 export class LeaseTimers {
   readonly #byId = new ShardedMap<bigint, LeaseTimer>();
-  readonly #heap = new Heap<LeaseTimer>((a, b) => a.dueMs < b.dueMs);
+  readonly #heap = new Heap<LeaseTimer>((a, b) => a.dueAtMs < b.dueAtMs);
   #removedCount = 0;
 
   /** When the next lease must be checked. */
   get nextMs(): number {
-    return this.#heap.peek()?.dueMs ?? Number.POSITIVE_INFINITY;
+    return this.#heap.peek()?.dueAtMs ?? Number.POSITIVE_INFINITY;
   }
 
   find(id: bigint): LeaseTimer | undefined {
@@ -689,7 +689,7 @@ export class LeaseTimers {
       if (timer.isRemoved) {
         this.#removedCount--;
       } else if (timer.expiryMs > nowMs) {
-        timer.dueMs = timer.expiryMs;
+        timer.dueAtMs = timer.expiryMs;
         this.#heap.push(timer);
       } else {
         expired.push(timer);
@@ -699,8 +699,8 @@ export class LeaseTimers {
   }
 
   /** Puts a timer that `takeExpired` has returned back into the heap. */
-  retryAt(timer: LeaseTimer, dueMs: number): void {
-    timer.dueMs = dueMs;
+  retryAt(timer: LeaseTimer, dueAtMs: number): void {
+    timer.dueAtMs = dueAtMs;
     this.#heap.push(timer);
   }
 

@@ -128,9 +128,9 @@ export class Compactor {
     // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
     // While writes are waiting for space, run further steps until the time slice is used up.
     for (
-      let left = SLICE_STEPS - 1;
-      left > 0 && result === "records" && this.#hasWaitingWrites();
-      left--
+      let remaining = SLICE_STEPS - 1;
+      remaining > 0 && result === "records" && this.#hasWaitingWrites();
+      remaining--
     ) {
       if (this.#clock.monotonicMs() - beganMs < SLICE_MS) result = compaction.step();
     }

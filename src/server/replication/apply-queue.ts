@@ -108,7 +108,7 @@ export class ApplyQueue {
     if (this.#addedCount++ === 0) this.#untilMs = this.#clock.monotonicMs() + SLICE_MS;
     this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
-    for (let left = SLICE_STEPS; this.#isPartial && left > 0; left--) {
+    for (let remaining = SLICE_STEPS; this.#isPartial && remaining > 0; remaining--) {
       if (this.#clock.monotonicMs() >= this.#untilMs) break;
       this.#isPartial = !this.#hooks.applySlice();
     }

@@ -44,7 +44,7 @@ export class ResponseQueue<Item> implements Job {
   }
 
   step(): boolean {
-    for (let left = RESPONSES_PER_STEP; left > 0; left--) {
+    for (let remaining = RESPONSES_PER_STEP; remaining > 0; remaining--) {
       const group = this.#groups[0];
       if (group === undefined) return true;
       const item = group.items[group.next++]!;

@@ -19,7 +19,7 @@ interface TimeoutsDeps {
 export class Timeouts {
   readonly #deps: TimeoutsDeps;
   /** When this member last became leader. */
-  #electedMs = Number.NEGATIVE_INFINITY;
+  #electedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: TimeoutsDeps) {
     this.#deps = deps;
@@ -27,15 +27,16 @@ export class Timeouts {
 
   /** Called when this member has become leader. */
   elected(): void {
-    this.#electedMs = this.#deps.clock.monotonicMs();
+    this.#electedAtMs = this.#deps.clock.monotonicMs();
   }
 
   /** Returns the error for a request that began at `sinceMs`. */
   reason(sinceMs: number): RpcError {
     const { raft, memberId, options } = this.#deps;
     // Assume that the previous leader failed two election timeouts before this member won.
-    const lostMs = this.#electedMs - 2 * options.electionMs;
-    if (sinceMs > lostMs && sinceMs < this.#electedMs) return Errors.TimeoutDueToLeaderFail;
+    const previousLeaderFailedAtMs = this.#electedAtMs - 2 * options.electionMs;
+    if (sinceMs > previousLeaderFailedAtMs && sinceMs < this.#electedAtMs)
+      return Errors.TimeoutDueToLeaderFail;
     const { lead } = raft;
     if (lead === 0n) return Errors.Timeout;
     const isConnected =

@@ -78,7 +78,7 @@ export class IndexCheckpointer {
   readonly #random: Random;
   #timer: Timer | undefined;
   /** When the last checkpoint ended, and how long it took. */
-  #endedMs = -Infinity;
+  #endedAtMs = -Infinity;
   #tookMs = 0;
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #savedBytes: number;
@@ -134,7 +134,7 @@ export class IndexCheckpointer {
   }
 
   #hasPausedLongEnough(pauseFactor: number): boolean {
-    const pausedMs = this.#deps.clock.monotonicMs() - this.#endedMs;
+    const pausedMs = this.#deps.clock.monotonicMs() - this.#endedAtMs;
     return pausedMs >= pauseFactor * this.#tookMs;
   }
 
@@ -235,8 +235,8 @@ export class IndexCheckpointer {
     const id = 1 + this.#random.below(ID_RANGE - 1);
     const end = (error: Error | null): void => {
       this.#isSaving = false;
-      this.#endedMs = clock.monotonicMs();
-      this.#tookMs = this.#endedMs - beganMs;
+      this.#endedAtMs = clock.monotonicMs();
+      this.#tookMs = this.#endedAtMs - beganMs;
       if (error !== null) log.warn("failed to write the index checkpoint", { error });
       if (error === null && checkpoint.isValid)
         this.#adoptCheckpoint(id, writtenBytes, checkpoint.counted);

@@ -277,7 +277,7 @@ export class SnapshotInstaller {
       correctMembers({ ...members, maxLearners, disk, log, state, dataDir });
     }
     log.info("restored mvcc store", { "current-rev": state.mvcc.currentRevision });
-    watch.replaced(before);
+    watch.onStoreReplaced(before);
     replaced(index);
   }
 }

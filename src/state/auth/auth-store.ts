@@ -283,12 +283,12 @@ export class AuthStore {
     if (!this.#roles.has(name)) return Errors.RoleNotFound;
     const users = this.#users.entries();
     const removeFromUsers = (): boolean => {
-      for (let left = ROLES_PER_STEP; left > 0; ) {
+      for (let remainingBudget = ROLES_PER_STEP; remainingBudget > 0; ) {
         const { value, done } = users.next();
         if (done === true) return true;
         const [userName, user] = value;
         if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
-        left -= 1 + user.roles.length;
+        remainingBudget -= 1 + user.roles.length;
       }
       return false;
     };

@@ -40,17 +40,17 @@ class Sorter<Item> {
   sort(from: number, to: number, badPivotsLeft: number): void {
     let start = from;
     let end = to;
-    let left = badPivotsLeft;
+    let badPivotBudget = badPivotsLeft;
     let wasBalanced = true;
     let wasPartitioned = true;
     while (end - start > MAX_INSERTION_SORT) {
-      if (left === 0) {
+      if (badPivotBudget === 0) {
         this.#heapSort(start, end);
         return;
       }
       if (!wasBalanced) {
         this.#breakPatterns(start, end);
-        left--;
+        badPivotBudget--;
       }
       let pivot = this.#choosePivot(start, end);
       let isAscending = this.#inversions === 0;
@@ -71,10 +71,10 @@ class Sorter<Item> {
       wasPartitioned = !hasSwapped;
       wasBalanced = Math.min(middle - start, end - middle) >= Math.floor(length / 8);
       if (middle - start < end - middle) {
-        this.sort(start, middle, left);
+        this.sort(start, middle, badPivotBudget);
         start = middle + 1;
       } else {
-        this.sort(middle + 1, end, left);
+        this.sort(middle + 1, end, badPivotBudget);
         end = middle;
       }
     }

@@ -176,7 +176,7 @@ export class LeaseCheckJob extends RpcError implements Job {
   }
 
   step(): boolean {
-    for (let left = KEYS_PER_STEP; left > 0; left--) {
+    for (let remaining = KEYS_PER_STEP; remaining > 0; remaining--) {
       const { value: slot, done } = this.#slots.next();
       if (done === true) {
         this.#onAllowed();

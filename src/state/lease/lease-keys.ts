@@ -58,7 +58,7 @@ export class LeaseKeysEncoder implements Job {
    * missed.
    */
   #collect(): void {
-    for (let left = KEYS_PER_STEP; left > 0; left--) {
+    for (let remaining = KEYS_PER_STEP; remaining > 0; remaining--) {
       const { value: slot, done } = this.#attached.next();
       if (done === true) {
         this.#sort = new IncrementalSort(this.#count, (a, b) => {

@@ -278,8 +278,12 @@ export class Compaction {
   #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
-    let left = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
-    for (; left > 0 && pendingDeletes.next(); left -= recordCost(pendingDeletes.sizeBytes)) {
+    let remaining = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
+    for (
+      ;
+      remaining > 0 && pendingDeletes.next();
+      remaining -= recordCost(pendingDeletes.sizeBytes)
+    ) {
       records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
       this.deletedTotal++;
       this.deletedBytes += pendingDeletes.sizeBytes;

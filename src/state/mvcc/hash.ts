@@ -154,7 +154,7 @@ export class KeyValueHashJob {
   #probeKeepSet(budget: number): false {
     const index = this.#mvcc.index;
     const slots = this.#slots;
-    for (let left = budget; left > 0; left -= slots.length) {
+    for (let remaining = budget; remaining > 0; remaining -= slots.length) {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
       for (let i = 0; i < count; i++) {
         if (!this.#keepSet.findKeptRevision(slots[i]!)) continue;

@@ -354,7 +354,7 @@ export class KeyHistory {
    */
   copyNodes(first: number, target: KeyHistory, maxNodes: number): number {
     let node = first;
-    for (let left = maxNodes; node !== 0 && left > 0; left--) {
+    for (let remaining = maxNodes; node !== 0 && remaining > 0; remaining--) {
       const next = this.#nextOf(node);
       const copy = target.#nodeCount++;
       target.#writeNode(copy, this.#mainOf(node), this.#subOf(node), next === 0 ? 0 : copy + 1);

@@ -113,12 +113,12 @@ export abstract class AbbreviatedKeys {
 
 /** Packs four characters starting at `at`, zero-padded, into an order-preserving int32. */
 function headOf(key: string, at: number): number {
-  const left = key.length - at;
+  const remainingBytes = key.length - at;
   let head = 0;
-  if (left > 0) head = key.charCodeAt(at) << 24;
-  if (left > 1) head |= key.charCodeAt(at + 1) << 16;
-  if (left > 2) head |= key.charCodeAt(at + 2) << 8;
-  if (left > 3) head |= key.charCodeAt(at + 3);
+  if (remainingBytes > 0) head = key.charCodeAt(at) << 24;
+  if (remainingBytes > 1) head |= key.charCodeAt(at + 1) << 16;
+  if (remainingBytes > 2) head |= key.charCodeAt(at + 2) << 8;
+  if (remainingBytes > 3) head |= key.charCodeAt(at + 3);
   return head ^ SIGN;
 }
 

@@ -18,9 +18,9 @@ export class RevisionPins {
   }
 
   remove(revision: number): void {
-    const left = this.#counts.get(revision)! - 1;
-    if (left === 0) this.#counts.delete(revision);
-    else this.#counts.set(revision, left);
+    const remaining = this.#counts.get(revision)! - 1;
+    if (remaining === 0) this.#counts.delete(revision);
+    else this.#counts.set(revision, remaining);
     this.count--;
   }
 

@@ -93,16 +93,16 @@ export class RecordScan {
    * record up to revision `lastMain` remains. A step that uses its whole budget never returns true.
    */
   step(records: RecordStore, lastMain: number, budget: number, visit: SliceVisitor): boolean {
-    let left = budget;
+    let remaining = budget;
     const next: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
       if (main > lastMain) return false;
       visit(main, sub, tombstone, bytes, start, end);
       this.#main = main;
       this.#sub = sub + 1;
-      left -= recordCost(end - start);
-      return left > 0;
+      remaining -= recordCost(end - start);
+      return remaining > 0;
     };
     const read = (): void => records.scanRecords(this.#main, this.#sub, next, this.#memory);
-    return records.attempt(read) && left > 0;
+    return records.attempt(read) && remaining > 0;
   }
 }

@@ -83,20 +83,20 @@ export class Restore {
    * Reads about `budget` records. Call `checkLoaded` first. Returns true when no records remain.
    */
   step(budget: number): boolean {
-    let left = budget;
+    let remaining = budget;
     let isDone = true;
     this.#mvcc.records.scanRecords(
       this.#fromMain,
       this.#fromSub,
       (main, sub, tombstone, bytes, start, end) => {
         // Prefer to stop at a revision boundary, because a checkpoint is possible only there.
-        if (left <= (sub === 0 ? 0 : -budget)) {
+        if (remaining <= (sub === 0 ? 0 : -budget)) {
           isDone = false;
           this.#fromMain = main;
           this.#fromSub = sub;
           return false;
         }
-        left -= recordCost(end - start);
+        remaining -= recordCost(end - start);
         this.#add(main, sub, tombstone, bytes, start, end);
         return true;
       },
@@ -163,7 +163,7 @@ export class Restore {
         return true;
       },
       () => {
-        for (let left = ATTACHMENTS_PER_STEP; left > 0; left--) {
+        for (let remaining = ATTACHMENTS_PER_STEP; remaining > 0; remaining--) {
           const { value: slot, done } = slots.next();
           if (done === true) return true;
           const lease = this.#leases.leaseOf(slot)?.id;

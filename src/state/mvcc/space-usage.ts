@@ -99,7 +99,7 @@ export class SpaceUsage {
     slot: number,
     valueBytes: number,
     lease: bigint,
-    keyOf: { keyOf(slot: number): string },
+    index: { keyOf(slot: number): string },
   ): void {
     const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
@@ -120,7 +120,7 @@ export class SpaceUsage {
     counters[row + Column.Creates]!++;
     if (lease === 0n) return;
     counters[row + Column.LeasedCreates]!++;
-    if (endsWithLease(keyOf.keyOf(slot), lease)) counters[row + Column.LockCreates]!++;
+    if (endsWithLease(index.keyOf(slot), lease)) counters[row + Column.LockCreates]!++;
   }
 
   /** Records a deletion; `valueBytes` is the size of the tombstone's KeyValue. */

@@ -18,17 +18,17 @@ export function visitEntries(
 ): Job {
   let after: Uint8Array | undefined;
   const step = (): boolean => {
-    let left = STEP_BYTES;
+    let remaining = STEP_BYTES;
     const visitOne = (key: Uint8Array, value: Uint8Array): false | undefined => {
       visit(key, value);
-      left -= ENTRY_OVERHEAD_BYTES + value.length;
-      if (left > 0) return undefined;
+      remaining -= ENTRY_OVERHEAD_BYTES + value.length;
+      if (remaining > 0) return undefined;
       // Copy the key, because it is a view into a page that may be reused before the next step.
       after = new Uint8Array(key);
       return false;
     };
     records.forEach(bucket, visitOne, after);
-    return left > 0;
+    return remaining > 0;
   };
   return { step };
 }

@@ -270,20 +270,20 @@ export class RecordLoader {
    */
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
-    let left = 0;
+    let remainingBudget = 0;
     this.#mvcc.records.attempt(() => {
-      left = this.#load(budget);
+      remainingBudget = this.#load(budget);
     });
-    return left;
+    return remainingBudget;
   }
 
   #load(budget: number): number {
     const count = this.#count;
     if (this.#next === 0 && count >= MIN_SORTED_BATCH) this.#sequence = this.#byRevision();
     const { records } = this.#mvcc;
-    let left = budget;
+    let remainingBudget = budget;
     while (this.#next < count) {
-      if (left <= 0) return 0;
+      if (remainingBudget <= 0) return 0;
       const at = this.#sequence?.[this.#next] ?? this.#next;
       const main = this.#mainRevisions[at]!;
       const sub = this.#subRevisions[at]!;
@@ -292,9 +292,9 @@ export class RecordLoader {
       this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;
       this.kvs.put(at, foundBytes, foundStart, foundEnd);
-      left -= 1 + Math.floor((foundEnd - foundStart) / BYTES_PER_COST_UNIT);
+      remainingBudget -= 1 + Math.floor((foundEnd - foundStart) / BYTES_PER_COST_UNIT);
     }
-    return Math.max(1, left);
+    return Math.max(1, remainingBudget);
   }
 
   #byRevision(): number[] | undefined {
@@ -336,13 +336,13 @@ export class RangeCursor extends KeyScan {
 
   /** See `RangeReader.step`. */
   step(budget: number): boolean {
-    let left = budget;
-    while (left > 0) {
+    let remainingBudget = budget;
+    while (remainingBudget > 0) {
       if (!this.#loader.isEmpty) {
-        left = this.#load(left);
+        remainingBudget = this.#load(remainingBudget);
       } else if (this.from !== undefined) {
         this.#firstLoadingKey = this.from;
-        left -= this.scan(left);
+        remainingBudget -= this.scan(remainingBudget);
       } else {
         this.close();
         return true;
@@ -376,10 +376,10 @@ export class RangeCursor extends KeyScan {
   }
 
   #load(budget: number): number {
-    const left = this.#loader.step(budget);
-    if (left === 0) return 0;
+    const remainingBudget = this.#loader.step(budget);
+    if (remainingBudget === 0) return 0;
     this.result.kvs.takeFrom(this.#loader.kvs);
     this.#loader.clear();
-    return left;
+    return remainingBudget;
   }
 }

@@ -98,9 +98,9 @@ export class SizedRange {
 
   #measureSome(budget: number): boolean {
     const { index, records } = this.#mvcc;
-    let left = budget;
-    while (this.#from !== undefined && left > 0) {
-      const limit = Math.min(slots.length, left, this.#keysStillNeeded());
+    let remaining = budget;
+    while (this.#from !== undefined && remaining > 0) {
+      const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
       const count = index.collect(this.#from, this.#to, slots, limit);
       let at = 0;
       records.attempt(() => {
@@ -110,7 +110,7 @@ export class SizedRange {
         this.#from = index.keyOf(slots[at]!);
         return false;
       }
-      left -= count;
+      remaining -= count;
       const isEnd = count < limit || this.#keysStillNeeded() === 0;
       this.#from = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
     }

@@ -54,10 +54,11 @@ export class SortedCursor extends KeyScan {
 
   /** See `RangeReader`. */
   step(budget: number): boolean {
-    let left = budget;
-    while (left > 0) {
-      if (this.#phase !== "output") left = this.#prepare(left);
-      else if (this.#next < this.#count || !this.#loader.isEmpty) left = this.#output(left);
+    let remainingBudget = budget;
+    while (remainingBudget > 0) {
+      if (this.#phase !== "output") remainingBudget = this.#prepare(remainingBudget);
+      else if (this.#next < this.#count || !this.#loader.isEmpty)
+        remainingBudget = this.#output(remainingBudget);
       else {
         this.close();
         return true;
@@ -76,20 +77,20 @@ export class SortedCursor extends KeyScan {
     this.#selection.push(slot, foundMain, foundSub, rank);
   }
 
-  #prepare(left: number): number {
+  #prepare(remainingBudget: number): number {
     switch (this.#phase) {
       case "scan":
-        if (this.from !== undefined) return left - this.scan(left);
+        if (this.from !== undefined) return remainingBudget - this.scan(remainingBudget);
         this.#phase = this.#values === null ? "sort" : "values";
-        return left;
+        return remainingBudget;
       case "values":
-        return this.#loadValues(left);
+        return this.#loadValues(remainingBudget);
       case "heads":
         if (this.#values!.makeHeads(SORT_COST)) this.#phase = "sort";
-        return left - SORT_COST;
+        return remainingBudget - SORT_COST;
       default:
         this.#sort();
-        return left - SORT_COST;
+        return remainingBudget - SORT_COST;
     }
   }
 
@@ -104,11 +105,11 @@ export class SortedCursor extends KeyScan {
       const end = Math.min(selection.count, this.#next + CHUNK_KEYS);
       while (this.#next < end) this.#addToLoader(this.#next++);
     }
-    const left = this.#loader.step(budget);
-    if (left === 0) return 0;
+    const remainingBudget = this.#loader.step(budget);
+    if (remainingBudget === 0) return 0;
     this.#values!.append(this.#loader.kvs);
     this.#loader.clear();
-    return left;
+    return remainingBudget;
   }
 
   #addToLoader(position: number): void {
@@ -163,11 +164,11 @@ export class SortedCursor extends KeyScan {
       const end = Math.min(this.#count, this.#next + CHUNK_KEYS);
       while (this.#next < end) this.#addToLoader(this.#positionOf(this.#next++));
     }
-    const left = this.#loader.step(budget);
-    if (left === 0) return 0;
+    const remainingBudget = this.#loader.step(budget);
+    if (remainingBudget === 0) return 0;
     this.result.kvs.takeFrom(this.#loader.kvs);
     this.#loader.clear();
-    return left;
+    return remainingBudget;
   }
 
   #outputKey(): number {

@@ -71,7 +71,7 @@ export class TxnPlan implements Job {
   }
 
   step(): boolean {
-    for (let left = this.#mvcc.sliceKeys; left > 0; left--) {
+    for (let remaining = this.#mvcc.sliceKeys; remaining > 0; remaining--) {
       const frame = this.#frame;
       if (frame === null) return true;
       if (this.#compare !== null) {
@@ -361,11 +361,12 @@ class CompareJob implements Job {
     const count = index.collect(this.#from, this.#to, slots, slots.length);
     let at = 0;
     records.attempt(() => {
-      for (let left = slots.length; at < count && left > 0 && this.holds; at++) {
+      for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
         this.#isEmpty = false;
         this.holds = holdsForKey(this.#mvcc, slots[at]!, this.#compare, this.#bytes);
-        if (needsRecord(this.#compare)) left -= recordCost(records.foundEnd - records.foundStart);
+        if (needsRecord(this.#compare))
+          remaining -= recordCost(records.foundEnd - records.foundStart);
       }
     });
     if (!this.holds) return true;

@@ -251,9 +251,9 @@ export class TxnResponseEncoder implements Job {
    * `step`.
    */
   size(): boolean {
-    for (let left = STEP_ITEMS; left > 0 && this.#sizedFrom > 0; ) {
+    for (let remaining = STEP_ITEMS; remaining > 0 && this.#sizedFrom > 0; ) {
       const to = this.#sizedFrom--;
-      left -= sizeTxnOps(this.#txn, to - 1, to);
+      remaining -= sizeTxnOps(this.#txn, to - 1, to);
     }
     if (this.#sizedFrom > 0) return false;
     this.sizeBytes = sizeTxnFields(this.#txn);
@@ -268,7 +268,7 @@ export class TxnResponseEncoder implements Job {
       this.#end = writeSucceeded(succeeded, this.#chunk, 0);
       this.#op = 0;
     }
-    for (let left = STEP_ITEMS; left > 0; left--) {
+    for (let remaining = STEP_ITEMS; remaining > 0; remaining--) {
       const op = ops[this.#op];
       if (op === undefined) {
         this.#finishChunk();

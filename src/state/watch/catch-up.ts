@@ -171,7 +171,7 @@ export class CatchUp implements DeliveryGate {
         large.sendTo(watcher, this.#sender);
         return true;
       };
-      for (let left = LARGE_SENDS_PER_STEP; left > 0; left--) {
+      for (let remaining = LARGE_SENDS_PER_STEP; remaining > 0; remaining--) {
         const watcher = large.takeWatcher(trySend);
         if (watcher === undefined) return;
         if (watcher !== null) this.#advance(watcher, large.revision);

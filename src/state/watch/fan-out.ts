@@ -103,17 +103,17 @@ export class FanOut {
   deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
     const dirty = this.#pendingGroups;
     if (dirty.length === 0) return budget;
-    let left = budget;
+    let remaining = budget;
     while (this.#at < dirty.length) {
       const group = dirty[this.#at]!;
-      left = this.#deliverTo(group, sender, gate, headerRevision, left);
-      if (group.pendingCount > 0) return left;
+      remaining = this.#deliverTo(group, sender, gate, headerRevision, remaining);
+      if (group.pendingCount > 0) return remaining;
       this.#at++;
     }
     this.#pendingGroups = [];
     this.#at = 0;
     this.#batch.clear();
-    return left;
+    return remaining;
   }
 
   /** Discards the pending events of `revision`, which must be the newest. */
@@ -188,7 +188,7 @@ export class FanOut {
     const batch = this.#batch;
     const { revisions } = batch;
     const column = wantsPrevious ? batch.withPrevious : batch.plain;
-    let left = budget;
+    let remaining = budget;
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
@@ -204,21 +204,21 @@ export class FanOut {
       const header = headerRevision || revisions[pending[to - 1]!]!;
       sender.prepare(batch, column, pending, from, to, header, members.length > 1);
       while (group.unservedCount > 0) {
-        if (left <= 0) return left;
+        if (remaining <= 0) return remaining;
         const watcher = members[--group.unservedCount]!;
         if (!gate.admit(watcher, revisions[pending[from]!]!)) {
-          left--;
+          remaining--;
           continue;
         }
         watcher.hasRecentEvents = true;
-        left -= sender.sendTo(watcher);
+        remaining -= sender.sendTo(watcher);
       }
       this.#from = to;
     }
     this.#from = 0;
     this.#to = 0;
     group.clearPending();
-    return left;
+    return remaining;
   }
 
   /** Encodes whole revisions starting at `from` until a response is full. Returns the end index. */

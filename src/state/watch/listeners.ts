@@ -98,7 +98,8 @@ export class KeyListeners {
     if (this.#isCalling) return;
     this.#isCalling = true;
     try {
-      for (let left = CALLS_PER_STEP; left > 0 && this.hasPending; left--) this.#callNext();
+      for (let remaining = CALLS_PER_STEP; remaining > 0 && this.hasPending; remaining--)
+        this.#callNext();
     } finally {
       this.#isCalling = false;
     }

@@ -137,12 +137,12 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /** Called after a snapshot has replaced the store. `before` is the store's previous revision. */
-  replaced(before: number): void {
+  onStoreReplaced(oldRevision: number): void {
     if (!this.isDelivering) {
       this.isDelivering = true;
-      this.#offeredRevision = before;
+      this.#offeredRevision = oldRevision;
     }
-    if (this.#firstDroppedRevision === 0) this.#firstDroppedRevision = before + 1;
+    if (this.#firstDroppedRevision === 0) this.#firstDroppedRevision = oldRevision + 1;
     this.step();
   }
 
@@ -156,21 +156,21 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** Continues a delivery. */
   step(): void {
-    let left = this.#limits.stepCost;
-    while (left > 0) {
-      left = this.#fanOut.deliver(this.#sender, this, 0, left);
+    let remaining = this.#limits.stepCost;
+    while (remaining > 0) {
+      remaining = this.#fanOut.deliver(this.#sender, this, 0, remaining);
       if (!this.#fanOut.isEmpty) return;
       if (this.#firstDroppedRevision === this.#offeredRevision + 1) {
-        left = this.#unsyncAll(left);
+        remaining = this.#unsyncAll(remaining);
         if (this.#watchersToUnsync !== undefined) return;
       }
-      left = this.#admitFuture(left);
+      remaining = this.#admitFuture(remaining);
       if (this.#future.firstRevision <= this.#offeredRevision + 1) continue;
       if (this.#offeredRevision === this.#mvcc.currentRevision) {
         this.isDelivering = false;
         return;
       }
-      left -= this.#offerQueued();
+      remaining -= this.#offerQueued();
     }
   }
 
@@ -209,29 +209,29 @@ export class SyncedWatchers implements DeliveryGate {
    * amount of work allowed in this step.
    */
   #admitFuture(budget: number): number {
-    let left = budget;
+    let remaining = budget;
     const next = this.#offeredRevision + 1;
-    while (left > 0) {
+    while (remaining > 0) {
       const watcher = this.#future.takeDue(next);
       if (watcher === undefined) break;
-      left--;
+      remaining--;
       if (watcher.nextRevision === next) this.#join(watcher);
       else this.#hooks.fellBehind(watcher, watcher.nextRevision);
     }
-    return left;
+    return remaining;
   }
 
   /** Marks all synced watchers unsynced after events were dropped. Returns the remaining budget. */
   #unsyncAll(budget: number): number {
     this.#watchersToUnsync ??= this.#hooks.all();
-    for (let left = budget; left > 0; left--) {
+    for (let remaining = budget; remaining > 0; remaining--) {
       const { done, value: watcher } = this.#watchersToUnsync.next();
       if (done === true) {
         assert(this.#fanOut.index.count === 0, "watchers are still synced after dropped events");
         this.#watchersToUnsync = undefined;
         this.#firstDroppedRevision = 0;
         this.#offeredRevision = this.#mvcc.currentRevision;
-        return left;
+        return remaining;
       }
       if (watcher.state !== "synced") continue;
       this.#fanOut.index.remove(watcher);

@@ -153,10 +153,10 @@ export class WatchableStore {
 
   /** Removes up to `limits.stepCost` watchers from closed streams. */
   #removeClosed(): void {
-    let left = this.limits.stepCost;
+    let remaining = this.limits.stepCost;
     for (const stream of this.#closedStreams) {
       for (const watcher of stream.watchers.values()) {
-        if (left-- <= 0) return;
+        if (remaining-- <= 0) return;
         stream.watchers.delete(watcher.id);
         this.#remove(watcher);
       }
@@ -294,8 +294,8 @@ export class WatchableStore {
    * Called after a snapshot has replaced the store. `before` is the old store's revision. Watchers
    * that were synced at that revision catch up on the missed events from history.
    */
-  replaced(before: number): void {
-    if (this.revision > before) this.#synced.replaced(before);
+  onStoreReplaced(oldRevision: number): void {
+    if (this.revision > oldRevision) this.#synced.onStoreReplaced(oldRevision);
     if (this.isDelivering) this.#deps.onWork();
     this.#listeners.invalidateAll();
     this.flush();

@@ -90,9 +90,9 @@ export class Shrinker {
     freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
-    const from = Math.ceil(usedCount * (1 + RESERVE_RATIO)) + RESERVE_PAGES;
+    const targetPageCount = Math.ceil(usedCount * (1 + RESERVE_RATIO)) + RESERVE_PAGES;
     const isGainTooSmall =
-      pageCount - from < Math.max(MIN_RECLAIM_PAGES, MIN_RECLAIM_RATIO * pageCount);
+      pageCount - targetPageCount < Math.max(MIN_RECLAIM_PAGES, MIN_RECLAIM_RATIO * pageCount);
     if (isGainTooSmall) {
       this.stop();
       return undefined;
@@ -103,19 +103,19 @@ export class Shrinker {
       const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
       const hasFewerStuckPages =
         last.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
-      if (!hasShrunk && hasFewerStuckPages) region = this.#reserveRegion(last, from);
+      if (!hasShrunk && hasFewerStuckPages) region = this.#reserveRegion(last, targetPageCount);
       if (!hasShrunk && region === null) {
         this.stop();
         return undefined;
       }
       this.#previousStuckPages = hasShrunk ? Infinity : last.stuckPages;
     }
-    freelist.contiguousBelow = from;
+    freelist.contiguousBelow = targetPageCount;
     const names = this.#db.view.bucketNames();
     const start = { names, bucket: 0, key: null, stuckPages: 0, largestStuck: 0, pageCount };
     // A sweep moves the nodes in pages [from, to). A normal sweep moves them only toward the start
     // of the file. An evacuation may move them to any free run.
-    if (region === null) return { ...start, from, to: Infinity, below: 0 };
+    if (region === null) return { ...start, from: targetPageCount, to: Infinity, below: 0 };
     return { ...start, from: region.start, to: region.start + region.count, below: Infinity };
   }
 

@@ -507,7 +507,7 @@ export class FakeConnection implements Connection {
     };
   }
 
-  renew(reason: string): void {
+  reconnect(reason: string): void {
     this.renewals.push(reason);
   }
 

@@ -332,7 +332,7 @@ export const mutants: readonly Mutant[] = [
       replace(LeaseTimers.prototype, "add", (add) => {
         return function (this: LeaseTimers, timer) {
           timer.expiryMs -= timer.lease.ttl * 500;
-          timer.dueMs = timer.expiryMs;
+          timer.dueAtMs = timer.expiryMs;
           add.call(this, timer);
         };
       }),

@@ -52,8 +52,8 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
       progress.end();
       return false;
     }
-    const dueMs = startMs + (putsStarted++ * 1000) / writesPerSecond;
-    const waitMs = dueMs - nowMs();
+    const dueAtMs = startMs + (putsStarted++ * 1000) / writesPerSecond;
+    const waitMs = dueAtMs - nowMs();
     if (waitMs > 0) await sleep(waitMs);
     const elapsedSeconds = Math.floor((nowMs() - startMs) / 1000);
     // Stop on time even if the cluster has not kept up.
@@ -297,10 +297,10 @@ async function runLoad(
       const key = new Uint8Array(prefix.length + options.keyBytes);
       key.set(prefix);
       key.set(randomBytes(RANDOM_KEY_BYTES), prefix.length);
-      const sentMs = nowMs();
+      const sentAtMs = nowMs();
       try {
         await kv.put({ key, value });
-        latencies.push((nowMs() - sentMs) / 1000);
+        latencies.push((nowMs() - sentAtMs) / 1000);
       } catch (error) {
         const text = errorText(error);
         errors.set(text, (errors.get(text) ?? 0) + 1);

@@ -66,15 +66,15 @@ export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUs
   const depths: number[] = [];
   for (const [at, row] of rows.entries()) {
     const next = rows[at + 1];
-    const isChain =
+    const hasSameTotalsAsChild =
       row.depth > 0 &&
       next?.depth === row.depth + 1 &&
       next.keys === row.keys &&
       next.historyRecords === row.historyRecords &&
       totalBytes(next) === totalBytes(row);
-    const depth = row.depth === 0 ? 0 : depths[row.depth - 1]! + (isChain ? 0 : 1);
+    const depth = row.depth === 0 ? 0 : depths[row.depth - 1]! + (hasSameTotalsAsChild ? 0 : 1);
     depths[row.depth] = depth;
-    if (!isChain && depth <= levels) folded.push({ ...row, depth });
+    if (!hasSameTotalsAsChild && depth <= levels) folded.push({ ...row, depth });
   }
   return folded;
 }
