@@ -84,6 +84,10 @@ test("ids have 16 digits", () => {
   assert.equal(firstLease.toString(16).length, 16);
 });
 
+test("digits that happen to equal a port are not replaced", () => {
+  assert.deepEqual(lines("took 11.21301ms, then 1.921300ms\n"), ["took <DURATION>, then <DURATION>"]);
+});
+
 test("ids, ports, times, sizes and paths are replaced, revisions are not", () => {
   const { memberIds, clusterId } = identity;
   const memberId = memberIds[0]!;

@@ -180,7 +180,10 @@ export class Normalizer {
   line(text: string): string {
     let line = this.#withEncodedKeys(text);
     for (const [value, name] of this.#placeholders) {
-      if (line.includes(value)) line = line.replaceAll(value, name);
+      if (!line.includes(value)) continue;
+      // A port's digits can also occur by chance inside a duration, a timestamp or a hash.
+      const pattern = name.includes("PORT") ? RegExp(`(?<![\\w.])${value}(?!\\d)`, "g") : value;
+      line = line.replaceAll(pattern, name);
     }
     const terms = this.hidesTerms ? TERMS : [];
     const hashes = this.hidesHashes ? HASHES : [];
