@@ -85,7 +85,9 @@ test("ids have 16 digits", () => {
 });
 
 test("digits that happen to equal a port are not replaced", () => {
-  assert.deepEqual(lines("took 11.21301ms, then 1.921300ms\n"), ["took <DURATION>, then <DURATION>"]);
+  assert.deepEqual(lines("took 11.21301ms, then 1.921300ms\n"), [
+    "took <DURATION>, then <DURATION>",
+  ]);
 });
 
 test("ids, ports, times, sizes and paths are replaced, revisions are not", () => {

@@ -26,8 +26,8 @@ interface Packed {
   readonly files: readonly { readonly path: string }[];
 }
 
-/** About 90% is the commands, which bundle their dependencies and the runbooks. */
-const MAX_PACKAGE_BYTES = 1_600_000;
+/** About 90% is the commands, which bundle their dependencies. The S3 client takes 620 kB. */
+const MAX_PACKAGE_BYTES = 2_500_000;
 /** The package has two entries, each as a module and as CommonJS. */
 const MAX_CLIENT_PACKAGE_BYTES = 270_000;
 const repository = findRoot();

@@ -47,10 +47,11 @@ test("upgrade and downgrade", async (t) => {
   assert.match(output, /Downgrade enable success/);
 });
 
-/** Metrics that a healthy cluster without TLS does not have. */
+/** Metrics that a healthy cluster without TLS or continuous backup does not have. */
 const ABSENT = [
   "etcd_debugging_server_alarms",
   "quorate_auto_maintenance_actions_total",
+  "quorate_backup_continuous_failing",
   "quorate_certificate_expiry_timestamp_seconds",
   "quorate_client_certificate_expiry_timestamp_seconds",
   "quorate_resource_exhaustion_seconds",
