@@ -370,12 +370,14 @@ function countVote(core: Core, response: Message): void {
 //   ┌──────────┐  ───────────────────►  ┌───────────────┐  ───────►  ┌───────────┐
 //   │ follower │                        │ pre-candidate │            │ candidate │──┐ times out:
 //   └──────────┘  ◄───────────────────  └───────────────┘            └───────────┘◄─┘ a new term
-//     ▲      ▲      would lose, leader                                 │       │
-//     │      └───── found, higher term ────────────────────────────────┘       │ wins
+//     ▲      ▲           (*)                                           │       │
+//     │      └─────────────────────────────────────────────────────────┘       │ wins
 //     │                                                                        ▼
 //     │            higher term, or quorum check failed                   ┌────────┐
 //     └───────────────────────────────────────────────────────────────────│ leader │
 //                                                                         └────────┘
+// (*) Back to follower: vote lost, leader found, or higher term seen.
+//
 // A pre-candidate keeps its term, vote and timers. A follower becomes a candidate directly if
 // PreVote is disabled or if it is the target of a leadership transfer.
 

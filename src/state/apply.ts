@@ -1,10 +1,10 @@
 // Applies committed log entries to the state machine.
 //
 // Apply is deterministic: an entry has the same effect on every member and on every replay,
-// whatever the clock, the configuration or the files on disk. The database size does differ between
-// members, so it may affect only the response. As in etcd, a request that exceeds the quota is
-// applied anyway and returns ErrNoSpace. Requests are rejected only once the NOSPACE alarm has been
-// replicated.
+// whatever the clock, the configuration or the files on disk. The database size differs between
+// members, so it must not affect the state, only the response. As in etcd, a request that exceeds
+// the quota is applied anyway and returns ErrNoSpace. Requests are rejected only once the NOSPACE
+// alarm has been replicated.
 //
 // Each entry goes through these checks, in order: admin permission, CORRUPT alarm, NOSPACE alarm,
 // key permissions. Its handler then runs. A handler that would block the event loop returns a job
@@ -408,7 +408,7 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   // meantime. If the proposal comes from an earlier term, apply only the checkpoints that reset a
   // lease to its full TTL (`remainingTTL` 0), because such a checkpoint cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
-  // Only Quorate sets `quorateTerm`, so this entry shows that the current leader is not etcd.
+  // Only Quorate sets `quorateTerm`, so this entry declares that the current leader is Quorate.
   if (isCurrent) leases.epoch.markLeaderDeclared();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
     if (isCurrent || remainingTTL === 0) leases.checkpoint(id, remainingTTL, true, true);

@@ -20,7 +20,7 @@ export interface LeaseOptions {
    * Default: 15.
    */
   readonly ttlSeconds?: number | undefined;
-  /** Stops waiting; the call then throws the signal's reason. */
+  /** When this signal aborts, the call stops waiting and throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
   /** How long to wait, in milliseconds. By default, `lock` and `lead` wait indefinitely. */
   readonly timeoutMs?: number | undefined;

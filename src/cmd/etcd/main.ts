@@ -70,6 +70,7 @@ async function run(signals: StopSignals): Promise<void> {
       const { start } = await import("../../daemon/start.ts");
       await start(settings, host);
     } catch (error) {
+      // etcd logs this message for startup failures in general, even when discovery is not in use.
       log.fatal("discovery failed", { error: fatalErrorText(error as Error) });
     }
   }

@@ -68,6 +68,7 @@ export class Retention {
   due(nowMs: number): number | undefined {
     // Timers may fire slightly early, so allow half an interval of slack.
     const isEarly = nowMs - this.#lastSuccessMs + this.intervalMs / 2 < this.#waitMs;
+    // Revision mode keeps only one sample, so in that mode the oldest is also the latest.
     const oldest = this.#samples[0]!;
     const revision = this.setting.mode === "revision" ? this.oldestRetained(oldest) : oldest;
     if (isEarly || revision === 0 || revision === this.#lastRevision) return undefined;

@@ -159,6 +159,7 @@ export class UsageMonitor {
       history_bytes: historyBytes,
       index_bytes: state.mvcc.memoryBytes,
       rss_bytes: rssBytes,
+      // Cumulative CPU time. `SampleRing` converts its increase to a percentage of elapsed time.
       cpu_percent: cpuMs,
       disk_used_bytes: stats?.disks[0]?.usedBytes ?? -1,
       longest_stall_us: 1000 * longestStepMs,

@@ -19,7 +19,7 @@ export interface KeyEvent {
 export type KeyListener = (event: KeyEvent | null) => void;
 
 /**
- * Listeners called per step. Each may search the keys of the clients that wait for a lock, which
+ * Listeners called per step. A lock's listener might scan the lock's queue of waiters. One scan
  * takes under a millisecond.
  */
 const CALLS_PER_STEP = 16;

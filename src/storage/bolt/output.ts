@@ -40,8 +40,8 @@ export class PageOutput {
   /** The high-water mark after this transaction. */
   pageCount: number;
   /**
-   * Describes where in memory to build the page that `next` allocated last. The object is reused
-   * for every page, to avoid allocations.
+   * The result of the latest `next()` call: the place in memory in which to build the page. The
+   * object is reused for every page, to avoid allocations.
    */
   readonly slot: PageSlot;
   #used = 0;
