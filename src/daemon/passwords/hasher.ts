@@ -3,7 +3,7 @@
 
 import { Worker } from "node:worker_threads";
 import type { PasswordHasher } from "../../server/auth/passwords.ts";
-import { workerSource } from "../worker-source.ts";
+import { workerSource } from "../../io/worker-source.ts";
 import type { PasswordReply, PasswordRequest } from "./worker.ts";
 
 /**

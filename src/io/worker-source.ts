@@ -1,5 +1,5 @@
 import { readFileSync } from "node:fs";
-import { embeddedFile } from "../io/embedded-files.ts";
+import { embeddedFile } from "./embedded-files.ts";
 
 /**
  * Returns the code of a worker thread, or `sourceUrl` when running from the source tree. In a
