@@ -3,8 +3,8 @@
 
 import { Worker } from "node:worker_threads";
 import type { Done } from "../../io/io.ts";
-import type { BackupStore, ListOptions } from "../../server/backup/backup-store.ts";
 import { workerSource } from "../../io/worker-source.ts";
+import type { BackupStore, ListOptions } from "../../server/backup/backup-store.ts";
 import type { DestinationOptions } from "./destination.ts";
 import type { StoreReply, StoreRequest } from "./worker.ts";
 

@@ -2,8 +2,8 @@
 // on first use and runs at a lower priority than the main thread.
 
 import { Worker } from "node:worker_threads";
-import type { PasswordHasher } from "../../server/auth/passwords.ts";
 import { workerSource } from "../../io/worker-source.ts";
+import type { PasswordHasher } from "../../server/auth/passwords.ts";
 import type { PasswordReply, PasswordRequest } from "./worker.ts";
 
 /**
