@@ -196,7 +196,10 @@ const PAGES = [
   ["keys", `keys/at/${encodeURIComponent("/registry/pods/shop/web-xxxx0")}`, "kind: Pod"],
 ] as const;
 /** The routes for the data set with a million keys, which has no Kubernetes prefixes. */
-const VIEWS = PAGES.map(([name, route]) => (name === "storage" ? "storage" : route));
+const VIEWS = PAGES.map(([name, route]) => {
+  if (name === "keys") return `keys/at/${encodeURIComponent("/many/key-0")}`;
+  return name === "storage" ? "storage" : route;
+});
 
 async function checkAccessibility(page: Page): Promise<void> {
   if (await page.evaluate("typeof axe === 'undefined'")) {
