@@ -190,8 +190,8 @@ function flagSetter(name: string): (value: number) => void {
 }
 
 /**
- * Trimming returns freed memory to the kernel. The amount of freed memory has to be estimated. The
- * estimate is the growth of the unaccounted memory. That is the RSS minus V8's heap and buffers.
+ * Returns freed memory to the kernel (malloc_trim). It estimates the amount of freed memory from
+ * the growth of unaccounted memory, which is the RSS minus V8's heap and buffers.
  */
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */

@@ -1,6 +1,6 @@
 // Output buffers, shared by all connections of a server.
 
-import { BufferPool as IdleClearedPool } from "../base/buffer-pool.ts";
+import { BufferPool as SharedBufferPool } from "../base/buffer-pool.ts";
 
 /**
  * Fits about 200 small responses, which is a typical socket write under load. Larger output is sent
@@ -15,7 +15,8 @@ export const BULK_BUFFER_BYTES: number = 320 * 1024;
 /** Caps the pool at 4 MiB. More than 64 connections rarely have unsent output at the same time. */
 const MAX_POOLED_BUFFERS = 64;
 
-const bulkBuffers = new IdleClearedPool();
+/** Shared by the whole process, and emptied when the process is idle. */
+const bulkBuffers = new SharedBufferPool();
 
 export class BufferPool {
   readonly #free: Uint8Array[] = [];

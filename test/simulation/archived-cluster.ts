@@ -136,7 +136,7 @@ export class ArchivedCluster extends SmallCluster {
     return member;
   }
 
-  /** Waits until the recovery point of every running member is later than the present. */
+  /** Waits until every running member has archived all changes made before this call. */
   awaitArchived(): void {
     const startMs = this.world.nowMs;
     const isArchived = ({ archiver, mvcc }: Member): boolean => {
