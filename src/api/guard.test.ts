@@ -18,10 +18,10 @@ class Harness extends ManualClock {
   maxPerIteration = 0;
   #before = 0;
 
-  override endOfTurn(task: () => void): void {
+  override setImmediate(task: () => void): void {
     this.maxPerIteration = Math.max(this.maxPerIteration, this.errors.length - this.#before);
     this.#before = this.errors.length;
-    super.endOfTurn(task);
+    super.setImmediate(task);
   }
 
   open(count: number, hasLeader: string): void {

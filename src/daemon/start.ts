@@ -155,7 +155,7 @@ export class RunningMember {
       this.#backupStore = new WorkerStore({ location: directory, recipients: ageRecipients });
     }
     this.#deps = {
-      world: { clock, disk, random: new NodeRandom(), network },
+      io: { clock, disk, random: new NodeRandom(), network },
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       testRestore,
@@ -189,10 +189,10 @@ export class RunningMember {
    */
   async autoJoin(network: PeerTransport): Promise<void> {
     const { config, log } = this.#loaded;
-    const { world, options } = this.#deps;
+    const { io, options } = this.#deps;
     const joined = await new Promise<JoinedCluster | undefined>((onDecided) => {
       const joiner = new Joiner({
-        world: { ...world, network },
+        io: { ...io, network },
         log,
         options,
         peerUrls: urlTexts(config.advertisePeerUrls),
@@ -237,7 +237,7 @@ export class RunningMember {
         const { done, value } = steps.next();
         if (done === true) return value;
       } while (this.#clock.monotonicMs() < untilMs);
-      await new Promise<void>((resolve) => this.#clock.endOfTurn(resolve));
+      await new Promise<void>((resolve) => this.#clock.setImmediate(resolve));
     }
   }
 
@@ -340,7 +340,7 @@ export class RunningMember {
   async #abandon(): Promise<void> {
     this.#member?.abandon();
     this.#backupStore?.close();
-    this.#deps.world.network?.close();
+    this.#deps.io.network?.close();
     await this.#clientPorts.close(0);
     closePorts(this.#ports);
     this.#host.failed();

@@ -15,8 +15,8 @@ export interface Clock {
   /** Returns milliseconds since the Unix epoch. May jump. */
   wallMs(): number;
   after(delayMs: number, task: () => void): Timer;
-  /** Runs `task` once, after the event loop has handled pending I/O (setImmediate). */
-  endOfTurn(task: () => void): void;
+  /** Runs `task` once, after the event loop has handled pending I/O. */
+  setImmediate(task: () => void): void;
   /**
    * The queues that run long jobs a few milliseconds at a time, so that they do not block the event
    * loop. All users of a clock share the same queues.
@@ -255,7 +255,7 @@ export interface PeerResponse {
 
 // A member's external dependencies: everything that the simulator replaces.
 
-export interface World {
+export interface Io {
   readonly clock: Clock;
   readonly random: Random;
   readonly disk: Disk;

@@ -11,7 +11,7 @@ class Harness {
   #tasks: (() => void)[] = [];
   readonly queue: JobQueue = new JobQueue({
     monotonicMs: () => this.nowMs,
-    endOfTurn: (task) => void this.#tasks.push(task),
+    setImmediate: (task) => void this.#tasks.push(task),
   });
 
   begin(name: string, steps: number): void {

@@ -57,7 +57,7 @@ type Slice = (untilMs: number) => void;
 /** The part of `Clock` that a queue needs. */
 interface QueueClock {
   monotonicMs(): number;
-  endOfTurn(task: () => void): void;
+  setImmediate(task: () => void): void;
 }
 
 /** The queues of one event loop, by priority. See `Clock.jobs`. */
@@ -165,7 +165,7 @@ export class JobQueue {
 
   #scheduleRun(nowMs: number): void {
     this.#scheduledAtMs = nowMs;
-    this.#clock.endOfTurn(this.#runQueued);
+    this.#clock.setImmediate(this.#runQueued);
   }
 
   readonly #runQueued = (): void => {

@@ -98,7 +98,7 @@ test("eviction runs before queued jobs", () => {
   let slices = 0;
   const queue = new JobQueue({
     monotonicMs: () => harness.clock.monotonicMs() + slices / 2,
-    endOfTurn: (task) => harness.clock.endOfTurn(task),
+    setImmediate: (task) => harness.clock.setImmediate(task),
   });
   for (let at = 0; at < 100; at++) {
     queue.enqueue(() => {

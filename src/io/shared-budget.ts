@@ -86,12 +86,12 @@ export class SharedBudget {
   /** Called with the highest-scoring network when eviction is needed. */
   onFull: (network: string) => void = () => {};
   #reportedAtMs = Number.NEGATIVE_INFINITY;
-  readonly #clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
+  readonly #clock: Pick<Clock, "monotonicMs" | "setImmediate">;
   /** Accounts with a nonzero balance. */
   readonly #accounts = new Set<MemoryAccount>();
   #isEvicting = false;
 
-  constructor(clock: Pick<Clock, "monotonicMs" | "endOfTurn">, limitBytes: number) {
+  constructor(clock: Pick<Clock, "monotonicMs" | "setImmediate">, limitBytes: number) {
     this.#clock = clock;
     this.limitBytes = limitBytes;
     this.#maxBytes = limitBytes;
@@ -129,7 +129,7 @@ export class SharedBudget {
   #evictIfOverLimit(): void {
     if (this.usedBytes <= this.limitBytes || this.#isEvicting) return;
     this.#isEvicting = true;
-    this.#clock.endOfTurn(this.#evict);
+    this.#clock.setImmediate(this.#evict);
   }
 
   /**
@@ -168,7 +168,7 @@ export class SharedBudget {
       account.owner.evict(untilMs);
       if (this.usedBytes <= targetBytes || this.#clock.monotonicMs() >= untilMs) break;
     }
-    if (this.usedBytes > targetBytes) this.#clock.endOfTurn(this.#evict);
+    if (this.usedBytes > targetBytes) this.#clock.setImmediate(this.#evict);
     else this.#isEvicting = false;
   };
 }

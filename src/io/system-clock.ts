@@ -34,7 +34,7 @@ export class SystemClock implements Clock {
     return new SystemTimer(delayMs, this.#run, task);
   }
 
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     // The task is passed as an argument to avoid a closure per call.
     setImmediate(this.#run, task);
   }

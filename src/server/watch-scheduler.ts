@@ -149,11 +149,11 @@ export class WatchScheduler {
     const store = this.#store;
     if (store.isDelivering && !this.#isContinuing) {
       this.#isContinuing = true;
-      this.#backend.afterPrefetch(() => this.#clock.endOfTurn(this.#continue), true);
+      this.#backend.afterPrefetch(() => this.#clock.setImmediate(this.#continue), true);
     }
     if (store.hasWork && !this.#isScheduled) {
       this.#isScheduled = true;
-      this.#clock.endOfTurn(this.#step);
+      this.#clock.setImmediate(this.#step);
     }
     if (store.hasPendingListeners && !this.#isCallingListeners) {
       this.#isCallingListeners = true;
@@ -205,7 +205,7 @@ export class WatchScheduler {
     const isBusy = applied !== this.#previousAppliedIndex;
     this.#previousAppliedIndex = applied;
     if (!isBusy) {
-      this.#clock.endOfTurn(this.#step);
+      this.#clock.setImmediate(this.#step);
       return;
     }
     this.#adjustPause();

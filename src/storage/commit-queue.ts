@@ -238,7 +238,7 @@ export class CommitQueue {
   close(done: () => void): void {
     if (this.#state === "failed") {
       this.#whenIdle = done;
-      this.#clock.endOfTurn(() => this.#closeIfIdle());
+      this.#clock.setImmediate(() => this.#closeIfIdle());
       return;
     }
     assert(this.#state === "open", "the backend is closed twice");
@@ -308,7 +308,7 @@ export class CommitQueue {
       this.#startCommit();
     } else if (waiting.length > 0) {
       // Defer the callbacks, because callers do not expect them to run synchronously.
-      this.#clock.endOfTurn(() => runCallbacks(waiting));
+      this.#clock.setImmediate(() => runCallbacks(waiting));
     }
   }
 
@@ -504,7 +504,7 @@ export class CommitJob {
 
   /** Runs a step in its own event-loop iteration. */
   #scheduleStep(step: () => void): void {
-    this.#options.clock.endOfTurn(() => {
+    this.#options.clock.setImmediate(() => {
       if (this.#isFinished) return;
       try {
         step();

@@ -220,7 +220,7 @@ export class Defragmentation {
   close(): void {
     this.#isClosed = true;
     this.#pollTimer?.cancel();
-    this.#deps.options.clock.endOfTurn(() => {
+    this.#deps.options.clock.setImmediate(() => {
       if (this.#requests.length + this.#pendingRequests.length > 0)
         this.#end(new InterruptedError());
     });

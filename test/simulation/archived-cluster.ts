@@ -2,7 +2,7 @@
 // The model is built from watch events and responses, so it does not depend on the archive's code.
 
 import assert from "node:assert/strict";
-import type { Done, World } from "../../src/io/io.ts";
+import type { Done, Io } from "../../src/io/io.ts";
 import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { SystemClock } from "../../src/io/system-clock.ts";
 import {
@@ -44,7 +44,7 @@ export class SimBucket implements ArchiveSource {
     yield this.files.get(path) ?? assert.fail("no such file");
   }
 
-  storeFor({ clock, disk, random }: World): BackupStore {
+  storeFor({ clock, disk, random }: Io): BackupStore {
     const latency = random.fork("bucket");
     const request = (effect: () => void, done: Done): void => {
       clock.after(1 + latency.below(200), () => {

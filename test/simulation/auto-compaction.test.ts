@@ -206,7 +206,7 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
   };
   let readyMs = -1;
   const running = createMember({
-    world: world.machine(1n).start(),
+    io: world.machine(1n).start(),
     log,
     options: { ...memberOptions(), autoCompaction: setting },
     onFatal: (error) => assert.fail(error),

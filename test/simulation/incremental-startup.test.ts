@@ -34,7 +34,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
   cluster.stop(1);
 
   const deps: MemberDeps = {
-    world: world.machine(1n).start(),
+    io: world.machine(1n).start(),
     options,
     log,
     onFatal: (error) => assert.fail(error),
@@ -61,14 +61,14 @@ test("the freelist scan logs its remaining time, and moves to the background aft
   assert.ok(cluster.awaitResponses());
   cluster.world.runFor(10_000);
   cluster.crash(1);
-  const world = cluster.world.machine(1n).start();
+  const io = cluster.world.machine(1n).start();
   let yields = 0;
   // Each step takes two seconds.
-  const clock = Object.create(world.clock, {
+  const clock = Object.create(io.clock, {
     monotonicMs: { value: () => 2000 * yields },
-    after: { value: world.clock.after.bind(world.clock) },
-    endOfTurn: { value: world.clock.endOfTurn.bind(world.clock) },
-  }) as typeof world.clock;
+    after: { value: io.clock.after.bind(io.clock) },
+    setImmediate: { value: io.clock.setImmediate.bind(io.clock) },
+  }) as typeof io.clock;
   const estimates: unknown[] = [];
   let backgroundAtMs = 0;
   const info = (message: string, fields: Fields = {}): void => {
@@ -76,7 +76,7 @@ test("the freelist scan logs its remaining time, and moves to the background aft
     if (message === "scanning for free pages") estimates.push(fields["remaining"]);
   };
   const named = () => ({ ...log, info });
-  const deps = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
+  const deps = { io: { ...io, clock }, options, log: { ...log, named }, onFatal: () => {} };
   const steps = boot(deps);
   let step = steps.next();
   for (; step.done !== true; step = steps.next()) yields++;

@@ -122,7 +122,7 @@ export class SimClock implements Clock {
   }
 
   /** Runs the task after the events that are already due. */
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     const timer = new SimTimer(task);
     this.#schedule.after(this.turnMs, () => this.#run(timer));
   }
@@ -144,7 +144,7 @@ export class SimClock implements Clock {
   whenAwake(task: () => void): void {
     if (!this.#alive) return;
     if (this.#pausedUntilMs <= this.#schedule.nowMs) task();
-    else this.endOfTurn(task);
+    else this.setImmediate(task);
   }
 
   /** Kills the process, which cancels all of its scheduled events. */

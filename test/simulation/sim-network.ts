@@ -310,7 +310,7 @@ export class SimNetwork implements Network, RequestNetwork {
   }
 
   later(task: () => void): void {
-    this.clock.endOfTurn(task);
+    this.clock.setImmediate(task);
   }
 
   /** Called when a message arrives at this machine. */

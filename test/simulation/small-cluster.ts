@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
-import type { World } from "../../src/io/io.ts";
+import type { Io } from "../../src/io/io.ts";
 import type { ProcessMemory } from "../../src/server/admission/memory-admission.ts";
 import type { BackupStore } from "../../src/server/backup/backup-store.ts";
 import { createMember } from "../../src/server/bootstrap/create-member.ts";
@@ -44,7 +44,7 @@ export class SmallCluster {
   /** Returns the memory of a member's process. If unset, memory has no limit. */
   memory: ((at: number) => ProcessMemory) | undefined;
   /** Returns the backup destination, as the process with this clock and disk sees it. */
-  backupStore: ((world: World) => BackupStore) | undefined;
+  backupStore: ((io: Io) => BackupStore) | undefined;
   /** Called on a fatal error, which would make the real process exit. */
   onFatal: (at: number, error: Error) => void = (_, error) => assert.fail(error);
 
@@ -108,7 +108,7 @@ export class SmallCluster {
       ...(program === undefined ? {} : { processStats: () => program(world.clock.wallMs(), at) }),
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       backupStore: this.backupStore?.(world),
-      world,
+      io: world,
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),

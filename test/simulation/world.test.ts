@@ -73,7 +73,7 @@ describe("SimWorld", () => {
     const seen: string[] = [];
     clock.after(2, () => seen.push("late"));
     clock.after(1, () => {
-      clock.endOfTurn(() => seen.push("end of turn"));
+      clock.setImmediate(() => seen.push("end of turn"));
       seen.push("first");
     });
     clock.after(1, () => seen.push("second"));

@@ -8,7 +8,7 @@
 //   machine.crash(); machine.start(); …
 
 import { assert } from "../../src/base/assert.ts";
-import type { World } from "../../src/io/io.ts";
+import type { Io } from "../../src/io/io.ts";
 import { Schedule, SimClock } from "./sim-clock.ts";
 import { SimDisk } from "./sim-disk.ts";
 import { SimNetworkFabric } from "./sim-network.ts";
@@ -96,7 +96,7 @@ export class SimMachine {
     });
   }
 
-  start(): World {
+  start(): Io {
     this.#startCount++;
     this.clock = new SimClock(this.#world.schedule);
     this.clock.skewMs = this.wallSkewMs;

@@ -37,7 +37,7 @@ export class ManualClock implements Clock {
     };
   }
 
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     this.after(0, task);
   }
 
@@ -58,13 +58,13 @@ export class ManualClock implements Clock {
   }
 }
 
-/** A manual clock for tests that use real sockets: `endOfTurn` uses the real event loop. */
+/** A manual clock for tests that use real sockets: `setImmediate` uses the real event loop. */
 export class SteppedClock extends ManualClock {
   constructor(startWallMs = 0) {
     super(0, startWallMs);
   }
 
-  override endOfTurn(task: () => void): void {
+  override setImmediate(task: () => void): void {
     setImmediate(task);
   }
 }

@@ -281,7 +281,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       this.#reportStream();
     } else if (!this.#isReportDue) {
       this.#isReportDue = true;
-      this.#member.clock.endOfTurn(() => {
+      this.#member.clock.setImmediate(() => {
         this.#isReportDue = false;
         this.#reportStream();
       });

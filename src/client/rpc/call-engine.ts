@@ -259,7 +259,7 @@ export class CallEngine {
 
   async #drain(): Promise<void> {
     // Calls started in this event-loop iteration may not have reached `unary` yet.
-    await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
+    await new Promise<void>((resolve) => this.clock.setImmediate(resolve));
     await this.#waitUntilIdle();
     await Promise.allSettled([...this.leases].map((lease) => lease.close()));
     await this.#waitUntilIdle();

@@ -161,7 +161,7 @@ export class HealthChecker {
       if (this.#ageMs(state.lastProbeSentMs) >= intervalMs) void this.#probe(route);
     } else if (this.#hasTimedOut(route)) {
       // If the event loop was blocked, the response may already be in the socket buffer.
-      this.#clock.endOfTurn(() => {
+      this.#clock.setImmediate(() => {
         if (this.#hasTimedOut(route)) abortAll(state.probes, UNRESPONSIVE);
       });
     }

@@ -167,7 +167,7 @@ function dryRunStartup(
   disk.overlay(deps.disk, dataDir);
   if (walDir !== undefined) disk.overlay(deps.disk, walDir);
   const bootDeps = {
-    world: { clock: deps.clock, disk, random: new NodeRandom() },
+    io: { clock: deps.clock, disk, random: new NodeRandom() },
     log: silentLogger,
     options: { ...DRY_RUN_OPTIONS, dataDir, walDir },
     onFatal(error: Error): void {

@@ -37,8 +37,8 @@ export async function withArchive<Result>(
     .prependListener("SIGTERM", cleanUp)
     .on("exit", cleanUp);
   try {
-    const world = { disk: new NodeDisk(), clock: new SystemClock(), random: new NodeRandom() };
-    return await use(timelines, { ...options, ...world, source, scratchDir });
+    const io = { disk: new NodeDisk(), clock: new SystemClock(), random: new NodeRandom() };
+    return await use(timelines, { ...options, ...io, source, scratchDir });
   } finally {
     process.off("SIGINT", cleanUp).off("SIGTERM", cleanUp).off("exit", cleanUp);
     cleanUp();

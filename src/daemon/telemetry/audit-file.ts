@@ -81,7 +81,7 @@ export class AuditFile implements AuditSink {
   #schedule(): void {
     if (this.#isScheduled || this.#isWriting) return;
     this.#isScheduled = true;
-    this.#clock.endOfTurn(() => {
+    this.#clock.setImmediate(() => {
       this.#isScheduled = false;
       this.#startWrite();
     });

@@ -75,7 +75,7 @@ class TestClock implements Clock {
     };
   }
 
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     setImmediate(task);
   }
 }

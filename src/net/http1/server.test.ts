@@ -417,8 +417,7 @@ test("pipelined requests are handled in order, one per event-loop iteration", as
 test("1,000 requests from one network do not delay a request from another", async () => {
   let nowMs = 0;
   const order: string[] = [];
-  const endOfTurn = (task: () => void): void => void setImmediate(task);
-  const turns = { monotonicMs: () => nowMs++, endOfTurn };
+  const turns = { monotonicMs: () => nowMs++, setImmediate };
   const requests = new WebRequests({
     clock: { ...turns, jobs: createJobQueues(turns) },
     log: silentLogger,

@@ -22,7 +22,7 @@ const TIMEOUTS: Http1Timeouts = {
 };
 
 export class Http1Server implements Http1Owner {
-  readonly clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">;
+  readonly clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">;
   readonly input: JobQueue;
   readonly timeouts: Http1Timeouts;
   readonly budget: SharedBudget;
@@ -30,7 +30,7 @@ export class Http1Server implements Http1Owner {
   readonly connections: Set<Http1Connection> = new Set();
 
   constructor(
-    clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">,
+    clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">,
     budget: SharedBudget,
     serve: (exchange: Http1Exchange) => void,
     timeouts: Partial<Http1Timeouts> = {},

@@ -27,7 +27,7 @@ export interface Gateway {
 }
 
 interface WebOptions {
-  readonly clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">;
+  readonly clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">;
   readonly log: Logger;
   readonly handler: HttpHandler;
   readonly gateway: Gateway | undefined;

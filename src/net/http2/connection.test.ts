@@ -18,10 +18,10 @@ import { silentLogger } from "../../base/log.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import type { Method } from "../../wire/rpc.ts";
-import { BufferPool } from "../buffer-pool.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { defaultLimits } from "../limits.ts";
+import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { Http2Connection, Keepalive } from "./connection.ts";
 import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
 import { Outbox } from "./outbox.ts";
@@ -88,7 +88,7 @@ class Harness {
       limits: { ...defaultLimits, maxConcurrentStreams: 10 },
       outbox: new Outbox(this.clock),
       input: new JobQueue(this.clock),
-      pool: new BufferPool(),
+      pool: new OutputBufferPool(),
       budget: new SharedBudget(this.clock, 1 << 20),
       responses: new ResponseScheduler(this.clock),
       goAwayCounts: new Float64Array(14),
@@ -228,7 +228,7 @@ test("1,000 requests in one read are handled in order over several iterations", 
   const tasks: (() => void)[] = [];
   let nowMs = 0;
   harness.clock.monotonicMs = () => (nowMs += 0.5);
-  harness.clock.endOfTurn = (task) => tasks.push(task);
+  harness.clock.setImmediate = (task) => tasks.push(task);
   harness.connection.receive(hello);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const calls = Array.from({ length: 1000 }, (_, at) => [

@@ -4,7 +4,7 @@
 // event-loop iteration.
 
 import { writeUint32 } from "../../base/big-endian.ts";
-import { BULK_BUFFER_BYTES } from "../buffer-pool.ts";
+import { BULK_BUFFER_BYTES } from "../output-buffer-pool.ts";
 import {
   Flag,
   FRAME_HEADER_BYTES,

@@ -66,7 +66,7 @@ export class Outbox {
   #scheduleFlush(): void {
     if (this.#isFlushScheduled) return;
     this.#isFlushScheduled = true;
-    this.clock.endOfTurn(() => {
+    this.clock.setImmediate(() => {
       this.#isFlushScheduled = false;
       this.flush();
     });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
-import { BufferPool, OUTPUT_BUFFER_BYTES } from "../buffer-pool.ts";
+import { OUTPUT_BUFFER_BYTES, OutputBufferPool } from "../output-buffer-pool.ts";
 import { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, OutputBuffer } from "./output-buffer.ts";
 
@@ -26,7 +26,7 @@ function put(output: OutputBuffer, text: string): void {
 
 test("all output between two flushes is one write", () => {
   const socket = new FakeSocket();
-  const output = new OutputBuffer(socket, new BufferPool());
+  const output = new OutputBuffer(socket, new OutputBufferPool());
   put(output, "one ");
   put(output, "two");
   output.flush();
@@ -39,7 +39,7 @@ test("all output between two flushes is one write", () => {
 
 test("a full buffer is flushed immediately, and a large message gets its own buffer", () => {
   const socket = new FakeSocket();
-  const output = new OutputBuffer(socket, new BufferPool());
+  const output = new OutputBuffer(socket, new OutputBufferPool());
   put(output, "a".repeat(40_000));
   put(output, "b".repeat(40_000));
   put(output, "c".repeat(200_000));
@@ -52,7 +52,7 @@ test("a full buffer is flushed immediately, and a large message gets its own buf
 
 test("pooled buffers are returned when they are empty, and never while being written", () => {
   const socket = new FakeSocket();
-  const pool = new BufferPool();
+  const pool = new OutputBufferPool();
   const output = new OutputBuffer(socket, pool);
   put(output, "x");
   const first = output.bytes;
@@ -73,7 +73,7 @@ test("pooled buffers are returned when they are empty, and never while being wri
 test("a socket above the limit is backlogged until it drains", () => {
   const socket = new FakeSocket();
   socket.isSlow = true;
-  const output = new OutputBuffer(socket, new BufferPool());
+  const output = new OutputBuffer(socket, new OutputBufferPool());
   for (let bytes = 0; bytes <= MAX_SOCKET_BACKLOG_BYTES; bytes += OUTPUT_BUFFER_BYTES) {
     assert.equal(output.isBacklogged, false);
     put(output, "x".repeat(OUTPUT_BUFFER_BYTES));
@@ -85,14 +85,14 @@ test("a socket above the limit is backlogged until it drains", () => {
   assert.equal(output.isBacklogged, false);
 });
 
-function outboxWith(turns: Pick<Clock, "endOfTurn" | "monotonicMs">): Outbox {
+function outboxWith(turns: Pick<Clock, "setImmediate" | "monotonicMs">): Outbox {
   const jobs = createJobQueues(turns);
   return new Outbox({ ...turns, jobs, wallMs: () => 0, after: () => ({ cancel() {} }) });
 }
 
 test("the outbox flushes each connection once, by the end of the iteration", () => {
   const tasks: (() => void)[] = [];
-  const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: (task) => tasks.push(task) });
+  const outbox = outboxWith({ monotonicMs: () => 0, setImmediate: (task) => tasks.push(task) });
   let flushes = 0;
   const connection = { isListed: false, isDelayed: false, flush: () => flushes++ };
   outbox.add(connection);
@@ -109,7 +109,7 @@ test("the outbox flushes each connection once, by the end of the iteration", () 
 });
 
 test("watch events are flushed before the response to the write that caused them", () => {
-  const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: () => {} });
+  const outbox = outboxWith({ monotonicMs: () => 0, setImmediate: () => {} });
   const order: string[] = [];
   const connection = (name: string) => ({
     isListed: false,
@@ -127,7 +127,7 @@ test("watch events are flushed before the response to the write that caused them
 test("the outbox flushes thousands of connections over several iterations", () => {
   const tasks: (() => void)[] = [];
   let nowMs = 0;
-  const outbox = outboxWith({ monotonicMs: () => nowMs, endOfTurn: (task) => tasks.push(task) });
+  const outbox = outboxWith({ monotonicMs: () => nowMs, setImmediate: (task) => tasks.push(task) });
   const flushed: number[] = [];
   for (let id = 0; id < 2000; id++) {
     const flush = (): void => {

@@ -6,7 +6,7 @@
 // pool immediately if the kernel accepts the write synchronously (`writableLength` is 0), and
 // otherwise after the write completes.
 
-import type { BufferPool } from "../buffer-pool.ts";
+import type { OutputBufferPool } from "../output-buffer-pool.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
@@ -35,12 +35,12 @@ export class OutputBuffer {
   /** Called when the kernel has accepted a write. */
   onWritten: (() => void) | undefined;
   readonly #sink: ByteSink;
-  readonly #pool: BufferPool;
+  readonly #pool: OutputBufferPool;
   /** Buffers that were passed to the socket and have not been returned to the pool yet. */
   #inFlight: Uint8Array[] = [];
   #isClosed = false;
 
-  constructor(sink: ByteSink, pool: BufferPool) {
+  constructor(sink: ByteSink, pool: OutputBufferPool) {
     this.#sink = sink;
     this.#pool = pool;
   }

@@ -14,7 +14,6 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
-import type { BufferPool } from "../buffer-pool.ts";
 import {
   CONNECTION_WINDOW_BYTES,
   type Limits,
@@ -29,6 +28,7 @@ import {
   MIN_USEFUL_WINDOW_UPDATE_BYTES,
   STREAM_HEADER_BYTES,
 } from "../limits.ts";
+import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import { HeaderBlock } from "./frame-reader.ts";
 import {
   ConnectionError,
@@ -442,7 +442,7 @@ export interface Http2Context {
   readonly limits: Limits;
   readonly outbox: Outbox;
   readonly input: JobQueue;
-  readonly pool: BufferPool;
+  readonly pool: OutputBufferPool;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   readonly responses: ResponseScheduler;

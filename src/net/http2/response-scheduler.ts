@@ -88,7 +88,7 @@ export class ResponseScheduler {
   #scheduleBatch(): void {
     if (this.#isBatchScheduled || this.#queue.length === 0) return;
     this.#isBatchScheduled = true;
-    this.#clock.endOfTurn(this.#runBatch);
+    this.#clock.setImmediate(this.#runBatch);
   }
 
   readonly #runBatch = (): void => {

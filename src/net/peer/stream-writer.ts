@@ -6,7 +6,7 @@
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import type { BufferPool } from "../buffer-pool.ts";
+import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import { hexId } from "./compatibility.ts";
 import { networkErrorText } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
@@ -228,7 +228,7 @@ export class ChunkedOutput implements FrameOutput {
   /** Set whenever a write completes. The caller resets it. */
   hasProgressed = false;
   readonly #sink: ChunkSink;
-  readonly #pool: BufferPool;
+  readonly #pool: OutputBufferPool;
   readonly #onWritten = (): void => {
     this.hasProgressed = true;
     const { frameCount, buffer } = this.#writes.shift()!;
@@ -240,7 +240,7 @@ export class ChunkedOutput implements FrameOutput {
   #queuedFrames = 0;
   #unflushedFrames = 0;
 
-  constructor(sink: ChunkSink, pool: BufferPool) {
+  constructor(sink: ChunkSink, pool: OutputBufferPool) {
     this.#sink = sink;
     this.#pool = pool;
   }

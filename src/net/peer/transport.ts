@@ -22,7 +22,7 @@ import type {
   Timer,
 } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import { BufferPool } from "../buffer-pool.ts";
+import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { networkOf, remoteAddressOf } from "../remote-address.ts";
 import type { Listener } from "../server/listener.ts";
 import { hexId, peerRequestHeaders } from "./compatibility.ts";
@@ -106,7 +106,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       localId,
       metrics: this.metrics,
       timeouts: this.#timeouts,
-      pool: new BufferPool(),
+      pool: new OutputBufferPool(),
       client: this.#client,
       self: handlers,
       requestHeaders: () => peerRequestHeaders(handlers),

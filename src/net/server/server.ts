@@ -20,7 +20,6 @@ import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import type { HttpHandler, MethodTable, RejectedConnection } from "../../wire/rpc.ts";
-import { BufferPool } from "../buffer-pool.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { Http1Server } from "../http1/server.ts";
@@ -41,6 +40,7 @@ import {
   TICK_MS,
   TICKS_PER_SWEEP,
 } from "../limits.ts";
+import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { networkOf, remoteAddressOf } from "../remote-address.ts";
 import { TlsAcceptor, type TlsAcceptorOptions } from "../tls/acceptor.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
@@ -135,7 +135,7 @@ export class ClientServer {
       limits,
       outbox: this.#outbox,
       input: new JobQueue(clock),
-      pool: new BufferPool(),
+      pool: new OutputBufferPool(),
       budget,
       responses: new ResponseScheduler(clock),
       goAwayCounts: this.goAwayCounts,

@@ -113,7 +113,7 @@ export class HandshakeQueue {
   #schedule(): void {
     if (this.#isScheduled || this.#ready.size === 0) return;
     this.#isScheduled = true;
-    this.#clock.endOfTurn(() => this.#beginNext());
+    this.#clock.setImmediate(() => this.#beginNext());
   }
 
   #beginNext(): void {

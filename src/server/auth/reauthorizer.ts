@@ -74,7 +74,7 @@ export class Reauthorizer {
       count += call.ranges.size;
       if (this.#calls.has(call) && !this.#isAuthorized(call)) call.fail(permissionsChanged);
     }
-    this.#deps.clock.endOfTurn(this.#checkSlice);
+    this.#deps.clock.setImmediate(this.#checkSlice);
   };
 
   #isAuthorized({ ranges, username }: AuthorizedCall): boolean {

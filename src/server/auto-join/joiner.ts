@@ -21,7 +21,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { RequestNetwork, World } from "../../io/io.ts";
+import type { Io, RequestNetwork } from "../../io/io.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { checkWritable, memberPaths } from "../../storage/data-dir.ts";
 import { clusterIdOf } from "../cluster/identity.ts";
@@ -55,7 +55,7 @@ const LOG_INTERVAL_MS = 10_000;
 const MAX_PEERS = 32;
 
 interface JoinerDeps {
-  readonly world: Pick<World, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
+  readonly io: Pick<Io, "clock" | "disk" | "random"> & { readonly network: RequestNetwork };
   readonly log: Logger;
   readonly options: Pick<
     MemberOptions,
@@ -97,20 +97,20 @@ export class Joiner {
 
   /** @throws Error if the data directory is not writable, or has a database without a WAL */
   constructor(deps: JoinerDeps) {
-    const { world, options } = deps;
+    const { io, options } = deps;
     this.#deps = deps;
-    this.#channel = new JoinChannel(world.network, options.autoJoin?.secret);
-    this.#file = new IdentityFile(world.disk, options);
+    this.#channel = new JoinChannel(io.network, options.autoJoin?.secret);
+    this.#file = new IdentityFile(io.disk, options);
     this.#founders = [...options.initialCluster.keys()]
       .sort()
       .map((name) => newMember(name, options.initialCluster.get(name)!));
     this.#peers = this.#founders.filter(({ name }) => name !== options.name);
-    this.#startedMs = world.clock.monotonicMs();
-    checkWritable(world.disk, options);
+    this.#startedMs = io.clock.monotonicMs();
+    checkWritable(io.disk, options);
     const unused = this.#file.readUnused();
     const { database, wal } = memberPaths(options);
     // The database may be the last copy of the data, so this member must not count as empty.
-    if (unused === undefined && world.disk.exists(database)) {
+    if (unused === undefined && io.disk.exists(database)) {
       throw new UnusableDataError(
         `there is a database at ${database}, but no write-ahead log in ${wal}`,
         `restore the missing WAL directory, or remove ${options.dataDir} to rejoin the cluster`,
@@ -118,11 +118,11 @@ export class Joiner {
     }
     // Save the identity again, because the previous process may have been killed before it synced
     // the file.
-    this.#identity = unused ? this.#file.save(unused) : this.#file.create(world.random);
+    this.#identity = unused ? this.#file.save(unused) : this.#file.create(io.random);
   }
 
   start(): void {
-    this.#deps.world.network.serveRequests((request, respond) => {
+    this.#deps.io.network.serveRequests((request, respond) => {
       if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX)) {
         respond(plainText(503, "the member is starting"));
       } else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
@@ -203,7 +203,7 @@ export class Joiner {
     this.#channel.send(peerUrls, request, (result) => {
       if (result instanceof Error) {
         if (result instanceof JoinRejection && result.status === STATUS_REMOVED) {
-          this.#identity = this.#file.create(this.#deps.world.random);
+          this.#identity = this.#file.create(this.#deps.io.random);
         }
         this.#wait(`${name} has not admitted this member: ${result.message}`);
         return;
@@ -215,13 +215,13 @@ export class Joiner {
   }
 
   #bootstrapIfCoordinator(probed: readonly ProbedPeer[]): void {
-    const { world, options, mayBootstrap } = this.#deps;
+    const { io, options, mayBootstrap } = this.#deps;
     const coordinator = this.#founders[0]!.name;
     if (!mayBootstrap) {
       this.#wait("no peer has data, and --initial-cluster-state=existing forbids a bootstrap");
     } else if (coordinator !== options.name) {
       this.#wait(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
-    } else if (world.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
+    } else if (io.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
       this.#wait("listening for members of an existing cluster before bootstrapping a new one");
     } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
   }
@@ -250,14 +250,14 @@ export class Joiner {
   }
 
   #wait(reason: string): void {
-    const { world, log, onWaiting } = this.#deps;
-    const nowMs = world.clock.monotonicMs();
+    const { io, log, onWaiting } = this.#deps;
+    const nowMs = io.clock.monotonicMs();
     if (nowMs >= this.#nextLogMs) {
       this.#nextLogMs = nowMs + LOG_INTERVAL_MS;
       log.warn("waiting to join a cluster", { reason });
     }
     onWaiting(reason);
-    world.clock.after(RETRY_MS, () => this.#probe());
+    io.clock.after(RETRY_MS, () => this.#probe());
   }
 
   #decide(joined: JoinedCluster | undefined): void {

@@ -46,7 +46,7 @@ class Harness {
       monotonicMs: () => member.clock.monotonicMs(),
       wallMs: () => member.clock.wallMs() + this.clockAheadMs,
       after: (delayMs, task) => member.clock.after(delayMs, task),
-      endOfTurn: (task) => member.clock.endOfTurn(task),
+      setImmediate: (task) => member.clock.setImmediate(task),
       jobs: member.clock.jobs,
     };
     const backups = new Backups({

@@ -155,7 +155,7 @@ test("bootstrap commits the schema before any entry is applied", () => {
   const world = new SimWorld(3);
   const { backend } = Job.finish(
     boot({
-      world: world.machine(1n).start(),
+      io: world.machine(1n).start(),
       log: silentLogger,
       options: memberOptions({ backendSmallBatchIntervalMs: 5000 }),
       onFatal: (error) => assert.fail(error),

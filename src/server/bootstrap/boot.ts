@@ -23,7 +23,7 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
+import { type Disk, type Io, readSmall, writeSmall } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
@@ -183,7 +183,7 @@ export type BootOptions = Pick<
 >;
 
 interface BootDeps {
-  readonly world: Pick<World, "clock" | "disk" | "random">;
+  readonly io: Pick<Io, "clock" | "disk" | "random">;
   readonly log: Logger;
   readonly options: BootOptions;
   readonly onFatal: (error: Error) => void;
@@ -208,14 +208,14 @@ interface BootHooks extends StoreListeners {
  * @throws UnusableDataError with recovery advice for this member, or another Error
  */
 export function* boot(deps: BootDeps): Generator<undefined, Booted> {
-  const { world, options } = deps;
+  const { io, options } = deps;
   try {
     return yield* bootSteps(deps);
   } catch (error) {
     const failure = mayBeCorruption(error)
       ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
       : error;
-    advise(failure, world.disk, options);
+    advise(failure, io.disk, options);
     throw failure;
   }
 }
@@ -225,7 +225,7 @@ function mayBeCorruption(error: unknown): boolean {
 }
 
 function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
-  const { world, options, log } = deps;
+  const { io, options, log } = deps;
   const hooks: BootHooks = {
     isAwaited: () => false,
     onChanges: () => {},
@@ -234,17 +234,17 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
       hooks.corruption ??= error;
     },
   };
-  checkWritable(world.disk, options);
-  const dataDir = DataDir.open(world.disk, log, options);
+  checkWritable(io.disk, options);
+  const dataDir = DataDir.open(io.disk, log, options);
   const walOptions = {
-    disk: world.disk,
-    clock: world.clock,
+    disk: io.disk,
+    clock: io.clock,
     log,
     directory: dataDir.walDirectory,
     durable: !options.unsafeNoFsync,
   };
   const { hasWal, walDirectory } = dataDir;
-  const snapshotRecords = hasWal ? yield* newestSnapshotsSteps(world.disk, walDirectory) : [];
+  const snapshotRecords = hasWal ? yield* newestSnapshotsSteps(io.disk, walDirectory) : [];
   const wasInstalled = installReceivedDatabase(walOptions, dataDir, snapshotRecords);
   if (!wasInstalled && !dataDir.isQuarantined) checkHasDatabase(dataDir, snapshotRecords);
   const snapshot = snapshotRecords.at(-1);
@@ -255,7 +255,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   } catch (error) {
     const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
     if (!isCorrupted || snapshot === undefined) throw error;
-    if (!hasPeers(world.disk, dataDir, snapshot, options.maxLearners)) throw error;
+    if (!hasPeers(io.disk, dataDir, snapshot, options.maxLearners)) throw error;
     quarantineDataDir(
       dataDir,
       log,
@@ -266,7 +266,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const isRepairing = loaded === undefined;
   loaded ??= yield* loadPlaceholder(deps, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
   const { backend, state } = loaded;
-  const identityFile = new IdentityFile(world.disk, options);
+  const identityFile = new IdentityFile(io.disk, options);
   const identity = options.autoJoin && identityFile.read();
   const founders = identity?.founders ?? initialMembers(options);
   const founderId = founders.find(({ name }) => name === options.name)?.id;
@@ -296,12 +296,12 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
 type LoadedDatabase = Pick<Booted, "backend" | "state" | "readBytes">;
 
 function openBackend(
-  { world, log, options }: BootDeps,
+  { io, log, options }: BootDeps,
   hooks: BootHooks,
   path: string,
 ): Generator<undefined, Backend> {
   return openBackendSteps({
-    ...world,
+    ...io,
     log,
     options,
     path,
@@ -355,12 +355,12 @@ function* loadPlaceholder(
     "corrupted-database": dataDir.corruptedPath,
   });
   const backend = yield* openBackend(deps, hooks, placeholderPath(dataDir));
-  fillPlaceholder(backend, deps.world.disk, dataDir, snapshot);
+  fillPlaceholder(backend, deps.io.disk, dataDir, snapshot);
   return { backend, state: State.open(stateOptionsOf(deps, backend, hooks)), readBytes: 0 };
 }
 
 function stateOptionsOf(
-  { world, log, options, memory }: BootDeps,
+  { io, log, options, memory }: BootDeps,
   backend: Backend,
   hooks: BootHooks,
 ): StateOptions {
@@ -375,7 +375,7 @@ function stateOptionsOf(
     maxLearners: options.maxLearners,
     compactionBatchLimit: options.compactionBatchLimit,
     serverVersion: ETCD_VERSION,
-    hashKey: randomHashKey(world.random),
+    hashKey: randomHashKey(io.random),
     savesMemory: memory !== undefined && isMemoryTight(memory, backend),
     isAwaited: (high, low) => hooks.isAwaited(high, low),
     sliceKeys: options.sliceKeys,
@@ -393,7 +393,7 @@ function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): bool
   return limitBytes - usedBytes < 2 * sizeInUseBytes;
 }
 
-interface RestoreDeps extends Pick<BootDeps, "world" | "log" | "memory"> {
+interface RestoreDeps extends Pick<BootDeps, "io" | "log" | "memory"> {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly state: StateOptions;
@@ -405,8 +405,8 @@ type LoadedState = Pick<Booted, "state" | "readBytes">;
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
  */
 function* restore(deps: RestoreDeps): Generator<undefined, LoadedState> {
-  const { world, log, backend, dataDir } = deps;
-  const checkpoint = openCheckpoint(world.disk, dataDir, backend.savedIndex);
+  const { io, log, backend, dataDir } = deps;
+  const checkpoint = openCheckpoint(io.disk, dataDir, backend.savedIndex);
   if (checkpoint !== undefined) {
     try {
       return yield* restoreWith(deps, () => checkpoint.next());
@@ -418,7 +418,7 @@ function* restore(deps: RestoreDeps): Generator<undefined, LoadedState> {
       checkpoint.close();
     }
   }
-  discardCheckpoint({ backend, disk: world.disk, dataDir });
+  discardCheckpoint({ backend, disk: io.disk, dataDir });
   return yield* restoreWith(deps, undefined);
 }
 
@@ -426,8 +426,8 @@ function* restoreWith(
   deps: RestoreDeps,
   checkpoint: CheckpointSource | undefined,
 ): Generator<undefined, LoadedState> {
-  const { world, log, backend, state, memory } = deps;
-  const { clock, disk, random } = world;
+  const { io, log, backend, state, memory } = deps;
+  const { clock, disk, random } = io;
   const loader = State.startLoading(state, checkpoint);
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
@@ -563,7 +563,7 @@ function* restart(
   }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
   snapshotRecords: readonly WalSnapshot[],
 ): Generator<undefined, BootedRaft> {
-  const { log, world, options } = deps;
+  const { log, io, options } = deps;
   const { appliedIndex } = backend;
   const snapshot = checkWalStart(snapshotRecords, appliedIndex, state, dataDir);
   dataDir.checkSnapshots(snapshotRecords);
@@ -582,16 +582,13 @@ function* restart(
   if (!wasLastAppliedByQuorate(backend)) {
     const { maxLearners } = options;
     const entries = [...contents.omitted, ...contents.entries];
-    const v2Keys = findV2Keys(
-      readV2Dump(world.disk, dataDir.snapDirectory, snapshot.index),
-      entries,
-    );
+    const v2Keys = findV2Keys(readV2Dump(io.disk, dataDir.snapDirectory, snapshot.index), entries);
     if (v2Keys.length > 0) {
       if (!options.discardsV2Data) throw new V2DataError(v2Keys);
       log.warn("discarding the keys of the v2 store", { keys: v2Keys.length });
     }
     const members = { snapshot, entries, appliedIndex, maxLearners };
-    correctMembers({ ...members, disk: world.disk, log, state, dataDir });
+    correctMembers({ ...members, disk: io.disk, log, state, dataDir });
   }
   checkLearners(state.members.all(), options.maxLearners);
   const hardState = contents.hardState ?? EMPTY_RAFT_STATE.hardState;
@@ -619,7 +616,7 @@ function* restart(
     remotes: [],
     founders: [],
     restored: restoredChecksum(
-      world.disk,
+      io.disk,
       dataDir,
       !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
     ),
@@ -648,12 +645,12 @@ const EMPTY_RAFT_STATE: RaftInitialState = {
 };
 
 function newRaft(
-  { world, options, log }: BootDeps,
+  { io, options, log }: BootDeps,
   id: bigint,
   { hardState, confState, base, applied }: RaftInitialState,
   entries: readonly Entry[],
 ): Raft {
-  const { random } = world;
+  const { random } = io;
   return new Raft({
     id,
     electionTicks: Math.floor(options.electionMs / options.tickMs),

@@ -6,7 +6,7 @@
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
-import type { World } from "../../io/io.ts";
+import type { Io } from "../../io/io.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission } from "../admission/admission.ts";
@@ -71,7 +71,7 @@ const CONSISTENCY_CHECK_MS = 10_000;
 
 export interface MemberDeps extends MemberOwner, BackupHost {
   /** Without a network, the member cannot have peers. */
-  readonly world: Pick<World, "clock" | "disk" | "random"> & Partial<Pick<World, "network">>;
+  readonly io: Pick<Io, "clock" | "disk" | "random"> & Partial<Pick<Io, "network">>;
   readonly log: Logger;
   readonly options: MemberOptions;
   /** Called after a batch of responses, so that the connections can flush them. */
@@ -92,7 +92,7 @@ export interface MemberDeps extends MemberOwner, BackupHost {
  */
 export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(deps))): Member {
   const { log, options } = deps;
-  const { clock, disk, random } = deps.world;
+  const { clock, disk, random } = deps.io;
   const { memberId, clusterId, dataDir, wal, backend, state, raft } = booted;
   const { mvcc, members } = state;
   const metrics = new ServerMetrics();
@@ -110,7 +110,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
 
   // --- Proposals and reads
 
-  const unguardedNetwork = deps.world.network ?? NO_NETWORK;
+  const unguardedNetwork = deps.io.network ?? NO_NETWORK;
   // After a restore or --force-new-cluster, this guard blocks peers that still have the cluster's
   // earlier history (see cluster/incarnation.ts).
   const network = guardIncarnation({

@@ -27,7 +27,7 @@ const CONFIGURED = [
   member(93n, "m3", "http://3"),
 ];
 
-interface World {
+interface Scenario {
   existing?: readonly MemberRecord[];
   clusterVersion?: string;
   isDowngrading?: boolean;
@@ -38,12 +38,13 @@ interface World {
   sameUrls?: () => Promise<boolean>;
 }
 
-function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: World) {
+function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }: Scenario) {
   const respondTo = (path: string): PeerResponse => {
     const headers = { "x-etcd-cluster-id": "cc" };
     if (path === "/members") return { status: 200, headers, body: encodePeerMembers(existing) };
     const versions = { etcdserver: "3.7.5", etcdcluster: clusterVersion };
-    const text = path === "/version" ? JSON.stringify(versions) : `${world.isDowngrading === true}`;
+    const text =
+      path === "/version" ? JSON.stringify(versions) : `${scenario.isDowngrading === true}`;
     return { status: 200, headers, body: Buffer.from(text) };
   };
   return {
@@ -52,21 +53,22 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: Wo
       request: PeerRequest,
       done: (response: PeerResponse | Error) => void,
     ): void {
-      if (world.down?.includes(url) === true) done(new Error("connection refused"));
+      if (scenario.down?.includes(url) === true) done(new Error("connection refused"));
       else done(respondTo(request.path));
     },
   };
 }
 
-function join(world: World) {
+function join(scenario: Scenario) {
   return joinCluster({
-    network: network(world),
-    log: world.log ?? silentLogger,
+    network: network(scenario),
+    log: scenario.log ?? silentLogger,
     name: "m3",
-    members: world.configured ?? CONFIGURED,
-    options: { electionMs: 1000, maxLearners: world.maxLearners ?? 1 },
+    members: scenario.configured ?? CONFIGURED,
+    options: { electionMs: 1000, maxLearners: scenario.maxLearners ?? 1 },
     sameUrls:
-      world.sameUrls ?? (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
+      scenario.sameUrls ??
+      (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
   });
 }
 
@@ -120,8 +122,8 @@ test("joining fails if the cluster has more learners than this member allows", a
 
 test("a member of a new cluster that has run before does not start with an empty log", async () => {
   const existing = CONFIGURED.map((record) => ({ ...record, clientUrls: ["http://c"] }));
-  const check = (world: World) =>
-    checkNotBootstrapped({ network: network(world), name: "m3", members: CONFIGURED });
+  const check = (scenario: Scenario) =>
+    checkNotBootstrapped({ network: network(scenario), name: "m3", members: CONFIGURED });
   await assert.rejects(check({ existing }), {
     message: "member 5d has already been bootstrapped",
   });

@@ -83,7 +83,7 @@ export class Quarantine {
       fatal(failure as Error);
       return;
     }
-    clock.endOfTurn(() => {
+    clock.setImmediate(() => {
       stopServices();
       this.#restartAsFollower(wasLeader ? FORWARDING_TICKS : 0);
     });

@@ -170,7 +170,7 @@ export class LeaseForwarding {
   #schedule(): void {
     if (this.#isScheduled || !this.#canSend) return;
     this.#isScheduled = true;
-    this.#deps.clock.endOfTurn(() => {
+    this.#deps.clock.setImmediate(() => {
       this.#isScheduled = false;
       this.#dispatch();
       this.#schedule();

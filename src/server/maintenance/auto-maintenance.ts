@@ -231,7 +231,7 @@ export class AutoMaintenance {
       if (isCompaction && failure === null) {
         this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
       }
-      if (failure === null) clock.endOfTurn(() => this.check());
+      if (failure === null) clock.setImmediate(() => this.check());
     });
   }
 

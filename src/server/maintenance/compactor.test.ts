@@ -21,7 +21,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const timers: Omit<Clock, "jobs"> = {
     monotonicMs: () => nowMs++,
     wallMs: () => 0,
-    endOfTurn: (task) => void tasks.push(task),
+    setImmediate: (task) => void tasks.push(task),
     after: (delayMs, task) => {
       pausesMs.push(delayMs);
       tasks.push(task);

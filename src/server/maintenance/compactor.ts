@@ -97,7 +97,7 @@ export class Compactor {
   readonly wake = (): void => {
     if (this.#isRunning || this.#isStopped || this.#state.compaction.current === undefined) return;
     this.#isRunning = true;
-    this.#clock.endOfTurn(this.#step);
+    this.#clock.setImmediate(this.#step);
   };
 
   /** Resumes a compaction that was interrupted by the last shutdown. */

@@ -23,7 +23,7 @@ class SteppedClock implements Clock {
     return { cancel() {} };
   }
 
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     this.#tasks.push(task);
   }
 

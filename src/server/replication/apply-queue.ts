@@ -135,7 +135,7 @@ export class ApplyQueue {
   }
 
   #continueLater(): void {
-    this.#hooks.whenReady(() => this.#clock.endOfTurn(this.#slice));
+    this.#hooks.whenReady(() => this.#clock.setImmediate(this.#slice));
   }
 
   readonly #slice = (): void => {

@@ -135,7 +135,7 @@ export class Loop {
     if (this.#isScheduled || this.#isStopped) return;
     if (this.#currentReady !== undefined && this.#isOnlyVoter) return;
     this.#isScheduled = true;
-    this.#clock.endOfTurn(this.#run);
+    this.#clock.setImmediate(this.#run);
   };
 
   /** Called on every tick. Most ticks produce no Ready. */

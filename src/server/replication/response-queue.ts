@@ -20,7 +20,7 @@ export class ResponseQueue<Item> implements Job {
   readonly #groups: Group<Item>[] = [];
   #isRunning = false;
 
-  constructor(clock: Pick<Clock, "monotonicMs" | "endOfTurn">) {
+  constructor(clock: Pick<Clock, "monotonicMs" | "setImmediate">) {
     this.#jobs = new JobQueue(clock);
   }
 

@@ -4,7 +4,7 @@ import { describe, it } from "node:test";
 import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
-import type { World } from "../../io/io.ts";
+import type { Io } from "../../io/io.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { decodeConfChange } from "../../wire/generated/messages/raft.ts";
 import { writeKeyValueOf } from "../../wire/key-value.ts";
@@ -27,7 +27,7 @@ function member(id: bigint, name: string): RestoredMember {
 class Fixture {
   readonly world: SimWorld;
   readonly disk: SimDisk;
-  readonly io: World;
+  readonly io: Io;
 
   constructor(seed = 1) {
     this.world = new SimWorld(seed);

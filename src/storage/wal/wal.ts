@@ -319,7 +319,7 @@ export class Wal {
     const endBytes = encoder.length + ENCODE_STEP_BYTES;
     for (let at = next; at < entries.length; at++) {
       if (encoder.length >= endBytes) {
-        this.#clock.endOfTurn(() => this.#encode(entries, at, hardState));
+        this.#clock.setImmediate(() => this.#encode(entries, at, hardState));
         return;
       }
       encoder.addEntry(entries[at]!);

@@ -333,7 +333,7 @@ export class SkippingClock implements Clock {
     };
   }
 
-  endOfTurn(task: () => void): void {
+  setImmediate(task: () => void): void {
     setImmediate(task);
   }
 

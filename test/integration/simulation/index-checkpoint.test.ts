@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
 import { type Fields, silentLogger } from "../../../src/base/log.ts";
-import type { World } from "../../../src/io/io.ts";
+import type { Io } from "../../../src/io/io.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
 import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
@@ -42,7 +42,7 @@ class Fixture {
     this.start();
   }
 
-  start(io: World = this.machine.start()): void {
+  start(io: Io = this.machine.start()): void {
     const info = (message: string, fields: Fields = {}): void => {
       if (message === "loaded the key index") this.started = fields;
     };
@@ -50,7 +50,7 @@ class Fixture {
     const log = { ...silentLogger, info, warn };
     const options = memberOptions({ backendBatchLimit: 25, readAtStartBytes: 1 });
     const callbacks = { onFatal: () => {}, onResponsesSent: () => {}, onReady: () => {} };
-    this.member = createMember({ world: io, log, options, ...callbacks });
+    this.member = createMember({ io: io, log, options, ...callbacks });
     this.member.start();
     assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));
   }
@@ -262,7 +262,7 @@ test("a disk that is too full for the checkpoint does not prevent shutdown or st
       const file = open.call(disk, path, options);
       if (isFailing && path.includes("quorate-index-")) {
         file.write = (_bytes, _position, done) => {
-          fixture.world.machine(1n).clock.endOfTurn(() => done(new Error("ENOSPC")));
+          fixture.world.machine(1n).clock.setImmediate(() => done(new Error("ENOSPC")));
         };
       }
       return file;
@@ -394,14 +394,14 @@ test("a startup that is killed repeatedly still makes progress", () => {
       clock: Object.create(clock, {
         monotonicMs: { value: () => 10_000 * steps++ },
         after: { value: clock.after.bind(clock) },
-        endOfTurn: { value: clock.endOfTurn.bind(clock) },
+        setImmediate: { value: clock.setImmediate.bind(clock) },
       }) as typeof clock,
     };
     const info = (message: string, fields: Fields = {}): void => {
       if (message === "restoring kvstore") counts.push(Number(fields["records"]));
     };
     const booting = boot({
-      world: slow,
+      io: slow,
       log: { ...silentLogger, info },
       options,
       onFatal: () => {},

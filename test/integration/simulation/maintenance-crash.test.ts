@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
-import type { World } from "../../../src/io/io.ts";
+import type { Io } from "../../../src/io/io.ts";
 import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
@@ -32,10 +32,10 @@ type Work = "compaction" | "defragmentation" | "both" | "startup";
 const options = (overrides: Partial<MemberOptions> = {}): MemberOptions =>
   memberOptions({ backendBatchLimit: 25, compactionBatchLimit: 20, ...overrides });
 
-function startMember(world: SimWorld, io: World, config: MemberOptions): Member {
+function startMember(world: SimWorld, io: Io, config: MemberOptions): Member {
   let isReady = false;
   const member = createMember({
-    world: io,
+    io: io,
     log: silentLogger,
     options: config,
     onFatal: () => {},

@@ -126,7 +126,7 @@ export class JoinCluster {
     const log = this.loggerOf(host);
     const open = (joined = host.options.joined): void => {
       const member = createMember({
-        world,
+        io: world,
         log,
         options: { ...host.options, joined },
         onFatal: (error) => {
@@ -156,7 +156,7 @@ export class JoinCluster {
       },
     };
     new Joiner({
-      world: { ...world, network },
+      io: { ...world, network },
       log,
       options: host.options,
       peerUrls: [urlOf(machine.id)],

@@ -86,7 +86,7 @@ export class SimNode {
     const io = this.machine.start();
     try {
       const member: Member = createMember({
-        world: io,
+        io: io,
         log: this.#logger(),
         options: { ...this.options, auth: AUTH },
         hasher: new SimHasher(io.clock),

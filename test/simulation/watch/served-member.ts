@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Api } from "../../../src/api/api.ts";
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
-import type { World } from "../../../src/io/io.ts";
+import type { Io } from "../../../src/io/io.ts";
 import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
@@ -22,10 +22,10 @@ export class ServedMember {
   readonly #world: SimWorld;
   #isReady = false;
 
-  constructor(world: SimWorld, io: World, options: MemberOptions, log: Logger = silentLogger) {
+  constructor(world: SimWorld, io: Io, options: MemberOptions, log: Logger = silentLogger) {
     this.#world = world;
     this.member = createMember({
-      world: io,
+      io: io,
       log,
       options,
       hasher: new SimHasher(io.clock),

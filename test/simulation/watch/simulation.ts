@@ -4,7 +4,7 @@
 // At the end, all clients drain their streams and every watch is checked against the history.
 
 import assert from "node:assert/strict";
-import type { World } from "../../../src/io/io.ts";
+import type { Io } from "../../../src/io/io.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
@@ -130,7 +130,7 @@ export class WatchSimulation {
     this.#finish();
   }
 
-  #start(io: World): void {
+  #start(io: Io): void {
     const served = new ServedMember(this.world, io, this.#options);
     const { member } = served;
     Object.assign(member.watch.limits, this.#limits);

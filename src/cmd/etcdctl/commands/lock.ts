@@ -109,7 +109,7 @@ function sessionTtl(session: CtlSession, seconds: bigint): number {
   if (seconds > 0n) return Number(seconds);
   const message = "WithTTL(): TTL should be > 0, preserving current TTL";
   const fields = { "current-session-ttl": SESSION_TTL_SECONDS };
-  session.console.err(logLine("warn", "etcd-client", "etcdctl/lock-turns.ts", message, fields));
+  session.console.err(logLine("warn", "etcd-client", "etcdctl/lock.ts", message, fields));
   return SESSION_TTL_SECONDS;
 }
 

@@ -10,7 +10,7 @@
 
 import type { Socket } from "node:net";
 import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
-import { BufferPool } from "../../buffer-pool.ts";
+import { OutputBufferPool } from "../../output-buffer-pool.ts";
 import { FrameReader, HeaderBlock } from "../frame-reader.ts";
 import {
   ConnectionError,
@@ -73,7 +73,7 @@ interface SessionListener {
 }
 
 /** All connections of a process share the buffers. */
-const pool = new BufferPool();
+const pool = new OutputBufferPool();
 
 export class ClientSession {
   readonly #socket: Socket;

@@ -1,6 +1,6 @@
-// Output buffers, shared by all connections of a server.
+// Buffers for socket output, in two sizes. All connections of a server share one pool.
 
-import { BufferPool as SharedBufferPool } from "../base/buffer-pool.ts";
+import { BufferPool } from "../base/buffer-pool.ts";
 
 /**
  * Fits about 200 small responses, which is a typical socket write under load. Larger output is sent
@@ -16,9 +16,9 @@ export const BULK_BUFFER_BYTES: number = 320 * 1024;
 const MAX_POOLED_BUFFERS = 64;
 
 /** Shared by the whole process, and emptied when the process is idle. */
-const bulkBuffers = new SharedBufferPool();
+const bulkBuffers = new BufferPool();
 
-export class BufferPool {
+export class OutputBufferPool {
   readonly #free: Uint8Array[] = [];
 
   /** Returns a buffer of at least `size` bytes. */
