@@ -127,6 +127,7 @@ function selectChecks(names: string[], allowed: string[], excluded: string[]): s
   return names.filter((name) => !excluded.includes(name));
 }
 
+/** Resolves to null if a read could be served, else to the reason. It does not read any key. */
 function checkRead(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
   if (!isLinearizable) return Promise.resolve(null);
   if (member.status.isQuarantined) return Promise.resolve(quarantined.message);

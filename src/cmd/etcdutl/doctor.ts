@@ -398,6 +398,7 @@ class RecordScan {
     this.#records++;
     if (tombstone) this.#tombstones++;
     this.#recordCounts.set(key, (this.#recordCounts.get(key) ?? 0) + 1);
+    // The record's key in the database is its revision: 17 bytes, plus a marker for a tombstone.
     const sizeBytes = end - start + (tombstone ? 18 : 17);
     const previous = this.#liveRecordBytes.get(key) ?? 0;
     for (const directory of this.#directoriesOf(key)) {
@@ -556,6 +557,7 @@ function checkSnapFiles(
       readSnapshot(disk, path);
     } catch (error) {
       if (!(error instanceof SnapError)) throw error;
+      // `names` is sorted newest first. The WAL's initial snapshot record has no .snap file.
       const isNeeded = name === names[0] && walSnapshots.length > 1;
       if (isNeeded) report.corrupted(path, error.message);
       else report.error(path, error.message, "delete the file; the WAL does not depend on it");

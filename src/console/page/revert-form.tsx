@@ -122,6 +122,7 @@ export function RevertForm(props: {
     reset();
   };
   const toggle = (toggled: RevertAction): void => {
+    // Flips `toggled`, and leaves the other actions as they are.
     const isOn = (action: RevertAction) =>
       settings.actions.includes(action) !== (action === toggled);
     update({ actions: REVERT_ACTIONS.filter(isOn) });

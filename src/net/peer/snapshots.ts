@@ -315,9 +315,10 @@ export class SnapshotDownload {
     }
     const rejection = messageRejection(context.self, message);
     if (rejection !== null) {
-      // Discard the rest of the body before responding, so that the sender reads the response.
+      // Deliver the rejected message anyway, because the member's handler also checks and logs it.
       context.self.message(message);
       this.#isDone = true;
+      // Discard the rest of the body before responding, so that the sender reads the response.
       const { body } = this.#exchange;
       this.#exchange.body = { ...body, onEnd: () => sendResponse(this.#exchange, rejection) };
       return;
@@ -410,6 +411,7 @@ export class SnapshotDownload {
     sendResponse(this.#exchange, { status: 204, headers: {}, body: new Uint8Array(0) });
   }
 
+  /** Fails the download, unless the whole body has arrived and the sink is still saving it. */
   #abort(status: number, error: Error): void {
     if (this.#isDone || (this.#hasEnded && this.#isBusy)) return;
     if (this.#sink === null) this.#rejectEnvelope(error);

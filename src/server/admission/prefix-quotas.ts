@@ -141,6 +141,7 @@ export class QuotaReservation implements Waiter {
     this.#waiter = waiter;
   }
 
+  /** Reserves quota for every put in the request. If a quota is exceeded, sets `rejection`. */
   check(field: number, bytes: Uint8Array, start: number, end: number): void {
     if (field === RequestField.Put) this.#reserve(bytes, start, end);
     else if (field === RequestField.Txn) {
@@ -279,7 +280,10 @@ export class PrefixUsageTracker {
     return this.#mvcc.index.countLive(this.#prefix, this.#end);
   }
 
-  /** Returns the prefix's size. During a scan, returns the previous value, initially 0. */
+  /**
+   * Returns the prefix's size. If the space accounting does not track the prefix, starts a scan and
+   * returns the result of the previous scan, initially 0.
+   */
   bytes(): number {
     const known = this.#exactBytes();
     if (known !== undefined) return known;
@@ -346,6 +350,7 @@ export class PrefixUsageTracker {
       this.#cacheExpiresMs = nowMs + SIZE_CACHE_MS;
     } else if (isCacheExpired) {
       this.#cacheExpiresMs = nowMs + SIZE_CACHE_MS + SIZE_CACHE_MS_PER_KEY * this.keys();
+      // Starts a scan, which updates `#cachedBytes` when it finishes.
       this.bytes();
     }
     return isExceeded();

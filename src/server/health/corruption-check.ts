@@ -52,6 +52,7 @@ interface CorruptionCheckDeps {
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly proposals: Proposer;
+  /** Returns true if a linearizable read may be served now. Otherwise it calls `waiter` later. */
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   readonly isLeader: () => boolean;
   readonly options: {
@@ -67,6 +68,7 @@ type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
 export class CorruptionCheck {
   readonly #deps: CorruptionCheckDeps;
   readonly #compactHashes: CompactHashCheck;
+  /** The timers of the periodic check (index 0) and the compact hash check (index 1). */
   readonly #timers: (Timer | undefined)[] = [];
   #isStopped = false;
 
@@ -458,8 +460,9 @@ class CompactHashCheck {
   }
 
   /**
-   * Compares one hash with the peers' hashes. Returns false if the result is inconclusive because
-   * some peers have no hash for that compaction. The caller then tries an older compaction.
+   * Compares one hash with the peers' hashes, and raises alarms on a mismatch. Returns false if the
+   * result is inconclusive because some peers have no hash for that compaction. The caller then
+   * tries an older compaction.
    */
   #isConclusive(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
     const { memberId } = this.#deps;
@@ -494,6 +497,7 @@ class CompactHashCheck {
     return undefined;
   }
 
+  /** Logs and records a comparison that found no mismatch. Returns true if it covered all peers. */
   #isComplete(local: KeyValueHash, checkedCount: number, peers: number): boolean {
     const { log } = this.#deps;
     const revisions = { revision: local.revision, compactRevision: local.compactRevision };

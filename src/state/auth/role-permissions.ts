@@ -1,5 +1,6 @@
-// A role's permissions, sorted by key as in etcd. If several permissions have the same key, a new
-// grant can replace only the first of them (if their ranges are equal).
+// A role's permissions, sorted by key as in etcd. A new grant is compared only with the first
+// permission that has the same key. It replaces that permission if their range ends are equal too,
+// and is added otherwise.
 //
 // A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
 // keep that fast, permissions stay encoded, and keys are held as strings, which compare faster than

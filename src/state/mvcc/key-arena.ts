@@ -236,7 +236,8 @@ export function padArray<T extends WordArray>(
 /** Reallocates the block so that `length` more bytes fit, dropping the bytes of removed keys. */
 function growBlock(block: Block, length: number): void {
   const neededBytes = block.usedBytes - block.deadBytes + length;
-  // Extrapolate the final size of a partly filled block from its average bytes per slot.
+  // Extrapolate the final size of a partly filled block from its average bytes per slot, and add a
+  // 3% margin. Allocate at least 6% more than is needed now, and at most twice as much.
   const growth = Math.min(2, Math.max(1.06, (1.03 * BLOCK_SLOTS) / block.slotCount));
   const bytes = new Uint8Array(Math.max(INITIAL_BYTES, Math.ceil(neededBytes * growth)));
   if (block.deadBytes === 0) bytes.set(block.bytes.subarray(0, block.usedBytes));

@@ -89,7 +89,8 @@ export class Restore {
       this.#fromMain,
       this.#fromSub,
       (main, sub, tombstone, bytes, start, end) => {
-        // Prefer to stop at a revision boundary, because a checkpoint is possible only there.
+        // Once the budget is spent, stop at the next revision boundary (sub revision 0), because a
+        // checkpoint is possible only there. Stop within a revision only after twice the budget.
         if (remaining <= (sub === 0 ? 0 : -budget)) {
           isDone = false;
           this.#fromMain = main;
@@ -239,6 +240,7 @@ export class Restore {
     this.recordCount++;
     this.readBytes += end - start;
     if (this.#loader !== undefined) {
+      // The checkpoint may already include this record's change to the index.
       const known = index.find(bytes, view.keyStart, view.keyEnd);
       if (known >= 0 && index.history.hasReached(known, main, sub)) {
         space.countReplayedRecord(known, tombstone, end - start);

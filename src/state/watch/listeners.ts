@@ -51,7 +51,8 @@ export class KeyListeners {
   }
 
   /**
-   * Subscribes to [from, to), or to one key if `to` equals `from`. Returns an unsubscribe function.
+   * Subscribes to [from, to), or to one key if `to` equals `from`. If `to` is undefined, the range
+   * has no upper bound. Returns an unsubscribe function.
    */
   add(from: string, to: string | undefined, listener: KeyListener): () => void {
     let set = from === to ? this.#exact.get(from) : this.#ranges.get(from, to);

@@ -89,6 +89,7 @@ class StateChecker {
   readonly #reached = new PageSet();
   readonly #free = new PageSet();
   readonly #readAhead: ReadAhead;
+  /** Holds the first page of the node being read. Its header tells how many pages follow. */
   readonly #firstPage: Uint8Array;
   /** One buffer per depth, because a page stays in use while its children are visited. */
   readonly #buffers: ReusedMemory[] = [];

@@ -418,6 +418,7 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
       listing.count = listing.kvs.length;
       return listing;
     }
+    // A real key has version 1 or higher. The directory entries created above have version 0.
     const isDirectory = last.version === 0;
     key = isDirectory ? prefixEnd(last.key) : Buffer.concat([last.key, ZERO]);
     const hasSkippedMany = remaining - page.count >= LARGE_SKIP_KEYS;

@@ -156,6 +156,7 @@ export class CtlSession {
   }
 
   async #configure(): Promise<ClientOptions> {
+    // Called for its side effect: it applies the environment variables to the flags.
     this.style();
     return clientOptions(this.console, this.globals);
   }
