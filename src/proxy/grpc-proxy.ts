@@ -459,7 +459,7 @@ export class GrpcProxy {
         case "/metrics":
           return this.#memberMetrics();
         case "/proxy/metrics":
-          return plainText(200, [...renderMetrics(metrics, true)].join(""));
+          return plainText(200, [...renderMetrics(metrics, /* includeNames */ true)].join(""));
         default:
           return undefined;
       }

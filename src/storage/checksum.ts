@@ -100,7 +100,7 @@ function metadataChecksum(view: View): number {
     if (bucket === undefined)
       throw new CorruptionError(`bucket ${JSON.stringify(name)} is unreadable`);
     const visit = (bytes: Uint8Array, keyStart: number, keySize: number, valueSize: number) => {
-      addEntry(sums, 1, name, bytes, keyStart, keySize, valueSize);
+      addEntry(sums, /* sign */ 1, name, bytes, keyStart, keySize, valueSize);
       return true;
     };
     scanBucket(bucket, null, visit, memory);

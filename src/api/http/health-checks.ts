@@ -27,8 +27,8 @@ const CHECKS: Record<string, Check> = {
     const hasAlarm = member.status.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
     return hasAlarm ? "alarm activated: CORRUPT" : null;
   },
-  serializable_read: async (member) => checkRead(member, false),
-  linearizable_read: async (member) => checkRead(member, true),
+  serializable_read: async (member) => checkRead(member, /* isLinearizable */ false),
+  linearizable_read: async (member) => checkRead(member, /* isLinearizable */ true),
   non_learner: async (member) => (member.status.isLearner ? "not supported for learner" : null),
 };
 const LIVEZ = ["serializable_read"];

@@ -293,7 +293,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   const scan = new RecordScan(path, report);
   let content: ContentSummary | undefined;
   if (problems.length === 0) {
-    new FileRecords(store).scanRecords(1, 0, scan.visit);
+    new FileRecords(store).scanRecords(/* fromMain */ 1, /* fromSub */ 0, scan.visit);
     const { mvcc } = loadFile(store, randomHashKey(new NodeRandom()));
     checkAccounting(mvcc, path, scan, report);
     content = summarize(mvcc);

@@ -155,7 +155,7 @@ export class QuotaReservation implements Waiter {
 
   /** Releases the reservation of a request that is not proposed. */
   cancel(): void {
-    this.#release(false);
+    this.#release(/* isApplied */ false);
   }
 
   get proposedAtMs(): number {
@@ -172,7 +172,7 @@ export class QuotaReservation implements Waiter {
   }
 
   fail(error: RpcError): void {
-    this.#release(false);
+    this.#release(/* isApplied */ false);
     this.#waiter.fail(error);
   }
 

@@ -67,7 +67,7 @@ export function* checkStateSteps(
   check.reserve(0, 2, "meta");
   if (free !== undefined) check.markFree(free);
   if (meta.freelist !== FREELIST_ABSENT) check.freelist(meta.freelist);
-  yield* check.bucket("", meta.root, 0);
+  yield* check.bucket(/* name */ "", meta.root, /* depth */ 0);
   if (free !== undefined) check.reportLeaks();
   return check.problems;
 }
