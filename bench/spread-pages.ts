@@ -4,7 +4,12 @@
 //   before  │m│m│1│2│3│4│…            after  │m│m│1│ free … │2│ free … │3│ free … │4│ …
 
 import { closeSync, ftruncateSync, openSync, readFileSync, writeSync } from "node:fs";
-import { encodeMetaPage, FREELIST_ABSENT, type Meta, readMetas } from "../src/storage/bolt/meta.ts";
+import {
+  encodeMetaPage,
+  FREELIST_ABSENT,
+  type Meta,
+  readNewestMeta,
+} from "../src/storage/bolt/meta.ts";
 import {
   BUCKET_ELEMENT,
   ELEMENT_BYTES,
@@ -22,7 +27,7 @@ const META_PAGES = 2;
 /** Rewrites `path` and returns the number of free pages. */
 export function spreadPages(path: string, stride: number): number {
   const bytes = new Uint8Array(readFileSync(path));
-  const meta = readMetas({
+  const meta = readNewestMeta({
     read(target, position) {
       const part = bytes.subarray(position, position + target.length);
       target.set(part);

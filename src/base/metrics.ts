@@ -62,7 +62,7 @@ const MAX_LABEL_LENGTH = 256;
  * The label value of the overflow series. That series collects everything that exceeds the two
  * limits above.
  */
-const OTHER = "other";
+const OVERFLOW_LABEL = "other";
 
 /** A metric (counter, gauge or histogram) for each combination of label values. */
 export class Family<Metric> {
@@ -83,7 +83,7 @@ export class Family<Metric> {
     if (child !== undefined) return child.metric;
     const isTooLong = values.some((value) => value.length > MAX_LABEL_LENGTH);
     if (!isTooLong && this.#children.size < this.#maxChildren) return this.#add(values);
-    const others = values.map(() => OTHER);
+    const others = values.map(() => OVERFLOW_LABEL);
     return this.#children.get(others.join("\u0000"))?.metric ?? this.#add(others);
   }
 

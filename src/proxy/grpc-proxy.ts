@@ -127,7 +127,7 @@ export class GrpcProxy {
   readonly #cacheHits = new Gauge();
   readonly #cacheMisses = new Gauge();
   /** The highest revision returned to any client. */
-  #revision = 0;
+  #highestRevision = 0;
   /** In-flight unary requests. */
   readonly #inFlight = new Set<{ readonly call: Caller; readonly controller: AbortController }>();
   readonly #servers: ClientServer[] = [];
@@ -167,16 +167,20 @@ export class GrpcProxy {
       [...METHODS.values()].map((item) => [item.path, this.#proxyMethod(item)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
-    const pages = this.#httpRoutes([
+    const routes = this.#httpRoutes([
       ...processMetrics(),
       ...grpcServerMetrics(grpcMetrics),
       ...this.#proxyMetrics(),
     ]);
     const { log, tls, limits, syncIntervalMs, pprof } = this.#options;
     const common = { clock: this.#clock, log, tls, limits };
-    const open = async (url: string, table: MethodTable, other?: HttpHandler): Promise<void> => {
+    const listen = async (
+      url: string,
+      table: MethodTable,
+      fallback?: HttpHandler,
+    ): Promise<void> => {
       const listeners = await bindAll([url]);
-      const http: HttpHandler = (request) => pages(request) ?? other?.(request) ?? notFound();
+      const http: HttpHandler = (request) => routes(request) ?? fallback?.(request) ?? notFound();
       const server = new ClientServer({ ...common, http, methods: table, grpcMetrics });
       this.#servers.push(server);
       server.serve(listeners);
@@ -184,11 +188,11 @@ export class GrpcProxy {
     const scheme = tls === undefined ? "http" : "https";
     // As in etcd, the metrics port does not serve profiles, because it is often exposed without
     // TLS.
-    await open(`${scheme}://${address}`, methods, pprof);
-    if (metricsUrl !== "") await open(metricsUrl, new Map());
+    await listen(`${scheme}://${address}`, methods, pprof);
+    if (metricsUrl !== "") await listen(metricsUrl, new Map());
     void this.#registration?.run();
     void this.#leasing?.run();
-    this.#timers.push(setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS));
+    this.#timers.push(setInterval(() => this.#abortCanceledCalls(), SWEEP_INTERVAL_MS));
     if (syncIntervalMs > 0) {
       this.#timers.push(setInterval(() => void this.#syncEndpoints(), syncIntervalMs));
     }
@@ -222,20 +226,20 @@ export class GrpcProxy {
     return unary((call, bytes, start, end) => {
       const request = bytes.slice(start, end);
       this.#logMessage(path, call, "request", request);
-      const open = { call, controller: new AbortController() };
-      this.#inFlight.add(open);
-      const result = async (): Promise<void> => {
+      const inFlight = { call, controller: new AbortController() };
+      this.#inFlight.add(inFlight);
+      const respond = async (): Promise<void> => {
         try {
-          const response = await this.#handleUnary(path, request, call, open.controller.signal);
+          const response = await this.#handleUnary(path, request, call, inFlight.controller.signal);
           if (call.isCanceled) return;
           this.#logMessage(path, call, "response", response);
           sendBytes(call, response);
         } catch (error) {
           if (!call.isCanceled) failWith(this.#options, path, call, error);
         }
-        this.#inFlight.delete(open);
+        this.#inFlight.delete(inFlight);
       };
-      void result();
+      void respond();
     });
   }
 
@@ -273,7 +277,7 @@ export class GrpcProxy {
 
   /** Retries a read until its revision is at least the highest that any client has seen. */
   async #readMonotonically(forward: () => Promise<Uint8Array>): Promise<Uint8Array> {
-    const seen = this.#revision;
+    const minRevision = this.#highestRevision;
     for (
       let remaining = ORDERED_ATTEMPTS * this.#upstream.endpoints.length;
       remaining > 0;
@@ -281,8 +285,8 @@ export class GrpcProxy {
     ) {
       const result = await forward();
       const { revision } = decodeRangeResponse(result).header!;
-      this.#revision = Math.max(this.#revision, revision);
-      if (revision >= seen) return result;
+      this.#highestRevision = Math.max(this.#highestRevision, revision);
+      if (revision >= minRevision) return result;
     }
     throw NO_UP_TO_DATE_MEMBER;
   }
@@ -305,19 +309,19 @@ export class GrpcProxy {
   }
 
   /** Aborts the upstream calls for requests that their clients have canceled. */
-  #sweep(): void {
+  #abortCanceledCalls(): void {
     for (const { call, controller } of this.#inFlight) if (call.isCanceled) controller.abort();
   }
 
   /** Opens a stream, and logs its messages if message logging is enabled. */
   #openLoggedStream(path: string, call: StreamCall): StreamHandler {
     if (!this.#options.logsMessages) return this.#stream(path, call);
-    const seen = new ObservedStreamCall(
+    const observed = new ObservedStreamCall(
       call,
       () => {},
       (bytes, start, end) => this.#logMessage(path, call, "response", bytes.slice(start, end)),
     );
-    const handler = this.#stream(path, seen);
+    const handler = this.#stream(path, observed);
     return {
       onMessage: (bytes, start, end) => {
         this.#logMessage(path, call, "request", bytes.slice(start, end));
@@ -351,8 +355,8 @@ export class GrpcProxy {
         ? this.#upstream.stream({ path, encode: identity, decode: copy }, options)
         : Promise.reject(rejection);
     const forwardResponses = async (): Promise<void> => {
-      const member = await stream;
-      for (let item = await member.next(); item !== undefined; item = await member.next()) {
+      const upstream = await stream;
+      for (let item = await upstream.next(); item !== undefined; item = await upstream.next()) {
         if (controller.signal.aborted) return;
         const message = response(item);
         const offset = call.reserve(message.length);
@@ -366,15 +370,15 @@ export class GrpcProxy {
     forwardResponses().catch((error: unknown) => {
       if (!controller.signal.aborted) failWith(this.#options, path, call, error);
     });
-    const withUpstream = (act: (member: Awaited<typeof stream>) => void): void => {
+    const withUpstream = (act: (upstream: Awaited<typeof stream>) => void): void => {
       stream.then(act).catch(() => {});
     };
     return {
       onMessage: (bytes, start, end) => {
         const message = request(bytes.slice(start, end));
-        withUpstream((member) => member.send(message));
+        withUpstream((upstream) => upstream.send(message));
       },
-      onEnd: () => withUpstream((member) => member.end()),
+      onEnd: () => withUpstream((upstream) => upstream.end()),
       onCancel: () => controller.abort(),
     };
   }

@@ -27,10 +27,10 @@ export function requestPeer<Result extends object>(
   done: (result: Result | Error) => void,
 ): void {
   const { network, urls, request, read, onFailure } = query;
-  const next = (at: number, last: Error): void => {
+  const next = (at: number, lastError: Error): void => {
     const url = urls[at];
     if (url === undefined) {
-      done(last);
+      done(lastError);
       return;
     }
     network.request(url, request, (response) => {
@@ -62,13 +62,13 @@ export function requestAll<Target, Result>(
   done: (results: Result[]) => void,
 ): void {
   const results = new Array<Result>(targets.length);
-  let missing = targets.length;
-  if (missing === 0) done(results);
+  let pendingCount = targets.length;
+  if (pendingCount === 0) done(results);
   targets.forEach((target, at) => {
     send(target, (result) => {
       results[at] = result;
-      missing--;
-      if (missing === 0) done(results);
+      pendingCount--;
+      if (pendingCount === 0) done(results);
     });
   });
 }
@@ -76,7 +76,7 @@ export function requestAll<Target, Result>(
 // Formats responses to peers as Go's net/http does.
 
 /** Returns a line of text with the same headers as Go's http.Error. */
-export function plainText(status: number, text: string): PeerResponse {
+export function textResponse(status: number, text: string): PeerResponse {
   const headers = {
     "content-type": "text/plain; charset=utf-8",
     "x-content-type-options": "nosniff",
@@ -90,7 +90,7 @@ export function jsonResponse(status: number, body: string | Uint8Array): PeerRes
 }
 
 export function methodNotAllowed(allow: string): PeerResponse {
-  const response = plainText(405, "Method Not Allowed");
+  const response = textResponse(405, "Method Not Allowed");
   return { ...response, headers: { allow, ...response.headers } };
 }
 

@@ -347,7 +347,7 @@ export class KeySpaceLoader {
    * done.
    */
   preloadCheckpoint(): boolean {
-    return this.#restore.load() && this.mvcc.index.hashLoadedKeys();
+    return this.#restore.loadSection() && this.mvcc.index.hashLoadedKeys();
   }
 
   /** The number of records read so far. */
@@ -399,7 +399,7 @@ export class KeySpaceLoader {
     return Job.of([
       () => leases.step(),
       () => authStore.step(),
-      () => this.#restore.load(),
+      () => this.#restore.loadSection(),
       () => void this.#restore.checkLoaded(),
     ]);
   }

@@ -13,7 +13,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { readMetas } from "../../src/storage/bolt/meta.ts";
+import { readNewestMeta } from "../../src/storage/bolt/meta.ts";
 import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { PAGE_BYTES } from "../simulation/corruption.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
@@ -78,7 +78,7 @@ async function read(): Promise<void> {
 function corrupt(): string {
   const path = join(victim.config.dataDir, "member", "snap", "db");
   const bytes = readFileSync(path);
-  const { pageCount } = readMetas({
+  const { pageCount } = readNewestMeta({
     sizeBytes: () => bytes.length,
     read: (target, position) => bytes.copy(target, 0, position),
   });

@@ -5,7 +5,7 @@
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import type { MemberStatus } from "../../server/member/status.ts";
-import { quarantined } from "../../server/replication/internal-error.ts";
+import { QUARANTINED_ERROR } from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
@@ -23,7 +23,7 @@ type Check = (member: HealthSource) => Promise<string | null>;
 
 const CHECKS: Record<string, Check> = {
   data_corruption: async (member) => {
-    if (member.status.isQuarantined) return quarantined.message;
+    if (member.status.isQuarantined) return QUARANTINED_ERROR.message;
     const hasAlarm = member.status.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
     return hasAlarm ? "alarm activated: CORRUPT" : null;
   },
@@ -37,8 +37,11 @@ const READYZ = ["data_corruption", "serializable_read", "linearizable_read", "no
 export class HealthChecks {
   readonly successes: Counter = new Counter();
   readonly failures: Counter = new Counter();
-  readonly checks: Family<Counter> = new Family(["type", "name", "status"], () => new Counter());
-  readonly check: Family<Gauge> = new Family(["type", "name"], () => new Gauge());
+  readonly checkCounts: Family<Counter> = new Family(
+    ["type", "name", "status"],
+    () => new Counter(),
+  );
+  readonly lastResults: Family<Gauge> = new Family(["type", "name"], () => new Gauge());
   readonly #member: HealthSource;
   readonly #log: Logger;
 
@@ -101,8 +104,8 @@ export class HealthChecks {
     let hasFailed = false;
     for (const name of selected) {
       const error = await CHECKS[name]!(this.#member);
-      this.check.with(kind, name).set(error === null ? 1 : 0);
-      this.checks.with(kind, name, error === null ? "success" : "error").add();
+      this.lastResults.with(kind, name).set(error === null ? 1 : 0);
+      this.checkCounts.with(kind, name, error === null ? "success" : "error").add();
       if (error === null) lines.push(`[+]${name} ok\n`);
       else {
         hasFailed = true;
@@ -130,7 +133,7 @@ function selectChecks(names: string[], allowed: string[], excluded: string[]): s
 /** Resolves to null if a read could be served, else to the reason. It does not read any key. */
 function checkRead(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
   if (!isLinearizable) return Promise.resolve(null);
-  if (member.status.isQuarantined) return Promise.resolve(quarantined.message);
+  if (member.status.isQuarantined) return Promise.resolve(QUARANTINED_ERROR.message);
   return new Promise((resolve) => {
     const waiter = {
       ready: () => resolve(null),

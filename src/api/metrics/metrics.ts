@@ -359,13 +359,13 @@ function healthMetrics(health: MetricDeps["health"], guard: MetricDeps["guard"])
       etcd_server_health_failures: ["Total failed /health checks.", health.failures],
       etcd_server_healthchecks_total: [
         "Total /livez and /readyz checks, by result.",
-        health.checks,
+        health.checkCounts,
       ],
     }),
     ...gauges({
       etcd_server_healthcheck: [
         "Last result of each /livez and /readyz check: 1 for success.",
-        health.check,
+        health.lastResults,
       ],
     }),
   ];

@@ -62,7 +62,7 @@ const pools = new WeakMap<CallEngine, StreamPool>();
 
 /** One watcher on the shared stream of a client. */
 export class WatchSubscription {
-  readonly create: WatchCreate;
+  readonly createRequest: WatchCreate;
   /** Undefined until the server has created the watcher. */
   watchId: number | undefined;
   readonly #stream: SharedStream;
@@ -77,7 +77,7 @@ export class WatchSubscription {
     const pool = pools.get(engine) ?? { current: undefined, retired: new Set() };
     pools.set(engine, pool);
     pool.current ??= new SharedStream(engine, pool);
-    this.create = create;
+    this.createRequest = create;
     this.#stream = pool.current;
     this.#signal = signal;
     this.#stream.add(this);
@@ -203,7 +203,7 @@ class SharedStream {
       this.#unsentCreates.delete(subscription);
       this.#inFlightCreates.push(subscription);
       const watchId = this.#nextWatchId++;
-      this.#stream.send({ createRequest: { ...subscription.create, watchId } });
+      this.#stream.send({ createRequest: { ...subscription.createRequest, watchId } });
     }
   }
 

@@ -78,7 +78,7 @@ interface CheckResult {
   readonly database: DatabaseStats | undefined;
 }
 
-function directoryLine({ prefix, keys, liveBytes, historyBytes, records }: DirectorySize): string {
+function prefixLine({ prefix, keys, liveBytes, historyBytes, records }: PrefixSize): string {
   const total = humanSize(liveBytes + historyBytes).padStart(9);
   const live = humanSize(liveBytes).padStart(9);
   const name = prefix === "" ? "(all)" : prefix;
@@ -108,7 +108,7 @@ function view({ path, report, database }: CheckResult): View {
   return {
     simple: () => [
       ...(database === undefined ? [] : [databaseText(database)]),
-      ...directories.map(directoryLine),
+      ...directories.map(prefixLine),
       ...report.passed.map((text) => `OK    ${text}\n`),
       ...report.findings.map(findingLine),
       `${path}: ${status}\n`,
@@ -134,7 +134,7 @@ async function checkDatabaseFile(
     return undefined;
   }
   try {
-    const store = await session.openToRead(path);
+    const store = await session.openReadOnly(path);
     try {
       const stats = checkDatabase(store, path, report);
       if (
@@ -216,7 +216,7 @@ async function runChecks(
         "no action needed; the installation completes at the next startup",
       );
     } else checkAppliedIndex(log, { ...database, path: databasePath }, report);
-    const store = await session.openToRead(databasePath);
+    const store = await session.openReadOnly(databasePath);
     checkMembers(disk, path, log, store, report);
     store.closeWhenUnused();
   }
@@ -255,7 +255,7 @@ const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
 
 /** The size of all keys under one prefix that ends with "/", or of all keys if `prefix` is "". */
-interface DirectorySize {
+interface PrefixSize {
   readonly prefix: string;
   keys: number;
   liveBytes: number;
@@ -278,7 +278,7 @@ interface DatabaseStats {
   readonly liveBytes: number;
   readonly historyBytes: number;
   /** Sorted by size, largest first. */
-  readonly directories: readonly DirectorySize[];
+  readonly directories: readonly PrefixSize[];
   /** The key with the most revisions in the file. */
   readonly mostWritten: { readonly key: string; readonly records: number } | undefined;
 }
@@ -289,7 +289,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
     report.corrupted(path, `page check: ${problem}`);
   }
   const meta = store.db.view.bucket(Bucket.meta);
-  const number = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
+  const metaUint64 = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
   const scan = new RecordScan(path, report);
   let content: ContentSummary | undefined;
   if (problems.length === 0) {
@@ -321,8 +321,8 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
     freeBytes,
     compactRevision,
     content,
-    appliedIndex: number(MetaKey.consistentIndex),
-    term: number(MetaKey.term),
+    appliedIndex: metaUint64(MetaKey.consistentIndex),
+    term: metaUint64(MetaKey.term),
     ...scan.result(),
   };
   noteSizes(path, stats, report);
@@ -370,7 +370,7 @@ class RecordScan {
   /** Size of the newest record of each live key. */
   readonly #liveRecordBytes = new Map<string, number>();
   readonly #recordCounts = new Map<string, number>();
-  readonly #directories = new Map<string, DirectorySize>();
+  readonly #prefixSizes = new Map<string, PrefixSize>();
   #lastMain = 0;
   #lastSub = 0;
   #records = 0;
@@ -401,11 +401,11 @@ class RecordScan {
     // The record's key in the database is its revision: 17 bytes, plus a marker for a tombstone.
     const sizeBytes = end - start + (tombstone ? 18 : 17);
     const previous = this.#liveRecordBytes.get(key) ?? 0;
-    for (const directory of this.#directoriesOf(key)) {
-      directory.records++;
-      directory.liveBytes += (tombstone ? 0 : sizeBytes) - previous;
-      directory.historyBytes += previous + (tombstone ? sizeBytes : 0);
-      directory.keys += (tombstone ? 0 : 1) - (previous > 0 ? 1 : 0);
+    for (const prefixSize of this.#prefixSizesOf(key)) {
+      prefixSize.records++;
+      prefixSize.liveBytes += (tombstone ? 0 : sizeBytes) - previous;
+      prefixSize.historyBytes += previous + (tombstone ? sizeBytes : 0);
+      prefixSize.keys += (tombstone ? 0 : 1) - (previous > 0 ? 1 : 0);
     }
     if (tombstone) this.#liveRecordBytes.delete(key);
     else this.#liveRecordBytes.set(key, sizeBytes);
@@ -413,13 +413,13 @@ class RecordScan {
   };
 
   result() {
-    const all = this.#directories.get("");
+    const all = this.#prefixSizes.get("");
     let mostWritten: { key: string; records: number } | undefined;
     for (const [key, records] of this.#recordCounts) {
       if (mostWritten === undefined || records > mostWritten.records)
         mostWritten = { key, records };
     }
-    const total = (entry: DirectorySize): number => entry.liveBytes + entry.historyBytes;
+    const total = (entry: PrefixSize): number => entry.liveBytes + entry.historyBytes;
     return {
       revision: this.#lastMain,
       keys: all?.keys ?? 0,
@@ -427,17 +427,17 @@ class RecordScan {
       tombstones: this.#tombstones,
       liveBytes: all?.liveBytes ?? 0,
       historyBytes: all?.historyBytes ?? 0,
-      directories: [...this.#directories.values()].sort((a, b) => total(b) - total(a)),
+      directories: [...this.#prefixSizes.values()].sort((a, b) => total(b) - total(a)),
       mostWritten,
     };
   }
 
-  #check(main: number, sub: number, lacksRevision: boolean, key: string): void {
+  #check(main: number, sub: number, lacksModRevision: boolean, key: string): void {
     const report = this.#report;
     const at = `revision ${main}.${sub}`;
     const isOrdered = main > this.#lastMain || (main === this.#lastMain && sub > this.#lastSub);
     if (!isOrdered && this.#records > 0) report.corrupted(this.#path, `${at} is out of order`);
-    if (!lacksRevision && this.#view.modRevision !== main) {
+    if (!lacksModRevision && this.#view.modRevision !== main) {
       const text = `${at} of key ${key} has mod revision ${this.#view.modRevision}`;
       report.corrupted(this.#path, text);
     }
@@ -449,16 +449,16 @@ class RecordScan {
    * Yields the statistics of the empty prefix and of each of the key's prefixes that end with "/",
    * up to PREFIX_LEVELS deep.
    */
-  *#directoriesOf(key: string): Iterable<DirectorySize> {
+  *#prefixSizesOf(key: string): Iterable<PrefixSize> {
     let end = 0;
     for (let level = 0; level <= PREFIX_LEVELS; level++) {
       const prefix = key.slice(0, end);
-      let directory = this.#directories.get(prefix);
-      if (directory === undefined) {
-        directory = { prefix, keys: 0, liveBytes: 0, historyBytes: 0, records: 0 };
-        this.#directories.set(prefix, directory);
+      let prefixSize = this.#prefixSizes.get(prefix);
+      if (prefixSize === undefined) {
+        prefixSize = { prefix, keys: 0, liveBytes: 0, historyBytes: 0, records: 0 };
+        this.#prefixSizes.set(prefix, prefixSize);
       }
-      yield directory;
+      yield prefixSize;
       const slash = key.indexOf("/", end);
       if (slash < 0) return;
       end = slash + 1;

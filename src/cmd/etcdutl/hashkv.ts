@@ -57,7 +57,7 @@ function hashView({ hash, revision, compactRevision }: KeyValueHash): View {
  */
 async function open(session: UtlSession, path: string): Promise<Store> {
   try {
-    return await session.openToRead(path);
+    return await session.openReadOnly(path);
   } catch (error) {
     if (!(error instanceof BackupError || error instanceof DatabaseCorruptedError)) throw error;
     throw new Exit(PANIC_EXIT_CODE, `failed to open database: ${error.message}`);

@@ -22,7 +22,7 @@ import type { UtlSession } from "./utl-session.ts";
 
 /** The default of --initial-memory-map-size, which is accepted for compatibility but ignored. */
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
-const PEER_URL = "http://localhost:2380";
+const DEFAULT_PEER_URL = "http://localhost:2380";
 
 type RestoreFlags = Record<
   "dataDir" | "walDir" | "name" | "cluster" | "token" | "peerUrls",
@@ -35,11 +35,15 @@ export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
     dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
     walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),
     name: flags.string("name", "default", "name of this member"),
-    cluster: flags.string("initial-cluster", `default=${PEER_URL}`, "members of the new cluster"),
+    cluster: flags.string(
+      "initial-cluster",
+      `default=${DEFAULT_PEER_URL}`,
+      "members of the new cluster",
+    ),
     token: flags.string("initial-cluster-token", "etcd-cluster", "token of the new cluster"),
     peerUrls: flags.string(
       "initial-advertise-peer-urls",
-      PEER_URL,
+      DEFAULT_PEER_URL,
       "peer URLs to advertise to the other members",
     ),
     skipHashCheck: flags.boolean(
@@ -185,7 +189,7 @@ function statusView(status: BackupStatus): View {
 async function readStatus(session: UtlSession, path: string): Promise<BackupStatus> {
   session.checkIsFile(path);
   session.checkExists(path);
-  const store = await session.openToRead(path);
+  const store = await session.openReadOnly(path);
   try {
     return backupStatus(store);
   } finally {

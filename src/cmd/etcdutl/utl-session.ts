@@ -81,7 +81,7 @@ export class UtlSession {
   }
 
   /** Opens a database read-only, under a shared lock. */
-  async openToRead(path: string): Promise<Store> {
+  async openReadOnly(path: string): Promise<Store> {
     const file = this.deps.disk.open(path, { mode: "read" });
     try {
       await this.#waitForLock(path, () => file.tryLock("shared"));

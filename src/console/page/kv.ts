@@ -27,7 +27,7 @@ export async function readKey(key: string, revision = 0): Promise<KeyValue | und
   return (await call<RangeResponse>("kv/range", request)).kvs?.[0];
 }
 
-async function guardedWrite(
+async function writeIfUnchanged(
   key: string,
   expected: KeyValue | undefined,
   op: object,
@@ -52,12 +52,12 @@ async function guardedWrite(
  */
 export function putKey(key: string, value: string, expected: KeyValue | undefined): Promise<void> {
   const put = { key: btoa(key), value, ignore_lease: expected !== undefined };
-  return guardedWrite(key, expected, { request_put: put });
+  return writeIfUnchanged(key, expected, { request_put: put });
 }
 
 /** @throws Error if the key has changed since `expected` was read */
 export function deleteKey(key: string, expected: KeyValue): Promise<void> {
-  return guardedWrite(key, expected, { request_delete_range: { key: btoa(key) } });
+  return writeIfUnchanged(key, expected, { request_delete_range: { key: btoa(key) } });
 }
 
 /**

@@ -76,10 +76,10 @@ async function findRevision(settings: Settings): Promise<Pick<Preview, "revision
 async function loadPreview(
   prefix: string,
   settings: Settings,
-  abort: AbortSignal,
+  signal: AbortSignal,
 ): Promise<Preview> {
   const target = await findRevision(settings);
-  const revert = new Revert(await openRevertStore(prefix, target.revision, abort), {
+  const revert = new Revert(await openRevertStore(prefix, target.revision, signal), {
     actions: settings.actions,
     detachExpiredLeases: false,
     maxListedKeys: MAX_LISTED_KEYS,

@@ -27,12 +27,15 @@ export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileS
   // Silence the SDK's warning that its future releases will not support this Node.js version. The
   // SDK is bundled with Quorate, so an operator cannot act on that warning.
   env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";
-  const isCustom = Boolean(endpoint || env["AWS_ENDPOINT_URL_S3"] || env["AWS_ENDPOINT_URL"]);
-  const signingRegion = region ?? (isCustom ? env["AWS_REGION"] || DEFAULT_REGION : undefined);
+  const hasCustomEndpoint = Boolean(
+    endpoint || env["AWS_ENDPOINT_URL_S3"] || env["AWS_ENDPOINT_URL"],
+  );
+  const signingRegion =
+    region ?? (hasCustomEndpoint ? env["AWS_REGION"] || DEFAULT_REGION : undefined);
   const client = new S3Client({
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(signingRegion === undefined ? {} : { region: signingRegion }),
-    forcePathStyle: isCustom,
+    forcePathStyle: hasCustomEndpoint,
     followRegionRedirects: true,
     // Many S3-compatible servers reject the optional checksums. Uploads are protected without them,
     // because the request signature covers the payload.
@@ -43,14 +46,14 @@ export function s3Files({ bucket, prefix, endpoint, region }: S3Location): FileS
   const object = (path: string) => ({ Bucket: bucket, Key: prefix + path });
   return {
     async list(directory, { after = "", limit = Infinity } = {}) {
-      const start = directory === "" ? prefix : `${prefix}${directory}/`;
-      const position = after === "" ? {} : { StartAfter: start + after };
-      const request = { Bucket: bucket, Prefix: start, Delimiter: "/", ...position };
+      const listPrefix = directory === "" ? prefix : `${prefix}${directory}/`;
+      const position = after === "" ? {} : { StartAfter: listPrefix + after };
+      const request = { Bucket: bucket, Prefix: listPrefix, Delimiter: "/", ...position };
       const names: string[] = [];
       for await (const page of paginateListObjectsV2({ client }, request)) {
-        for (const { Key } of page.Contents ?? []) names.push(Key!.slice(start.length));
+        for (const { Key } of page.Contents ?? []) names.push(Key!.slice(listPrefix.length));
         for (const { Prefix } of page.CommonPrefixes ?? []) {
-          names.push(Prefix!.slice(start.length, -1));
+          names.push(Prefix!.slice(listPrefix.length, -1));
         }
         if (names.length >= limit) break;
       }

@@ -41,7 +41,7 @@ interface WebSocketSink {
 
 let serverPromise: Promise<WebSocketServer> | undefined;
 
-async function load(): Promise<WebSocketServer> {
+async function loadServer(): Promise<WebSocketServer> {
   const { WebSocketServer } = await import("ws");
   return new WebSocketServer({
     noServer: true,
@@ -63,7 +63,7 @@ export function acceptWebSocket(
   onAccepted: (webSocket: WebSocketOutput) => void,
 ): void {
   const { socket, head } = exchange.hijack();
-  serverPromise ??= load();
+  serverPromise ??= loadServer();
   const upgrade = (server: WebSocketServer): void => {
     // `ws` reads only the request's method and headers.
     const { method, headers } = exchange;
@@ -131,13 +131,13 @@ export class WebSocketOutput implements GatewayOutput {
       receivedBytes += length;
       account.charge(length);
     });
-    const texts: Uint8Array[] = [];
+    const pendingInput: Uint8Array[] = [];
     const step = (): boolean => {
-      const text = texts[0]!;
-      if (text.length > CHUNK_BYTES) texts[0] = text.subarray(CHUNK_BYTES);
-      else texts.shift();
+      const text = pendingInput[0]!;
+      if (text.length > CHUNK_BYTES) pendingInput[0] = text.subarray(CHUNK_BYTES);
+      else pendingInput.shift();
       sink.onText(text.subarray(0, CHUNK_BYTES));
-      return texts.length === 0;
+      return pendingInput.length === 0;
     };
     const done = (): void => {
       account.charge(-receivedBytes);
@@ -145,9 +145,9 @@ export class WebSocketOutput implements GatewayOutput {
       webSocket.resume();
     };
     webSocket.on("message", (data: Buffer) => {
-      texts.push(data, LINE_END);
+      pendingInput.push(data, LINE_END);
       // If earlier messages are still queued, the job that is passing them on also takes this one.
-      if (texts.length > 2) return;
+      if (pendingInput.length > 2) return;
       webSocket.pause();
       const label = { operation: "WebSocket", peer };
       stallMeter.run(() => queue.run({ step }, label, done));

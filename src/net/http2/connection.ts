@@ -33,11 +33,11 @@ import { clientNameOf, networkOf } from "../remote-address.ts";
 import { FrameReader } from "./frame-reader.ts";
 import {
   ConnectionError,
+  DEFAULT_WINDOW_BYTES,
   ErrorCode,
   FrameType,
   MAX_STREAM_ID,
   Setting,
-  WINDOW_BYTES_DEFAULT,
 } from "./frames.ts";
 import { OpenStreams, type StreamsOwner } from "./open-streams.ts";
 import { OutputBuffer } from "./output-buffer.ts";
@@ -263,7 +263,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     bytes[7] = Setting.MaxHeaderListSize;
     writeUint32(bytes, 8, MAX_HEADER_LIST_BYTES);
     this.#sender.sendFrame(FrameType.Settings, 0, 0, bytes);
-    const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
+    const increment = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
     this.#sender.sendUint32Frame(FrameType.WindowUpdate, 0, increment);
   }
 

@@ -6,12 +6,12 @@
 import { writeUint32 } from "../../base/big-endian.ts";
 import { BULK_BUFFER_BYTES } from "../output-buffer-pool.ts";
 import {
+  DEFAULT_WINDOW_BYTES,
   Flag,
   FRAME_HEADER_BYTES,
   FRAME_PAYLOAD_BYTES,
   FrameType,
   MAX_WINDOW_BYTES,
-  WINDOW_BYTES_DEFAULT,
   writeControlFrame,
   writeFrameHeader,
 } from "./frames.ts";
@@ -37,7 +37,7 @@ export class FrameWriter implements Flushable {
   /** True while this writer is waiting for a delayed flush by the outbox. */
   isDelayed = false;
   /** The send window of the connection. */
-  windowBytes: number = WINDOW_BYTES_DEFAULT;
+  windowBytes: number = DEFAULT_WINDOW_BYTES;
   /**
    * The number of gRPC messages and statuses sent. `FloodGuard` uses it to tell a connection that
    * does useful work from one that only floods the server with frames.

@@ -76,7 +76,7 @@ export const MESSAGE_PREFIX_BYTES = 5;
 /** The default and minimum SETTINGS_MAX_FRAME_SIZE, which we use in both directions. */
 export const FRAME_PAYLOAD_BYTES = 16_384;
 export const MAX_FRAME_PAYLOAD_BYTES = 0xff_ffff;
-export const WINDOW_BYTES_DEFAULT = 65_535;
+export const DEFAULT_WINDOW_BYTES = 65_535;
 export const MAX_WINDOW_BYTES = 0x7fff_ffff;
 export const MAX_STREAM_ID = 0x7fff_ffff;
 

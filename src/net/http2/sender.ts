@@ -17,7 +17,7 @@ import { BufferPool } from "../../base/buffer-pool.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { ChunkSender } from "./chunk-sender.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { FRAME_PAYLOAD_BYTES, WINDOW_BYTES_DEFAULT } from "./frames.ts";
+import { DEFAULT_WINDOW_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
 import type { HpackEncoder } from "./hpack-encoder.ts";
 import type { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, type OutputBuffer } from "./output-buffer.ts";
@@ -34,7 +34,7 @@ export interface SenderOwner {
 
 export class Http2Sender {
   /** The peer's SETTINGS_INITIAL_WINDOW_SIZE. */
-  peerWindowBytes: number = WINDOW_BYTES_DEFAULT;
+  peerWindowBytes: number = DEFAULT_WINDOW_BYTES;
   /** The buffer that contains the space returned by the latest `reserve` call. */
   buffer: Uint8Array;
   readonly #owner: SenderOwner;

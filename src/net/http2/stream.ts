@@ -9,7 +9,7 @@
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
 import type { UnsentResponse } from "./chunk-sender.ts";
-import { type ErrorCode, WINDOW_BYTES_DEFAULT } from "./frames.ts";
+import { DEFAULT_WINDOW_BYTES, type ErrorCode } from "./frames.ts";
 import type { RequestMemory } from "./request-memory.ts";
 import type { Backlog } from "./send-queue.ts";
 import type { Http2Sender } from "./sender.ts";
@@ -68,7 +68,7 @@ export class Http2Stream implements TableEntry {
   // Written by OpenStreams.
   isClosed = false;
   remoteEnded = false;
-  receiveWindowBytes: number = WINDOW_BYTES_DEFAULT;
+  receiveWindowBytes: number = DEFAULT_WINDOW_BYTES;
   deadlineMs: number = Number.POSITIVE_INFINITY;
   /**
    * The memory that the request headers use in excess of the standard allowance for each stream
@@ -131,8 +131,8 @@ export class Http2Stream implements TableEntry {
    * when the sink holds no partial message.
    */
   topUpWindow(): void {
-    const missing = WINDOW_BYTES_DEFAULT - this.receiveWindowBytes;
-    if (missing * 2 < WINDOW_BYTES_DEFAULT || this.remoteEnded || this.isClosed) return;
+    const missing = DEFAULT_WINDOW_BYTES - this.receiveWindowBytes;
+    if (missing * 2 < DEFAULT_WINDOW_BYTES || this.remoteEnded || this.isClosed) return;
     this.owner.extendWindow(this, missing);
   }
 

@@ -76,7 +76,7 @@ export class Pipeline {
       const error =
         response instanceof Error
           ? response.message
-          : postError(context, peerId, `${url}/raft`, response);
+          : checkPostResponse(context, peerId, `${url}/raft`, response);
       if (!this.#isStopped) this.#onPosted(body.length, url, error);
       this.#pump();
     });
@@ -109,7 +109,7 @@ export class Pipeline {
  * Returns null if the raft message was accepted, or else an error message. Logs version and cluster
  * ID mismatches, and notifies the server if this member has been removed.
  */
-export function postError(
+export function checkPostResponse(
   context: PeerContext,
   peerId: bigint,
   url: string,

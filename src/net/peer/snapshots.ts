@@ -17,7 +17,7 @@ import { messageRejection, sendResponse } from "./http-bodies.ts";
 import { networkErrorText, readResponse } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
 import type { PeerStatus } from "./peer-status.ts";
-import { postError } from "./pipeline.ts";
+import { checkPostResponse } from "./pipeline.ts";
 import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-message.ts";
 import { MessageDecoder, writeLength } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
@@ -50,12 +50,12 @@ interface SnapshotUploadDeps {
 
 export class SnapshotUpload {
   readonly #deps: SnapshotUploadDeps;
-  readonly #id: string;
+  readonly #peerHexId: string;
   readonly #url: string;
   readonly #message: Message;
   readonly #database: SnapshotSource;
   readonly #totalBytes: number;
-  readonly #fields: Readonly<Record<string, unknown>>;
+  readonly #logFields: Readonly<Record<string, unknown>>;
   readonly #beganMs: number;
   #request: ClientRequest | null = null;
   #positionBytes = 0;
@@ -68,16 +68,16 @@ export class SnapshotUpload {
   constructor(deps: SnapshotUploadDeps, message: Message, database: SnapshotSource) {
     const { context, peerId, picker } = deps;
     this.#deps = deps;
-    this.#id = hexId(peerId);
+    this.#peerHexId = hexId(peerId);
     this.#url = picker.pick();
     this.#message = message;
     this.#database = database;
     this.#totalBytes = sizeRaftMessage(message) + database.sizeBytes;
     this.#beganMs = context.clock.monotonicMs();
     this.#lastLogMs = this.#beganMs;
-    this.#fields = {
+    this.#logFields = {
       "snapshot-index": message.snapshot?.metadata?.index ?? 0,
-      "remote-peer-id": this.#id,
+      "remote-peer-id": this.#peerHexId,
       bytes: this.#totalBytes,
       size: humanSize(this.#totalBytes),
     };
@@ -85,8 +85,8 @@ export class SnapshotUpload {
 
   start(): void {
     const { context } = this.#deps;
-    context.log.info("sending database snapshot", this.#fields);
-    context.metrics.snapshotsSending.with(this.#id).add(1);
+    context.log.info("sending database snapshot", this.#logFields);
+    context.metrics.snapshotsSending.with(this.#peerHexId).add(1);
     try {
       this.#send();
     } catch (error) {
@@ -167,15 +167,15 @@ export class SnapshotUpload {
     if (nowMs - this.#lastLogMs < PROGRESS_LOG_MS) return;
     this.#lastLogMs = nowMs;
     log.info("sending database snapshot: progress", {
-      ...this.#fields,
+      ...this.#logFields,
       "sent-bytes": this.#positionBytes,
       sent: humanSize(this.#positionBytes),
     });
   }
 
-  #onResponse(response: Parameters<typeof postError>[3]): void {
+  #onResponse(response: Parameters<typeof checkPostResponse>[3]): void {
     const { context, peerId } = this.#deps;
-    this.#finish(postError(context, peerId, `${this.#url}${PATH}`, response));
+    this.#finish(checkPostResponse(context, peerId, `${this.#url}${PATH}`, response));
   }
 
   #finish(error: string | null): void {
@@ -185,20 +185,20 @@ export class SnapshotUpload {
     const { clock, log, metrics, self } = context;
     this.#database.close();
     if (error !== null) this.#request?.destroy();
-    metrics.snapshotsSending.with(this.#id).add(-1);
+    metrics.snapshotsSending.with(this.#peerHexId).add(-1);
     if (error === null) {
       this.#deps.status.activate();
-      log.info("sent database snapshot", this.#fields);
-      metrics.sentBytes.with(this.#id).add(this.#totalBytes);
-      metrics.snapshotsSent.with(this.#id).add();
+      log.info("sent database snapshot", this.#logFields);
+      metrics.sentBytes.with(this.#peerHexId).add(this.#totalBytes);
+      metrics.snapshotsSent.with(this.#peerHexId).add();
       const seconds = (clock.monotonicMs() - this.#beganMs) / 1000;
-      metrics.snapshotSendSeconds.with(this.#id).observe(seconds);
+      metrics.snapshotSendSeconds.with(this.#peerHexId).observe(seconds);
     } else {
-      log.warn("failed to send database snapshot", { ...this.#fields, error });
+      log.warn("failed to send database snapshot", { ...this.#logFields, error });
       this.#deps.picker.unreachable(this.#url);
       this.#deps.status.deactivate("sendMsgSnap", "post", error);
-      metrics.sentFailures.with(this.#id).add();
-      metrics.snapshotSendFailures.with(this.#id).add();
+      metrics.sentFailures.with(this.#peerHexId).add();
+      metrics.snapshotSendFailures.with(this.#peerHexId).add();
       self.unreachable(peerId);
     }
     onDone(error === null);
@@ -229,7 +229,7 @@ export class SnapshotDownload {
   #lastLogMs: number;
   /** The sender's ID in hex. */
   #from = "0";
-  #fields: Readonly<Record<string, unknown>> = {};
+  #logFields: Readonly<Record<string, unknown>> = {};
   #sink: SnapshotSink | null = null;
   #receivedBytes = 0;
   #databaseBytes = 0;
@@ -237,7 +237,7 @@ export class SnapshotDownload {
   #chunk: Buffer = NO_BYTES;
   #chunkBytes = 0;
   /** True while a sink operation is in flight. */
-  #isBusy = false;
+  #isSinkBusy = false;
   #hasEnded = false;
   #isDone = false;
 
@@ -257,7 +257,7 @@ export class SnapshotDownload {
       onData: (chunk) => this.#onData(chunk),
       onEnd: () => {
         this.#hasEnded = true;
-        if (!this.#isBusy) this.#onEnd();
+        if (!this.#isSinkBusy) this.#onEnd();
       },
       onClosed: () => {
         this.#timer?.cancel();
@@ -273,7 +273,7 @@ export class SnapshotDownload {
     const before = this.#receivedBytes;
     this.#timer = clock.after(timeouts.readMs, () => {
       if (this.#isDone || this.#hasEnded) return;
-      if (!this.#isBusy && this.#receivedBytes === before) {
+      if (!this.#isSinkBusy && this.#receivedBytes === before) {
         this.#abort(500, new Error("i/o timeout"));
       } else this.#watchForStall();
     });
@@ -303,7 +303,7 @@ export class SnapshotDownload {
     const messageBytes = input.at - 8;
     const index = message.snapshot?.metadata?.index ?? 0;
     this.#from = hexId(message.from);
-    this.#fields = {
+    this.#logFields = {
       "local-member-id": context.localId,
       "remote-snapshot-sender-id": this.#from,
       "incoming-snapshot-index": index,
@@ -325,7 +325,7 @@ export class SnapshotDownload {
     }
     context.metrics.snapshotsReceiving.with(this.#from).add(1);
     context.log.info("receiving database snapshot", {
-      ...this.#fields,
+      ...this.#logFields,
       "incoming-snapshot-message-size-bytes": messageBytes,
       "incoming-snapshot-message-size": humanSize(messageBytes),
     });
@@ -335,7 +335,7 @@ export class SnapshotDownload {
 
   #append(chunk: Uint8Array): void {
     if (this.#chunkBytes + chunk.length > this.#chunk.length) {
-      this.#write();
+      this.#flush();
       this.#chunk = Buffer.allocUnsafeSlow(Math.max(WRITE_CHUNK_BYTES, chunk.length));
     }
     this.#chunk.set(chunk, this.#chunkBytes);
@@ -345,15 +345,15 @@ export class SnapshotDownload {
   }
 
   /** Writes the gathered bytes, if any. */
-  #write(): void {
+  #flush(): void {
     if (this.#chunkBytes === 0) return;
     const buffer = this.#chunk.subarray(0, this.#chunkBytes);
     this.#chunk = NO_BYTES;
     this.#chunkBytes = 0;
-    this.#isBusy = true;
+    this.#isSinkBusy = true;
     this.#exchange.pause();
     this.#sink!.write(buffer, (error) => {
-      this.#isBusy = false;
+      this.#isSinkBusy = false;
       if (this.#isDone) return;
       if (error !== null) this.#abort(500, error);
       else if (this.#hasEnded) this.#onEnd();
@@ -367,7 +367,7 @@ export class SnapshotDownload {
     if (nowMs - this.#lastLogMs < PROGRESS_LOG_MS) return;
     this.#lastLogMs = nowMs;
     log.info("receiving database snapshot: progress", {
-      ...this.#fields,
+      ...this.#logFields,
       "received-bytes": this.#databaseBytes,
       received: humanSize(this.#databaseBytes),
     });
@@ -379,13 +379,13 @@ export class SnapshotDownload {
       this.#rejectEnvelope(new Error("unexpected EOF"));
       return;
     }
-    this.#write();
-    if (this.#isBusy || this.#isDone) return;
+    this.#flush();
+    if (this.#isSinkBusy || this.#isDone) return;
     const sink = this.#sink;
-    this.#isBusy = true;
+    this.#isSinkBusy = true;
     this.#context.metrics.receivedBytes.with(this.#from).add(this.#databaseBytes);
     sink.end((error) => {
-      this.#isBusy = false;
+      this.#isSinkBusy = false;
       if (error === null) this.#onSaved();
       else {
         // The sink has closed itself.
@@ -399,7 +399,7 @@ export class SnapshotDownload {
     const { clock, log, metrics } = this.#context;
     const tookMs = clock.monotonicMs() - this.#beganMs;
     log.info("received and saved database snapshot", {
-      ...this.#fields,
+      ...this.#logFields,
       "incoming-snapshot-size-bytes": this.#databaseBytes,
       "incoming-snapshot-size": humanSize(this.#databaseBytes),
       "download-took": `${tookMs}ms`,
@@ -413,7 +413,7 @@ export class SnapshotDownload {
 
   /** Fails the download, unless the whole body has arrived and the sink is still saving it. */
   #abort(status: number, error: Error): void {
-    if (this.#isDone || (this.#hasEnded && this.#isBusy)) return;
+    if (this.#isDone || (this.#hasEnded && this.#isSinkBusy)) return;
     if (this.#sink === null) this.#rejectEnvelope(error);
     else this.#fail(status, error);
   }
@@ -426,7 +426,7 @@ export class SnapshotDownload {
     metrics.snapshotsReceiving.with(this.#from).add(-1);
     metrics.snapshotReceiveFailures.with(this.#from).add();
     log.warn("failed to save incoming database snapshot", {
-      ...this.#fields,
+      ...this.#logFields,
       error: error.message,
     });
     this.#respondWithError(status, `failed to save KV snapshot (${error.message})`);
@@ -448,7 +448,7 @@ export class SnapshotDownload {
   #rejectType(type: number): void {
     const { log, metrics } = this.#context;
     this.#isDone = true;
-    const { "incoming-snapshot-index": _, ...fields } = this.#fields;
+    const { "incoming-snapshot-index": _, ...fields } = this.#logFields;
     log.warn("unexpected Raft message type", {
       ...fields,
       "message-type": messageTypeName(type),

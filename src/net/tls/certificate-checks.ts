@@ -19,7 +19,8 @@ const MAX_CHAIN_LENGTH = 100;
 const MAX_NAMES_IN_ERROR = 100;
 
 /** Matches each certificate in a PEM file. */
-export const CERTIFICATES: RegExp = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
+export const PEM_CERTIFICATE_PATTERN: RegExp =
+  /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 
 interface Names {
   readonly ipAddresses: readonly string[];

@@ -12,7 +12,7 @@ import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { CERTIFICATES } from "./certificate-checks.ts";
+import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import type { TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
 import { WatchedFiles } from "./watched-files.ts";
@@ -199,7 +199,7 @@ export class ExpiryWatch {
 
 function watchFile(path: string): PemFile {
   const read = (): X509Certificate[] =>
-    (readCredentials(path).toString("latin1").match(CERTIFICATES) ?? []).map(
+    (readCredentials(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []).map(
       (pem) => new X509Certificate(pem),
     );
   return { path, certificates: new WatchedFiles([path], read, () => {}) };

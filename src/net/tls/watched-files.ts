@@ -7,7 +7,7 @@ import type { SecureContext } from "node:tls";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { nodeTls } from "../lazy-node.ts";
-import { CERTIFICATES } from "./certificate-checks.ts";
+import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 
@@ -133,7 +133,7 @@ function createPartialContext(tls: TlsOptions, verifiesRemote: boolean): Partial
   const hasCaFile = (tls.trustedCaFile ?? "") !== "";
   const [first, ...pendingCas] = hasCaFile
     ? []
-    : (options.ca?.toString("latin1").match(CERTIFICATES) ?? []);
+    : (options.ca?.toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []);
   if (first === undefined) return { context: nodeTls().createSecureContext(options), pendingCas };
   const context = nodeTls().createSecureContext({ ...options, ca: first });
   if (nativeContext(context).addCACert !== undefined) return { context, pendingCas };

@@ -19,7 +19,7 @@ import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { CachedTime } from "../replication/applier.ts";
-import { quarantined } from "../replication/internal-error.ts";
+import { QUARANTINED_ERROR } from "../replication/internal-error.ts";
 import type { ProposalLoad, Proposer, Waiter } from "../replication/proposals.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -193,7 +193,7 @@ export class Admission {
   #checkAvailability(method: MethodPolicy, call: Caller): RpcError | null {
     const member = this.#deps.availability;
     if (member.isQuarantined && !method.isStatus) {
-      return member.hasLeader && method.isKvWrite ? retryElsewhere : quarantined;
+      return member.hasLeader && method.isKvWrite ? retryElsewhere : QUARANTINED_ERROR;
     }
     if (member.isJoining && !method.isStatus) return notJoined;
     if (!method.isServedByLearner && member.isLearner) return Errors.NotSupportedForLearner;

@@ -51,13 +51,13 @@ export class PrefixQuotas {
   readonly #log: Logger;
   readonly #clock: Clock;
   #states: QuotaState[] = [];
-  readonly #keys: SettingKeys;
+  readonly #settingKeys: SettingKeys;
 
   constructor(mvcc: Mvcc, log: Logger, clock: Clock) {
     this.#clock = clock;
     this.#mvcc = mvcc;
     this.#log = log;
-    this.#keys = new SettingKeys(mvcc, QUOTA_KEY_PREFIX, MAX_QUOTAS_LISTED);
+    this.#settingKeys = new SettingKeys(mvcc, QUOTA_KEY_PREFIX, MAX_QUOTAS_LISTED);
   }
 
   get states(): readonly QuotaState[] {
@@ -66,7 +66,7 @@ export class PrefixQuotas {
 
   /** Reloads the quotas if they have changed. */
   refresh(): void {
-    const settings = this.#keys.readIfChanged();
+    const settings = this.#settingKeys.readIfChanged();
     if (settings !== undefined) this.#load(settings);
   }
 
@@ -93,7 +93,7 @@ export class PrefixQuotas {
     waiter: Waiter,
   ): QuotaReservation {
     const reservation = new QuotaReservation(this.#states, this.#clock, waiter);
-    reservation.check(field, bytes, start, end);
+    reservation.reservePuts(field, bytes, start, end);
     return reservation;
   }
 
@@ -114,8 +114,8 @@ export class PrefixQuotas {
       : parseQuota(prefix, limits);
     const tracker = before?.tracker ?? new PrefixUsageTracker(this.#mvcc, prefix, this.#clock);
     this.#states.push({ prefix, limits, quota, tracker });
-    const isKnown = before?.limits === limits && typeof before.quota === typeof quota;
-    if (isKnown) return;
+    const isUnchanged = before?.limits === limits && typeof before.quota === typeof quota;
+    if (isUnchanged) return;
     const fields = { prefix: Buffer.from(latin1Bytes(prefix)).toString(), limits };
     if (typeof quota !== "string") this.#log.info("prefix quota is enforced", fields);
     else this.#log.warn("prefix quota is not enforced", { ...fields, problem: quota });
@@ -142,12 +142,12 @@ export class QuotaReservation implements Waiter {
   }
 
   /** Reserves quota for every put in the request. If a quota is exceeded, sets `rejection`. */
-  check(field: number, bytes: Uint8Array, start: number, end: number): void {
-    if (field === RequestField.Put) this.#reserve(bytes, start, end);
+  reservePuts(field: number, bytes: Uint8Array, start: number, end: number): void {
+    if (field === RequestField.Put) this.#reservePut(bytes, start, end);
     else if (field === RequestField.Txn) {
       new TxnWalker(bytes, start, end).visit({
         compare: () => true,
-        op: (op, ...part) => op !== OpField.Put || this.#reserve(...part),
+        op: (op, ...part) => op !== OpField.Put || this.#reservePut(...part),
       });
     }
     if (this.rejection !== null) this.cancel();
@@ -177,7 +177,7 @@ export class QuotaReservation implements Waiter {
   }
 
   /** Reserves quota for one put. Returns false if it would exceed a quota. */
-  #reserve(bytes: Uint8Array, start: number, end: number): boolean {
+  #reservePut(bytes: Uint8Array, start: number, end: number): boolean {
     readPut(bytes, start, end, put);
     const key = latin1(bytes, put.keyStart, put.keyEnd);
     if (key.startsWith(QUOTA_KEY_PREFIX)) return true;

@@ -26,7 +26,7 @@ import { idText, type MemberRecord } from "../../state/members.ts";
 import { checkWritable, memberPaths } from "../../storage/data-dir.ts";
 import { clusterIdOf } from "../cluster/identity.ts";
 import { type JoinedCluster, type MemberOptions, requestTimeoutMs } from "../options.ts";
-import { plainText, requestAll } from "../peer-http.ts";
+import { requestAll, textResponse } from "../peer-http.ts";
 import { IdentityFile, type JoinIdentity } from "./identity-file.ts";
 import {
   haveSameUrls,
@@ -124,7 +124,7 @@ export class Joiner {
   start(): void {
     this.#deps.io.network.serveRequests((request, respond) => {
       if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX)) {
-        respond(plainText(503, "the member is starting"));
+        respond(textResponse(503, "the member is starting"));
       } else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
     });
     this.#probe();

@@ -25,8 +25,8 @@ import {
   decodePeerMembers,
   encodePeerMembers,
   methodNotAllowed,
-  plainText,
   requestPeer,
+  textResponse,
 } from "../peer-http.ts";
 
 export const JOIN_PREFIX = "/quorate/join/";
@@ -108,12 +108,13 @@ export class JoinChannel {
     handle: (request: Required<JoinRequest>, done: (result: JoinResult) => void) => void,
   ): void {
     if (method !== "POST") respond(methodNotAllowed("POST"));
-    else if (body.length > MAX_MEMBERS_BYTES) respond(plainText(413, "the request is too large"));
+    else if (body.length > MAX_MEMBERS_BYTES)
+      respond(textResponse(413, "the request is too large"));
     else if (!this.#isAuthentic(path, body, headers[SIGNATURE_HEADER] ?? "")) {
-      respond(plainText(403, "the members have different --auto-join-secret-file contents"));
+      respond(textResponse(403, "the members have different --auto-join-secret-file contents"));
     } else {
       const request = decodeRequest(path, body);
-      if (request === undefined) respond(plainText(400, "malformed join request"));
+      if (request === undefined) respond(textResponse(400, "malformed join request"));
       else handle(request, (result) => respond(encodeResult(result)));
     }
   }
@@ -164,7 +165,7 @@ function isWellFormed({ id, peerUrls }: MemberRecord): boolean {
 
 function encodeResult(result: JoinResult): PeerResponse {
   if (result instanceof Error) {
-    return plainText(result instanceof JoinRejection ? result.status : 503, result.message);
+    return textResponse(result instanceof JoinRejection ? result.status : 503, result.message);
   }
   const headers = {
     "content-type": "application/json",

@@ -64,7 +64,7 @@ interface ConsistencyCheckDeps {
   /** Time between two comparisons; 0 disables them. */
   readonly intervalMs: number;
   /** Compares HashKV, and raises the CORRUPT alarm. */
-  readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "collectHashes" | "raise">;
+  readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "collectHashes" | "raiseAlarm">;
   /** Returns this member's encoded health report, which is opaque here (health/health.ts). */
   readonly healthReport: () => string;
 }
@@ -122,7 +122,7 @@ export class ConsistencyCheck {
       members: state.members,
       quarantine: quarantine.enter.bind(quarantine),
       raiseAlarm: () => {
-        if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raise(0n);
+        if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
       },
     };
     this.#checksumDetector = new DivergenceDetector(detectorDeps, "checksum");

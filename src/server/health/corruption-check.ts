@@ -80,7 +80,7 @@ export class CorruptionCheck {
       timeoutMs: requestTimeoutMs(deps.options),
       hashes: () => deps.state.hashes.all(),
       fetchHashes: (revision, done) => this.#fetchHashes(revision, undefined, done),
-      raise: (id) => this.raise(id),
+      raiseAlarm: (id) => this.raiseAlarm(id),
     });
   }
 
@@ -342,7 +342,7 @@ export class CorruptionCheck {
       checkedCount++;
       if (this.#isCorrupted(id, response, first, leader)) corruptedId ??= id;
     }
-    if (corruptedId !== undefined) this.raise(corruptedId);
+    if (corruptedId !== undefined) this.raiseAlarm(corruptedId);
     log.info("finished peer corruption check", { checkedCount: checkedCount });
   }
 
@@ -390,7 +390,7 @@ export class CorruptionCheck {
   }
 
   /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
-  raise(memberID: bigint): void {
+  raiseAlarm(memberID: bigint): void {
     const { proposals } = this.#deps;
     const alarm = AlarmType.CORRUPT;
     const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
@@ -419,7 +419,7 @@ interface CompactHashCheckDeps {
   readonly hashes: () => readonly KeyValueHash[];
   readonly fetchHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
   /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
-  readonly raise: (id: bigint) => void;
+  readonly raiseAlarm: (id: bigint) => void;
 }
 
 class CompactHashCheck {
@@ -454,7 +454,7 @@ class CompactHashCheck {
       return;
     }
     fetchHashes(local.revision, (peers) => {
-      if (peers.length > 0 && this.#isConclusive(local, peers)) finish(at + 1);
+      if (peers.length > 0 && this.#compareHashes(local, peers)) finish(at + 1);
       else this.#checkNext(hashes, at + 1, done);
     });
   }
@@ -464,7 +464,7 @@ class CompactHashCheck {
    * result is inconclusive because some peers have no hash for that compaction. The caller then
    * tries an older compaction.
    */
-  #isConclusive(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
+  #compareHashes(local: KeyValueHash, peers: readonly PeerHash[]): boolean {
     const { memberId } = this.#deps;
     const byHash = new Map<number, bigint[]>([[local.hash, [memberId]]]);
     let checkedCount = 0;
@@ -476,17 +476,17 @@ class CompactHashCheck {
       members.push(peer.id);
       byHash.set(hash, members);
     }
-    if (byHash.size === 1) return this.#isComplete(local, checkedCount, peers.length);
+    if (byHash.size === 1) return this.#recordMatch(local, checkedCount, peers.length);
     this.#raiseAlarmsForMismatch(local, byHash, peers.length + 1);
     return true;
   }
 
-  #comparableHash(local: KeyValueHash, peer: PeerHash, peers: number): number | undefined {
+  #comparableHash(local: KeyValueHash, peer: PeerHash, peerCount: number): number | undefined {
     const { response } = peer;
     const isMissing = response instanceof Error || response instanceof RpcError;
     if (!isMissing && response.compactRevision === local.compactRevision) return response.hash;
     this.#deps.log.warn("Skipped peer's hash", {
-      "number-of-peers": peers,
+      "number-of-peers": peerCount,
       "leader-id": idText(this.#deps.memberId),
       "peer-id": idText(peer.id),
       reason: isMissing
@@ -498,12 +498,12 @@ class CompactHashCheck {
   }
 
   /** Logs and records a comparison that found no mismatch. Returns true if it covered all peers. */
-  #isComplete(local: KeyValueHash, checkedCount: number, peers: number): boolean {
+  #recordMatch(local: KeyValueHash, checkedCount: number, peerCount: number): boolean {
     const { log } = this.#deps;
     const revisions = { revision: local.revision, compactRevision: local.compactRevision };
-    if (checkedCount < peers) {
+    if (checkedCount < peerCount) {
       const text = "skipped revision in compaction hash check; was not able to check all peers";
-      const counts = { checkedCount: checkedCount, "number-of-peers": peers };
+      const counts = { checkedCount: checkedCount, "number-of-peers": peerCount };
       log.warn(text, { ...counts, ...revisions });
       return false;
     }
@@ -516,16 +516,16 @@ class CompactHashCheck {
   #raiseAlarmsForMismatch(
     local: KeyValueHash,
     byHash: Map<number, bigint[]>,
-    members: number,
+    memberCount: number,
   ): void {
-    const { log, memberId, raise } = this.#deps;
+    const { log, memberId, raiseAlarm } = this.#deps;
     const leader = {
       "leader-id": idText(memberId),
       "leader-revision": local.revision,
       "leader-compact-revision": local.compactRevision,
       "leader-hash": local.hash,
     };
-    const majority = [...byHash].find(([, ids]) => ids.length >= quorumOf(members));
+    const majority = [...byHash].find(([, ids]) => ids.length >= quorumOf(memberCount));
     if (majority !== undefined) byHash.delete(majority[0]);
     else {
       log.error(
@@ -533,10 +533,10 @@ class CompactHashCheck {
           "so intentionally set the memberID as 0",
         leader,
       );
-      raise(0n);
+      raiseAlarm(0n);
     }
     for (const [hash, ids] of byHash) {
-      if (majority !== undefined) for (const id of ids) raise(id);
+      if (majority !== undefined) for (const id of ids) raiseAlarm(id);
       log.error("Detected compaction hash mismatch", {
         ...leader,
         "peer-hash": hash,

@@ -26,7 +26,7 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
-import { plainText, requestPeer } from "../peer-http.ts";
+import { requestPeer, textResponse } from "../peer-http.ts";
 import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "../usage/client-activity.ts";
 import { type EventLog, MAX_EVENTS_PER_KIND } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
@@ -102,7 +102,7 @@ export class Diagnostics {
     // The ID guards against a peer URL that now belongs to another member.
     const report = REPORTS.find((name) => path === `${DIAGNOSTICS_PATH}${name}?member=${memberId}`);
     if (report === undefined) {
-      respond(plainText(400, "unknown report or wrong member ID"));
+      respond(textResponse(400, "unknown report or wrong member ID"));
       return;
     }
     const caller = {
@@ -111,7 +111,7 @@ export class Diagnostics {
       origin: { commonName: "", remoteAddress: "" },
     } as const;
     const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
-    if (denial !== null) respond(plainText(403, denial.message));
+    if (denial !== null) respond(textResponse(403, denial.message));
     else this.#encode(report, (body) => respond({ status: 200, headers: {}, body }));
   }
 

@@ -29,7 +29,7 @@ import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { methodNotAllowed, plainText, requestPeer } from "../peer-http.ts";
+import { methodNotAllowed, requestPeer, textResponse } from "../peer-http.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 
@@ -197,10 +197,10 @@ export function handleRepairRequest(
   if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
   const requestedId = new URLSearchParams(path.split("?", 2)[1]).get("member");
   const to = members.all().find(({ id }) => id !== memberId && idText(id) === requestedId)?.id;
-  if (to === undefined) return plainText(400, "unknown member");
-  if (sender.isSendingTo(to)) return plainText(200, "sending");
-  if (method === "GET") return plainText(410, "no transfer in progress");
-  if (isSuspect) return plainText(503, "its data may have diverged");
+  if (to === undefined) return textResponse(400, "unknown member");
+  if (sender.isSendingTo(to)) return textResponse(200, "sending");
+  if (method === "GET") return textResponse(410, "no transfer in progress");
+  if (isSuspect) return textResponse(503, "its data may have diverged");
   sender.sendForRepair(to);
-  return plainText(200, "sending");
+  return textResponse(200, "sending");
 }

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
-import { plainText } from "../peer-http.ts";
+import { textResponse } from "../peer-http.ts";
 import { LeaseForwarding, type LeaseForwardingDeps } from "./forwarding.ts";
 
 test("a client with thousands of renewals does not delay other clients", () => {
@@ -12,7 +12,7 @@ test("a client with thousands of renewals does not delay other clients", () => {
   const network: Pick<Network, "request"> = {
     request: (_url, { path }, done) => {
       if (path === "/leases") pending.push(done);
-      else done(plainText(404, "404 page not found"));
+      else done(textResponse(404, "404 page not found"));
     },
   };
   const clock = new ManualClock();

@@ -14,7 +14,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { writeUint32 } from "../../wire/protobuf/writer.ts";
-import { plainText } from "../peer-http.ts";
+import { textResponse } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { LeaseClock } from "./clock.ts";
 import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";
@@ -53,15 +53,15 @@ export function handleLeaseRenewal(
   const { id } = request;
   deps.applied.wait((isApplied) => {
     if (!isApplied) {
-      respond(plainText(408, TIMEOUT));
+      respond(textResponse(408, TIMEOUT));
       return;
     }
     deps.leaseClock.renew(id, {
       renewed: (ttl) => {
-        if (ttl === 0) respond(plainText(404, NOT_FOUND));
+        if (ttl === 0) respond(textResponse(404, NOT_FOUND));
         else respond(protobuf(encodeLeaseKeepAliveResponse({ id, ttl })));
       },
-      notPrimary: () => respond(plainText(400, NOT_PRIMARY)),
+      notPrimary: () => respond(textResponse(400, NOT_PRIMARY)),
     });
   });
 }
@@ -74,12 +74,12 @@ export function handleRenewalBatch(
 ): void {
   const ids = body && decodeRenewalBatch(body);
   if (ids === undefined) {
-    respond(plainText(400, "error unmarshalling request"));
+    respond(textResponse(400, "error unmarshalling request"));
     return;
   }
   deps.applied.wait((isApplied) => {
     if (!isApplied) {
-      respond(plainText(408, TIMEOUT));
+      respond(textResponse(408, TIMEOUT));
       return;
     }
     const ttls = ids.map(() => RETRY_TTL);
@@ -120,7 +120,7 @@ export function handleTimeToLive(
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
   deps.applied.wait((isApplied) => {
     if (isApplied) timeToLive(deps, inner, respond);
-    else respond(plainText(408, TIMEOUT));
+    else respond(textResponse(408, TIMEOUT));
   });
 }
 
@@ -132,11 +132,11 @@ function timeToLive(
   const { clock, state, leaseClock } = deps;
   const lease = state.leases.find(id);
   if (lease === undefined) {
-    respond(plainText(404, NOT_FOUND));
+    respond(textResponse(404, NOT_FOUND));
     return;
   }
   if (!leaseClock.isPrimary) {
-    respond(plainText(500, NOT_PRIMARY));
+    respond(textResponse(500, NOT_PRIMARY));
     return;
   }
   const ttl = Math.floor(leaseClock.remainingSeconds(lease));
@@ -174,14 +174,14 @@ function decodeOrReject<Request>(
 ): Request | undefined {
   const bytes = body ?? new Uint8Array(0);
   if (bytes.length > MAX_REQUEST_BYTES) {
-    respond(plainText(413, "request body too large"));
+    respond(textResponse(413, "request body too large"));
     return undefined;
   }
   try {
     return decode(bytes);
   } catch (error) {
     if (!(error instanceof ProtoError)) throw error;
-    respond(plainText(400, "error unmarshalling request"));
+    respond(textResponse(400, "error unmarshalling request"));
     return undefined;
   }
 }

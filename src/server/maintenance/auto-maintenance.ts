@@ -179,7 +179,7 @@ export class AutoMaintenance {
     const { clock, state, isLeader } = this.#deps;
     this.#retentionTimer = clock.after(retention.intervalMs, () => {
       retention.sample(state.mvcc.currentRevision);
-      const revision = isLeader() ? retention.due(clock.monotonicMs()) : undefined;
+      const revision = isLeader() ? retention.dueRevision(clock.monotonicMs()) : undefined;
       if (revision === undefined) this.#scheduleRetention(retention);
       else this.#compactForRetention(retention, revision);
     });
@@ -195,7 +195,7 @@ export class AutoMaintenance {
       if (this.#isStopped) return;
       const nowMs = clock.monotonicMs();
       if (error === null) {
-        retention.compacted(revision, nowMs);
+        retention.markCompacted(revision, nowMs);
         log.info(`completed ${what}`, { ...fields, took: durationText(nowMs - beganMs) });
       } else {
         const interval = durationText(retention.intervalMs);

@@ -23,7 +23,7 @@ const REVISION_INTERVAL_MS = 5 * 60_000;
 
 export class Retention {
   readonly setting: AutoCompaction;
-  /** The interval at which the caller must call `sample` and, on the leader, also `due`. */
+  /** The interval at which the caller must call `sample` and, on the leader, also `dueRevision`. */
   readonly intervalMs: number = REVISION_INTERVAL_MS;
   /** etcd's log fields for the setting. */
   readonly logFields: Fields;
@@ -65,7 +65,7 @@ export class Retention {
   }
 
   /** Returns the revision to compact now, or undefined if no compaction is due. */
-  due(nowMs: number): number | undefined {
+  dueRevision(nowMs: number): number | undefined {
     // Timers may fire slightly early, so allow half an interval of slack.
     const isEarly = nowMs - this.#lastSuccessMs + this.intervalMs / 2 < this.#waitMs;
     // Revision mode keeps only one sample, so in that mode the oldest is also the latest.
@@ -76,8 +76,8 @@ export class Retention {
     return revision;
   }
 
-  /** Records that the revision returned by `due` was compacted. */
-  compacted(revision: number, nowMs: number): void {
+  /** Records that the revision returned by `dueRevision` was compacted. */
+  markCompacted(revision: number, nowMs: number): void {
     this.#lastRevision = revision;
     this.#lastSuccessMs = nowMs;
   }

@@ -32,7 +32,7 @@ import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { handleLeaseRenewal, handleRenewalBatch, handleTimeToLive } from "../leases/requests.ts";
 import { RETENTION_PATH } from "../maintenance/auto-maintenance.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
-import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "../peer-http.ts";
+import { encodePeerMembers, jsonResponse, methodNotAllowed, textResponse } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -84,7 +84,7 @@ export class PeerRequests {
   handle(request: PeerRequest, respond: Respond): void {
     const path = request.path.split("?", 1)[0]!;
     if (this.#deps.status.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
-      respond(plainText(503, "member is quarantined"));
+      respond(textResponse(503, "member is quarantined"));
       return;
     }
     if (path.startsWith(PROMOTE_PREFIX)) {
@@ -145,7 +145,7 @@ export class PeerRequests {
         this.#lease(path, request, respond);
         break;
       default:
-        respond(plainText(404, "404 page not found"));
+        respond(textResponse(404, "404 page not found"));
     }
   }
 
@@ -188,7 +188,7 @@ export class PeerRequests {
     const text = path.slice(PROMOTE_PREFIX.length);
     const id = /^\d+$/.test(text) ? BigInt(text) : -1n;
     if (id < 0n || id > MAX_ID) {
-      respond(this.#withClusterId(plainText(404, `member ${text} not found in cluster`)));
+      respond(this.#withClusterId(textResponse(404, `member ${text} not found in cluster`)));
       return;
     }
     promotion.promote(id, (result) => {
@@ -209,7 +209,7 @@ export class PeerRequests {
       respond(this.#withClusterId({ status: 200, headers, body }));
     };
     const fail = ({ message }: RpcError): void =>
-      respond(this.#withClusterId(plainText(500, `failed linearized read: ${message}`)));
+      respond(this.#withClusterId(textResponse(500, `failed linearized read: ${message}`)));
     if (confirmRead({ ready, fail })) ready();
   }
 
@@ -217,20 +217,20 @@ export class PeerRequests {
     const { clusterId, log, state } = this.#deps;
     const requestClusterId = request.headers?.[CLUSTER_ID] ?? "";
     if (requestClusterId !== "" && requestClusterId !== idText(clusterId)) {
-      respond(plainText(412, "cluster ID mismatch"));
+      respond(textResponse(412, "cluster ID mismatch"));
       return;
     }
     const revision = revisionOf(request.body);
     if (revision instanceof Error) {
       log.warn("failed to unmarshal request", { error: revision });
-      respond(plainText(400, "error unmarshalling request"));
+      respond(textResponse(400, "error unmarshalling request"));
       return;
     }
     hashKv(this.#deps, revision, (result) => {
       if (result instanceof RpcError) {
         const error = withoutPrefix(result);
         log.warn("failed to get hashKV", { "requested-revision": revision, error });
-        respond(plainText(400, error));
+        respond(textResponse(400, error));
         return;
       }
       // Go's encoding/json leaves zero values out, so do the same.
@@ -248,7 +248,7 @@ export class PeerRequests {
 
   #lease(path: string, request: PeerRequest, respond: Respond): void {
     const { leaseClock, applied } = this.#deps;
-    if (request.method !== "POST") respond(plainText(405, "Method Not Allowed"));
+    if (request.method !== "POST") respond(textResponse(405, "Method Not Allowed"));
     else if (path === "/leases") handleLeaseRenewal({ leaseClock, applied }, request.body, respond);
     else handleTimeToLive(this.#deps, request.body, respond);
   }
@@ -259,9 +259,9 @@ export class PeerRequests {
  * decide whether to retry.
  */
 function failedPromotion(error: RpcError): PeerResponse {
-  if (error === Errors.MemberNotFound) return plainText(404, "membership: ID not found");
-  if (error === Errors.MemberNotLearner) return plainText(412, NOT_LEARNER_MESSAGE);
-  if (error === Errors.LearnerNotReady) return plainText(412, error.message);
+  if (error === Errors.MemberNotFound) return textResponse(404, "membership: ID not found");
+  if (error === Errors.MemberNotLearner) return textResponse(412, NOT_LEARNER_MESSAGE);
+  if (error === Errors.LearnerNotReady) return textResponse(412, error.message);
   return jsonResponse(500, '{"message":"Internal Server Error"}');
 }
 

@@ -21,7 +21,7 @@ const INTERNAL_ERROR: RpcError = new RpcError(
  * The error of a member that is out of service because its database is corrupted. The code is
  * Unavailable, so that clients retry a read on another member.
  */
-export const quarantined: RpcError = new RpcError(
+export const QUARANTINED_ERROR: RpcError = new RpcError(
   Code.Unavailable,
   "etcdserver: member is quarantined because its database is corrupted",
 );
@@ -33,7 +33,7 @@ export const quarantined: RpcError = new RpcError(
  */
 export function toInternalError(log: Logger, error: unknown, fields: Fields = {}): RpcError {
   if (error instanceof InvariantError) throw error;
-  if (error instanceof CorruptionError && error.isContained) return quarantined;
+  if (error instanceof CorruptionError && error.isContained) return QUARANTINED_ERROR;
   const { message, stack } = error instanceof Error ? error : new Error(String(error));
   log.error("a request failed because of an internal error", {
     ...fields,

@@ -30,10 +30,10 @@ import {
 } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import { readMetas } from "../../storage/bolt/meta.ts";
+import { readNewestMeta } from "../../storage/bolt/meta.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { plainText, requestPeer } from "../peer-http.ts";
+import { requestPeer, textResponse } from "../peer-http.ts";
 import { checkpointPath } from "./index-checkpointer.ts";
 
 const INDEX_PATH = "/quorate/index";
@@ -149,13 +149,13 @@ export class OutgoingSnapshot {
     respond: (response: PeerResponse) => void,
   ): void {
     if (secret.length !== this.#secret.length || !timingSafeEqual(secret, this.#secret)) {
-      respond(plainText(404, "404 page not found"));
+      respond(textResponse(404, "404 page not found"));
       return;
     }
     this.#canResume = true;
     const file = this.#files.get(name);
     if (this.#isFinished || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
-      respond(plainText(404, "404 page not found"));
+      respond(textResponse(404, "404 page not found"));
       return;
     }
     if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
@@ -199,7 +199,7 @@ function readChunk(file: TransferFile, from: number): PeerResponse {
     };
     return { status: 200, headers, body };
   } catch (error) {
-    return plainText(500, (error as Error).message);
+    return textResponse(500, (error as Error).message);
   }
 }
 
@@ -432,7 +432,7 @@ export function resumeDatabase(
  */
 function txidOf(file: File): number | undefined {
   try {
-    return readMetas(file).txid;
+    return readNewestMeta(file).txid;
   } catch {
     return undefined;
   }

@@ -22,7 +22,7 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { plainText } from "../peer-http.ts";
+import { textResponse } from "../peer-http.ts";
 import { OutgoingSnapshot, parseFetch, TRANSFER_SECRET_BYTES } from "./chunked-fetch.ts";
 import type { IndexCheckpointer } from "./index-checkpointer.ts";
 
@@ -105,7 +105,7 @@ export class SnapshotSender {
     const fetchRequest = parseFetch(request);
     if (fetchRequest === undefined) return false;
     const outgoing = this.#outgoing.get(fetchRequest.member);
-    if (outgoing === undefined) respond(plainText(404, "404 page not found"));
+    if (outgoing === undefined) respond(textResponse(404, "404 page not found"));
     else outgoing.handleFetch(fetchRequest, respond);
     return true;
   }

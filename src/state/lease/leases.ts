@@ -50,7 +50,7 @@ export interface Lease {
    * For a private checkpoint, which only Quorate members apply, the epoch in which it is valid (see
    * `LeaseEpoch`). 0 for a shared checkpoint, which etcd members also apply.
    */
-  remainingEpoch: number;
+  checkpointEpoch: number;
   readonly slots: ShardedMap<number, true>;
   /**
    * The number of times that a key was attached, and the slots of the most recently attached keys.
@@ -94,7 +94,7 @@ export class Leases implements LeaseAttachments {
       const { id, ttl, remainingTTL, quorateEpoch, quorateRemainingTTL } = decodeLease(value);
       const lease = newLease(id, Math.max(ttl, this.#minTtl));
       lease.remainingTtl = quorateEpoch > 0 ? quorateRemainingTTL : remainingTTL;
-      lease.remainingEpoch = quorateEpoch;
+      lease.checkpointEpoch = quorateEpoch;
       this.#leases.set(id, lease);
     });
   }
@@ -150,8 +150,8 @@ export class Leases implements LeaseAttachments {
   }
 
   /** Returns the remaining TTL according to the last valid checkpoint, or else the full TTL. */
-  remainingSeconds({ ttl, remainingTtl, remainingEpoch }: Lease): number {
-    const isValid = remainingEpoch === 0 || remainingEpoch === this.epoch.number;
+  remainingSeconds({ ttl, remainingTtl, checkpointEpoch }: Lease): number {
+    const isValid = checkpointEpoch === 0 || checkpointEpoch === this.epoch.number;
     return isValid && remainingTtl > 0 ? remainingTtl : ttl;
   }
 
@@ -166,7 +166,7 @@ export class Leases implements LeaseAttachments {
     // reset the shared checkpoint on etcd members.
     if (lease === undefined || (isPrivate && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
-    lease.remainingEpoch = isPrivate && remainingTtl > 0 ? this.epoch.number : 0;
+    lease.checkpointEpoch = isPrivate && remainingTtl > 0 ? this.epoch.number : 0;
     if (persist) this.#save(lease);
     this.listener?.checkpointed(lease);
   }
@@ -209,7 +209,7 @@ export class Leases implements LeaseAttachments {
   }
 
   #save(lease: Lease): void {
-    const { id, ttl, remainingTtl, remainingEpoch: quorateEpoch } = lease;
+    const { id, ttl, remainingTtl, checkpointEpoch: quorateEpoch } = lease;
     const checkpointFields =
       quorateEpoch > 0
         ? { quorateEpoch, quorateRemainingTTL: remainingTtl }
@@ -220,7 +220,7 @@ export class Leases implements LeaseAttachments {
 
 /** Reports whether the lease has a checkpoint that etcd members have applied as well. */
 export function hasSharedCheckpoint(lease: Lease): boolean {
-  return lease.remainingTtl > 0 && lease.remainingEpoch === 0;
+  return lease.remainingTtl > 0 && lease.checkpointEpoch === 0;
 }
 
 /** Remembers an attached slot for later permission checks. */
@@ -246,7 +246,7 @@ function newLease(id: bigint, ttl: number): Lease {
     id,
     ttl,
     remainingTtl: 0,
-    remainingEpoch: 0,
+    checkpointEpoch: 0,
     slots: new ShardedMap(),
     attachedCount: 0,
     lastAttached: [],

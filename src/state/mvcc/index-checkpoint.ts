@@ -242,7 +242,7 @@ export class IndexCheckpointWriter {
       }),
     );
     this.#history.dropRows(first);
-    this.#arena.drop(first);
+    this.#arena.dropBlock(first);
     this.#leased = [];
     this.#takeNodes(false);
   }

@@ -175,12 +175,12 @@ export class KeyArena {
   }
 
   /** Releases the block that contains `slot`, after it has been checkpointed. */
-  drop(slot: number): void {
+  dropBlock(slot: number): void {
     this.#blocks[slot >>> BLOCK_BITS] = newBlock(0);
   }
 
   /** Appends a checkpointed block. Every block but the last must be full. */
-  load({ bytes, starts, lengths, long }: KeyArenaBlock): void {
+  loadBlock({ bytes, starts, lengths, long }: KeyArenaBlock): void {
     this.#blocks.push({
       bytes,
       usedBytes: bytes.length,

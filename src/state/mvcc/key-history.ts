@@ -115,7 +115,7 @@ export class KeyHistory {
   }
 
   /** Reports whether the key's newest change is at or after (`main`, `sub`). */
-  hasReached(slot: number, main: number, sub: number): boolean {
+  hasChangeSince(slot: number, main: number, sub: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const newest = doubles[row + MAIN]!;

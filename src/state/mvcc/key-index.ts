@@ -215,7 +215,7 @@ export class KeyIndex {
     const first = this.#slotCount;
     const count = keyBlock.lengths.length;
     const areLive = this.history.loadRows(rows);
-    this.#arena.load(keyBlock);
+    this.#arena.loadBlock(keyBlock);
     this.#slotCount += count;
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;

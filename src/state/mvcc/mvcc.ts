@@ -299,7 +299,7 @@ export class Mvcc {
     start: number,
     end: number,
   ): void {
-    if (this.index.history.hasReached(slot, main, sub + 1)) return;
+    if (this.index.history.hasChangeSince(slot, main, sub + 1)) return;
     if (recordChecksum(main, sub, false, bytes, start, end) === this.checksums.at(slot)) return;
     throw this.#corruption(`checksum mismatch in revision ${main}.${sub}`);
   }

@@ -70,7 +70,7 @@ export class Restore {
    *
    * @throws IndexCheckpointError if the checkpoint is truncated or malformed
    */
-  load(): boolean {
+  loadSection(): boolean {
     const loader = this.#loader;
     if (loader === undefined || loader.isDone) return true;
     const section = this.#checkpoint!();
@@ -241,9 +241,9 @@ export class Restore {
     this.readBytes += end - start;
     if (this.#loader !== undefined) {
       // The checkpoint may already include this record's change to the index.
-      const known = index.find(bytes, view.keyStart, view.keyEnd);
-      if (known >= 0 && index.history.hasReached(known, main, sub)) {
-        space.countReplayedRecord(known, tombstone, end - start);
+      const existingSlot = index.find(bytes, view.keyStart, view.keyEnd);
+      if (existingSlot >= 0 && index.history.hasChangeSince(existingSlot, main, sub)) {
+        space.countReplayedRecord(existingSlot, tombstone, end - start);
         return;
       }
     }

@@ -23,8 +23,8 @@ test("thousands of listeners are called in steps, each once per event and in ord
       revisions.push(event!.revision);
     });
   }
-  for (const revision of [2, 3]) listeners.offer(eventOf("a/b", revision));
-  listeners.offer(eventOf("b", 4));
+  for (const revision of [2, 3]) listeners.enqueue(eventOf("a/b", revision));
+  listeners.enqueue(eventOf("b", 4));
   listeners.step();
   assert.ok(calls > 0 && calls < 100, `${calls} calls in one step`);
   callAll(listeners);
@@ -43,10 +43,10 @@ test("an unsubscribed listener is not called, and a resubscribed one gets later 
   };
   add();
   const stopOther = listeners.add("a", "a", () => received.push("other"));
-  listeners.offer(eventOf("a", 2));
+  listeners.enqueue(eventOf("a", 2));
   stopOther();
   callAll(listeners);
-  listeners.offer(eventOf("a", 3));
+  listeners.enqueue(eventOf("a", 3));
   callAll(listeners);
   assert.deepEqual(received, ["one 2", "one 3"]);
 });
@@ -55,7 +55,7 @@ test("when the queue overflows, listeners get a null event", () => {
   const listeners = new KeyListeners();
   const received: (number | undefined)[] = [];
   listeners.add("a", undefined, (event) => received.push(event?.revision));
-  for (let revision = 1; revision < 10_500; revision++) listeners.offer(eventOf("a", revision));
+  for (let revision = 1; revision < 10_500; revision++) listeners.enqueue(eventOf("a", revision));
   callAll(listeners);
   assert.equal(received[0], undefined);
   assert.ok(received.length < 1000);

@@ -43,7 +43,7 @@ export class KeyListeners {
   readonly #ranges = new IntervalTree<Set<KeyListener>>();
   readonly #found: Set<KeyListener>[] = [];
   #queue: Notification[] = [];
-  #first = 0;
+  #queueHead = 0;
   #isCalling = false;
 
   get isEmpty(): boolean {
@@ -72,18 +72,18 @@ export class KeyListeners {
 
   /** True if there are queued notifications. */
   get hasPending(): boolean {
-    return this.#first < this.#queue.length;
+    return this.#queueHead < this.#queue.length;
   }
 
   /** Queues the event for its listeners, which `step` calls. */
-  offer(event: KeyEvent): void {
+  enqueue(event: KeyEvent): void {
     const found = this.#found;
     found.length = 0;
     const exact = this.#exact.get(event.key);
     if (exact !== undefined) found.push(exact);
     this.#ranges.find(event.key, found);
     if (found.length === 0) return;
-    if (this.#queue.length - this.#first >= MAX_QUEUED_EVENTS) this.invalidateAll();
+    if (this.#queue.length - this.#queueHead >= MAX_QUEUED_EVENTS) this.invalidateAll();
     else for (const set of found) this.#queue.push(newNotification(set, event));
   }
 
@@ -91,7 +91,7 @@ export class KeyListeners {
   invalidateAll(): void {
     const sets = [...this.#exact.values(), ...this.#ranges.values()];
     this.#queue = sets.map((set) => newNotification(set, null));
-    this.#first = 0;
+    this.#queueHead = 0;
   }
 
   /** Calls some of the notified listeners. They may subscribe and unsubscribe during the call. */
@@ -107,15 +107,15 @@ export class KeyListeners {
   }
 
   #callNext(): void {
-    const notification = this.#queue[this.#first]!;
+    const notification = this.#queue[this.#queueHead]!;
     notification.listeners ??= [...notification.set];
     const listener = notification.listeners[notification.next++];
     if (
       notification.next >= notification.listeners.length &&
-      ++this.#first === this.#queue.length
+      ++this.#queueHead === this.#queue.length
     ) {
       this.#queue = [];
-      this.#first = 0;
+      this.#queueHead = 0;
     }
     if (listener !== undefined && notification.set.has(listener)) listener(notification.event);
   }

@@ -232,7 +232,7 @@ export class WatchableStore {
     const { index } = this.#mvcc;
     const { revision, count, slots, buffers, starts, ends, tombstones } = changes;
     for (let i = 0; i < count; i++) {
-      this.#listeners.offer({
+      this.#listeners.enqueue({
         key: index.keyOf(slots[i]!),
         revision,
         tombstone: tombstones[i]!,

@@ -63,13 +63,13 @@ export function* checkStateSteps(
   options: CheckOptions,
 ): Generator<number, string[]> {
   const { free } = options;
-  const check = new StateChecker(source, meta, options);
-  check.reserve(0, 2, "meta");
-  if (free !== undefined) check.markFree(free);
-  if (meta.freelist !== FREELIST_ABSENT) check.freelist(meta.freelist);
-  yield* check.bucket(/* name */ "", meta.root, /* depth */ 0);
-  if (free !== undefined) check.reportLeaks();
-  return check.problems;
+  const checker = new StateChecker(source, meta, options);
+  checker.markInUse(0, 2, "meta");
+  if (free !== undefined) checker.markFree(free);
+  if (meta.freelist !== FREELIST_ABSENT) checker.checkFreelist(meta.freelist);
+  yield* checker.checkBucket(/* name */ "", meta.root, /* depth */ 0);
+  if (free !== undefined) checker.reportLeaks();
+  return checker.problems;
 }
 
 /** The state of the walk through one bucket. */
@@ -114,7 +114,7 @@ class StateChecker {
   }
 
   /** Marks pages as in use, and reports any that are out of range, free or already in use. */
-  reserve(first: number, count: number, what: string): void {
+  markInUse(first: number, count: number, what: string): void {
     // A corrupted count may be in the billions, so stop at the first page that does not exist.
     const end = Math.min(first + count, Math.max(first, this.#pageCount) + 1);
     for (let page = first; page < end && !this.#isAtLimit; page++) {
@@ -125,15 +125,21 @@ class StateChecker {
     }
   }
 
-  freelist(page: number): void {
+  checkFreelist(page: number): void {
     this.#source.read(this.#firstPage, page * this.#pageSize);
     const header = readHeader(viewOf(this.#firstPage), 0);
     if (header.flags !== PageFlag.freelist) this.#report(page, "is not a freelist page");
-    else this.reserve(page, 1 + header.overflow, "freelist");
+    else this.markInUse(page, 1 + header.overflow, "freelist");
   }
 
-  bucket(name: string, root: number, depth: number): Generator<number, void> {
-    return this.#tree({ bucket: name, lastKey: null, leafDepth: -1 }, root, null, null, depth);
+  checkBucket(name: string, root: number, depth: number): Generator<number, void> {
+    return this.#checkSubtree(
+      { bucket: name, lastKey: null, leafDepth: -1 },
+      root,
+      null,
+      null,
+      depth,
+    );
   }
 
   reportLeaks(): void {
@@ -149,7 +155,7 @@ class StateChecker {
   }
 
   /** Checks a subtree whose keys must be in [low, high). */
-  *#tree(
+  *#checkSubtree(
     walk: Walk,
     id: number,
     low: Uint8Array | null,
@@ -171,7 +177,7 @@ class StateChecker {
       if (walk.leafDepth < 0) walk.leafDepth = depth;
       if (walk.leafDepth !== depth) this.#report(id, "is a leaf at the wrong depth");
       if (page.count > 0) walk.lastKey = keyOf(page, page.count - 1).slice();
-      if (this.#visitEntries(walk.bucket, page, id)) yield* this.#subBuckets(page, depth);
+      if (this.#visitEntries(walk.bucket, page, id)) yield* this.#checkSubBuckets(page, depth);
     }
     yield (1 + page.overflow) * this.#pageSize;
     for (let i = 0; !page.isLeaf && i < page.count && !this.#isAtLimit; i++) {
@@ -180,7 +186,7 @@ class StateChecker {
         this.#report(id, `key ${i} is not greater than all keys to its left`);
       }
       const next = i + 1 < page.count ? keyOf(page, i + 1) : high;
-      yield* this.#tree(walk, page.child(i), keyOf(page, i), next, depth + 1);
+      yield* this.#checkSubtree(walk, page.child(i), keyOf(page, i), next, depth + 1);
     }
   }
 
@@ -200,7 +206,7 @@ class StateChecker {
       this.#reportError(id, error);
       return null;
     }
-    if (page !== undefined) this.reserve(id, 1 + page.overflow, page.isLeaf ? "leaf" : "branch");
+    if (page !== undefined) this.markInUse(id, 1 + page.overflow, page.isLeaf ? "leaf" : "branch");
     return page;
   }
 
@@ -261,14 +267,14 @@ class StateChecker {
     return hasBuckets;
   }
 
-  *#subBuckets(page: Page, depth: number): Generator<number, void> {
+  *#checkSubBuckets(page: Page, depth: number): Generator<number, void> {
     for (let i = 0; i < page.count && !this.#isAtLimit; i++) {
       if (page.elementFlags(i) !== BUCKET_ELEMENT) continue;
       const name = Buffer.from(keyOf(page, i)).toString();
       const start = page.keyStart(i) + page.keySize(i);
       try {
         const { root, inline } = readBucketHeader(page.bytes, start, start + page.valueSize(i));
-        if (inline === undefined) yield* this.bucket(name, root, depth + 1);
+        if (inline === undefined) yield* this.checkBucket(name, root, depth + 1);
         else {
           this.#checkOrder(inline, null, null);
           this.#visitEntries(name, inline, page.id);

@@ -9,7 +9,7 @@ import { assert } from "../../base/assert.ts";
 import { BucketView, readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { Freelist, freelistHeader, readFreelist } from "./freelist.ts";
-import { encodeMetaPage, FREELIST_ABSENT, type Meta, readMetas } from "./meta.ts";
+import { encodeMetaPage, FREELIST_ABSENT, type Meta, readNewestMeta } from "./meta.ts";
 import {
   BoltError,
   BUCKET_ELEMENT,
@@ -186,7 +186,7 @@ export class Db {
 }
 
 function readLatestMeta(source: PageSource): Meta {
-  const meta = readMetas(source);
+  const meta = readNewestMeta(source);
   const sizeBytes = source.sizeBytes();
   const neededBytes = meta.pageCount * meta.pageSize;
   if (sizeBytes >= neededBytes) return meta;

@@ -131,7 +131,7 @@ export function checksum(bytes: Uint8Array, start: number): { low: number; high:
  * Returns the newest valid meta.
  * @throws BoltError if both meta pages are invalid
  */
-export function readMetas(source: PageSource): Meta {
+export function readNewestMeta(source: PageSource): Meta {
   const pageSize = detectPageSize(source);
   const first = decodeMeta(readBytes(source, 0, META_END));
   const second = decodeMeta(readBytes(source, pageSize, META_END));
@@ -147,7 +147,8 @@ export function readMetas(source: PageSource): Meta {
 }
 
 /**
- * Reports whether either meta page is invalid, in which case `readMetas` may return an old state.
+ * Reports whether either meta page is invalid, in which case `readNewestMeta` may return an old
+ * state.
  */
 export function hasInvalidMeta(source: PageSource, pageSize: number): boolean {
   return [0, pageSize].some(

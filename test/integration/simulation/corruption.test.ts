@@ -7,7 +7,7 @@ import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
-import { FREELIST_ABSENT, readMetas } from "../../../src/storage/bolt/meta.ts";
+import { FREELIST_ABSENT, readNewestMeta } from "../../../src/storage/bolt/meta.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { Verification } from "../../../src/storage/verify.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
@@ -300,7 +300,7 @@ test("a single member does not start on a corrupted database, and leaves the fil
 test("shutdown writes no freelist, in which a flipped bit would go undetected", () => {
   const cluster = filledCluster(1);
   cluster.stop(1);
-  const meta = readMetas(diskOf(cluster, 1).open(DATABASE, { mode: "read" }));
+  const meta = readNewestMeta(diskOf(cluster, 1).open(DATABASE, { mode: "read" }));
   assert.ok(meta.pageCount > 100);
   assert.equal(meta.freelist, FREELIST_ABSENT);
 });

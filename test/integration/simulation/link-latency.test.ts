@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { Api } from "../../../src/api/api.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import { plainText } from "../../../src/server/peer-http.ts";
+import { textResponse } from "../../../src/server/peer-http.ts";
 import {
   encodeAuthRoleAddRequest,
   encodeAuthUserAddRequest,
@@ -75,7 +75,7 @@ function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: b
   handlers.request = (request, respond) => {
     if (request.path.endsWith("/leases")) paths.push(request.path);
     if (isEtcd && request.path.startsWith("/quorate/"))
-      respond(plainText(404, "404 page not found"));
+      respond(textResponse(404, "404 page not found"));
     else handle(request, respond);
   };
   return paths;

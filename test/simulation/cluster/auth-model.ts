@@ -80,7 +80,15 @@ export class AuthModel {
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
     // Returning a new object each time defeats the permission cache, so every key is checked.
     const attached = { slots, attachedCount: 0, lastAttached: [] };
-    return { id, ttl, remainingTtl: 0, remainingEpoch: 0, ...attached, writes: 0, writtenBytes: 0 };
+    return {
+      id,
+      ttl,
+      remainingTtl: 0,
+      checkpointEpoch: 0,
+      ...attached,
+      writes: 0,
+      writtenBytes: 0,
+    };
   }
 }
 

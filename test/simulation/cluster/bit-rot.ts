@@ -4,7 +4,7 @@
 
 import { deepStrictEqual } from "node:assert";
 import type { Disk } from "../../../src/io/io.ts";
-import { readMetas } from "../../../src/storage/bolt/meta.ts";
+import { readNewestMeta } from "../../../src/storage/bolt/meta.ts";
 import { readLog, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import { DATABASE, PAGE_BYTES, readFile, zeroPage } from "../corruption.ts";
 import type { SimRandom } from "../sim-random.ts";
@@ -56,7 +56,7 @@ export function corruptDatabase(
   if (cluster.faultyDisks.has(node)) return;
   const bytes = readFile(disk);
   const file = disk.open(DATABASE, { mode: "read" });
-  const page = random.below(readMetas(file).pageCount);
+  const page = random.below(readNewestMeta(file).pageCount);
   file.close();
   const start = page * PAGE_BYTES;
   if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;

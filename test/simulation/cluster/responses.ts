@@ -3,7 +3,7 @@
 // and the response. A serializable read may return any committed revision.
 
 import { retryElsewhere } from "../../../src/server/admission/admission.ts";
-import { quarantined } from "../../../src/server/replication/internal-error.ts";
+import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {
@@ -65,7 +65,7 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.NotLeader,
   Errors.LeaderChanged,
   Errors.Stopped,
-  quarantined,
+  QUARANTINED_ERROR,
   retryElsewhere,
   Errors.RequestTooManyRequests,
   Errors.NotSupportedForLearner,

@@ -87,7 +87,7 @@ export const endpointHashKv: CommandBody<CtlSession> = {
   prepare(flags) {
     const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session) => {
-      const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
+      const endpoints = await selectEndpoints(session, { cluster: session.isFlagTrue("cluster") });
       const all: EndpointHash[] = [];
       let failure: string | undefined;
       for (const endpoint of endpoints) {
@@ -178,7 +178,7 @@ function healthView(session: CtlSession, all: readonly EndpointHealth[]): View {
 
 export const endpointHealth: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
-    const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
+    const endpoints = await selectEndpoints(session, { cluster: session.isFlagTrue("cluster") });
     const all: EndpointHealth[] = [];
     // Results are listed in the order in which the endpoints respond.
     await Promise.all(endpoints.map(async (item) => all.push(await checkHealth(session, item))));
@@ -278,7 +278,7 @@ The simple format has one line per endpoint: endpoint, member ID, version, stora
 database size, size in use, percentage not in use, quota, is leader, is learner, raft term, raft
 index, raft applied index, errors, downgrade target version, downgrade enabled.`,
   prepare: () => async (session) => {
-    const endpoints = await selectEndpoints(session, { cluster: session.isSet("cluster") });
+    const endpoints = await selectEndpoints(session, { cluster: session.isFlagTrue("cluster") });
     const all: EndpointStatus[] = [];
     let failed = false;
     for (const endpoint of endpoints) {

@@ -76,7 +76,7 @@ function keyRange(args: readonly string[], range: { prefix: boolean; fromKey: bo
   return { key, rangeEnd: range.prefix ? prefixEnd(key) : EVERYTHING_AFTER };
 }
 
-function consistency(text: string): { serializable: boolean } {
+function parseConsistency(text: string): { serializable: boolean } {
   if (text === "l" || text === "s") return { serializable: text === "s" };
   throw new Exit(ExitCode.BadFeature, `unknown consistency flag ${quote(text)}`);
 }
@@ -90,7 +90,7 @@ interface GetFlags {
 }
 
 /** Defines the flags of `get`, which `txn` also accepts. */
-export function getFlags(flags: FlagSet): GetFlags {
+export function defineGetFlags(flags: FlagSet): GetFlags {
   const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
   const order = flags.string("order", "", "sort order: ASCEND or DESCEND");
   const sortBy = flags.string("sort-by", "", "sort field: CREATE, KEY, MODIFY, VALUE or VERSION");
@@ -130,13 +130,13 @@ export function getFlags(flags: FlagSet): GetFlags {
           "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         );
       }
-      const { serializable } = consistency(level.value);
+      const { serializable } = parseConsistency(level.value);
       return {
         ...range,
         serializable,
         limit: Number(limit.value),
         revision: Number(rev.value),
-        ...sorting(order.value, sortBy.value),
+        ...parseSortFlags(order.value, sortBy.value),
         keysOnly: keysOnly.value,
         countOnly: countOnly.value,
         minModRevision: Number(minModRev.value),
@@ -148,7 +148,10 @@ export function getFlags(flags: FlagSet): GetFlags {
   };
 }
 
-function sorting(order: string, sortBy: string): { sortOrder: SortOrder; sortTarget: SortTarget } {
+function parseSortFlags(
+  order: string,
+  sortBy: string,
+): { sortOrder: SortOrder; sortTarget: SortTarget } {
   const sortOrder = orders[order.toUpperCase()];
   if (sortOrder === undefined) throw new Exit(ExitCode.BadFeature, `bad sort order ${order}`);
   const sortTarget = targets[sortBy.toUpperCase()];
@@ -182,7 +185,7 @@ export function rangeView(response: RangeResponse, options: { valueOnly?: boolea
 
 export const getCommand: CommandBody<CtlSession> = {
   prepare(flags) {
-    const get = getFlags(flags);
+    const get = defineGetFlags(flags);
     return async (session, args) => {
       const request = get.request(args);
       const kv = new Kv(await session.client());
@@ -201,7 +204,7 @@ export const getCommand: CommandBody<CtlSession> = {
 };
 
 /** Defines the flags of `put`. The returned function builds the request, or throws Exit. */
-export function putRequest(
+export function definePutFlags(
   flags: FlagSet,
 ): (readValue: () => Promise<Uint8Array>, args: readonly string[]) => Promise<PutRequestInit> {
   const lease = flags.string("lease", "0", "ID of the lease to attach, in hexadecimal");
@@ -270,9 +273,9 @@ If <value> is omitted and --ignore-value is not set, the value is read from stan
 
 $ cat file | put <key>`,
   prepare(flags) {
-    const request = putRequest(flags);
+    const buildRequest = definePutFlags(flags);
     return async (session, args) => {
-      const message = await request(() => session.console.readAll(), args);
+      const message = await buildRequest(() => session.console.readAll(), args);
       const kv = new Kv(await session.client());
       session.show(putView(await kv.put(message, session.callOptions)));
     };
@@ -283,7 +286,7 @@ $ cat file | put <key>`,
 const ABORT_WINDOW_MS = 2000;
 
 /** Defines the flags of `del`. The returned function builds the request, or throws Exit. */
-export function deleteRequest(
+export function defineDeleteFlags(
   flags: FlagSet,
 ): (deps: CtlDeps, args: readonly string[]) => Promise<DeleteRangeRequestInit> {
   const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
@@ -334,9 +337,9 @@ function deleteView(response: DeleteRangeResponse): View {
 
 export const delCommand: CommandBody<CtlSession> = {
   prepare(flags) {
-    const request = deleteRequest(flags);
+    const buildRequest = defineDeleteFlags(flags);
     return async (session, args) => {
-      const message = await request(session.deps, args);
+      const message = await buildRequest(session.deps, args);
       const kv = new Kv(await session.client());
       session.show(deleteView(await kv.deleteRange(message, session.callOptions)));
     };
@@ -453,7 +456,7 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
     return async (session, args) => {
       const [name = ""] = args;
       if (args.length > 1) throw badArguments("ls command takes one prefix");
-      const { serializable } = consistency(level.value);
+      const { serializable } = parseConsistency(level.value);
       const kv = new Kv(await session.client());
       const common = { serializable, revision: Number(rev.value), keysOnly: true };
       const read: ReadRange = (range) => kv.range({ ...range, ...common }, session.callOptions);

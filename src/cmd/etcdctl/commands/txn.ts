@@ -19,13 +19,13 @@ import { badArguments, Exit, ExitCode, parseOrExit } from "../../common/exit.ts"
 import { field, headerFields, messageView, type Style, type View } from "../../common/printers.ts";
 import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
 import {
+  defineDeleteFlags,
+  defineGetFlags,
+  definePutFlags,
   deleteFields,
   deleteLines,
-  deleteRequest,
-  getFlags,
   putFields,
   putLines,
-  putRequest,
   rangeFields,
   rangeLines,
 } from "./kv.ts";
@@ -249,17 +249,17 @@ type Operation = (flags: FlagSet) => (deps: CtlDeps, args: string[]) => Promise<
 
 const operations: Readonly<Record<string, Operation>> = {
   put: (flags) => {
-    const request = putRequest(flags);
+    const request = definePutFlags(flags);
     // A put cannot read its value from standard input, because the transaction is read from there.
     const noValue = async (): Promise<Uint8Array> => EMPTY;
     return async (_deps, args) => ({ requestPut: await request(noValue, args) });
   },
   get: (flags) => {
-    const { request } = getFlags(flags);
+    const { request } = defineGetFlags(flags);
     return async (_deps, args) => ({ requestRange: request(args) });
   },
   del: (flags) => {
-    const request = deleteRequest(flags);
+    const request = defineDeleteFlags(flags);
     return async (deps, args) => ({ requestDeleteRange: await request(deps, args) });
   },
 };

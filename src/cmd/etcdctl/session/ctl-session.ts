@@ -82,7 +82,7 @@ export class CtlSession {
   }
 
   /** Reports whether a boolean flag of the command or its parent command is true. */
-  isSet(name: string): boolean {
+  isFlagTrue(name: string): boolean {
     return this.flags.lookup(name)?.value === true;
   }
 
@@ -206,12 +206,12 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
     skipVerify: globals.insecureSkipTlsVerify.value,
     serverName: serverNameOf(globals),
   });
-  const identity = await userAndPassword(console, globals, "Password: ");
+  const credentials = await userAndPassword(console, globals, "Password: ");
   const { maxRequestBytes, maxReceiveBytes } = globals;
   return {
     endpoints,
     tls,
-    ...identity,
+    ...credentials,
     token: globals.jwtToken.value === "" ? undefined : globals.jwtToken.value,
     dialTimeoutMs: globals.dialTimeoutNs.value / NS_PER_MS,
     keepaliveTimeMs: globals.keepaliveTimeNs.value / NS_PER_MS,
@@ -326,8 +326,8 @@ export async function userAndPassword(
   if (password !== "") return { username: user, password };
   const colon = user.indexOf(":");
   if (colon >= 0) return { username: user.slice(0, colon), password: user.slice(colon + 1) };
-  const { promptPassword: askPassword } = await import("./passwords.ts");
-  return { username: user, password: await askPassword(console, prompt) };
+  const { promptPassword } = await import("./passwords.ts");
+  return { username: user, password: await promptPassword(console, prompt) };
 }
 
 // Logging to standard error in the format of zap's production encoder, as etcd's client does.

@@ -14,6 +14,7 @@ import { OutputBufferPool } from "../../output-buffer-pool.ts";
 import { FrameReader, HeaderBlock } from "../frame-reader.ts";
 import {
   ConnectionError,
+  DEFAULT_WINDOW_BYTES,
   ErrorCode,
   Flag,
   FRAME_HEADER_BYTES,
@@ -24,7 +25,6 @@ import {
   PREFACE,
   SETTING_BYTES,
   Setting,
-  WINDOW_BYTES_DEFAULT,
   writeControlFrame,
   writeFrameHeader,
 } from "../frames.ts";
@@ -82,7 +82,7 @@ export class ClientSession {
   readonly #output: OutputBuffer;
   /** Streams blocked by flow control. */
   readonly #blocked = new Set<RequestStream>();
-  #windowBytes = WINDOW_BYTES_DEFAULT;
+  #windowBytes = DEFAULT_WINDOW_BYTES;
   #isFlushScheduled = false;
   readonly #flush = (): void => {
     this.#isFlushScheduled = false;
@@ -104,7 +104,7 @@ export class ClientSession {
   #settingsAckCount = 0;
   #receivedBytes = 0;
   #unprobedBytes = 0;
-  #peerWindowBytes = WINDOW_BYTES_DEFAULT;
+  #peerWindowBytes = DEFAULT_WINDOW_BYTES;
   #nextId = 1;
   /** Bytes received since the last connection-level WINDOW_UPDATE. */
   #unackedBytes = 0;
@@ -131,7 +131,7 @@ export class ClientSession {
     settings[SETTING_BYTES + 1] = Setting.InitialWindowSize;
     writeUint32(settings, SETTING_BYTES + 2, STREAM_WINDOW_BYTES);
     this.#writeControl(FrameType.Settings, 0, 0, settings);
-    const increment = CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT;
+    const increment = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
     this.#writeUint32Frame(FrameType.WindowUpdate, 0, increment);
   }
 
