@@ -12,7 +12,10 @@ export function envNameOf(prefix: string, flagName: string): string {
 interface EnvironmentReport {
   /** Variables whose flag is also on the command line. */
   readonly conflicts: readonly string[];
-  /** The variables that have the prefix but match no flag, each formatted as `NAME=***`. */
+  /**
+   * The variables that have the prefix but match no flag or are empty, each formatted by
+   * `redactVariable`.
+   */
   readonly unknown: readonly string[];
 }
 

@@ -31,8 +31,8 @@ export interface BackendOptions {
   readonly backgroundScanMinBytes?: number | undefined;
   /**
    * The maximum time that `Backend.open` waits for the scan that finds the free pages. After that
-   * time, the scan continues in the background. It waits only if the file does not record its free
-   * page count. Default: no limit.
+   * time, the scan continues in the background. `open` waits only if the file does not record its
+   * free page count. Default: no limit.
    */
   readonly freelistScanWaitMs?: number | undefined;
   /**

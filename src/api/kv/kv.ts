@@ -145,6 +145,7 @@ export class KvService {
     if (error !== null) call.fail(error);
     else
       member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
+    // The label of `rangeFamily` is "success".
     const seconds = error === null ? metrics.rangeSeconds : metrics.rangeFamily.with("false");
     seconds.observe((clock.monotonicMs() - startMs) / 1000);
     result.clear();
@@ -168,6 +169,7 @@ export class KvService {
     const member = this.#member;
     member.admission.recordWrite(call, WriteKind.Delete, end - start);
     const response = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
+    // The 0 is the write's cost against the quota.
     member.admission.write(call, RequestField.DeleteRange, bytes, start, end, 0, response);
   };
 
@@ -215,6 +217,7 @@ class PutWaiter implements Waiter {
     const { previous, revision } = outcome;
     const bytes = previous === null || previous.count === 0 ? undefined : previous.buffers[0];
     const start = bytes === undefined ? 0 : previous!.starts[0]!;
+    // Without a previous KeyValue, `end - start` is -1, which tells the encoder to omit the field.
     const end = bytes === undefined ? -1 : previous!.ends[0]!;
     const sizeBytes = sizePutResponse(header, revision, term, end - start);
     const at = call.reserve(sizeBytes);
@@ -278,6 +281,7 @@ function sendDeleted(
     send(call, encoder, { header, deleted, prevKvs: previous?.views() });
     return;
   }
+  // `encodeNext` returns true once it has encoded the last KeyValue.
   while (previous.count > 0 && !encoded.encodeNext(previous));
   const head = encodeDeleteRangeResponse({ header, deleted });
   sendChunks(call, [head, ...encoded.chunks], head.length + encoded.sizeBytes);

@@ -224,8 +224,8 @@ class StreamedRange implements ResponseSource {
     try {
       chunk = range.next(maxBytes);
     } catch (error) {
-      // The head has been sent already, so the only way to report the error is to abort the
-      // response.
+      // The head has been sent already, so the client cannot be given an error. Log the error
+      // (`toInternalError` does that) and abort the response.
       toInternalError(this.#member.log, error);
       this.revoke();
       return EMPTY;

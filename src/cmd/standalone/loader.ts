@@ -33,4 +33,5 @@ function requireEmbedded(id: string): unknown {
 // The cache is empty in a binary that was built on another architecture. V8 then ignores it.
 const options = { filename: "etcd.cjs", cachedData: asset("etcd.cache") };
 const script = new Script(asset("etcd.js").toString("latin1"), options);
+// The script evaluates to `function (require) { … }`, a wrapper around the bundle.
 script.runInThisContext()(requireEmbedded);

@@ -55,6 +55,7 @@ export const loginPrompt = signal<"none" | "required" | "expired">("none");
 /** Pages remount when this changes, because the new user may have other permissions. */
 export const loginCount = signal(0);
 
+// The member fills in this attribute when it serves the page (daemon/console-page.ts).
 const isWriteMode = document.documentElement.dataset["changes"] === "here";
 /**
  * Whether the console allows changes. True if a user is logged in, or if the member runs with

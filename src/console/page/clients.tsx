@@ -198,6 +198,7 @@ const LEASE_COLUMNS: readonly Column<LeaseUsage>[] = [
 ];
 
 function Leases() {
+  // `limit` applies to the list of clients, which this card does not show.
   const { data } = useQuery<WritersResponse>("admin/writers", { limit: 1 }, POLL_MS);
   if (data === undefined) return null;
   const total = countOf(int(data.lease_count), "lease");

@@ -64,8 +64,8 @@ function fileStamp(file: string): string {
 // A TLS context that is rebuilt when its certificate, key or CA files change.
 //
 // OpenSSL takes 100 ms to parse the system's 150 CAs, and each context needs its own copy. A port
-// without --trusted-ca-file uses those CAs. It therefore adds them to a new context one at a time,
-// to avoid blocking the event loop, and keeps using the old context until the new one is complete.
+// without --trusted-ca-file uses those CAs. To avoid blocking the event loop, `WatchedContext` adds
+// them to a new context one at a time, and returns the old context until the new one is complete.
 
 /** The native part of a context, which Node's types do not describe. */
 interface NativeContext {

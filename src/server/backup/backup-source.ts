@@ -24,6 +24,7 @@ export interface BackupSourceDeps {
   readonly state: Pick<State, "alarms" | "mvcc">;
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
+  /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   readonly consistency: Pick<
     ConsistencyCheck,
@@ -83,9 +84,9 @@ export class BackupSource {
 
   /**
    * Compares the member's revision and checksum with its peers' at a common log entry. Calls `done`
-   * with the number of peers compared, or with an error if the member may have diverged. etcd
-   * members report no checksum, so a mismatch in the periodic HashKV comparison also causes the
-   * error.
+   * with the number of peers compared, or with an error if the member may have diverged. Peers that
+   * run etcd report no checksum, so a CORRUPT alarm from the periodic HashKV comparison also causes
+   * an error.
    */
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;

@@ -282,6 +282,8 @@ export class AutoMaintenance {
         done(new Error(needs.unknown));
         return;
       }
+      // A normal compaction keeps all history that the peers' clients need. An urgent compaction
+      // keeps only what their watchers need, and not even that if it would reclaim too little.
       const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);
@@ -362,8 +364,8 @@ function eventOf(decision: Exclude<Decision, { action: "none" }>) {
   return { action: decision.action, reason: decision.reason, revision };
 }
 
-// Measures the current write rate over a sliding window, to predict when the quota will be
-// exhausted. Unlike the hourly rates used for forecasts, it decays quickly after a burst.
+// `WriteRate` measures the current write rate over a sliding window, to predict when the quota will
+// be exhausted. Unlike the hourly rates used for forecasts, this rate decays quickly after a burst.
 
 /** Samples per window. */
 const SAMPLES_PER_WINDOW = 20;

@@ -117,6 +117,7 @@ export class Compactor {
     if (job !== this.#job) this.#begin(job);
     if (job !== undefined) {
       const isUrgent = this.#hasWaitingWrites();
+      // `fromKey` is defined until the job has finished its pass over the key index.
       if (job.fromKey !== undefined && !this.#checkpointer.mayChangeKeys(job, isUrgent)) {
         this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
         return;
@@ -182,6 +183,7 @@ export class Compactor {
   #pauseMs(tookMs: number, minMs: number): number {
     if (this.#hasWaitingWrites()) return Math.min(tookMs * URGENT_PAUSE_FACTOR, MAX_PAUSE_MS);
     const { current, last } = this.#state.compaction;
+    // If `current` is not the `last` job, another compaction is waiting for it.
     const factor = current === last && !this.#isFallingBehind ? PAUSE_FACTOR : URGENT_PAUSE_FACTOR;
     return Math.max(minMs, Math.min(tookMs * factor, MAX_PAUSE_MS));
   }

@@ -235,6 +235,8 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   );
   const reserve = reserveRatioOf(inputs);
   const isUrgent = usage >= (isNoSpace ? HIGH_WATERMARK : 1 - reserve);
+  // An urgent compaction aims to bring usage below the urgent threshold, `1 - reserve`, by a margin
+  // of `URGENT_RECLAIM_RATIO` or `reserve`, whichever is larger.
   const goalBytes = Math.max(
     minGainBytes,
     inUseBytes - (1 - reserve - Math.max(URGENT_RECLAIM_RATIO, reserve)) * quota,

@@ -59,6 +59,7 @@ export class SpaceUsage {
   }
 
   get memoryBytes(): number {
+    // Each slot has a 4-byte size and a 2-byte node ID.
     return this.#blocks.length * BLOCK_SLOTS * 6 + this.tree.counters.byteLength;
   }
 

@@ -189,6 +189,8 @@ export function writeNode(
   writeHeader(view, at, { id: target.page, flags, count: to - from, overflow });
   let element = at + PAGE_HEADER_BYTES;
   let data = element + (to - from) * ELEMENT_BYTES;
+  // The run of adjacent bytes that is not copied yet: `source[sourceStart, sourceEnd)`, which goes
+  // to `dataStart`.
   let source: Uint8Array = bytes;
   let sourceStart = 0;
   let sourceEnd = 0;

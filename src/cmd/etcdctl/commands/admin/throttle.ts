@@ -86,6 +86,7 @@ renewals are not throttled.`,
     const forever = flags.boolean("forever", false, "keep the throttle until it is removed");
     return async (session, args) => {
       const selector = parseSelector(args);
+      // Exactly one of the two flags is required.
       if (rate.value > 0n === block.value) throw badArguments("give either --rate or --block");
       if (forever.value && duration.changed) throw badArguments("give either --for or --forever");
       if (duration.value <= 0) throw badArguments("--for must be positive");

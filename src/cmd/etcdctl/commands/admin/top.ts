@@ -63,6 +63,7 @@ const PREFIX_COUNTS = [
 /** Subtracts the children's counts from each prefix, so that parents do not outrank a busy leaf. */
 function exclusiveUsage(rows: readonly PrefixUsage[]): Map<string, PrefixUsage> {
   const exclusive = new Map<string, PrefixUsage>();
+  // The current row and its ancestors, by depth. Each row precedes its descendants in `rows`.
   const path: PrefixUsage[] = [];
   for (const row of rows) {
     const copy = { ...row };
