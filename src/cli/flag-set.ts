@@ -104,7 +104,8 @@ const integers: FlagType<bigint> = {
   typeName: "int",
   valueIfOmitted: "",
   isZero: (value) => value === 0n,
-  parse: (text) => parseInt64(text, 0),
+  // As in Go, base 0 means that a prefix such as "0x" selects the base.
+  parse: (text) => parseInt64(text, /* base */ 0),
   show: String,
   showDefault: String,
 };
@@ -112,7 +113,7 @@ const integers: FlagType<bigint> = {
 const unsigned: FlagType<bigint> = {
   ...integers,
   typeName: "uint",
-  parse: (t) => parseUint64(t, 0),
+  parse: (text) => parseUint64(text, /* base */ 0),
 };
 
 /** Durations in nanoseconds. */

@@ -109,7 +109,7 @@ class Discovery {
   async #readMembers(): Promise<number> {
     const found = await this.#retry("cluster status check", async () => ({
       size: await this.#get(`${this.#prefix}/_config/size`),
-      members: await this.#get(`${this.#prefix}/members`, true),
+      members: await this.#get(`${this.#prefix}/members`, /* isPrefix */ true),
     }));
     const [size] = found.size.kvs;
     if (size === undefined) throw new Error("discovery: size key not found");

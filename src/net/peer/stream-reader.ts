@@ -224,7 +224,7 @@ class Attempt {
     // An informational response precedes the real one.
     if (status < 200) return "another-head";
     if (!hasStreams(headers["x-server-version"])) {
-      this.#finish("unsupported stream type", true);
+      this.#finish("unsupported stream type", /* isGraceful */ true);
     } else if (status === 200) {
       this.#isUp = true;
       this.#hooks.onUp();
@@ -252,7 +252,7 @@ class Attempt {
   }
 
   #onEnd(): void {
-    if (this.#errorResponse === null) this.#finish("EOF", true);
+    if (this.#errorResponse === null) this.#finish("EOF", /* isGraceful */ true);
     else this.#onErrorResponse(this.#errorResponse, this.#errorBody.replace(/\n$/, ""));
   }
 
@@ -297,7 +297,7 @@ class Attempt {
   }
 
   #fail(error: string): void {
-    this.#finish(error, false);
+    this.#finish(error, /* isGraceful */ false);
   }
 
   #finish(error: string, isGraceful: boolean): void {

@@ -104,7 +104,7 @@ function writerRates(before: Sample, after: Sample, seconds: number) {
   const writersIn = ({ writers }: Sample) =>
     sumWriters(
       members.map((client) => writers.get(client)!),
-      0,
+      /* limit: none */ 0,
     ).writers;
   const earlier = new Map(writersIn(before).map((writer) => [clientKey(writer), writer]));
   return writersIn(after)
