@@ -16,7 +16,7 @@ const ROUNDS = 15;
 /** The baseline: a `SpaceUsage` that records nothing. */
 class NoopSpaceUsage extends SpaceUsage {
   override addKey(): void {}
-  override put(): void {}
+  override countPut(): void {}
 }
 
 /** Returns the microseconds spent accounting for one put: its three-level prefix and its client. */

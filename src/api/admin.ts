@@ -244,7 +244,7 @@ function forecast(member: AdminBackend): ForecastResponseInit {
     historyBytes: 0,
     recordCount: state.mvcc.index.liveCount,
   });
-  const next = member.autoMaintenance.next();
+  const next = member.autoMaintenance.nextDecision();
   const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
   const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
   return {

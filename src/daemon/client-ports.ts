@@ -204,10 +204,10 @@ export class ClientPorts {
     const http: HttpHandler = (request) =>
       member.status.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
     const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
-    const namesAreUsers = (): boolean =>
+    const usesCommonNameAuth = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
     const ownNames = config.advertiseClientUrls.map(({ hostname }) => hostname);
-    const access = { cors, hostWhitelist, ownNames, namesAreUsers };
+    const access = { cors, hostWhitelist, ownNames, usesCommonNameAuth };
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);

@@ -37,7 +37,7 @@ import { rangeStreamMethod } from "./range-stream.ts";
 import { handleTxn } from "./txn-method.ts";
 import { checkPut, checkRangeView } from "./validate.ts";
 
-const compaction: Encoder<CompactionResponseInit> = {
+const compactionEncoder: Encoder<CompactionResponseInit> = {
   size: sizeCompactionResponse,
   write: writeCompactionResponse,
 };
@@ -83,8 +83,8 @@ export class KvService {
       return;
     }
     const costBytes = putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
-    const response = new PutWaiter(member, call, end - start);
-    admission.write(call, RequestField.Put, bytes, start, end, costBytes, response);
+    const waiter = new PutWaiter(member, call, end - start);
+    admission.write(call, RequestField.Put, bytes, start, end, costBytes, waiter);
   };
 
   readonly #handleRange = (
@@ -168,9 +168,9 @@ export class KvService {
     }
     const member = this.#member;
     member.admission.recordWrite(call, WriteKind.Delete, end - start);
-    const response = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
-    // The 0 is the write's cost against the quota.
-    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, 0, response);
+    const waiter = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
+    // The argument 0 is `costBytes`, because a delete is not charged against the quota.
+    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, 0, waiter);
   };
 
   readonly #handleCompact = (
@@ -181,7 +181,7 @@ export class KvService {
   ): void => {
     const member = this.#member;
     const finish = (revision: number): void =>
-      send(call, compaction, { header: member.headers.at(revision) });
+      send(call, compactionEncoder, { header: member.headers.at(revision) });
     const { physical } = decodeCompactionRequest(bytes, start, end);
     member.compact(bytes, start, end, {
       settle: ({ error, revision, compaction: job }) => {
@@ -261,7 +261,7 @@ class RangeWaiter implements ReadWaiter {
   }
 }
 
-const encoder: Encoder<DeleteRangeResponseInit> = {
+const deleteRangeEncoder: Encoder<DeleteRangeResponseInit> = {
   size: sizeDeleteRangeResponse,
   write: writeDeleteRangeResponse,
 };
@@ -278,7 +278,7 @@ function sendDeleted(
   const header = member.headers.at(revision);
   const encoded = previous?.chunks ?? null;
   if (previous === null || encoded === null) {
-    send(call, encoder, { header, deleted, prevKvs: previous?.views() });
+    send(call, deleteRangeEncoder, { header, deleted, prevKvs: previous?.views() });
     return;
   }
   // `encodeNext` returns true once it has encoded the last KeyValue.

@@ -99,7 +99,7 @@ export class RangeResponder {
     const count = (chunks?.count ?? 0) + unencodedCount;
     const send = chunks === null ? sendRange : sendRangeChunks;
     const sizeBytes = send(member, this.#call, this.#result);
-    member.slowRequests.advance(member.clock.monotonicMs());
+    member.slowRequests.updateClock(member.clock.monotonicMs());
     this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#startMs);
   }
 
@@ -132,7 +132,7 @@ const MEASURED_KEYS_PER_STEP = 1000;
 /**
  * Called when the whole range has been read. `readMs` excludes time spent waiting for the client.
  */
-type Done = (response: { keys: number; bytes: number; readMs: number }) => void;
+type OnRangeRead = (response: { keys: number; bytes: number; readMs: number }) => void;
 
 /**
  * Streams a large Range response in constant memory. gRPC needs the message length up front, so the
@@ -145,13 +145,19 @@ class StreamedRange implements ResponseSource {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #range: SizedRange;
-  readonly #done: Done;
+  readonly #done: OnRangeRead;
   #abort: (() => void) | undefined;
   #head: Uint8Array | undefined;
   #sizeBytes = 0;
   #readMs: number;
 
-  constructor(member: KvBackend, call: UnaryCall, range: SizedRange, startMs: number, done: Done) {
+  constructor(
+    member: KvBackend,
+    call: UnaryCall,
+    range: SizedRange,
+    startMs: number,
+    done: OnRangeRead,
+  ) {
     this.#member = member;
     this.#call = call;
     this.#range = range;
@@ -233,7 +239,7 @@ class StreamedRange implements ResponseSource {
     const nowMs = this.#member.clock.monotonicMs();
     this.#readMs += nowMs - startMs;
     if (range.isSent) {
-      this.#member.slowRequests.advance(nowMs);
+      this.#member.slowRequests.updateClock(nowMs);
       this.#done({ keys: range.keyCount, bytes: this.#sizeBytes, readMs: this.#readMs });
     }
     return chunk;

@@ -32,7 +32,7 @@ export class SlowRequests {
    * Updates the cached clock reading that `isSlow` uses to avoid reading the clock. Only read
    * requests need to call this method, because applying a write also updates that reading.
    */
-  advance(nowMs: number): void {
+  updateClock(nowMs: number): void {
     this.#time.nowMs = nowMs;
   }
 

@@ -23,9 +23,9 @@ const HASH_BATCH = 10_000;
 const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
-  const { mvcc, unfinished } = loadFile(store, randomHashKey(new NodeRandom()));
+  const { mvcc, unfinishedCompactions } = loadFile(store, randomHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
-  for (const progress of unfinished) {
+  for (const progress of unfinishedCompactions) {
     if (progress.revision > 0) compaction.resume(progress);
   }
   const error = hashError(mvcc, revision);

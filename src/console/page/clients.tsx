@@ -88,14 +88,14 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
-const SIZE = { format: humanSize, isOptional: true };
+const SIZE_COLUMN_OPTIONS = { format: humanSize, isOptional: true };
 
 const CLIENT_COLUMNS: readonly Column<ClientTotals>[] = [
   { title: "Client", render: ({ client }) => <ClientName client={client} /> },
   numberColumn("Reads", (row) => row.reads),
-  numberColumn("Data read", (row) => row.readBytes, SIZE),
+  numberColumn("Data read", (row) => row.readBytes, SIZE_COLUMN_OPTIONS),
   numberColumn("Writes", (row) => row.writes),
-  numberColumn("Data written", (row) => row.writtenBytes, SIZE),
+  numberColumn("Data written", (row) => row.writtenBytes, SIZE_COLUMN_OPTIONS),
   numberColumn("Rejected", (row) => row.rejected, { isOptional: true }),
   {
     ...numberColumn("Watchers", (row) => row.watchers),
@@ -194,7 +194,7 @@ const LEASE_COLUMNS: readonly Column<LeaseUsage>[] = [
   numberColumn("TTL", (row) => int(row.ttl), { format: (seconds) => `${seconds}s` }),
   numberColumn("Keys", (row) => int(row.keys)),
   numberColumn("Writes", (row) => int(row.writes)),
-  numberColumn("Data written", (row) => int(row.bytes), SIZE),
+  numberColumn("Data written", (row) => int(row.bytes), SIZE_COLUMN_OPTIONS),
 ];
 
 function Leases() {

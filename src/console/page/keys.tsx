@@ -156,11 +156,11 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   const sizes = useDirectorySizes(prefix);
   // The latest props, or undefined after unmounting. A load that was started for a different prefix
   // is stale and must not navigate.
-  const current = useRef<{ prefix: string; selected: string | undefined }>(undefined);
-  current.current = props;
+  const latestProps = useRef<{ prefix: string; selected: string | undefined }>(undefined);
+  latestProps.current = props;
   useEffect(
     () => () => {
-      current.current = undefined;
+      latestProps.current = undefined;
     },
     [],
   );
@@ -169,11 +169,11 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
     try {
       while (next !== undefined && entries.length < loaded.length + MAX_PAGE_ENTRIES) {
         const page: Listing = await listKeys(prefix, next, readKeys);
-        if (current.current?.prefix !== prefix) return;
+        if (latestProps.current?.prefix !== prefix) return;
         entries = [...entries, ...page.entries];
         next = page.next;
         // If the directory contains only one subdirectory, navigate directly into it.
-        const canSkipLevel = next === undefined && current.current.selected === undefined;
+        const canSkipLevel = next === undefined && latestProps.current.selected === undefined;
         if (canSkipLevel && hasOnlyOneSubdirectory(prefix, entries)) {
           location.replace(pageUrl("keys", entries[0]!.name));
           return;
@@ -182,7 +182,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
       }
       setError(undefined);
     } catch (error) {
-      if (current.current?.prefix === prefix) setError(error as ApiError);
+      if (latestProps.current?.prefix === prefix) setError(error as ApiError);
     }
   };
   useEffect(() => void load(prefix, []), [prefix]);

@@ -120,8 +120,8 @@ class Discovery {
     this.#members = [];
     for (const kv of found.members.kvs) this.#add(kv);
     const position = this.#members.findIndex(({ key }) => key === this.#ownKey);
-    const before = position < 0 ? this.#members.length : position;
-    if (before >= this.#size) throw new Error("discovery: cluster is full");
+    const earlierCount = position < 0 ? this.#members.length : position;
+    if (earlierCount >= this.#size) throw new Error("discovery: cluster is full");
     return found.members.header?.revision ?? 0;
   }
 
@@ -208,7 +208,7 @@ function connect(config: DiscoveryConfig): Client {
   const isSecure =
     certFile !== "" || trustedCaFile !== "" || insecureSkipVerify || !insecureTransport;
   const colon = config.user.indexOf(":");
-  const isPair = config.password === "" && colon >= 0;
+  const userHasPassword = config.password === "" && colon >= 0;
   return new Client({
     endpoints: config.endpoints,
     tls: isSecure
@@ -219,8 +219,8 @@ function connect(config: DiscoveryConfig): Client {
           rejectUnauthorized: !insecureSkipVerify,
         }
       : undefined,
-    username: isPair ? config.user.slice(0, colon) : config.user,
-    password: isPair ? config.user.slice(colon + 1) : config.password,
+    username: userHasPassword ? config.user.slice(0, colon) : config.user,
+    password: userHasPassword ? config.user.slice(colon + 1) : config.password,
     dialTimeoutMs: config.dialTimeoutMs,
     keepaliveTimeMs: config.keepaliveTimeMs,
     keepaliveTimeoutMs: config.keepaliveTimeoutMs,

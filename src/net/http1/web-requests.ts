@@ -176,7 +176,7 @@ export interface AccessRules {
    * Reports whether clients are authenticated by the common name in their certificate. The gateway
    * does not support that.
    */
-  readonly namesAreUsers?: (() => boolean) | undefined;
+  readonly usesCommonNameAuth?: (() => boolean) | undefined;
 }
 
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
@@ -206,7 +206,7 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
     sendPlainError(exchange, 421, unknownHost(host));
     return false;
   }
-  if (isSecure && rules.namesAreUsers?.() === true && isGatewayCallWithCommonName(exchange)) {
+  if (isSecure && rules.usesCommonNameAuth?.() === true && isGatewayCallWithCommonName(exchange)) {
     sendPlainError(exchange, 400, COMMON_NAME_IGNORED);
     return false;
   }

@@ -1,6 +1,6 @@
 // Classifies and validates request header fields.
 
-/** Values below `PSEUDO_KINDS` are request pseudo-headers. */
+/** Values below `PSEUDO_KIND_COUNT` are request pseudo-headers. */
 export const HeaderKind = {
   Method: 0,
   Scheme: 1,
@@ -22,7 +22,7 @@ export const HeaderKind = {
 
 export type HeaderKind = (typeof HeaderKind)[keyof typeof HeaderKind];
 
-export const PSEUDO_KINDS = 4;
+export const PSEUDO_KIND_COUNT = 4;
 
 const kinds = new Map<string, HeaderKind>([
   [":method", HeaderKind.Method],

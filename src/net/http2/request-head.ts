@@ -2,7 +2,7 @@
 // instance for all its requests, so callers must copy anything they retain.
 
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
-import { HeaderKind, kindOf, PSEUDO_KINDS } from "./header-kind.ts";
+import { HeaderKind, kindOf, PSEUDO_KIND_COUNT } from "./header-kind.ts";
 import type { HeaderField } from "./headers.ts";
 import type { FieldSink } from "./hpack-decoder.ts";
 
@@ -10,7 +10,7 @@ import type { FieldSink } from "./hpack-decoder.ts";
  * `#seenKinds` has one bit per `HeaderKind`. This bit and all higher bits stand for regular fields,
  * which must come after all pseudo-headers.
  */
-const FIRST_REGULAR_BIT = 1 << PSEUDO_KINDS;
+const FIRST_REGULAR_BIT = 1 << PSEUDO_KIND_COUNT;
 const REQUIRED_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Scheme) | (1 << HeaderKind.Path);
 const CONNECT_BITS = (1 << HeaderKind.Method) | (1 << HeaderKind.Authority);
 const PSEUDO_BITS = FIRST_REGULAR_BIT - 1;
@@ -69,7 +69,7 @@ export class RequestHead implements FieldSink {
     this.memoryBytes += field.name.length + field.value.length + HEADER_OVERHEAD_BYTES;
     const kind = kindOf(field);
     const bit = 1 << kind;
-    if (kind < PSEUDO_KINDS) {
+    if (kind < PSEUDO_KIND_COUNT) {
       // A pseudo-header must not be repeated or come after a regular field.
       if ((this.#seenKinds & bit) !== 0 || this.#seenKinds >= FIRST_REGULAR_BIT)
         this.#isMalformed = true;

@@ -112,7 +112,7 @@ function versionError(
 }
 
 /** Reports whether a peer with this version supports rafthttp's streams. */
-export function hasStreams(version: string | undefined): boolean {
+export function supportsStreams(version: string | undefined): boolean {
   const remote = parseVersion(version || VERSION_BEFORE_HEADERS);
   return (
     remote !== undefined && compareVersions(remote, parseVersion(FIRST_VERSION_WITH_STREAMS)!) >= 0

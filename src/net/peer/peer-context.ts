@@ -40,5 +40,5 @@ export interface PeerContext {
   /** Returns the headers of every request to other members. */
   requestHeaders(): Record<string, string>;
   /** Called when a peer reports that this member was removed from the cluster. */
-  removed(): void;
+  onRemoved(): void;
 }

@@ -90,7 +90,7 @@ export class Pipeline {
       status.activate();
       metrics.sentBytes.with(this.#id).add(sizeBytes);
     } else {
-      picker.unreachable(url);
+      picker.markUnreachable(url);
       status.deactivate("pipeline", "write", error);
       metrics.sentFailures.with(this.#id).add();
       self.unreachable(peerId);
@@ -123,7 +123,7 @@ export function checkPostResponse(
     case 403:
       // etcd also sends 403 for a misaddressed message, and a proxy may send it for other reasons.
       if (!Buffer.from(response.body).toString("latin1").includes(REMOVED_TEXT)) break;
-      context.removed();
+      context.onRemoved();
       return "the member has been permanently removed from the cluster";
     case 412: {
       const text = Buffer.from(response.body).toString("latin1");

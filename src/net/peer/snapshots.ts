@@ -195,7 +195,7 @@ export class SnapshotUpload {
       metrics.snapshotSendSeconds.with(this.#peerHexId).observe(seconds);
     } else {
       log.warn("failed to send database snapshot", { ...this.#logFields, error });
-      this.#deps.picker.unreachable(this.#url);
+      this.#deps.picker.markUnreachable(this.#url);
       this.#deps.status.deactivate("sendMsgSnap", "post", error);
       metrics.sentFailures.with(this.#peerHexId).add();
       metrics.snapshotSendFailures.with(this.#peerHexId).add();

@@ -19,7 +19,12 @@ import {
   HttpParseError,
   HttpReader,
 } from "../http1/http-reader.ts";
-import { CLUSTER_ID_MISMATCH, hasStreams, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
+import {
+  CLUSTER_ID_MISMATCH,
+  hexId,
+  INCOMPATIBLE_VERSION,
+  supportsStreams,
+} from "./compatibility.ts";
 import { dial, peerAddress } from "./dial.ts";
 import { networkErrorText } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
@@ -168,7 +173,7 @@ class Attempt {
     const address = peerAddress(this.#url);
     const socket = dial(address, context.client, () => {
       socket.setTimeout(context.timeouts.readMs);
-      socket.write(this.#request(address.authority), "latin1");
+      socket.write(this.#requestText(address.authority), "latin1");
     });
     this.#socket = socket;
     const reader = new HttpReader({
@@ -208,7 +213,7 @@ class Attempt {
     this.#socket?.destroy();
   }
 
-  #request(authority: string): string {
+  #requestText(authority: string): string {
     const { context, kind, peerId } = this.#deps;
     const headers = { ...context.requestHeaders(), "X-Raft-To": hexId(peerId) };
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
@@ -223,7 +228,7 @@ class Attempt {
     const status = Number(match[1]);
     // An informational response precedes the real one.
     if (status < 200) return "another-head";
-    if (!hasStreams(headers["x-server-version"])) {
+    if (!supportsStreams(headers["x-server-version"])) {
       this.#finish("unsupported stream type", /* isGraceful */ true);
     } else if (status === 200) {
       this.#isUp = true;
@@ -262,7 +267,7 @@ class Attempt {
     switch (head.status) {
       case 410:
         this.#fail("the member has been permanently removed from the cluster");
-        context.removed();
+        context.onRemoved();
         return;
       case 404:
         this.#fail(`peer ${hexId(peerId)} failed to find local node ${context.localId}`);
@@ -304,7 +309,7 @@ class Attempt {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#socket?.destroy();
-    if (!this.#isUp) this.#deps.picker.unreachable(this.#url);
+    if (!this.#isUp) this.#deps.picker.markUnreachable(this.#url);
     const isRefused = this.#isRefused;
     this.#hooks.onClosed({ url: this.#url, wasUp: this.#isUp, error, isGraceful, isRefused });
   }

@@ -110,7 +110,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       client: this.#client,
       self: handlers,
       requestHeaders: () => peerRequestHeaders(handlers),
-      removed: () => this.#onRemoved(),
+      onRemoved: () => this.#onRemoved(),
     };
     this.#context = context;
     // etcd counts every member as known to itself.

@@ -26,7 +26,7 @@ export class UrlPicker {
    * Reports that `url` could not be reached. The selection advances to the next URL only if `url`
    * is still selected, so that concurrent failures advance it only once.
    */
-  unreachable(url: string): void {
+  markUnreachable(url: string): void {
     if (url === this.#urls[this.#currentIndex])
       this.#currentIndex = (this.#currentIndex + 1) % this.#urls.length;
   }

@@ -17,7 +17,7 @@ export class WatchedFiles<Value> {
   readonly #onError: (error: NodeJS.ErrnoException) => void;
   #value: Value;
   /** The files' metadata at the last load attempt, so that each error is reported only once. */
-  #lastFileMetadata: string;
+  #lastStamp: string;
 
   /** Loads the initial value with `read`, and propagates its error. */
   constructor(
@@ -28,15 +28,15 @@ export class WatchedFiles<Value> {
     this.#files = files.filter((file) => file !== "");
     this.#read = read;
     this.#onError = onError;
-    this.#lastFileMetadata = this.#currentStamp();
+    this.#lastStamp = this.#currentStamp();
     this.#value = read();
   }
 
   /** Returns the current value. If a changed file cannot be used, the previous value remains. */
   current(): Value {
     const stamp = this.#currentStamp();
-    if (stamp === this.#lastFileMetadata) return this.#value;
-    this.#lastFileMetadata = stamp;
+    if (stamp === this.#lastStamp) return this.#value;
+    this.#lastStamp = stamp;
     try {
       this.#value = this.#read();
     } catch (error) {
@@ -103,7 +103,7 @@ export class WatchedContext {
       },
     );
     this.#newest = this.#files.current();
-    while (!addCa(this.#newest));
+    while (!addNextCa(this.#newest));
     this.#completeContext = this.#newest.context;
   }
 
@@ -122,7 +122,7 @@ export class WatchedContext {
     if (partial !== this.#newest) return;
     if (partial.pendingCas.length === 0) this.#completeContext = partial.context;
     else {
-      addCa(partial);
+      addNextCa(partial);
       this.#clock.jobs.internal.enqueue(() => this.#addPendingCas(partial));
     }
   }
@@ -141,7 +141,7 @@ function createPartialContext(tls: TlsOptions, verifiesRemote: boolean): Partial
 }
 
 /** Adds one CA. Returns true once all have been added. */
-function addCa({ context, pendingCas }: PartialContext): boolean {
+function addNextCa({ context, pendingCas }: PartialContext): boolean {
   const next = pendingCas.pop();
   if (next !== undefined) nativeContext(context).addCACert!(next);
   return pendingCas.length === 0;

@@ -101,7 +101,7 @@ export class Authentication implements AuthStoreListener {
     const token = call.metadata("token") ?? call.metadata("authorization");
     if (token !== undefined) return this.#findUserByToken(token) ?? Errors.InvalidAuthToken;
     const { commonName } = call.origin;
-    if (!this.#options.clientCertAuth || commonName === "" || isForwarded(call)) return NO_USER;
+    if (!this.#options.clientCertAuth || commonName === "" || isViaGateway(call)) return NO_USER;
     return { username: commonName, authRevision: authStore.revision };
   }
 
@@ -184,7 +184,7 @@ export class Authentication implements AuthStoreListener {
     password: string,
     done: (result: string | RpcError) => void,
   ): void {
-    this.#passwords.hash(password, hostOf(call), done);
+    this.#passwords.hash(password, clientNetworkOf(call), done);
   }
 
   /**
@@ -204,7 +204,7 @@ export class Authentication implements AuthStoreListener {
       done(Errors.AuthNotEnabled);
       return;
     }
-    this.#passwords.check(name, password, hostOf(call), (error) => {
+    this.#passwords.check(name, password, clientNetworkOf(call), (error) => {
       if (error !== null) {
         const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
         log.warn("invalid authentication was requested", fields);
@@ -242,10 +242,10 @@ export class Authentication implements AuthStoreListener {
   }
 
   userChanged(name: string): void {
-    this.#simpleTokens.endSession(name);
+    this.#simpleTokens.revokeUserTokens(name);
   }
 
-  allChanged(): void {
+  allUsersChanged(): void {
     this.#simpleTokens.clear();
   }
 
@@ -275,11 +275,11 @@ export class Authentication implements AuthStoreListener {
  * Reports whether the call comes through a JSON gateway. The certificate is then the gateway's and
  * does not identify the user. Gateways, including etcd's, add this metadata.
  */
-function isForwarded(call: CallCredentials): boolean {
+function isViaGateway(call: CallCredentials): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
 }
 
-function hostOf({ origin }: CallCredentials): string {
+function clientNetworkOf({ origin }: CallCredentials): string {
   return networkOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 

@@ -16,7 +16,7 @@ test("a password change revokes the user's tokens, but not later ones", () => {
   tokens.add("a.1", "ann", 0);
   tokens.add("b.2", "bo", 0);
   assert.ok(tokens.find("a.1", 1, 0));
-  tokens.endSession("ann");
+  tokens.revokeUserTokens("ann");
   tokens.add("a.3", "ann", 0);
   assert.equal(tokens.find("a.1", 1, 0), undefined);
   assert.ok(tokens.find("a.3", 1, 0));

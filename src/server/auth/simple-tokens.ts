@@ -102,7 +102,7 @@ export class SimpleTokens {
   }
 
   /** Invalidates all tokens of a user who was deleted or whose password has changed. */
-  endSession(username: string): void {
+  revokeUserTokens(username: string): void {
     const session = this.#sessions.get(username);
     if (session !== undefined) session.isRevoked = true;
     this.#sessions.delete(username);

@@ -28,7 +28,7 @@ export interface BackupSourceDeps {
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   readonly consistency: Pick<
     ConsistencyCheck,
-    "probePeers" | "lastResponses" | "isSuspect" | "own"
+    "probePeers" | "lastResponses" | "isSuspect" | "localSamples"
   >;
 }
 
@@ -100,7 +100,7 @@ export class BackupSource {
       }
       samplesByMember.set(
         memberId,
-        consistency.own([...samplesByMember.values()].flat().map(({ index }) => index)),
+        consistency.localSamples([...samplesByMember.values()].flat().map(({ index }) => index)),
       );
       const compared = compareChecksums(samplesByMember);
       const local = compared.get(memberId);

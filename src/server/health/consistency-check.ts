@@ -179,14 +179,14 @@ export class ConsistencyCheck {
       cluster: idText(clusterId),
       restored,
       isQuarantined: this.#deps.quarantine.phase !== undefined,
-      marks: this.own([index]),
+      marks: this.localSamples([index]),
       report: this.#deps.healthReport(),
     };
     return jsonResponse(200, JSON.stringify({ format: CHECKSUM_FORMAT, ...body }));
   }
 
   /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
-  own(indexes: readonly number[]): ChecksumSample[] {
+  localSamples(indexes: readonly number[]): ChecksumSample[] {
     if (this.#deps.quarantine.phase !== undefined) return [];
     const samples = [
       this.#currentChecksum(),
@@ -303,7 +303,9 @@ export class ConsistencyCheck {
     for (const { member, response } of results) {
       if (typeof response === "object") samplesByMember.set(member.id, response.marks);
     }
-    const localSamples = this.own([...samplesByMember.values()].flat().map(({ index }) => index));
+    const localSamples = this.localSamples(
+      [...samplesByMember.values()].flat().map(({ index }) => index),
+    );
     samplesByMember.set(
       this.#deps.memberId,
       before === undefined ? localSamples : [before, ...localSamples],

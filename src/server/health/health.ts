@@ -96,7 +96,7 @@ interface HealthDeps {
   readonly repair: Pick<Repair, "lastError"> | undefined;
   readonly consistency: Pick<
     ConsistencyCheck,
-    "probePeers" | "hasDiverged" | "lastResponses" | "own" | "probeErrors"
+    "probePeers" | "hasDiverged" | "lastResponses" | "localSamples" | "probeErrors"
   >;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
@@ -337,7 +337,7 @@ export class Health {
       if (typeof response === "object") samplesByMember.set(id, response.marks);
     }
     const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
-    samplesByMember.set(this.#deps.memberId, this.#deps.consistency.own(indexes));
+    samplesByMember.set(this.#deps.memberId, this.#deps.consistency.localSamples(indexes));
     return compareChecksums(samplesByMember);
   }
 

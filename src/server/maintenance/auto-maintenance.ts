@@ -45,8 +45,8 @@ const MAX_EVENTS = 200;
 /** Minimum time before the same warning or observation is logged again. */
 const LOG_REPEAT_MS = 3600_000;
 /** Timeouts for querying peers. A member that is down must not delay an urgent compaction. */
-const TIMEOUT_MS = 2000;
-const URGENT_TIMEOUT_MS = 100;
+const PEER_TIMEOUT_MS = 2000;
+const URGENT_PEER_TIMEOUT_MS = 100;
 const RETRY_FIRST_MS = 30_000;
 /**
  * The first retry delay of an urgent compaction. It is short, because the compaction may have
@@ -145,7 +145,7 @@ export class AutoMaintenance {
   }
 
   /** Returns what auto-maintenance would do now, for status requests. */
-  next(): Decision {
+  nextDecision(): Decision {
     return decide(this.inputs());
   }
 
@@ -155,9 +155,9 @@ export class AutoMaintenance {
       retainedRevision:
         this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
       compactionMs: this.#compactionMs,
-      isCompactionBlocked: this.#isBlocked("compact"),
-      isUrgentCompactionBlocked: this.#isBlocked(URGENT_BACKOFF_KEY),
-      isDefragmentationBlocked: this.#isBlocked("defragment"),
+      isCompactionBlocked: this.#isBackingOff("compact"),
+      isUrgentCompactionBlocked: this.#isBackingOff(URGENT_BACKOFF_KEY),
+      isDefragmentationBlocked: this.#isBackingOff("defragment"),
     });
   }
 
@@ -169,7 +169,7 @@ export class AutoMaintenance {
     if (this.#running.size > (isDefragmenting ? 1 : 0)) return;
     const inputs = isDefragmenting ? { ...this.inputs(), isDefragmenting } : this.inputs();
     const decision = decide(inputs);
-    if (decision.action === "none" || this.#isBlocked(backoffKeyOf(decision))) return;
+    if (decision.action === "none" || this.#isBackingOff(backoffKeyOf(decision))) return;
     if (decision.action === "warn") this.#logOnce(decision, "logged");
     else if (mode === "observe") this.#logOnce(decision, "observed");
     else this.#execute(decision, inputs);
@@ -242,7 +242,7 @@ export class AutoMaintenance {
     this.#backoff.set(action, { untilMs: this.#deps.clock.monotonicMs() + retryMs, retryMs });
   }
 
-  #isBlocked(action: string): boolean {
+  #isBackingOff(action: string): boolean {
     const backoff = this.#backoff.get(action);
     return backoff !== undefined && this.#deps.clock.monotonicMs() < backoff.untilMs;
   }
@@ -277,7 +277,7 @@ export class AutoMaintenance {
     { revision: target, minRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
     done: (error: Failure | null) => void,
   ): void {
-    this.#deps.queryPeers(isUrgent ? URGENT_TIMEOUT_MS : TIMEOUT_MS, (needs) => {
+    this.#deps.queryPeers(isUrgent ? URGENT_PEER_TIMEOUT_MS : PEER_TIMEOUT_MS, (needs) => {
       if (needs.unknown !== null && !isUrgent) {
         done(new Error(needs.unknown));
         return;

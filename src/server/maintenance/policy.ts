@@ -312,8 +312,9 @@ function decideDefragmentation(inputs: PolicyInputs): Decision {
   const freeBytes = fileBytes - inUseBytes;
   const isBloated =
     fileBytes >= MAX_BLOAT_FACTOR * inUseBytes && freeBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
-  const isNear = fileBytes >= FILE_WATERMARK * quota && freeBytes >= MIN_NEAR_QUOTA_GAIN * quota;
-  if (!isBloated && !isNear) return NO_ACTION;
+  const isNearQuota =
+    fileBytes >= FILE_WATERMARK * quota && freeBytes >= MIN_NEAR_QUOTA_GAIN * quota;
+  if (!isBloated && !isNearQuota) return NO_ACTION;
   const free = `${percent(freeBytes / fileBytes)} of the file is reclaimable`;
   const near = `and the file is at ${percent(fileBytes / quota)} of the quota`;
   return { action: "defragment", reason: isBloated ? free : `${free} ${near}` };
@@ -369,14 +370,14 @@ export class HistoryWindow {
    */
   revision(nowMs: number): number | undefined {
     const last = this.#samples.at(-1);
-    const since = this.#floodStart;
-    if (last === undefined || since === undefined) return undefined;
+    const floodStart = this.#floodStart;
+    if (last === undefined || floodStart === undefined) return undefined;
     const isFlood =
-      last.atMs - since.atMs >= MIN_FLOOD_MS &&
-      last.writtenBytes - since.writtenBytes >= LOW_WATERMARK * this.#quotaBytes;
+      last.atMs - floodStart.atMs >= MIN_FLOOD_MS &&
+      last.writtenBytes - floodStart.writtenBytes >= LOW_WATERMARK * this.#quotaBytes;
     const keptBytes = isFlood ? FLOOD_WINDOW_RATIO * this.#quotaBytes : Number.POSITIVE_INFINITY;
-    const isOlder = ({ atMs, writtenBytes }: Sample): boolean =>
+    const isBeforeWindow = ({ atMs, writtenBytes }: Sample): boolean =>
       nowMs - atMs >= HISTORY_WINDOW_MS || last.writtenBytes - writtenBytes >= keptBytes;
-    return this.#samples.findLast(isOlder)?.revision;
+    return this.#samples.findLast(isBeforeWindow)?.revision;
   }
 }

@@ -207,7 +207,7 @@ test("the listener is notified of logins and of changes that invalidate tokens",
   s.state.authStore.listener = {
     loggedIn: (name, token) => events.push(`${name} ${token}`),
     userChanged: (name) => events.push(`${name} changed`),
-    allChanged: () => events.push("all changed"),
+    allUsersChanged: () => events.push("all changed"),
     permissionsReduced: () => {},
   };
   const logIn = (name: string, simpleToken: string) => {

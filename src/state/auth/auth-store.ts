@@ -54,7 +54,7 @@ export interface AuthStoreListener {
   /** The user was deleted or has a new password. */
   userChanged(name: string): void;
   /** Authentication was disabled, or the store was replaced by a snapshot from the leader. */
-  allChanged(): void;
+  allUsersChanged(): void;
   /** Some user may have fewer permissions than before. */
   permissionsReduced(): void;
   /** A user has logged in on some member. `token` is empty unless simple tokens are in use. */
@@ -135,7 +135,7 @@ export class AuthStore {
     this.#roles = other.#roles;
     this.isEnabled = other.isEnabled;
     this.revision = other.revision;
-    this.listener?.allChanged();
+    this.listener?.allUsersChanged();
   }
 
   user(name: string): User | undefined {
@@ -180,7 +180,7 @@ export class AuthStore {
     this.#records.put(Bucket.auth, AuthKey.enabled, OFF);
     this.isEnabled = false;
     this.#incrementRevision();
-    this.listener?.allChanged();
+    this.listener?.allUsersChanged();
     this.#log.info("disabled authentication");
   }
 

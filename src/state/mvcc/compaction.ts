@@ -254,7 +254,7 @@ export class Compaction {
   #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
     const { index, space } = this.#mvcc;
     const key = keyOfRecord(bytes, start, end);
-    space.compacted(index.findText(key), key, tombstone, end - start);
+    space.countCompactedRecord(index.findText(key), key, tombstone, end - start);
   }
 
   /** Scans as many records as one step allows. Returns true if the scan is complete. */

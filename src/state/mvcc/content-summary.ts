@@ -44,12 +44,12 @@ export function summaryText({ revision, keyCount, checksum }: ContentSummary): s
 export function loadFile(
   store: Store,
   hashKey: HashKey,
-): { readonly mvcc: Mvcc; readonly unfinished: Restore["unfinishedCompactions"] } {
+): { readonly mvcc: Mvcc; readonly unfinishedCompactions: Restore["unfinishedCompactions"] } {
   const records = new FileRecords(store);
   const index = new KeyIndex(hashKey);
   const mvcc = new Mvcc({ records, leases: NO_LEASES, index, onChanges() {} });
   const restore = new Restore(mvcc, silentLogger);
   while (!restore.step(RECORDS_PER_STEP));
   Job.finish(restore.finish(NO_LEASES, () => true));
-  return { mvcc, unfinished: restore.unfinishedCompactions };
+  return { mvcc, unfinishedCompactions: restore.unfinishedCompactions };
 }

@@ -223,7 +223,7 @@ export class Mvcc {
     );
     changes.push(target, start, end, slot, false);
     if (existed) changes.setPrevious(previousMain, previousSub);
-    this.space.put(slot, size, lease, index);
+    this.space.countPut(slot, size, lease, index);
     const checksum = recordChecksum(main, sub, false, target, start, end);
     this.checksums.set(slot, checksum);
     this.records.setRecordChecksum?.(checksum);
@@ -255,7 +255,7 @@ export class Mvcc {
     }
     changes.push(target, start, start + size, slot, true);
     changes.setPrevious(previousMain, previousSub);
-    this.space.deleted(slot, size);
+    this.space.countDelete(slot, size);
     this.checksums.set(slot, 0);
     if (this.#leases.isAnyAttached) this.#leases.detach(slot);
     return true;

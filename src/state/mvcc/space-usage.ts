@@ -96,7 +96,7 @@ export class SpaceUsage {
    * Records a put. `lease` is 0n for none. The key itself is looked up only if the put creates it
    * with a lease.
    */
-  put(
+  countPut(
     slot: number,
     valueBytes: number,
     lease: bigint,
@@ -125,7 +125,7 @@ export class SpaceUsage {
   }
 
   /** Records a deletion; `valueBytes` is the size of the tombstone's KeyValue. */
-  deleted(slot: number, valueBytes: number): void {
+  countDelete(slot: number, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
     this.#countTombstone(slot, row, valueBytes);
@@ -155,7 +155,7 @@ export class SpaceUsage {
   }
 
   /** Subtracts a compacted record. `slot` is -1 if the key is no longer in the index. */
-  compacted(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
+  countCompactedRecord(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
     const node = slot >= 0 ? this.nodeOf(slot) : this.tree.find(key);
     const row = node * COLUMNS;
     const { counters } = this.tree;

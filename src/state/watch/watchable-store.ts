@@ -25,7 +25,7 @@ import { type KeyListener, KeyListeners } from "./listeners.ts";
 import { SyncedWatchers } from "./synced-watchers.ts";
 import {
   defaultWatchLimits,
-  drainedBytes,
+  resumeThresholdBytes,
   streamBudgetBytes,
   Watcher,
   type WatcherOptions,
@@ -397,7 +397,7 @@ export class WatchableStore {
     if (stream.sink.queuedBytes <= budgetBytes) return true;
     stream.isBlocked = true;
     this.#catchUp.ready.delete(stream);
-    stream.sink.whenDrained(drainedBytes(budgetBytes), () => {
+    stream.sink.whenDrained(resumeThresholdBytes(budgetBytes), () => {
       stream.isBlocked = false;
       if (!stream.isClosed && stream.unsyncedCount > 0) this.#scheduleCatchUp(stream);
     });

@@ -135,7 +135,7 @@ export class WatchStream {
 const DRAINED_FRACTION = 0.25;
 
 /** Returns the queue size at which a blocked stream with this budget resumes. */
-export function drainedBytes(budgetBytes: number): number {
+export function resumeThresholdBytes(budgetBytes: number): number {
   return Math.floor(budgetBytes * DRAINED_FRACTION);
 }
 

@@ -157,9 +157,9 @@ export function sharingSavesPage(leafBytes: number, addedBytes: number, pageSize
 }
 
 /** Adjusts the split point of a branch so that the remainder is empty or can form a valid page. */
-function branchSplitIndex(from: number, fit: number, count: number): number {
-  if (count - fit === 0 || count - fit >= MIN_BRANCH_KEYS) return fit;
-  return fit - from > MIN_BRANCH_KEYS ? fit - 1 : count;
+function branchSplitIndex(from: number, fitEnd: number, count: number): number {
+  if (count - fitEnd === 0 || count - fitEnd >= MIN_BRANCH_KEYS) return fitEnd;
+  return fitEnd - from > MIN_BRANCH_KEYS ? fitEnd - 1 : count;
 }
 
 /** The destination of one page: `length` bytes at offset `at` of `bytes`, for page ID `page`. */

@@ -115,7 +115,7 @@ export async function queryFirst<Response>(
  * the first Quorate endpoint on which that read succeeds.
  * @throws Exit or RpcError
  */
-export async function writeOnce<Response>(
+export async function writeToOneMember<Response>(
   session: CtlSession,
   request: Request<Response>,
 ): Promise<Response> {

@@ -17,7 +17,7 @@ import {
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll, writeOnce } from "./endpoints.ts";
+import { endpointClients, queryAll, writeToOneMember } from "./endpoints.ts";
 import { warnIfNotEnforced } from "./maintenance.ts";
 
 const NS_PER_MS = 1e6;
@@ -96,7 +96,7 @@ renewals are not throttled.`,
         block: block.value,
         durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
       };
-      const response = await writeOnce(session, (admin) =>
+      const response = await writeToOneMember(session, (admin) =>
         admin.throttleAdd(request, session.callOptions),
       );
       session.show(throttlesView(response));
@@ -111,7 +111,7 @@ export const throttleRemove: CommandBody<CtlSession> = {
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
   prepare: () => async (session, args) => {
     const selector = parseSelector(args);
-    const response = await writeOnce(session, (admin) =>
+    const response = await writeToOneMember(session, (admin) =>
       admin.throttleRemove({ selector }, session.callOptions),
     );
     session.show(throttlesView(response));
