@@ -2,7 +2,7 @@
 
 /** Matches the flags whose value is a password. */
 const PASSWORD = /^(--?[\w-]*password)(=.*)?$/s;
-/** Matches the value of `--user`, which may contain a password after a colon. */
+/** Matches `NAME:PASSWORD`, either alone or after a flag such as `--user=`. */
 const USER = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
 /** A positional credential, as in `etcdctl user add NAME:PASSWORD`. */
 const NEW_USER = /^([^-:][^:]*):.+$/s;
@@ -38,6 +38,7 @@ function redactPasswords(words: readonly string[]): string[] {
     if (flag !== undefined) return value === undefined || value === "=" ? word : `${flag}=***`;
     if (userAddArgsAt >= 0 && at >= userAddArgsAt && NEW_USER.test(word))
       return word.replace(NEW_USER, "$1:***");
+    // What remains to redact is the value in `--user=VALUE` or `--user VALUE`.
     if (!/^--?(?:[\w-]*-)?user(?:=|$)/.test(word.includes("=") ? word : previousWord)) return word;
     return word.replace(USER, "$1$2:***");
   });

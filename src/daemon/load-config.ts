@@ -485,6 +485,7 @@ export function defaultInterface(table: string): string | undefined {
     .split("\n")
     .slice(1)
     .map((line) => line.split("\t"));
+  // Columns 0, 1 and 7 are the interface, the destination and the netmask.
   return rows.find((row) => row[1] === "00000000" && row[7] === "00000000")?.[0];
 }
 

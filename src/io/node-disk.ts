@@ -208,6 +208,10 @@ function isLargeAndRemoved(descriptor: number): boolean {
   }
 }
 
+/**
+ * Closes a descriptor. A large unlinked file is first truncated gradually, unless the queue is full
+ * or the file might still be open elsewhere.
+ */
 function close(descriptor: number): void {
   if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
   else if (

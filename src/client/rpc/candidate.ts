@@ -268,6 +268,7 @@ interface QueueObservation {
 
 /** Reads a lock or election queue through Range and Watch RPCs. */
 class RemoteReader implements QueueReader<QueueObservation> {
+  /** Rejects the promise of the current `run` call, which sets this field. */
   fail!: (error: unknown) => void;
   /** The watch on the most recently seen key, while it is open. */
   puts: AsyncGenerator<QueueHead, undefined> | undefined;
@@ -309,6 +310,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
     const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
     const next = async (): Promise<void> => {
       const { value } = await puts.next();
+      // Keep the watch for the next call only if it is still open and watches a single key.
       this.puts = value && kv && puts;
       if (value && !kv) {
         await puts.return(undefined);

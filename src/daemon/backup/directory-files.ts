@@ -43,6 +43,7 @@ export function directoryFiles(root: string): FileStore {
         fs.rmSync(partial, { force: true });
         throw error;
       }
+      // Make the directory entries durable: the file's, and those of any directories just created.
       for (let child = target; child.startsWith(firstCreated ?? target); child = dirname(child)) {
         syncDirectory(dirname(child));
       }

@@ -275,6 +275,8 @@ class DerReader {
     let at = this.end;
     if (at >= this.#limit) return false;
     this.tag = bytes[at]!;
+    // A first byte below 0x80 is the length itself, and 0x80 + n means that n length bytes follow.
+    // DER forbids 0x80 (indefinite length), so that value also stands in for a missing byte.
     let length = bytes[at + 1] ?? 0x80;
     at += 2;
     if (length === 0x80 || length > 0x84) throw malformed();

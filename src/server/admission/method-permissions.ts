@@ -85,9 +85,9 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   [Paths.Admin.ThrottleRemove, "admin"],
   [Paths.Admin.ThrottleList, "admin"],
   [Paths.Admin.Forecast, "user"],
-  // Only administrators see the names of key prefixes in the response. Logging in requires a
-  // leader, so a member that has no leader also responds to unauthenticated clients, but omits
-  // addresses from that response.
+  // Only administrators see the names of key prefixes in the response. A member that has no leader
+  // also responds to unauthenticated clients, because they cannot log in without a leader. That
+  // response omits addresses.
   [Paths.Admin.Status, "user"],
   [Paths.Admin.TimeSeries, "user"],
   [Paths.Admin.RevisionAt, "user"],

@@ -131,6 +131,7 @@ export class ClientActivity {
       if (isFull && this.#previousReads.get(row) === row.reads) this.#readers.delete(id);
       else this.#previousReads.set(row, row.reads);
     }
+    // Drop the per-connection cache, which may point to evicted rows or to the overflow row.
     if (isFull && this.#readers.size < MAX_CLIENTS) this.#byConnection = new WeakMap();
   }
 
@@ -152,6 +153,7 @@ export class ClientActivity {
         if (done === true) return true;
         const client = identify(call.origin, call.username);
         const clientId = idOf(client);
+        // Clients beyond the limit share the overflow row, whose ID is "".
         const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";
         const row = rows.get(id) ?? {
           client: id === "" ? undefined : client,
@@ -186,6 +188,7 @@ export class ClientActivity {
     const id = `${idOf(client)}\n${method}\n${rangeEnd || key}`;
     const previous = this.#costly.get(id);
     this.#costly.delete(id);
+    // The entry shows the lowest start key of all its requests.
     const [firstKey = key] = previous === undefined ? [] : [key, latin1(previous.key)].sort();
     this.#costly.set(id, {
       client,

@@ -196,6 +196,7 @@ export class IndexCheckpointWriter {
     const { index, space, checksums } = this.#mvcc;
     const slots = this.#slots;
     const first = this.#next;
+    // The key in `slots[i]` gets slot `slotOffset + i` in the checkpoint.
     const to = this.#keyCount - first;
     const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
@@ -415,6 +416,7 @@ function textOf(reader: SectionReader): string {
   return Buffer.from(reader.take(Uint8Array)).toString();
 }
 
+/** Decodes the keys that are too long for the key arena. Each is stored as `slot:length:key`. */
 function longKeys(bytes: Uint8Array): [number, string][] {
   const text = latin1(bytes);
   const long: [number, string][] = [];

@@ -29,6 +29,7 @@ export class SortedCursor extends KeyScan {
   /** The loaded records, or null unless sorting by value. */
   readonly #values: ValueColumn | null;
   readonly #scratch = new KeyValueList();
+  /** The phases "values" and "heads" (see `ValueColumn`) occur only in a sort by value. */
   #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
   #sorter: IncrementalSort | TopKSelect | null = null;
   /** The next key to load in the phases "values" and "output". */

@@ -17,6 +17,7 @@ const noMembers: Watcher[] = [];
 const nothingPending: number[] = [];
 
 export class WatcherGroup {
+  /** The watched key range, as in `WatcherOptions`. */
   readonly from: string;
   readonly to: string | undefined;
   readonly flags: number;

@@ -7,6 +7,8 @@
 //             ┌───────┴───────┐             at its left and right edges, because a run
 //         longest 3       longest 3         can span both children.
 //      …1 1 0 1 1 1 │ 1 1 0 0 1 1 1…
+//
+// Page 0 is a meta page and is never free, so 0 serves as "no page".
 
 import { assert } from "../../base/assert.ts";
 import { BoltError } from "./page.ts";
@@ -49,6 +51,7 @@ export class FreePages {
       node++;
       first += pages;
     }
+    // The run lies within one word. Keep only the bits at which `count` free pages begin.
     let starts = this.#words[node - wordCount]!;
     for (let i = 1; i < count; i++) starts &= starts >>> 1;
     return first + trailingZeros(starts);

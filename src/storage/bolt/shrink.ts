@@ -98,7 +98,7 @@ export class Shrinker {
       return undefined;
     }
     let region: Span | null = null;
-    // `to` is finite only for a sweep that evacuates a region.
+    // Evaluate the last sweep, unless it was an evacuation (only those have a finite `to`).
     if (last !== undefined && last.to === Infinity) {
       const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
       const hasFewerStuckPages =

@@ -114,6 +114,7 @@ export function checkSnapshots(
     try {
       readSnapshot(disk, path);
     } catch (error) {
+      // A file that is older than the first record in `recorded` also counts as recorded.
       const isRecorded =
         index < (recorded[0]?.index ?? 0) ||
         recorded.some((candidate) => candidate.index === index && candidate.term === term);
