@@ -191,7 +191,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#phase = "draining";
     this.#phaseEndMs = this.#context.clock.monotonicMs() + DRAIN_PING_TIMEOUT_MS;
     this.#sendGoAway(MAX_STREAM_ID, ErrorCode.NoError, "");
-    this.#sender.sendFrame(FrameType.Ping, 0, 0, DRAIN_PING);
+    this.#sender.sendFrame(FrameType.Ping, /* flags */ 0, /* streamId */ 0, DRAIN_PING);
   }
 
   destroy(): void {
@@ -262,9 +262,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     writeUint32(bytes, 2, this.#receiver.maxStreams);
     bytes[7] = Setting.MaxHeaderListSize;
     writeUint32(bytes, 8, MAX_HEADER_LIST_BYTES);
-    this.#sender.sendFrame(FrameType.Settings, 0, 0, bytes);
+    this.#sender.sendFrame(FrameType.Settings, /* flags */ 0, /* streamId */ 0, bytes);
     const increment = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
-    this.#sender.sendUint32Frame(FrameType.WindowUpdate, 0, increment);
+    this.#sender.sendUint32Frame(FrameType.WindowUpdate, /* streamId */ 0, increment);
   }
 
   #sendGoAway(lastStreamId: number, code: ErrorCode, reason: string): void {
@@ -272,7 +272,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     writeUint32(bytes, 0, lastStreamId);
     writeUint32(bytes, 4, code);
     for (let at = 0; at < reason.length; at++) bytes[8 + at] = reason.charCodeAt(at);
-    this.#sender.sendFrame(FrameType.GoAway, 0, 0, bytes);
+    this.#sender.sendFrame(FrameType.GoAway, /* flags */ 0, /* streamId */ 0, bytes);
   }
 
   /**

@@ -245,7 +245,7 @@ export class IndexCheckpointWriter {
     this.#history.dropRows(first);
     this.#arena.dropBlock(first);
     this.#leased = [];
-    this.#takeNodes(false);
+    this.#takeNodes(/* isComplete */ false);
   }
 
   #takeNodes(isComplete: boolean): void {
@@ -257,7 +257,7 @@ export class IndexCheckpointWriter {
   #finish(): void {
     const count = this.#keyCount % SECTION_KEYS;
     if (count > 0) this.#endSection(count);
-    this.#takeNodes(true);
+    this.#takeNodes(/* isComplete */ true);
     const tail: Tail = {
       keyCount: this.#keyCount,
       nodeCount: this.#history.nodeCount,

@@ -115,7 +115,7 @@ export class EventSender {
       target.set(template, at);
       if (idSize > 0) writeNumber(target, at + this.#headerSize + 1, watcher.id);
     } else {
-      this.#write(sink.buffer, at, watcher.id, this.#from, this.#to, false);
+      this.#write(sink.buffer, at, watcher.id, this.#from, this.#to, /* isFragment */ false);
     }
     sink.sendMessage();
     return responseCost(at, size);
@@ -148,7 +148,7 @@ export class EventSender {
 
   #newTemplate(id: number, size: number): Uint8Array {
     const template = new Uint8Array(size);
-    this.#write(template, 0, id, this.#from, this.#to, false);
+    this.#write(template, 0, id, this.#from, this.#to, /* isFragment */ false);
     return template;
   }
 
@@ -355,7 +355,8 @@ export class EventBatch {
     if (starts[at]! < 0) {
       const previous = withPrevious ? this.#previousOf(at) : null;
       if (withPrevious && previous === null) {
-        this.encode(at, false);
+        // Without a previous record, both encodings are the same, so they share their bytes.
+        this.encode(at, /* withPrevious */ false);
         starts[at] = this.plain.starts[at]!;
         ends[at] = this.plain.ends[at]!;
       } else {
