@@ -34,7 +34,7 @@ const watch: Method = {
 };
 
 export function healthMethods(
-  member: Pick<MemberStatus, "hasActiveLeader">,
+  memberStatus: Pick<MemberStatus, "hasActiveLeader">,
 ): readonly [string, Method][] {
   return [
     // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
@@ -43,7 +43,7 @@ export function healthMethods(
     unaryRpc(Paths.Health.Check, (call, { service }, respond) => {
       const needsLeader = call.metadata("hasleader") === "true";
       if (service !== "") call.fail(unknownService);
-      else if (needsLeader && !member.hasActiveLeader) call.fail(Errors.NoLeader);
+      else if (needsLeader && !memberStatus.hasActiveLeader) call.fail(Errors.NoLeader);
       else respond({ status: ServingStatus.SERVING });
     }),
     [Paths.Health.Watch, watch],

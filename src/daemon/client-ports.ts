@@ -126,7 +126,7 @@ export class ClientPorts {
   readonly #disks: DiskMonitor;
   #metricsPortHandler: HttpHandler;
   /** Starts the client servers. Set by `open`, and cleared once it has been called. */
-  #serve: ((admitsOnly?: RegExp) => void) | undefined;
+  #startServers: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
   #status: MemberStatus | undefined;
   #grpcMetrics: GrpcMetrics | undefined;
@@ -190,8 +190,8 @@ export class ClientPorts {
     const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console needs the JSON gateway.
-    const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
-    const extraHandler: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
+    const consolePage = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
+    const extraHandler: HttpHandler = (request) => profiles?.(request) ?? consolePage?.(request);
     const endpoints = clientHttpHandler({
       clock,
       member,
@@ -202,7 +202,7 @@ export class ClientPorts {
       hasGateway: config.enableGrpcGateway,
     });
     const http: HttpHandler = (request) =>
-      member.status.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
+      member.status.isJoining ? (consolePage?.(request) ?? NOT_JOINED) : endpoints(request);
     const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
     const usesCommonNameAuth = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
@@ -211,15 +211,16 @@ export class ClientPorts {
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);
-    this.#serve = (admitsOnly) => {
-      this.#serve = undefined;
+    this.#startServers = (admitsOnly) => {
+      this.#startServers = undefined;
       this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
     };
     this.#status = member.status;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
-      if (member.members.find(member.id) !== undefined) this.#serve?.(STATUS_REQUEST_PATTERN);
+      if (member.members.find(member.id) !== undefined)
+        this.#startServers?.(STATUS_REQUEST_PATTERN);
     });
   }
 
@@ -227,7 +228,7 @@ export class ClientPorts {
     this.#status!.isJoining = false;
     // The data directory of a new member did not exist yet when it was first measured.
     this.#disks.poll();
-    this.#serve?.();
+    this.#startServers?.();
     for (const server of this.#servers) server.admitAll();
     this.#logTraffic();
   }
@@ -237,7 +238,7 @@ export class ClientPorts {
     const cpu = process.cpuUsage();
     return {
       cpuMs: (cpu.user + cpu.system) / 1000,
-      longestStepMs: 1000 * stallMeter.longestSeconds,
+      longestStallMs: 1000 * stallMeter.longestSeconds,
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
       maxConnections: this.#limits().maxConnections,

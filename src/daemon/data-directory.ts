@@ -12,7 +12,7 @@ import type { ProcessLogger } from "./telemetry/logger.ts";
  * Logs whether the data directory is empty or holds a member's data. Fails startup if it is
  * unreadable or belongs to a v2 proxy.
  */
-export function identifyDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
+export function inspectDataDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
   const names = listDirectory(config.dataDir, disk, log);
   for (const name of names) {
     if (name === "member" || name === "proxy") continue;

@@ -20,7 +20,7 @@ import { SystemClock } from "../io/system-clock.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { isJwtMethod, JwtTokens } from "../server/auth/jwt.ts";
 import type { AuthOptions, AutoJoinOptions, JwtOptions, MemberOptions } from "../server/options.ts";
-import { autoCompaction, retentionNumber } from "./config/auto-compaction.ts";
+import { autoCompaction, parseRetention } from "./config/auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
 import { applyConfigFile, FileUrlError } from "./config/config-file.ts";
 import { applyEnvironment, type Environment, FatalConflict } from "./config/environment.ts";
@@ -46,7 +46,7 @@ import {
 } from "./config/initial-cluster.ts";
 import { removedFlagAdvice } from "./config/removed-flags.ts";
 import { parseClusterUrls, parseUrls } from "./config/urls.ts";
-import { identifyDirectory, isMemberInitialized } from "./data-directory.ts";
+import { inspectDataDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
 import { parseRotation } from "./telemetry/rotating-file.ts";
 
@@ -118,7 +118,7 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   let problem: string | undefined;
   try {
     if (positional !== undefined) throw new ParseError(`"${positional}" is not a valid flag`);
-    const source = await readOptions(deps.environment, values, defaultLog);
+    const source = await applyFileOrEnvironment(deps.environment, values, defaultLog);
     config = buildConfig(values, source);
     log = openLog(config, values, deps);
     problem = checkConfig(config, values, log);
@@ -128,10 +128,10 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   }
   log.info("Running: ", { args: ["etcd", ...redactSecrets(deps.args)] });
   if (problem !== undefined || config === undefined) return abortStartup(problem ?? "", log);
-  config = withDefaultNames(config, log);
+  config = withDerivedDefaults(config, log);
   const memberInitialized = isMemberInitialized(config, deps.disk);
-  const { tokens, autoJoin } = checkValues(config, log);
-  identifyDirectory(config, deps.disk, log);
+  const { tokens, autoJoin } = checkStartupOptions(config, log);
+  inspectDataDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
@@ -158,7 +158,7 @@ function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefin
 }
 
 /** @throws ParseError, FileUrlError, FatalConflict */
-async function readOptions(
+async function applyFileOrEnvironment(
   environment: Environment,
   values: FlagValues,
   log: Logger,
@@ -186,13 +186,14 @@ async function readOptions(
       flags: ignoredFlags,
     });
   }
-  const ignored = await applyConfigFile(path, values);
-  if (ignored.length > 0) {
+  const unknownOptions = await applyConfigFile(path, values);
+  if (unknownOptions.length > 0) {
     log.warn("ignoring unknown options in the configuration file", {
-      options: ignored,
+      options: unknownOptions,
     });
   }
-  for (const advice of ignored.map(removedFlagAdvice)) if (advice !== undefined) log.warn(advice);
+  for (const advice of unknownOptions.map(removedFlagAdvice))
+    if (advice !== undefined) log.warn(advice);
   values.set("config-file", path);
   return "file";
 }
@@ -258,15 +259,16 @@ function abortStartup(problem: string, log: ProcessLogger): never {
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
 /** Derives the defaults for the advertise URLs, the initial cluster and the data directory. */
-function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
+function withDerivedDefaults(config: EtcdConfig, log: Logger): EtcdConfig {
   let { advertisePeerUrls, advertiseClientUrls, initialCluster, dataDir } = config;
-  const peer = portToAdvertise(advertisePeerUrls, config.listenPeerUrls, 2380);
-  const client = portToAdvertise(advertiseClientUrls, config.listenClientUrls, 2379);
-  if (peer !== undefined || client !== undefined) {
+  const peerPort = portToAdvertise(advertisePeerUrls, config.listenPeerUrls, 2380);
+  const clientPort = portToAdvertise(advertiseClientUrls, config.listenClientUrls, 2379);
+  if (peerPort !== undefined || clientPort !== undefined) {
     try {
       const host = findDefaultHost();
-      if (peer !== undefined) advertisePeerUrls = parseUrls([`http://${host}:${peer}`]);
-      if (client !== undefined) advertiseClientUrls = parseUrls([`http://${host}:${client}`]);
+      if (peerPort !== undefined) advertisePeerUrls = parseUrls([`http://${host}:${peerPort}`]);
+      if (clientPort !== undefined)
+        advertiseClientUrls = parseUrls([`http://${host}:${clientPort}`]);
       log.info("detected default host for advertise", { host });
     } catch (error) {
       log.info("failed to detect default host", { error });
@@ -303,13 +305,13 @@ function portToAdvertise(
  * them is logged as fatal. Returns the auth token and auto-join options, which involve reading key
  * and secret files.
  */
-function checkValues(
+function checkStartupOptions(
   config: EtcdConfig,
   log: ProcessLogger,
 ): Pick<LoadedConfig, "tokens" | "autoJoin"> {
   try {
     checkListeners(config, log);
-    retentionNumber(config.autoCompactionMode, config.autoCompactionRetention);
+    parseRetention(config.autoCompactionMode, config.autoCompactionRetention);
     return { tokens: parseAuthToken(config.authToken, log), autoJoin: readAutoJoin(config) };
   } catch (error) {
     if (!(error instanceof ParseError)) throw error;
@@ -411,7 +413,7 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
         return { kind: "error", message: `flag needs an argument: -${flag.name}` };
       }
     }
-    const message = assign(flag, value, values);
+    const message = trySetFlag(flag, value, values);
     if (message !== undefined) return { kind: "error", message };
   }
   return { kind: "parsed", rest: words.slice(index) };
@@ -422,7 +424,7 @@ function parseFlagArgument(raw: string): FlagArgument | undefined {
   return match === null ? undefined : { name: match[1]!, value: match[2] };
 }
 
-function assign(flag: ServerFlag, value: string, values: FlagValues): string | undefined {
+function trySetFlag(flag: ServerFlag, value: string, values: FlagValues): string | undefined {
   try {
     values.parse(flag, value);
     return undefined;
@@ -554,7 +556,7 @@ function readKeyFile(path: string | undefined): Uint8Array | undefined {
 // Extracts the part of the configuration that the member itself needs.
 
 /** Lifetime of simple tokens if none is configured. */
-const DEFAULT_TTL_SECONDS = 300;
+const DEFAULT_TOKEN_TTL_SECONDS = 300;
 
 const BCRYPT_COSTS = { min: 4, max: 31, fallback: 10 };
 
@@ -586,7 +588,7 @@ export function memberOptions(
     autoCompaction: autoCompaction(config.autoCompactionMode, config.autoCompactionRetention),
     auth: {
       tokens,
-      simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TTL_SECONDS) * 1000,
+      simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TOKEN_TTL_SECONDS) * 1000,
       clientCertAuth: config.tls.clientCertAuth,
       bcryptCost: bcryptCostOrDefault(config.bcryptCost, log),
     },

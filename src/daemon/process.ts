@@ -64,7 +64,7 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
  * For a process that runs a proxy instead of a member: notifies systemd that it is ready, and
  * registers `stop` as its shutdown handler.
  */
-export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
+export function onProxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
   signals.onStop(stop);
   SystemdNotifier.of(process.env, log).ready();
   closeDebugger();

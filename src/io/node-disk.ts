@@ -40,7 +40,7 @@ interface NodeDiskOptions {
 export class NodeDisk implements Disk {
   readonly #isTemporary: boolean;
   readonly #spareCount: number;
-  readonly #spare: number[] = [];
+  readonly #spareDescriptors: number[] = [];
 
   constructor({ isTemporary = false, spareCount = 0 }: NodeDiskOptions = {}) {
     this.#isTemporary = isTemporary;
@@ -58,7 +58,8 @@ export class NodeDisk implements Disk {
         return body();
       } catch (error) {
         const spare =
-          OUT_OF_DESCRIPTORS.has((error as NodeJS.ErrnoException).code) && this.#spare.pop();
+          OUT_OF_DESCRIPTORS.has((error as NodeJS.ErrnoException).code) &&
+          this.#spareDescriptors.pop();
         if (typeof spare !== "number") throw error;
         fs.closeSync(spare);
         return body();
@@ -68,8 +69,8 @@ export class NodeDisk implements Disk {
 
   #refillSpares(): void {
     try {
-      while (this.#spare.length < this.#spareCount)
-        this.#spare.push(fs.openSync(devNull, O_RDONLY));
+      while (this.#spareDescriptors.length < this.#spareCount)
+        this.#spareDescriptors.push(fs.openSync(devNull, O_RDONLY));
     } catch {
       // No descriptor is available. The next call tries again.
     }
@@ -183,7 +184,7 @@ function toFileError(operation: string, path: string, error: Error | null): Erro
 /** Descriptors of unlinked files that have yet to be freed. The first is being truncated. */
 const unlinkedDescriptors: number[] = [];
 /** The maximum length of `unlinkedDescriptors`. Further files are freed in a single call. */
-const MAX_REMOVED_FILES = 32;
+const MAX_UNLINKED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
   return stats.isFile() && stats.blocks * 512 > TRUNCATE_STEP_BYTES;
@@ -197,7 +198,7 @@ function openIfLarge(path: string): number | undefined {
   }
 }
 
-function isLargeAndRemoved(descriptor: number): boolean {
+function isLargeAndUnlinked(descriptor: number): boolean {
   try {
     const stats = fs.fstatSync(descriptor);
     // A file that still has a link must not be truncated, because an operator may keep a hard link
@@ -213,9 +214,9 @@ function isLargeAndRemoved(descriptor: number): boolean {
  * or the file might still be open elsewhere.
  */
 function close(descriptor: number): void {
-  if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
+  if (!isLargeAndUnlinked(descriptor)) fs.closeSync(descriptor);
   else if (
-    unlinkedDescriptors.length === MAX_REMOVED_FILES ||
+    unlinkedDescriptors.length === MAX_UNLINKED_FILES ||
     probeOtherOpens(descriptor) !== "none"
   )
     fs.close(descriptor, () => {});
@@ -311,7 +312,7 @@ class NodeFile implements File {
   readonly path: string;
   readonly #descriptor: number;
   #inFlight = 0;
-  #open = true;
+  #isOpen = true;
   /** null if the kernel or file system does not support preadv2; undefined before first use. */
   #preadv2: LibcFunction | null | undefined;
   #coldUntilMs = 0;
@@ -341,7 +342,7 @@ class NodeFile implements File {
   }
 
   readCached(target: Uint8Array, position: number): boolean {
-    assert(this.#open, "read from a closed file", this.path);
+    assert(this.#isOpen, "read from a closed file", this.path);
     if (this.#preadv2 === undefined) this.#preadv2 = findPreadv2();
     if (this.#preadv2 !== null) {
       iovec[0] = addressOf(target);
@@ -359,7 +360,7 @@ class NodeFile implements File {
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
-    assert(this.#open, "read from a closed file", this.path);
+    assert(this.#isOpen, "read from a closed file", this.path);
     this.#inFlight++;
     const length = Math.min(lengthBytes, PREFETCH_SCRATCH_BYTES);
     prefetchScratch ??= new Uint8Array(PREFETCH_SCRATCH_BYTES);
@@ -384,13 +385,13 @@ class NodeFile implements File {
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
-    assert(this.#open, "write to a closed file", this.path);
+    assert(this.#isOpen, "write to a closed file", this.path);
     this.#inFlight++;
     this.#writeFrom(bytes, 0, position, done);
   }
 
   sync(done: Done): void {
-    assert(this.#open, "sync of a closed file", this.path);
+    assert(this.#isOpen, "sync of a closed file", this.path);
     this.#inFlight++;
     fs.fdatasync(this.#descriptor, (error) => {
       this.#inFlight--;
@@ -429,8 +430,8 @@ class NodeFile implements File {
   close(): void {
     // The thread pool would keep using the descriptor number, which may be reused for another file.
     assert(this.#inFlight === 0, "file closed while writes or syncs are in flight", this.path);
-    if (!this.#open) return;
-    this.#open = false;
+    if (!this.#isOpen) return;
+    this.#isOpen = false;
     close(this.#descriptor);
   }
 

@@ -37,11 +37,11 @@ export function clientNameOf(socket: Duplex): string {
   const { authorized, getPeerCertificate } = socket as Partial<TLSSocket>;
   if (authorized !== true || getPeerCertificate === undefined) return "";
   // Node returns null once the socket is destroyed, although its type declarations say otherwise.
-  return commonNameIn(getPeerCertificate.call(socket)?.subject);
+  return subjectCommonName(getPeerCertificate.call(socket)?.subject);
 }
 
 /** Returns a subject's common name, or "". If there are several, the last wins, as in Go. */
-export function commonNameIn(subject: Certificate | undefined): string {
+export function subjectCommonName(subject: Certificate | undefined): string {
   const names: string | string[] | undefined = subject?.CN;
   return (Array.isArray(names) ? names.at(-1) : names) ?? "";
 }

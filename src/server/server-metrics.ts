@@ -15,11 +15,11 @@ export class ServerMetrics {
   readonly snapshotApplyInProgress: Gauge = new Gauge();
   readonly applySeconds: LatencyByType = applyLatency();
   readonly requestSeconds: LatencyByType = requestLatency();
-  readonly rangeFamily: Family<Histogram> = new Family(
+  readonly rangeSecondsBySuccess: Family<Histogram> = new Family(
     ["success"],
     () => new Histogram(exponentialBounds(0.0001, 2, 20)),
   );
-  readonly rangeSeconds: Histogram = this.rangeFamily.with("true");
+  readonly rangeSeconds: Histogram = this.rangeSecondsBySuccess.with("true");
   readonly hashSeconds: Histogram = new Histogram(exponentialBounds(0.01, 2, 15));
   readonly hashKvSeconds: Histogram = new Histogram(exponentialBounds(0.01, 2, 15));
   readonly snapSaveTotalSeconds: Histogram = new Histogram(exponentialBounds(0.001, 2, 14));

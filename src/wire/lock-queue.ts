@@ -30,7 +30,11 @@ export const NO_LEADER: RpcError = new RpcError(Code.Unknown, "election: no lead
  * Returns a comparison that succeeds if the key was created at `revision`. If `revision` is 0, it
  * succeeds if the key does not exist.
  */
-export function createdAt(key: Uint8Array, revision: number, rangeEnd?: Uint8Array): CompareInit {
+export function compareCreateRevision(
+  key: Uint8Array,
+  revision: number,
+  rangeEnd?: Uint8Array,
+): CompareInit {
   const { CREATE: target } = CompareTarget;
   return { target, result: CompareResult.EQUAL, key, rangeEnd, createRevision: revision };
 }
@@ -48,25 +52,31 @@ export function joinQueue(
   const isSame = { key, target: CompareTarget.VALUE, result: CompareResult.EQUAL, value };
   const replace = { requestTxn: { compare: [isSame], failure: [put] } };
   return {
-    compare: [createdAt(key, 0)],
+    compare: [compareCreateRevision(key, 0)],
     success: [put, ...then],
     failure: value === undefined ? then : [replace, ...then],
   };
 }
 
 /** Returns a transaction that updates the key's value if its create revision is `revision`. */
-export function changeValue(
+export function updateValueTxn(
   key: Uint8Array,
   revision: number,
   lease: bigint,
   value: Uint8Array,
 ): TxnRequestInit {
-  return { compare: [createdAt(key, revision)], success: [{ requestPut: { key, value, lease } }] };
+  return {
+    compare: [compareCreateRevision(key, revision)],
+    success: [{ requestPut: { key, value, lease } }],
+  };
 }
 
 /** Returns a transaction that deletes the key, unless it has been re-created since `revision`. */
 export function leaveQueue(key: Uint8Array, revision: number): TxnRequestInit {
-  return { compare: [createdAt(key, revision)], success: [{ requestDeleteRange: { key } }] };
+  return {
+    compare: [compareCreateRevision(key, revision)],
+    success: [{ requestDeleteRange: { key } }],
+  };
 }
 
 /**

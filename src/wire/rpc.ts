@@ -182,7 +182,7 @@ export interface HttpRequest {
    * True if the request may come from a DNS rebinding attack. The handler must then omit sensitive
    * data such as key names.
    */
-  readonly mayBeRebound?: boolean;
+  readonly mayBeDnsRebinding?: boolean;
 }
 
 export interface HttpResponse {

@@ -18,7 +18,7 @@ function fetchPath(
   query = "",
   method = "GET",
   member: Member = idle,
-  mayBeRebound = false,
+  mayBeDnsRebinding = false,
 ): HttpResponse {
   const handler = clientHttpHandler({
     clock: member.clock,
@@ -34,7 +34,7 @@ function fetchPath(
     query: new URLSearchParams(query),
     header: () => undefined,
     remoteAddress: "127.0.0.1:1",
-    mayBeRebound,
+    mayBeDnsRebinding,
   };
   return handler(request) as HttpResponse;
 }

@@ -151,7 +151,7 @@ function metricsEndpoint(
 ): (request: HttpRequest) => Promise<HttpResponse> {
   const page = new MetricsPage(clock, metrics, includeNames);
   const redacted = new MetricsPage(clock, metrics, () => false);
-  return (request) => (request.mayBeRebound === true ? redacted : page).request();
+  return (request) => (request.mayBeDnsRebinding === true ? redacted : page).request();
 }
 
 /** The number of metrics rendered in one step of the rendering job (about 0.5 ms). */

@@ -146,7 +146,8 @@ export class KvService {
     else
       member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
     // The label of `rangeFamily` is "success".
-    const seconds = error === null ? metrics.rangeSeconds : metrics.rangeFamily.with("false");
+    const seconds =
+      error === null ? metrics.rangeSeconds : metrics.rangeSecondsBySuccess.with("false");
     seconds.observe((clock.monotonicMs() - startMs) / 1000);
     result.clear();
   }

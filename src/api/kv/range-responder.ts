@@ -56,7 +56,7 @@ export class RangeResponder {
     const error = this.#member.mvcc.revisionError(view.revision);
     if (error !== null) {
       this.#call.fail(error);
-      this.#member.metrics.rangeFamily.with("false").observe(0);
+      this.#member.metrics.rangeSecondsBySuccess.with("false").observe(0);
       return;
     }
     if (this.#tryStream(bytes, view)) return;

@@ -14,10 +14,10 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import {
   awaitLeader,
-  changeValue,
   leaveQueue,
   NO_LEADER,
   NOT_LEADER,
+  updateValueTxn,
 } from "../../wire/lock-queue.ts";
 import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -50,7 +50,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
         return;
       }
       queue.withLease(leader.lease, call, (lease) => {
-        const change = changeValue(leader.key, leader.rev, lease, value);
+        const change = updateValueTxn(leader.key, leader.rev, lease, value);
         queue.propose(change, call, ({ txn, revision }) => {
           if (txn!.succeeded) respond({ header: member.headers.at(revision) });
           else call.fail(NOT_LEADER);

@@ -339,7 +339,7 @@ function raftMetrics(member: Member): Metric[] {
     }),
     ...histograms({
       etcd_server_apply_duration_seconds: ["Time to apply a Raft entry.", m.applySeconds.family],
-      etcd_server_range_duration_seconds: ["Latency of Range requests.", m.rangeFamily],
+      etcd_server_range_duration_seconds: ["Latency of Range requests.", m.rangeSecondsBySuccess],
       etcd_server_request_duration_seconds: [
         "Latency of write requests, from proposal to result.",
         m.requestSeconds.family,

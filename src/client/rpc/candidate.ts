@@ -20,8 +20,7 @@ import type { CompareInit, ResponseOp } from "../../wire/generated/messages/rpc-
 import {
   awaitLeader,
   awaitLock,
-  changeValue,
-  createdAt,
+  compareCreateRevision,
   joinQueue,
   leaveQueue,
   NOT_LEADER,
@@ -29,6 +28,7 @@ import {
   queueRangeEnd,
   queueRangeRequest,
   SESSION_EXPIRED,
+  updateValueTxn,
 } from "../../wire/lock-queue.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { withTimeout } from "./balancer.ts";
@@ -96,7 +96,7 @@ export class Candidate {
   /** Returns a transaction condition that holds only while this session is the owner. */
   ownershipCondition(): CompareInit {
     // For a non-owner the condition must fail, and no key has create revision -1.
-    return createdAt(this.key, this.#revision === 0 ? -1 : this.#revision);
+    return compareCreateRevision(this.key, this.#revision === 0 ? -1 : this.#revision);
   }
 
   /**
@@ -144,7 +144,7 @@ export class Candidate {
     }
     if (this.#session.signal.aborted) throw SESSION_EXPIRED;
     try {
-      const compare = [createdAt(this.#prefix, 0, queueRangeEnd(this.#prefix))];
+      const compare = [compareCreateRevision(this.#prefix, 0, queueRangeEnd(this.#prefix))];
       const success = [{ requestPut: { key: this.key, lease: this.#session.lease } }];
       const response = await this.#kv.txn({ compare, success }, options);
       this.#header = response.header;
@@ -159,7 +159,7 @@ export class Candidate {
   /** Writes a new value without another election. @throws RpcError, including `NOT_LEADER` */
   async proclaim(value: Uint8Array, options: CallOptions = {}): Promise<void> {
     if (this.#revision === 0) throw NOT_LEADER;
-    const request = changeValue(this.key, this.#revision, this.#session.lease, value);
+    const request = updateValueTxn(this.key, this.#revision, this.#session.lease, value);
     const { succeeded, header } = await this.#kv.txn(request, options);
     if (!succeeded) {
       this.#revision = 0;
@@ -257,7 +257,7 @@ export async function* observeElection(
   } catch (error) {
     if (options.signal?.aborted !== true && !engine.closed.aborted) throw error;
   } finally {
-    await reader.puts?.return(undefined);
+    await reader.openWatch?.return(undefined);
   }
 }
 
@@ -271,7 +271,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
   /** Rejects the promise of the current `run` call, which sets this field. */
   fail!: (error: unknown) => void;
   /** The watch on the most recently seen key, while it is open. */
-  puts: AsyncGenerator<QueueHead, undefined> | undefined;
+  openWatch: AsyncGenerator<QueueHead, undefined> | undefined;
   readonly #engine: CallEngine;
   readonly #prefix: Uint8Array;
   readonly #options: WaitOptions;
@@ -307,11 +307,11 @@ class RemoteReader implements QueueReader<QueueObservation> {
   ): void {
     const prefix = this.#prefix;
     const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: queueRangeEnd(prefix) };
-    const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
+    const puts = this.openWatch ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
     const next = async (): Promise<void> => {
       const { value } = await puts.next();
       // Keep the watch for the next call only if it is still open and watches a single key.
-      this.puts = value && kv && puts;
+      this.openWatch = value && kv && puts;
       if (value && !kv) {
         await puts.return(undefined);
         // A response may span several revisions, so the next watch must start right after this

@@ -9,7 +9,7 @@ import {
   processConfigDeps,
   StartupAborted,
 } from "../../daemon/load-config.ts";
-import { processHost, proxyReady, StopSignals } from "../../daemon/process.ts";
+import { onProxyReady, processHost, StopSignals } from "../../daemon/process.ts";
 import { fatalErrorText } from "../../daemon/telemetry/fatal-error.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";
 
@@ -30,7 +30,10 @@ async function run(signals: StopSignals): Promise<void> {
   if (words[0] === "gateway" || words[0] === "grpc-proxy") {
     const { runProxy } = await import("../../proxy/commands.ts");
     const log = (level: string) => createLogger({ level, format: "json", outputs: ["stderr"] });
-    const code = await runProxy(words, { log, ready: (to, stop) => proxyReady(signals, to, stop) });
+    const code = await runProxy(words, {
+      log,
+      ready: (proxyLog, stop) => onProxyReady(signals, proxyLog, stop),
+    });
     if (code !== 0) throw new StartupAborted(code);
     return;
   }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ParseError } from "../../cli/go-text.ts";
-import { autoCompaction, retentionNumber } from "./auto-compaction.ts";
+import { autoCompaction, parseRetention } from "./auto-compaction.ts";
 
 const HOUR_MS = 3600_000;
 
@@ -47,6 +47,6 @@ test("invalid values are rejected with etcd's error messages", () => {
   ];
   for (const [text, reason] of cases) {
     const message = `error parsing CompactionRetention: ${reason}`;
-    assert.throws(() => retentionNumber("periodic", text), new ParseError(message));
+    assert.throws(() => parseRetention("periodic", text), new ParseError(message));
   }
 });

@@ -8,7 +8,7 @@ const HOUR_NS = 3600e9;
 const MAX_INT64 = 2n ** 63n - 1n;
 
 /** Returns the retention in etcd's unit: nanoseconds or revisions. @throws ParseError */
-export function retentionNumber(mode: string, retention: string): number {
+export function parseRetention(mode: string, retention: string): number {
   if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= MAX_INT64) {
     return Math.abs(Number(retention)) * (mode === "periodic" ? HOUR_NS : 1);
   }
@@ -25,7 +25,7 @@ export function retentionNumber(mode: string, retention: string): number {
 
 /** @throws ParseError */
 export function autoCompaction(mode: string, retention: string): AutoCompaction | undefined {
-  const number = retentionNumber(mode, retention);
+  const number = parseRetention(mode, retention);
   if (number === 0) return undefined;
   if (mode === "revision") return { mode, retention: number };
   return { mode: "periodic", periodMs: number / 1e6 };

@@ -11,7 +11,7 @@ import { architectureName, runtimeName } from "../../cli/product-version.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
-import { retentionNumber } from "../config/auto-compaction.ts";
+import { parseRetention } from "../config/auto-compaction.ts";
 import { formatGates, gateEnabled } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";
 import type { ClusterUrls } from "../config/initial-cluster.ts";
@@ -51,7 +51,7 @@ export function logStart(
   log: Logger,
 ): void {
   const { autoCompactionMode, autoCompactionRetention } = config;
-  const retention = formatDuration(retentionNumber(autoCompactionMode, autoCompactionRetention));
+  const retention = formatDuration(parseRetention(autoCompactionMode, autoCompactionRetention));
   log.info("starting an etcd server", {
     "etcd-version": ETCD_VERSION,
     "git-sha": `none (Quorate ${PRODUCT_VERSION})`,

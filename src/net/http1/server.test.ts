@@ -38,13 +38,17 @@ async function connect(
     clock,
     log: silentLogger,
     access: { cors: [], hostWhitelist: ["*"], ...access },
-    handler: ({ path, mayBeRebound }) => {
+    handler: ({ path, mayBeDnsRebinding }) => {
       handled.push(path);
       const { count } = stallMeter.seconds;
       stallMeter.run(() => {});
       // A nested step is not counted.
       isMeasured = stallMeter.seconds.count === count;
-      return { status: 200, headers: [], body: `plain ${path}${mayBeRebound ? " redacted" : ""}` };
+      return {
+        status: 200,
+        headers: [],
+        body: `plain ${path}${mayBeDnsRebinding ? " redacted" : ""}`,
+      };
     },
     gateway: {
       handle(exchange) {

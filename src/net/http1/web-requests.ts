@@ -139,7 +139,7 @@ function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
     query: new URLSearchParams(question < 0 ? "" : url.slice(question + 1)),
     header: (name) => headers[name.toLowerCase()],
     remoteAddress: origin.remoteAddress,
-    mayBeRebound: mayBeReboundRead(rules, exchange),
+    mayBeDnsRebinding: mayBeRebindingRead(rules, exchange),
   };
 }
 
@@ -305,7 +305,7 @@ function mayBeDnsRebinding(
  * A health probe or an operator's browser can look the same, so the handler redacts its response
  * instead of rejecting the request.
  */
-function mayBeReboundRead(rules: AccessRules, exchange: HttpExchange): boolean {
+function mayBeRebindingRead(rules: AccessRules, exchange: HttpExchange): boolean {
   const { headers } = exchange;
   if (headers["accept-language"] === undefined || headers["sec-fetch-mode"] !== undefined) {
     return false;

@@ -77,15 +77,15 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   #phaseEndMs = Number.POSITIVE_INFINITY;
   #hasRead = false;
   /** Input deferred to a later event-loop iteration, or null. */
-  #unread: Uint8Array | null = null;
+  #deferredInput: Uint8Array | null = null;
   /** When the current time slice for handling input ends. */
   #sliceEndMs = 0;
   /**
    * The socket's write backlog at the last `#sweep`. This amount is charged to the memory account.
    */
-  #pendingBytes = 0;
+  #backlogBytes = 0;
   /** Total output accepted by the kernel, and when that total last changed. */
-  #drainedBytes = 0;
+  #acceptedBytes = 0;
   #lastProgressMs: number;
 
   constructor(
@@ -112,7 +112,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#keepalive = new Keepalive(context.limits, nowMs);
     this.#sendSettings();
     socket.on("data", (chunk: Buffer) => stallMeter.run(this.receive, chunk));
-    socket.on("drain", () => stallMeter.run(() => this.#onDrain()));
+    socket.on("drain", () => stallMeter.run(() => this.#onSocketDrain()));
     for (const event of ["error", "end", "close"]) {
       socket.on(event, () => stallMeter.run(() => this.#close()));
     }
@@ -125,8 +125,8 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   /** Handles input after the preface. */
   readonly receive = (chunk: Uint8Array): void => {
     if (this.#isClosing()) return;
-    if (this.#unread !== null) {
-      this.#unread = Buffer.concat([this.#unread, chunk]);
+    if (this.#deferredInput !== null) {
+      this.#deferredInput = Buffer.concat([this.#deferredInput, chunk]);
       return;
     }
     this.#hasRead = true;
@@ -166,11 +166,11 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
    * Defers the remaining input to a later iteration, and pauses the socket to preserve ordering.
    */
   #defer(rest: Uint8Array): void {
-    this.#unread = rest;
+    this.#deferredInput = rest;
     this.#socket.pause();
     this.#context.input.enqueue((untilMs) => {
-      const unread = this.#unread!;
-      this.#unread = null;
+      const unread = this.#deferredInput!;
+      this.#deferredInput = null;
       if (this.#isClosing()) return;
       this.#handle(unread, this.#context.clock.monotonicMs(), untilMs);
       this.#resume();
@@ -179,7 +179,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   /** Resumes reading unless input is deferred or output is backlogged. */
   #resume(): void {
-    if (this.#unread === null && !this.#output.isBacklogged) this.#socket.resume();
+    if (this.#deferredInput === null && !this.#output.isBacklogged) this.#socket.resume();
   }
 
   /**
@@ -203,7 +203,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   evict(untilMs: number): void {
     // Resetting streams frees neither unfinished frames nor output that is queued in the socket. So
     // close the connection if it has no streams, or if that output is most of its memory.
-    if (this.#streams.size === 0 || this.#pendingBytes * 2 > this.#account.heldBytes)
+    if (this.#streams.size === 0 || this.#backlogBytes * 2 > this.#account.heldBytes)
       this.destroy();
     else {
       this.#streams.evict(untilMs);
@@ -216,7 +216,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
    * timeouts and stalled writes.
    */
   tick(nowMs: number, isSweep: boolean): void {
-    if (nowMs >= this.#phaseEndMs) this.#endPhase();
+    if (nowMs >= this.#phaseEndMs) this.#onPhaseTimeout();
     if (this.#isClosing()) return;
     this.#streams.expire(nowMs);
     this.#chargeStreams();
@@ -295,19 +295,19 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     if (!this.#receiver.isSettingsAcked && ageMs >= SETTINGS_ACK_TIMEOUT_MS) {
       this.#fail(new ConnectionError(ErrorCode.SettingsTimeout, "SETTINGS not acknowledged"));
     }
-    const pendingBytes = this.#socket.writableLength;
-    this.#account.charge(pendingBytes - this.#pendingBytes);
-    this.#pendingBytes = pendingBytes;
-    const drainedBytes = this.#output.writtenBytes - pendingBytes;
-    if (pendingBytes === 0 || drainedBytes !== this.#drainedBytes) {
-      this.#drainedBytes = drainedBytes;
+    const backlogBytes = this.#socket.writableLength;
+    this.#account.charge(backlogBytes - this.#backlogBytes);
+    this.#backlogBytes = backlogBytes;
+    const acceptedBytes = this.#output.writtenBytes - backlogBytes;
+    if (backlogBytes === 0 || acceptedBytes !== this.#acceptedBytes) {
+      this.#acceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= WRITE_STALL_MS) {
       this.destroy();
     }
   }
 
-  #endPhase(): void {
+  #onPhaseTimeout(): void {
     this.#phaseEndMs = Number.POSITIVE_INFINITY;
     if (this.#phase === "draining") this.#finishDraining();
     else this.destroy();
@@ -356,7 +356,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#onClosed(this);
   }
 
-  #onDrain(): void {
+  #onSocketDrain(): void {
     if (this.#phase === "closed") return;
     this.#output.onDrain();
     this.#sender.pump();
@@ -384,7 +384,7 @@ export class Keepalive {
   readonly #limits: Limits;
   #strikes = 0;
   #lastPingMs = Number.NEGATIVE_INFINITY;
-  #sentAtLastPing = -1;
+  #sentCountAtLastPing = -1;
   #lastReadMs: number;
   #pingSentAtMs = -1;
 
@@ -400,8 +400,8 @@ export class Keepalive {
   onPing(nowMs: number, hasStreams: boolean, sentCount: number): boolean {
     const msSinceLastPing = nowMs - this.#lastPingMs;
     this.#lastPingMs = nowMs;
-    if (sentCount !== this.#sentAtLastPing) {
-      this.#sentAtLastPing = sentCount;
+    if (sentCount !== this.#sentCountAtLastPing) {
+      this.#sentCountAtLastPing = sentCount;
       this.#strikes = 0;
       return true;
     }

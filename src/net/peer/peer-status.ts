@@ -15,12 +15,12 @@ interface PeerStatusDeps {
 
 export class PeerStatus {
   readonly #deps: PeerStatusDeps;
-  readonly #id: string;
+  readonly #peerId: string;
   #activeSinceMs: number | undefined;
 
   constructor(deps: PeerStatusDeps, id: string) {
     this.#deps = deps;
-    this.#id = id;
+    this.#peerId = id;
   }
 
   get isActive(): boolean {
@@ -28,7 +28,7 @@ export class PeerStatus {
   }
 
   /** The monotonic time at which the peer became active, or undefined while it is inactive. */
-  get sinceMs(): number | undefined {
+  get activeSinceMs(): number | undefined {
     return this.#activeSinceMs;
   }
 
@@ -36,8 +36,8 @@ export class PeerStatus {
     if (this.#activeSinceMs !== undefined) return;
     const { clock, log, metrics, localId } = this.#deps;
     this.#activeSinceMs = clock.monotonicMs();
-    log.info("peer became active", { "peer-id": this.#id });
-    metrics.activePeers.with(localId, this.#id).add(1);
+    log.info("peer became active", { "peer-id": this.#peerId });
+    metrics.activePeers.with(localId, this.#peerId).add(1);
   }
 
   /**
@@ -46,22 +46,22 @@ export class PeerStatus {
    */
   deactivate(source: string, action: string, reason: string): void {
     const { log, metrics, localId } = this.#deps;
-    const error = `failed to ${action} ${this.#id} on ${source} (${reason})`;
+    const error = `failed to ${action} ${this.#peerId} on ${source} (${reason})`;
     if (this.#activeSinceMs === undefined) {
-      log.debug("peer deactivated again", { "peer-id": this.#id, error });
+      log.debug("peer deactivated again", { "peer-id": this.#peerId, error });
       return;
     }
     this.#activeSinceMs = undefined;
-    const fields = { "peer-id": this.#id, error };
+    const fields = { "peer-id": this.#peerId, error };
     log.warn("peer became inactive (message send to peer failed)", fields);
-    metrics.activePeers.with(localId, this.#id).add(-1);
-    metrics.disconnectedPeers.with(localId, this.#id).add();
+    metrics.activePeers.with(localId, this.#peerId).add(-1);
+    metrics.disconnectedPeers.with(localId, this.#peerId).add();
   }
 
   /** Stops tracking a removed peer, without logging. */
   forget(): void {
     const { metrics, localId } = this.#deps;
-    if (this.#activeSinceMs !== undefined) metrics.activePeers.with(localId, this.#id).add(-1);
+    if (this.#activeSinceMs !== undefined) metrics.activePeers.with(localId, this.#peerId).add(-1);
     this.#activeSinceMs = undefined;
   }
 }

@@ -228,7 +228,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   }
 
   activeSinceMs(id: bigint): number | undefined {
-    return this.#peers.get(id)?.status.sinceMs;
+    return this.#peers.get(id)?.status.activeSinceMs;
   }
 
   close(): void {

@@ -10,7 +10,7 @@
 import type { X509Certificate } from "node:crypto";
 import { isIP, isIPv6 } from "node:net";
 import { nodeTls } from "../lazy-node.ts";
-import { commonNameIn } from "../remote-address.ts";
+import { subjectCommonName } from "../remote-address.ts";
 import type { TlsOptions } from "./options.ts";
 
 /** Maximum chain length, the same as OpenSSL's. */
@@ -44,7 +44,7 @@ export function commonNameOf(certificate: X509Certificate): string {
   // Load node:tls first. If `toLegacyObject` triggers the load, Node 20 leaves the module half
   // initialized.
   nodeTls();
-  return commonNameIn(certificate.toLegacyObject().subject);
+  return subjectCommonName(certificate.toLegacyObject().subject);
 }
 
 /**
@@ -231,12 +231,12 @@ function hasSerial(entries: Uint8Array, wanted: Uint8Array): boolean {
     if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
     let from = serial.start;
     while (from < serial.end - 1 && entries[from] === 0) from++;
-    if (serial.end - from === wanted.length && isAt(entries, from, wanted)) return true;
+    if (serial.end - from === wanted.length && matchesAt(entries, from, wanted)) return true;
   }
   return false;
 }
 
-function isAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
+function matchesAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
   for (let i = 0; i < wanted.length; i++) if (bytes[from + i] !== wanted[i]) return false;
   return true;
 }

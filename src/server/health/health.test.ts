@@ -138,7 +138,7 @@ test("failed requests stop counting after about a minute", () => {
 test("a single stall is not reported", () => {
   const cluster = new StatusCluster(1);
   cluster.world.runFor(6 * MINUTE_MS);
-  cluster.setStats({ longestStepMs: 3000 });
+  cluster.setStats({ longestStallMs: 3000 });
   cluster.world.runFor(MINUTE_MS);
   assert.equal(cluster.report(1).status, "HEALTHY");
 });

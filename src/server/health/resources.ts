@@ -13,7 +13,7 @@ export interface ProcessStats {
   /** CPU time since startup. */
   readonly cpuMs: number;
   /** The longest event-loop stall in the last few minutes. */
-  readonly longestStepMs: number;
+  readonly longestStallMs: number;
   readonly rssBytes: number;
   readonly connections: number;
   readonly maxConnections: number;

@@ -4,8 +4,8 @@
 // number, so the counter carries into the timestamp bits. The upper 16 bits never change.
 
 const MILLISECOND_BITS = 40;
-const COUNTER_SIZE = 256;
-const LOW_SIZE = 2 ** 48;
+const COUNTER_RANGE = 256;
+const LOW_RANGE = 2 ** 48;
 
 export class RequestIds {
   /** The upper 16 bits of the ID. */
@@ -14,12 +14,12 @@ export class RequestIds {
 
   constructor(memberId: bigint, wallMs: number) {
     this.high = Number(memberId & 0xffffn);
-    this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_SIZE;
+    this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_RANGE;
   }
 
   /** Returns the lower 48 bits of the next ID. */
   nextLow(): number {
-    this.#low = (this.#low + 1) % LOW_SIZE;
+    this.#low = (this.#low + 1) % LOW_RANGE;
     return this.#low;
   }
 

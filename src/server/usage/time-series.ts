@@ -78,21 +78,21 @@ export class SampleRing {
   readonly stepMs: number;
   /** When the newest values were read. */
   lastMs: number = Number.NaN;
-  readonly #length: number;
+  readonly #capacity: number;
   /** Row-major: the values of one sample are adjacent. */
   readonly #values: Float64Array;
   /** When each sample was read. NaN for a missed or stale sample. */
   readonly #timesMs: Float64Array;
   /** The previous reading of each series, from which increases are computed. */
   readonly #previousReadings = new Float64Array(SERIES.length);
-  readonly #countsBefore = new Map<Percentile, Float64Array>();
-  #count = 0;
+  readonly #previousBucketCounts = new Map<Percentile, Float64Array>();
+  #appendedCount = 0;
 
   constructor(stepMs: number, windowMs: number) {
     this.stepMs = stepMs;
-    this.#length = windowMs / stepMs;
-    this.#values = new Float64Array(this.#length * SERIES.length);
-    this.#timesMs = new Float64Array(this.#length);
+    this.#capacity = windowMs / stepMs;
+    this.#values = new Float64Array(this.#capacity * SERIES.length);
+    this.#timesMs = new Float64Array(this.#capacity);
   }
 
   /**
@@ -103,10 +103,10 @@ export class SampleRing {
     const elapsedMs = sample.atMs - this.lastMs;
     if (elapsedMs < this.stepMs - TIMER_SLACK_MS) return;
     const isFirst = Number.isNaN(elapsedMs);
-    const missed = isFirst ? 0 : Math.min(this.#length, Math.round(elapsedMs / this.stepMs) - 1);
-    for (let i = 0; i < missed; i++) this.#next(Number.NaN).fill(UNKNOWN);
+    const missed = isFirst ? 0 : Math.min(this.#capacity, Math.round(elapsedMs / this.stepMs) - 1);
+    for (let i = 0; i < missed; i++) this.#appendRow(Number.NaN).fill(UNKNOWN);
     this.lastMs = sample.atMs;
-    const values = this.#next(sample.isStale ? Number.NaN : sample.atMs);
+    const values = this.#appendRow(sample.isStale ? Number.NaN : sample.atMs);
     const percentiles = {
       put_p99_us: this.#percentile("put_p99_us", sample),
       wal_fsync_p99_us: this.#percentile("wal_fsync_p99_us", sample),
@@ -129,35 +129,35 @@ export class SampleRing {
    * unknown value is -1.
    */
   values(name: SeriesName, maxCount?: number): number[] {
-    return this.#last(
+    return this.#newestValues(
       SERIES.findIndex(([seriesName]) => seriesName === name),
       maxCount,
     );
   }
 
   series(): Series[] {
-    return SERIES.map(([name, unit], at) => ({ name, unit, values: this.#last(at) }));
+    return SERIES.map(([name, unit], at) => ({ name, unit, values: this.#newestValues(at) }));
   }
 
   /** Returns the sampled revisions that are neither missed nor stale, oldest first. */
   revisions(): RevisionSample[] {
     const values = this.values("revision");
-    const first = this.#count - values.length;
+    const first = this.#appendedCount - values.length;
     return values
-      .map((revision, i) => ({ revision, atMs: this.#timesMs[(first + i) % this.#length]! }))
+      .map((revision, i) => ({ revision, atMs: this.#timesMs[(first + i) % this.#capacity]! }))
       .filter(({ atMs }) => !Number.isNaN(atMs));
   }
 
-  #next(atMs: number): Float64Array {
-    this.#timesMs[this.#count % this.#length] = atMs;
-    const start = (this.#count++ % this.#length) * SERIES.length;
+  #appendRow(atMs: number): Float64Array {
+    this.#timesMs[this.#appendedCount % this.#capacity] = atMs;
+    const start = (this.#appendedCount++ % this.#capacity) * SERIES.length;
     return this.#values.subarray(start, start + SERIES.length);
   }
 
-  #last(column: number, maxCount: number = this.#length): number[] {
+  #newestValues(column: number, maxCount: number = this.#capacity): number[] {
     const values: number[] = [];
-    for (let at = Math.max(0, this.#count - maxCount); at < this.#count; at++) {
-      values.push(Math.round(this.#values[(at % this.#length) * SERIES.length + column]!));
+    for (let at = Math.max(0, this.#appendedCount - maxCount); at < this.#appendedCount; at++) {
+      values.push(Math.round(this.#values[(at % this.#capacity) * SERIES.length + column]!));
     }
     return values;
   }
@@ -169,9 +169,9 @@ export class SampleRing {
     const counts = new Float64Array(bounds.length + 1);
     for (const histogram of histograms)
       histogram.counts.forEach((count, at) => void (counts[at]! += count));
-    const before = this.#countsBefore.get(name);
+    const before = this.#previousBucketCounts.get(name);
     const added = counts.map((count, at) => count - (before?.[at] ?? 0));
-    this.#countsBefore.set(name, counts);
+    this.#previousBucketCounts.set(name, counts);
     const seconds = quantile(PERCENTILE, bounds, added);
     return seconds === undefined ? UNKNOWN : 1e6 * seconds;
   }

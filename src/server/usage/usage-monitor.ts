@@ -39,7 +39,7 @@ interface ProcessSample {
   readonly rssBytes: number;
   readonly cpuMs: number;
   readonly connections: number;
-  readonly longestStepMs: number;
+  readonly longestStallMs: number;
   readonly requests: RequestTotals;
   readonly peerRoundTripSeconds?: readonly Histogram[];
   readonly disks: readonly { readonly usedBytes: number }[];
@@ -61,7 +61,7 @@ export class UsageMonitor {
   readonly activity: ClientActivity;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
-  readonly #createsBefore = new Float64Array(MAX_PREFIX_NODES);
+  readonly #previousCreates = new Float64Array(MAX_PREFIX_NODES);
   readonly #growthMinutes = new Uint16Array(MAX_PREFIX_NODES);
   #lastGrowthCheckMs = Number.NEGATIVE_INFINITY;
   #cachedScan: { readonly result: TopKeysScan; readonly atMs: number } | undefined;
@@ -122,7 +122,9 @@ export class UsageMonitor {
     clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
       if (this.#isStopped) return;
       this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
-      const responses = Job.of(this.#scanWaiters.splice(0).map((task) => () => void task(scan)));
+      const responses = Job.of(
+        this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
+      );
       clock.jobs.internal.run(
         responses,
         { operation: "key usage responses", peer: null },
@@ -139,7 +141,7 @@ export class UsageMonitor {
     const { state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
-    const { rssBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = stats ?? {};
+    const { rssBytes = -1, cpuMs = -1, connections = -1, longestStallMs = 0 } = stats ?? {};
     const requests = stats?.requests ?? NO_REQUESTS;
     const writes = [...metrics.requestSeconds.family.children()].filter(
       ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
@@ -162,7 +164,7 @@ export class UsageMonitor {
       // Cumulative CPU time. `SampleRing` converts its increase to a percentage of elapsed time.
       cpu_percent: cpuMs,
       disk_used_bytes: stats?.disks[0]?.usedBytes ?? -1,
-      longest_stall_us: 1000 * longestStepMs,
+      longest_stall_us: 1000 * longestStallMs,
       leader_changes: metrics.leaderChangesSeen.value,
       requests: requests.reads + requests.writes,
       failed_requests: requests.failedReads + requests.failedWrites,
@@ -184,9 +186,9 @@ export class UsageMonitor {
     const { counters, idEnd } = this.#deps.state.mvcc.space.tree;
     for (let node = 0; node < idEnd; node++) {
       const creates = counters[node * COLUMNS + Column.Creates]!;
-      const grew = creates > this.#createsBefore[node]!;
+      const grew = creates > this.#previousCreates[node]!;
       this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;
-      this.#createsBefore[node] = creates;
+      this.#previousCreates[node] = creates;
     }
   }
 }

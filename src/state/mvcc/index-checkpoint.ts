@@ -197,20 +197,20 @@ export class IndexCheckpointWriter {
     const slots = this.#slots;
     const first = this.#next;
     // The key in `slots[i]` gets slot `slotOffset + i` in the checkpoint.
-    const to = this.#keyCount - first;
+    const slotOffset = this.#keyCount - first;
     const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
     while (end < last && this.#nextHistoryNode === 0) {
       this.#nextHistoryNode = index.history.copyRow(
         slots[end]!,
         this.#history,
-        to + end,
+        slotOffset + end,
         STEP_NODES,
       );
       end++;
     }
-    for (let i = first; i < end; i++) index.copyKey(slots[i]!, this.#arena, to + i);
-    const at = (to + first) % SECTION_KEYS;
+    for (let i = first; i < end; i++) index.copyKey(slots[i]!, this.#arena, slotOffset + i);
+    const at = (slotOffset + first) % SECTION_KEYS;
     for (let i = first; i < end; i++) {
       const checksum = checksums.at(slots[i]!);
       const sizeBytes = space.sizeOf(slots[i]!);
@@ -224,10 +224,10 @@ export class IndexCheckpointWriter {
     }
     for (let i = first; i < end && this.#leases.isAnyAttached; i++) {
       const lease = this.#leases.leaseOf(slots[i]!);
-      if (lease !== undefined) this.#leased.push([to + i, lease.id]);
+      if (lease !== undefined) this.#leased.push([slotOffset + i, lease.id]);
     }
     this.#next = end;
-    this.#keyCount = to + end;
+    this.#keyCount = slotOffset + end;
     if (this.#keyCount % SECTION_KEYS === 0) this.#endSection(SECTION_KEYS);
   }
 
@@ -245,10 +245,10 @@ export class IndexCheckpointWriter {
     this.#history.dropRows(first);
     this.#arena.dropBlock(first);
     this.#leased = [];
-    this.#takeNodes(/* isComplete */ false);
+    this.#emitNodeSections(/* isComplete */ false);
   }
 
-  #takeNodes(isComplete: boolean): void {
+  #emitNodeSections(isComplete: boolean): void {
     for (const nodes of this.#history.takeNodes(isComplete)) {
       this.#sections.push(encodeSection([Kind.Nodes], [nodes]));
     }
@@ -257,7 +257,7 @@ export class IndexCheckpointWriter {
   #finish(): void {
     const count = this.#keyCount % SECTION_KEYS;
     if (count > 0) this.#endSection(count);
-    this.#takeNodes(/* isComplete */ true);
+    this.#emitNodeSections(/* isComplete */ true);
     const tail: Tail = {
       keyCount: this.#keyCount,
       nodeCount: this.#history.nodeCount,
@@ -282,9 +282,9 @@ interface Columns {
  * Concatenates a header and arrays. The caller must order the arrays by descending element size, so
  * that each array is aligned.
  */
-function encodeSection(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
+function encodeSection(header: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
   const words = new Uint32Array(HEADER_WORDS);
-  words.set(head);
+  words.set(header);
   const all = [words, ...arrays];
   const bytes = new Uint8Array(all.reduce((sum, { byteLength }) => sum + byteLength, 0));
   let at = 0;
@@ -307,9 +307,9 @@ function keysSection(rows: Float64Array, keyBlock: KeyArenaBlock, columns: Colum
   const longKeyBytes = latin1Bytes(
     long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""),
   );
-  const head = [Kind.Keys, lengths.length, leased.length, longKeyBytes.length];
+  const header = [Kind.Keys, lengths.length, leased.length, longKeyBytes.length];
   const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, nodes];
-  return encodeSection(head, [...arrays, longKeyBytes, bytes]);
+  return encodeSection(header, [...arrays, longKeyBytes, bytes]);
 }
 
 /** Reads a section's arrays in sequence, without copying them. */
@@ -321,16 +321,16 @@ class SectionReader {
     this.#section = section;
   }
 
-  take<T>(
-    Kind: { new (buffer: ArrayBufferLike, offset: number, length: number): T } & {
+  readArray<T>(
+    ArrayType: { new (buffer: ArrayBufferLike, offset: number, length: number): T } & {
       readonly BYTES_PER_ELEMENT: number;
     },
-    length: number = (this.#section.length - this.#at) / Kind.BYTES_PER_ELEMENT,
+    length: number = (this.#section.length - this.#at) / ArrayType.BYTES_PER_ELEMENT,
   ): T {
     const at = this.#at;
-    this.#at += length * Kind.BYTES_PER_ELEMENT;
+    this.#at += length * ArrayType.BYTES_PER_ELEMENT;
     if (this.#at > this.#section.length) throw new IndexCheckpointError("a section is truncated");
-    return new Kind(this.#section.buffer, this.#section.byteOffset + at, length);
+    return new ArrayType(this.#section.buffer, this.#section.byteOffset + at, length);
   }
 }
 
@@ -368,7 +368,7 @@ export class IndexCheckpointLoader {
         throw new IndexCheckpointError("unsupported format version");
       index.reserve(this.#head.keyCount, this.#head.isComplete);
     } else if (kind === Kind.Keys) this.#addKeys(reader, count!, leaseCount!, longBytes!, attach);
-    else if (kind === Kind.Nodes) index.history.loadNodes(reader.take(Float64Array));
+    else if (kind === Kind.Nodes) index.history.loadNodes(reader.readArray(Float64Array));
     else {
       const tail = JSON.parse(textOf(reader)) as Tail;
       const { keyCount, nodeCount, tree, live, totals } = tail;
@@ -389,16 +389,16 @@ export class IndexCheckpointLoader {
     attach: (slot: number, lease: bigint) => void,
   ): void {
     const { index, space, checksums } = this.#mvcc;
-    const rows = reader.take(Float64Array, ROW_DOUBLES * count);
-    const leases = reader.take(BigUint64Array, leaseCount);
-    checksums.load(reader.take(Int32Array, count));
-    const sizes = reader.take(Uint32Array, count);
-    const starts = reader.take(Uint32Array, count);
-    const leasedSlots = reader.take(Uint32Array, leaseCount);
-    const lengths = reader.take(Uint16Array, count);
-    space.load(sizes, reader.take(Uint16Array, count));
-    const long = longKeys(reader.take(Uint8Array, longBytes));
-    index.load(rows, { bytes: reader.take(Uint8Array), starts, lengths, long });
+    const rows = reader.readArray(Float64Array, ROW_DOUBLES * count);
+    const leases = reader.readArray(BigUint64Array, leaseCount);
+    checksums.load(reader.readArray(Int32Array, count));
+    const sizes = reader.readArray(Uint32Array, count);
+    const starts = reader.readArray(Uint32Array, count);
+    const leasedSlots = reader.readArray(Uint32Array, leaseCount);
+    const lengths = reader.readArray(Uint16Array, count);
+    space.load(sizes, reader.readArray(Uint16Array, count));
+    const long = decodeLongKeys(reader.readArray(Uint8Array, longBytes));
+    index.load(rows, { bytes: reader.readArray(Uint8Array), starts, lengths, long });
     for (let i = 0; i < leaseCount; i++) attach(leasedSlots[i]!, leases[i]!);
   }
 }
@@ -413,11 +413,11 @@ class SectionHeader {
 }
 
 function textOf(reader: SectionReader): string {
-  return Buffer.from(reader.take(Uint8Array)).toString();
+  return Buffer.from(reader.readArray(Uint8Array)).toString();
 }
 
 /** Decodes the keys that are too long for the key arena. Each is stored as `slot:length:key`. */
-function longKeys(bytes: Uint8Array): [number, string][] {
+function decodeLongKeys(bytes: Uint8Array): [number, string][] {
   const text = latin1(bytes);
   const long: [number, string][] = [];
   for (let at = 0; at < text.length; ) {

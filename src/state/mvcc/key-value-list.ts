@@ -29,7 +29,7 @@ export class KeyValueList implements KeyValueColumns {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
     this.chunks ??= new KeyValueChunks(tag);
     this.#isEncoding = !this.chunks.encodeNext(this);
-    if (!this.#isEncoding) this.#drop();
+    if (!this.#isEncoding) this.#clearEntries();
     return !this.#isEncoding;
   }
 
@@ -48,28 +48,28 @@ export class KeyValueList implements KeyValueColumns {
     this.ends[at] = end;
   }
 
-  /** Moves all entries of `others` to the end of this list. */
-  takeFrom(others: KeyValueList): void {
+  /** Moves all entries of `source` to the end of this list. */
+  takeFrom(source: KeyValueList): void {
     if (this.count === 0) {
-      [this.buffers, others.buffers] = [others.buffers, this.buffers];
-      [this.starts, others.starts] = [others.starts, this.starts];
-      [this.ends, others.ends] = [others.ends, this.ends];
-      [this.count, others.count] = [others.count, 0];
+      [this.buffers, source.buffers] = [source.buffers, this.buffers];
+      [this.starts, source.starts] = [source.starts, this.starts];
+      [this.ends, source.ends] = [source.ends, this.ends];
+      [this.count, source.count] = [source.count, 0];
       return;
     }
-    for (let at = 0; at < others.count; at++) {
-      this.push(others.buffers[at]!, others.starts[at]!, others.ends[at]!);
+    for (let at = 0; at < source.count; at++) {
+      this.push(source.buffers[at]!, source.starts[at]!, source.ends[at]!);
     }
-    others.clear();
+    source.clear();
   }
 
   /** Empties the list. Short arrays are not truncated, because refilling them would allocate. */
   clear(): void {
     this.chunks = null;
-    this.#drop();
+    this.#clearEntries();
   }
 
-  #drop(): void {
+  #clearEntries(): void {
     if (this.count > MAX_STALE_REFS) this.buffers.length = 0;
     this.count = 0;
   }

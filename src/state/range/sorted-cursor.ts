@@ -34,7 +34,7 @@ export class SortedCursor extends KeyScan {
   #sorter: IncrementalSort | TopKSelect | null = null;
   /** The next key to load in the phases "values" and "output". */
   #next = 0;
-  #count = 0;
+  #resultCount = 0;
 
   constructor(
     mvcc: Mvcc,
@@ -58,7 +58,7 @@ export class SortedCursor extends KeyScan {
     let remainingBudget = budget;
     while (remainingBudget > 0) {
       if (this.#phase !== "output") remainingBudget = this.#prepare(remainingBudget);
-      else if (this.#next < this.#count || !this.#loader.isEmpty)
+      else if (this.#next < this.#resultCount || !this.#loader.isEmpty)
         remainingBudget = this.#output(remainingBudget);
       else {
         this.close();
@@ -125,12 +125,12 @@ export class SortedCursor extends KeyScan {
   #sort(): void {
     const { limit, sortTarget } = this.view;
     const { count } = this.#selection;
-    this.#count = limit > 0 ? Math.min(limit, count) : count;
+    this.#resultCount = limit > 0 ? Math.min(limit, count) : count;
     if (sortTarget !== SortTarget.KEY) {
       this.#sorter ??= this.#newSorter();
       if (!this.#sorter.step()) return;
     }
-    this.result.more = this.#count < count;
+    this.result.more = this.#resultCount < count;
     this.#phase = "output";
   }
 
@@ -145,8 +145,8 @@ export class SortedCursor extends KeyScan {
     // The sort is stable, so ties stay in key order in both directions.
     const isDescending = this.view.sortOrder === SortOrder.DESCEND;
     const compare: Compare = isDescending ? (a, b) => ascending(b, a) : ascending;
-    const usesTopK = this.#count <= MAX_TOP_K && this.#count < selection.count;
-    if (usesTopK) return new TopKSelect(selection.count, this.#count, compare, budget);
+    const usesTopK = this.#resultCount <= MAX_TOP_K && this.#resultCount < selection.count;
+    if (usesTopK) return new TopKSelect(selection.count, this.#resultCount, compare, budget);
     return new IncrementalSort(selection.count, compare, budget);
   }
 
@@ -162,7 +162,7 @@ export class SortedCursor extends KeyScan {
     if (this.#values !== null) return budget - this.#outputValue();
     if (this.view.keysOnly) return budget - this.#outputKey();
     if (this.#loader.isEmpty) {
-      const end = Math.min(this.#count, this.#next + CHUNK_KEYS);
+      const end = Math.min(this.#resultCount, this.#next + CHUNK_KEYS);
       while (this.#next < end) this.#addToLoader(this.#positionOf(this.#next++));
     }
     const remainingBudget = this.#loader.step(budget);

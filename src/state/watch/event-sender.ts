@@ -128,16 +128,16 @@ export class EventSender {
   sendChunks(watcher: Watcher, { chunks, count }: EventChunks, revision: number): void {
     this.eventsSent += count;
     const term = this.#term();
-    const fixed = this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_BYTES;
+    const overheadBytes = this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_BYTES;
     const limit = watcher.wantsFragments ? this.#limits.fragmentBytes : Number.POSITIVE_INFINITY;
     let from = 0;
     while (from < chunks.length) {
       let to = from + 1;
       let size = chunks[from]!.length;
-      while (to < chunks.length && fixed + size + chunks[to]!.length < limit) {
+      while (to < chunks.length && overheadBytes + size + chunks[to]!.length < limit) {
         size += chunks[to++]!.length;
       }
-      const head = new Uint8Array(fixed);
+      const head = new Uint8Array(overheadBytes);
       const isLast = to === chunks.length;
       const headEnd = this.#writeHead(head, 0, watcher.id, revision, term, !isLast);
       sendChunks(watcher.stream.sink, [head.subarray(0, headEnd), ...chunks.slice(from, to)]);
@@ -156,14 +156,14 @@ export class EventSender {
   #sendFragments(watcher: Watcher, idSize: number): number {
     const { sink } = watcher.stream;
     const { fragmentBytes } = this.#limits;
-    const fixed = this.#headerSize + idSize + FRAGMENT_BYTES;
+    const overheadBytes = this.#headerSize + idSize + FRAGMENT_BYTES;
     let cost = 0;
     let from = this.#from;
     while (from < this.#to) {
       let to = from + 1;
-      let size = fixed + this.#sizeOf(from);
-      while (to < this.#to && size + this.#sizeOf(to) < fragmentBytes) {
-        size += this.#sizeOf(to++);
+      let size = overheadBytes + this.#eventSize(from);
+      while (to < this.#to && size + this.#eventSize(to) < fragmentBytes) {
+        size += this.#eventSize(to++);
       }
       const isLast = to === this.#to;
       const at = sink.reserve(isLast ? size - FRAGMENT_BYTES : size);
@@ -176,7 +176,7 @@ export class EventSender {
     return cost;
   }
 
-  #sizeOf(index: number): number {
+  #eventSize(index: number): number {
     const eventIndex = this.#eventIndexes[index]!;
     return this.#column!.ends[eventIndex]! - this.#column!.starts[eventIndex]!;
   }
@@ -288,7 +288,7 @@ export class EventBatch {
   /** The total size of the records. */
   sizeBytes = 0;
   readonly revisions: number[] = [];
-  readonly plain: EncodedColumn = new EncodedColumn();
+  readonly withoutPrevious: EncodedColumn = new EncodedColumn();
   readonly withPrevious: EncodedColumn = new EncodedColumn();
   readonly #defaultArena = new Uint8Array(ARENA_BYTES);
   arena: Uint8Array = this.#defaultArena;
@@ -301,7 +301,7 @@ export class EventBatch {
   /** Each event's previous record: null if there is none, undefined if not looked up yet. */
   readonly #previous: (RecordView | null | undefined)[] = [];
   readonly #view = new KeyValueView();
-  #used = 0;
+  #arenaUsedBytes = 0;
 
   constructor(mvcc: Mvcc) {
     this.#mvcc = mvcc;
@@ -326,7 +326,7 @@ export class EventBatch {
     this.#ends[at] = end;
     this.#tombstones[at] = tombstone;
     this.#previous[at] = previousCache?.find(key, revision);
-    this.plain.starts[at] = -1;
+    this.withoutPrevious.starts[at] = -1;
     this.withPrevious.starts[at] = -1;
     return at;
   }
@@ -339,29 +339,29 @@ export class EventBatch {
     }
     this.count = 0;
     this.sizeBytes = 0;
-    this.#used = 0;
+    this.#arenaUsedBytes = 0;
     if (this.arena !== this.#defaultArena) largerArenas.release(this.arena);
     this.arena = this.#defaultArena;
   }
 
   /** Returns a copy of the bytes encoded so far. */
   copyArena(): Uint8Array {
-    return this.arena.slice(0, this.#used);
+    return this.arena.slice(0, this.#arenaUsedBytes);
   }
 
   /** Encodes the event if necessary and returns its size. */
   encode(at: number, withPrevious: boolean): number {
-    const { starts, ends } = withPrevious ? this.withPrevious : this.plain;
+    const { starts, ends } = withPrevious ? this.withPrevious : this.withoutPrevious;
     if (starts[at]! < 0) {
       const previous = withPrevious ? this.#previousOf(at) : null;
       if (withPrevious && previous === null) {
         // Without a previous record, both encodings are the same, so they share their bytes.
         this.encode(at, /* withPrevious */ false);
-        starts[at] = this.plain.starts[at]!;
-        ends[at] = this.plain.ends[at]!;
+        starts[at] = this.withoutPrevious.starts[at]!;
+        ends[at] = this.withoutPrevious.ends[at]!;
       } else {
-        starts[at] = this.#used;
-        ends[at] = this.#used = this.#write(at, previous);
+        starts[at] = this.#arenaUsedBytes;
+        ends[at] = this.#arenaUsedBytes = this.#write(at, previous);
       }
     }
     return ends[at]! - starts[at]!;
@@ -377,7 +377,7 @@ export class EventBatch {
     if (previous !== null) size += 1 + sizeDelimited(previous.end - previous.start);
     this.#ensureArenaSpace(1 + sizeDelimited(size));
     const target = this.arena;
-    let offset = this.#used;
+    let offset = this.#arenaUsedBytes;
     target[offset++] = EVENTS_TAG;
     offset = writeUint32(target, offset, size);
     if (tombstone) {
@@ -398,9 +398,9 @@ export class EventBatch {
   }
 
   #ensureArenaSpace(sizeBytes: number): void {
-    const needed = this.#used + sizeBytes;
+    const needed = this.#arenaUsedBytes + sizeBytes;
     if (needed <= this.arena.length) return;
-    this.arena = largerArenas.grow(this.arena, this.#used, needed);
+    this.arena = largerArenas.grow(this.arena, this.#arenaUsedBytes, needed);
   }
 
   /**

@@ -153,7 +153,7 @@ export class FanOut {
     this.#pendingGroups = [];
     const bytes = batch.copyArena();
     for (const group of dirty) {
-      const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.plain;
+      const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
       let start = starts[group.pending[0]!]!;
       let end = start;
       let count = 0;
@@ -187,7 +187,7 @@ export class FanOut {
     const { members, pending, pendingCount, wantsPrevious } = group;
     const batch = this.#batch;
     const { revisions } = batch;
-    const column = wantsPrevious ? batch.withPrevious : batch.plain;
+    const column = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
     let remaining = budget;
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;

@@ -22,7 +22,7 @@ export class WatcherGroup {
   readonly to: string | undefined;
   readonly flags: number;
   /** The group's watchers do not receive events before this revision. */
-  readonly since: number;
+  readonly startRevision: number;
   members: Watcher[] = noMembers;
   next: WatcherGroup | null = null;
   /**
@@ -37,11 +37,11 @@ export class WatcherGroup {
   pending: number[] = nothingPending;
   pendingCount = 0;
 
-  constructor(watcher: Watcher, since: number) {
+  constructor(watcher: Watcher, startRevision: number) {
     this.from = watcher.from;
     this.to = watcher.to;
     this.flags = watcher.flags & EVENT_FLAGS;
-    this.since = since;
+    this.startRevision = startRevision;
   }
 
   get isSingleKey(): boolean {
@@ -54,7 +54,7 @@ export class WatcherGroup {
 
   wants(revision: number, tombstone: boolean): boolean {
     const unwanted = tombstone ? WatchFlag.NoDelete : WatchFlag.NoPut;
-    return (this.flags & unwanted) === 0 && revision >= this.since;
+    return (this.flags & unwanted) === 0 && revision >= this.startRevision;
   }
 
   /** Adds a watcher and returns its position in `members`. */
@@ -82,10 +82,10 @@ export class WatcherIndex {
   readonly #exact = new Map<string, WatcherGroup>();
   readonly #ranges = new IntervalTree<WatcherGroup>();
 
-  /** Adds a watcher that receives no events before `since`. */
-  add(watcher: Watcher, since: number): void {
+  /** Adds a watcher that receives no events before `startRevision`. */
+  add(watcher: Watcher, startRevision: number): void {
     assert(watcher.group === null, "watcher added to a second index");
-    const group = this.#groupFor(watcher, since);
+    const group = this.#groupFor(watcher, startRevision);
     watcher.group = group;
     watcher.from = group.from;
     watcher.to = group.to;
@@ -114,7 +114,7 @@ export class WatcherIndex {
     watcher.group = null;
     watcher.indexInGroup = -1;
     this.count--;
-    if (members.length === 0) this.#drop(group);
+    if (members.length === 0) this.#removeGroup(group);
   }
 
   /** Appends the groups whose range contains the key. */
@@ -127,15 +127,15 @@ export class WatcherIndex {
     }
   }
 
-  #groupFor(watcher: Watcher, since: number): WatcherGroup {
+  #groupFor(watcher: Watcher, startRevision: number): WatcherGroup {
     const { from, to } = watcher;
     const flags = watcher.flags & EVENT_FLAGS;
     const isSingleKey = to === from;
     const first = isSingleKey ? this.#exact.get(from) : this.#ranges.get(from, to);
     for (let group = first ?? null; group !== null; group = group.next) {
-      if (group.flags === flags && group.since === since) return group;
+      if (group.flags === flags && group.startRevision === startRevision) return group;
     }
-    const group = new WatcherGroup(watcher, since);
+    const group = new WatcherGroup(watcher, startRevision);
     if (first !== undefined) {
       group.next = first.next;
       first.next = group;
@@ -147,7 +147,7 @@ export class WatcherIndex {
     return group;
   }
 
-  #drop(group: WatcherGroup): void {
+  #removeGroup(group: WatcherGroup): void {
     const { from, to, isSingleKey } = group;
     const first = isSingleKey ? this.#exact.get(from) : this.#ranges.get(from, to);
     assert(first !== undefined, "watcher group is missing from its index");

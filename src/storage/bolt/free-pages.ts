@@ -31,8 +31,8 @@ export class FreePages {
    * root is node 1, the children of n are 2n and 2n + 1, and the leaves correspond to `#words`.
    */
   #longest = new Uint32Array(2 * MIN_WORDS);
-  #left = new Uint32Array(2 * MIN_WORDS);
-  #right = new Uint32Array(2 * MIN_WORDS);
+  #leftRun = new Uint32Array(2 * MIN_WORDS);
+  #rightRun = new Uint32Array(2 * MIN_WORDS);
 
   /** Returns the first page of the lowest run of `count` free pages, or 0 if there is none. */
   lowest(count: number): number {
@@ -46,8 +46,9 @@ export class FreePages {
       pages /= 2;
       node *= 2;
       if (longest[node]! >= count) continue;
-      const before = this.#right[node]!;
-      if (before + this.#left[node + 1]! >= count) return first + pages - before;
+      const runBeforeMiddle = this.#rightRun[node]!;
+      if (runBeforeMiddle + this.#leftRun[node + 1]! >= count)
+        return first + pages - runBeforeMiddle;
       node++;
       first += pages;
     }
@@ -82,8 +83,8 @@ export class FreePages {
 
   /** Marks pages as free. They must not be free already. */
   add(spans: readonly Span[]): void {
-    const last = spans.reduce((end, { start, count }) => Math.max(end, start + count), 0);
-    if (last > this.#words.length * WORD_PAGES) this.#grow(last);
+    const endPage = spans.reduce((end, { start, count }) => Math.max(end, start + count), 0);
+    if (endPage > this.#words.length * WORD_PAGES) this.#grow(endPage);
     // For many spans, one pass over the whole tree is faster than updating one path per span.
     const isBulk = spans.length > this.#words.length / 8;
     for (const { start, count } of spans) {
@@ -106,10 +107,10 @@ export class FreePages {
     let start = end;
     while (start > 0) {
       const word = this.#words[(start - 1) >>> 5] ?? 0;
-      const unread = (WORD_PAGES - (start & 31)) & 31;
-      const run = Math.clz32(~(word << unread));
+      const shift = (WORD_PAGES - (start & 31)) & 31;
+      const run = Math.clz32(~(word << shift));
       start -= run;
-      if (run < WORD_PAGES - unread) break;
+      if (run < WORD_PAGES - shift) break;
     }
     return start;
   }
@@ -180,8 +181,8 @@ export class FreePages {
     let last = words.length + ((to - 1) >>> 5);
     for (let node = first; node <= last; node++) {
       const word = words[node - words.length]!;
-      this.#left[node] = trailingZeros(~word);
-      this.#right[node] = Math.clz32(~word);
+      this.#leftRun[node] = trailingZeros(~word);
+      this.#rightRun[node] = Math.clz32(~word);
       let longest = 0;
       for (let rest = word; rest !== 0; rest &= rest << 1) longest++;
       this.#longest[node] = longest;
@@ -202,7 +203,7 @@ export class FreePages {
    * changed.
    */
   #combine(node: number, pages: number): boolean {
-    const [longest, left, right] = [this.#longest, this.#left, this.#right];
+    const [longest, left, right] = [this.#longest, this.#leftRun, this.#rightRun];
     const a = 2 * node;
     const b = a + 1;
     const newLeft = left[a] === pages ? pages + left[b]! : left[a]!;
@@ -224,8 +225,8 @@ export class FreePages {
     words.set(this.#words);
     this.#words = words;
     this.#longest = new Uint32Array(2 * wordCount);
-    this.#left = new Uint32Array(2 * wordCount);
-    this.#right = new Uint32Array(2 * wordCount);
+    this.#leftRun = new Uint32Array(2 * wordCount);
+    this.#rightRun = new Uint32Array(2 * wordCount);
     this.#updateTree(0, wordCount * WORD_PAGES);
   }
 }

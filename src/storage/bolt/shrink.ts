@@ -29,8 +29,8 @@ const MIN_RECLAIM_PAGES = 16;
 const MIN_RECLAIM_RATIO = 1 / 32;
 
 interface Sweep extends Relocation {
-  readonly names: readonly string[];
-  bucket: number;
+  readonly bucketNames: readonly string[];
+  bucketIndex: number;
   /** The key to resume at in this bucket, or null to start from the beginning. */
   key: Uint8Array | null;
   /** The page ID just past the last used page when the sweep started. */
@@ -64,15 +64,19 @@ export class Shrinker {
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
     while (!tx.spillLeaves(STEP_WORK)) yield 0;
-    if (this.#sweep === undefined || this.#sweep.bucket === this.#sweep.names.length) {
+    if (this.#sweep === undefined || this.#sweep.bucketIndex === this.#sweep.bucketNames.length) {
       this.#sweep = this.#nextSweep(tx);
     }
     const sweep = this.#sweep;
     const workEnd = tx.work + maxWork;
-    while (sweep !== undefined && sweep.bucket < sweep.names.length && tx.work < workEnd) {
-      const tree = tx.bucket(sweep.names[sweep.bucket]!);
+    while (
+      sweep !== undefined &&
+      sweep.bucketIndex < sweep.bucketNames.length &&
+      tx.work < workEnd
+    ) {
+      const tree = tx.bucket(sweep.bucketNames[sweep.bucketIndex]!);
       sweep.key = tree.relocate(sweep, sweep.key, STEP_WORK);
-      if (sweep.key === null) sweep.bucket++;
+      if (sweep.key === null) sweep.bucketIndex++;
       yield 0;
     }
   }
@@ -86,7 +90,7 @@ export class Shrinker {
 
   #nextSweep(tx: Tx): Sweep | undefined {
     const { freelist } = this.#db;
-    const last = this.#sweep;
+    const lastSweep = this.#sweep;
     freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
@@ -99,20 +103,28 @@ export class Shrinker {
     }
     let region: Span | null = null;
     // Evaluate the last sweep, unless it was an evacuation (only those have a finite `to`).
-    if (last !== undefined && last.to === Infinity) {
-      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
+    if (lastSweep !== undefined && lastSweep.to === Infinity) {
+      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * lastSweep.pageCount;
       const hasFewerStuckPages =
-        last.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
-      if (!hasShrunk && hasFewerStuckPages) region = this.#reserveRegion(last, targetPageCount);
+        lastSweep.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#previousStuckPages;
+      if (!hasShrunk && hasFewerStuckPages)
+        region = this.#reserveRegion(lastSweep, targetPageCount);
       if (!hasShrunk && region === null) {
         this.stop();
         return undefined;
       }
-      this.#previousStuckPages = hasShrunk ? Infinity : last.stuckPages;
+      this.#previousStuckPages = hasShrunk ? Infinity : lastSweep.stuckPages;
     }
     freelist.contiguousBelow = targetPageCount;
-    const names = this.#db.view.bucketNames();
-    const start = { names, bucket: 0, key: null, stuckPages: 0, largestStuck: 0, pageCount };
+    const bucketNames = this.#db.view.bucketNames();
+    const start = {
+      bucketNames,
+      bucketIndex: 0,
+      key: null,
+      stuckPages: 0,
+      largestStuckPages: 0,
+      pageCount,
+    };
     // A sweep moves the nodes in pages [from, to). A normal sweep moves them only toward the start
     // of the file. An evacuation may move them to any free run.
     if (region === null) return { ...start, from: targetPageCount, to: Infinity, below: 0 };
@@ -123,12 +135,12 @@ export class Shrinker {
    * Reserves a region to evacuate for the large nodes that found no free run. Returns null if no
    * node is stuck or no region is large enough.
    */
-  #reserveRegion({ stuckPages, largestStuck }: Sweep, limit: number): Span | null {
+  #reserveRegion({ stuckPages, largestStuckPages }: Sweep, limit: number): Span | null {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
     // The used pages in the region must fit into free pages elsewhere.
     const maxCount = Math.floor((1 - RESERVE_RATIO) * freelist.freePageCount) - RESERVE_PAGES;
     const count = Math.min(stuckPages, maxCount);
-    return count < largestStuck ? null : freelist.reserveEmptiest(count, limit);
+    return count < largestStuckPages ? null : freelist.reserveEmptiest(count, limit);
   }
 }

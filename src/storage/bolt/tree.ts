@@ -48,7 +48,7 @@ export interface Relocation {
    * free pages was long enough.
    */
   stuckPages: number;
-  largestStuck: number;
+  largestStuckPages: number;
 }
 
 export class Tree {
@@ -353,7 +353,7 @@ export class Tree {
     const leaf = loadChild(store, parent, index);
     if (!store.output.canAllocateBelow(Math.max(page, relocation.below), leaf.pageCount)) {
       relocation.stuckPages += leaf.pageCount;
-      relocation.largestStuck = Math.max(relocation.largestStuck, leaf.pageCount);
+      relocation.largestStuckPages = Math.max(relocation.largestStuckPages, leaf.pageCount);
       inode.child = undefined;
       return false;
     }

@@ -181,7 +181,7 @@ function isDatabase(name: string): boolean {
 //   snappb.snapshot { crc = CRC-32C of data, data = raftpb.Snapshot {
 //       data = membership as a v2 store, metadata { conf_state, index, term } } }
 
-const NAME = /^([0-9a-f]{16})-([0-9a-f]{16})\.snap$/;
+const SNAP_NAME = /^([0-9a-f]{16})-([0-9a-f]{16})\.snap$/;
 const REMEDY =
   "move the file away: etcd 3.7 starts without it, from the WAL and the database; older versions use " +
   "the previous snapshot";
@@ -217,7 +217,7 @@ function snapName({ term, index }: { term: number; index: number }): string {
 }
 
 function parseSnapName(name: string): { term: number; index: number } | undefined {
-  const match = NAME.exec(name);
+  const match = SNAP_NAME.exec(name);
   if (match === null) return undefined;
   return { term: Number.parseInt(match[1]!, 16), index: Number.parseInt(match[2]!, 16) };
 }

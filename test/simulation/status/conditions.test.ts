@@ -449,7 +449,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "The event loop has been stalling for 300 ms for 10 minutes.",
     status: "DEGRADED",
     size: 1,
-    inject: (cluster) => after(cluster, 600, () => cluster.setStats({ longestStepMs: 300 })),
+    inject: (cluster) => after(cluster, 600, () => cluster.setStats({ longestStallMs: 300 })),
   },
   "leader-flapping": {
     description: "The leader has changed six times.",

@@ -115,7 +115,7 @@ export class StatusCluster extends SmallCluster {
   #statsOf(at: number): ProcessStats {
     return {
       cpuMs: 0,
-      longestStepMs: 5,
+      longestStallMs: 5,
       rssBytes: 120e6,
       connections: 30,
       maxConnections: 1000,

@@ -151,7 +151,7 @@ export const mutants: readonly Mutant[] = [
     plant: () =>
       replace(group, "wants", () => {
         return function (this: WatcherGroup, revision) {
-          return revision >= this.since;
+          return revision >= this.startRevision;
         };
       }),
   },
