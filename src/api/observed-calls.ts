@@ -241,6 +241,7 @@ export function watcherChange(
   end: number,
 ): WatcherChange | undefined {
   const r = new Reader(bytes, start, end);
+  // Fields are encoded in order, and only the header and the watch ID precede the two flags.
   while (r.at < r.end) {
     const tag = r.tag();
     const field = tag >>> 3;

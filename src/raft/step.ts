@@ -170,7 +170,7 @@ function stepFollower(core: Core, message: Message): void {
       }
       return;
     case MessageType.MsgTimeoutNow:
-      // Skip the pre-vote, because the leader has verified that this log is up to date.
+      // Skip the pre-vote, because the leader has verified that this member's log is up to date.
       startCampaign(core, "transfer");
       return;
     case MessageType.MsgForgetLeader:

@@ -33,7 +33,7 @@ import {
   type HttpReaderHooks,
 } from "./http-reader.ts";
 
-/** Bytes parsed per step, because one socket read may contain thousands of JSON values. */
+/** Bytes parsed per step. One socket read can hold thousands of JSON requests for the gateway. */
 const CHUNK_BYTES = 4 * 1024;
 /**
  * Socket reads below this size are not charged to the memory budget until the next periodic
@@ -87,7 +87,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
    * connection, for destroying the socket.
    */
   #deadlineMs: number;
-  /** True if `#deadlineMs` applies to a request head that has begun to arrive. */
+  /** True once `#deadlineMs` has been shortened for a request head that has begun to arrive. */
   #isInHead = false;
   /** Set when the connection accepts no further requests. */
   #isDraining = false;
@@ -387,6 +387,7 @@ export class Http1Exchange implements HttpExchange {
   readonly url: string;
   readonly headers: HttpHeaders;
   body: BodySink = ignoreBody;
+  /** The response's head has been written. */
   hasBegun = false;
   /** The whole response has been written to the socket. */
   isEnded = false;

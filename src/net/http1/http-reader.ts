@@ -49,6 +49,10 @@ export interface HttpReaderHooks {
   onEnd(): void;
 }
 
+/**
+ * What the reader expects next. "size" is a chunk-size line, "data-end" is the line break after a
+ * chunk, and "until-eof" is a body without a declared length. "done" means the message is complete.
+ */
 type ParserState = "head" | "size" | "data" | "data-end" | "trailers" | "to-end" | "over";
 
 const CR = 13;

@@ -6,10 +6,10 @@ import { Heap } from "../../base/heap.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
- * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
- * many tokens as there is still room for under this limit, so one user can reach at most half of
- * it. Once a user holds that many, a login evicts that user's least recently used token, and never
- * another user's token.
+ * Limits the number of tokens, so that repeated logins cannot exhaust memory. Each user's limit is
+ * the capacity that is still free: this number minus the tokens of all users. One user can thus
+ * hold at most half of the total. When a user is at that limit, a login evicts that user's least
+ * recently used token, never another user's token.
  */
 const MAX_TOKENS = 400_000;
 /** The number of tokens that a user may always hold, even if `MAX_TOKENS` has been reached. */
@@ -36,8 +36,8 @@ interface Token {
   next: Token | undefined;
   expiresMs: number;
   /**
-   * The time by which the heap orders the token. Using the token updates only `expiresMs`, so this
-   * may be earlier. `#removeExpired` corrects it when it is reached.
+   * The time by which the heap orders the token. It can be earlier than `expiresMs`, because using
+   * the token updates only `expiresMs`. `#removeExpired` updates `dueMs` once that time has passed.
    */
   dueMs: number;
   /** Caches the identity that `find` last returned for this token. */

@@ -192,7 +192,8 @@ const proposal = new Proposal();
 
 /**
  * Returns an Authenticate entry without its data, and any other entry unchanged. The data contains
- * a token that is still valid. A restore does not need it, because it changes no stored state.
+ * a token that is still valid. A restore does not need the data, because an Authenticate entry
+ * changes no stored state.
  */
 function withoutToken(entry: Entry): Entry {
   if (entry.type !== EntryType.Normal) return entry;

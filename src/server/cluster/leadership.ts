@@ -182,6 +182,7 @@ export class Leadership {
     if (options.initialElectionTickAdvance === false) return;
     const untilMs = clock.monotonicMs() + PEERS_WAIT_MS;
     const check = (): void => {
+      // Like etcd, wait for at least two connected peers.
       if (this.#activePeerCount() > 1) this.#skipTicks();
       else if (clock.monotonicMs() < untilMs) {
         this.#waitingForPeers = clock.after(PEERS_CHECK_MS, check);
@@ -198,6 +199,7 @@ export class Leadership {
   #skipTicks(): void {
     const { log, raft, memberId, options, wake } = this.#deps;
     const electionTicks = Math.floor(options.electionMs / options.tickMs);
+    // Like etcd, leave two ticks in which an existing leader's heartbeat can arrive.
     const ticks = electionTicks - 2;
     log.info("initialized peer connections; fast-forwarding election ticks", {
       "local-member-id": idText(memberId),

@@ -123,6 +123,7 @@ export class LoopCallbacks implements LoopHooks {
     return this.#deps.backend.isOverloaded;
   }
 
+  /** Calls `task` once the backend has fetched the missing pages and is not overloaded. */
   whenReady(task: () => void): void {
     const { backend } = this.#deps;
     backend.afterPrefetch(() => backend.afterOverload(task), true);

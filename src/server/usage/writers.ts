@@ -39,6 +39,7 @@ class WriterRow {
    * row that was evicted to make room.
    */
   readonly maxUncountedWrites: number;
+  /** The time of the client's latest write. */
   lastMs = 0;
   /** True after eviction. Connections that have cached the row must look it up again. */
   isEvicted = false;

@@ -8,7 +8,7 @@ import type { KeyHistory } from "./key-history.ts";
 // Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
 // is the four bytes that follow the prefix shared by all keys in the list.
 //
-//   key                             head, with `prefix` = 14 (the length of "/registry/pods")
+//   key                             head, with `prefixLength` = 14 (for "/registry/pods")
 //   /registry/pods/default/a7       "/def"
 //   /registry/pods/kube-system/b    "/kub"
 //   /registry/pods/monitoring/c     "/mon"
@@ -21,7 +21,7 @@ import type { KeyHistory } from "./key-history.ts";
 const SIGN = 1 << 31;
 const MAX_HEAD = 0x7fff_ffff;
 
-/** A `prefix` value meaning that the heads will be computed on the first search. */
+/** A `prefixLength` value meaning that the heads will be computed on the first search. */
 const UNCOMPUTED = -1;
 const NO_HEADS = new Int32Array(0);
 
@@ -300,7 +300,8 @@ export class KeyOrder {
   get memoryBytes(): number {
     let leaves = 0;
     for (const group of this.#groups) leaves += group.size;
-    // An upper bound: leaves that have never been searched have no heads and use half as much.
+    // A slot and its head take 4 bytes each. This is an upper bound, because leaves that have never
+    // been searched have no heads.
     return leaves * LEAF_SLOTS * 8;
   }
 
@@ -445,7 +446,7 @@ export class KeyOrder {
   }
 
   /**
-   * Seeks to the first key >= `key`. With `inside`, it stays in the leaf where `key` would be
+   * Seeks to the first key >= `key`. With `stayInLeaf`, it stays in the leaf where `key` would be
    * inserted, so the position may be one past that leaf's last key.
    */
   #seek(key: string, inside: boolean): void {

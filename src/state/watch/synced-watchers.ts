@@ -136,7 +136,7 @@ export class SyncedWatchers implements DeliveryGate {
     }
   }
 
-  /** Called after a snapshot has replaced the store. `before` is the store's previous revision. */
+  /** Called after a snapshot has replaced the store, which was at `oldRevision`. */
   onStoreReplaced(oldRevision: number): void {
     if (!this.isDelivering) {
       this.isDelivering = true;

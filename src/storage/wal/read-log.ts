@@ -118,6 +118,7 @@ export function* readLogSteps(
 ): Generator<undefined, ReadLog> {
   const segments = selectSegments(disk, directory, from.index);
   const skipped = skippableSegments(disk, directory, segments, readOptions);
+  // Try without the skippable segments first. If they turn out to be needed, read all segments.
   for (const count of skipped.count === 0 ? [0] : [skipped.count, 0]) {
     const collector = new ReplayCollector(
       from,
@@ -343,6 +344,7 @@ function visitChecked(reader: SegmentReader, visit: (reader: SegmentReader) => v
 
 /** The fields of one entry, reused to avoid allocating an object per entry. */
 class EntryFields {
+  /** raftpb.EntryType: 0 is a normal entry, 1 a V1 conf change and 2 a V2 conf change. */
   type: 0 | 1 | 2 = 0;
   term = 0;
   index = 0;
@@ -617,6 +619,7 @@ const SECTOR_BYTES = 512;
 const WINDOW_BYTES = 1024 * 1024;
 /** The maximum size of a record header: type, CRC and data length, with their tags. */
 const MAX_HEADER_BYTES = 2 + 6 + 6;
+/** Set in a length word's top byte if the record is padded. The low bits count the padding. */
 const PADDED = 0x80;
 
 interface SegmentReaderOptions {
@@ -702,6 +705,7 @@ export class SegmentReader {
   /** Parses the record header. Returns false unless it is in the canonical encoding. */
   #parse(start: number, end: number): boolean {
     const bytes = this.#window;
+    // The protobuf tags are 0x08 for the type, 0x10 for the CRC and 0x1a for the data.
     if (end - start < 4 || bytes[start] !== 0x08 || bytes[start + 2] !== 0x10) return false;
     this.type = bytes[start + 1]!;
     this.#parseAt = start + 3;
