@@ -51,14 +51,14 @@ function checkTerm(core: Core, message: Message): boolean {
   const { checkQuorum, preVote } = core.options;
   const { type } = message;
   if (type === MessageType.MsgPreVote) {
-    respondToStaleTerm(core, message, MessageType.MsgPreVoteResp, true);
+    respondToStaleTerm(core, message, MessageType.MsgPreVoteResp, /* reject */ true);
   } else if (
     (checkQuorum || preVote) &&
     (type === MessageType.MsgApp || type === MessageType.MsgHeartbeat)
   ) {
     // Notify the stale leader of the new term. Our vote requests cannot do that, because members
     // with an active leader ignore them.
-    respondToStaleTerm(core, message, MessageType.MsgAppResp, false);
+    respondToStaleTerm(core, message, MessageType.MsgAppResp, /* reject */ false);
   }
   return false;
 }
@@ -232,7 +232,7 @@ export function tickElection(core: Core): void {
     core.voteRetries < MAX_VOTE_RETRIES
   ) {
     core.voteRetries++;
-    requestVotes(core, false, EMPTY_BYTES);
+    requestVotes(core, /* isPreVote */ false, EMPTY_BYTES);
   } else startCampaign(core, core.options.preVote ? "pre-election" : "election");
 }
 
@@ -494,7 +494,7 @@ function handleRejection(core: Core, member: Progress, message: Message): void {
   const hint = logTerm > 0 ? core.log.findConflictByTerm(rejectHint, logTerm) : rejectHint;
   if (!member.maybeDecrTo(index, hint)) return;
   if (member.state === "replicate") member.becomeProbe();
-  sendAppend(core, member, true);
+  sendAppend(core, member, /* sendIfEmpty */ true);
 }
 
 function handleAcknowledgment(core: Core, member: Progress, index: number): void {
@@ -522,7 +522,8 @@ function handleHeartbeatResponse(core: Core, member: Progress, message: Message)
   member.markActive();
   member.paused = false;
   // The follower is behind or a message was lost. Probe with an append, even if it is empty.
-  if (member.match < core.log.last || member.state === "probe") sendAppend(core, member, true);
+  if (member.match < core.log.last || member.state === "probe")
+    sendAppend(core, member, /* sendIfEmpty */ true);
   recordHeartbeatAck(core, message.from, message.context);
 }
 
@@ -553,7 +554,7 @@ export function transferLeadership(core: Core, transferee: bigint): void {
   core.electionElapsed = 0;
   core.leadTransferee = transferee;
   if (member.match === core.log.last) sendTimeoutNow(core, member);
-  else sendAppend(core, member, true);
+  else sendAppend(core, member, /* sendIfEmpty */ true);
 }
 
 /** Makes this member permanently ineligible for leadership. See `Raft.resign`. */

@@ -218,7 +218,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
     // A request that declares no body length has no body.
-    return "nothing";
+    return "no-body";
   }
 
   onBody(bytes: Uint8Array): void {

@@ -10,7 +10,7 @@ function read(packets: readonly Uint8Array[]): string[] {
   const reader = new HttpReader({
     onHead(firstLine, headers) {
       events.push(firstLine, JSON.stringify(headers));
-      return "nothing";
+      return "no-body";
     },
     onBody(bytes) {
       body += Buffer.from(bytes).toString("latin1");

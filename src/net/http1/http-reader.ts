@@ -39,7 +39,7 @@ export class HttpParseError extends Error {
  * What follows a head that declares no body length: no body, a body that lasts until EOF, or
  * another head (after a 1xx response).
  */
-export type BodyFraming = "nothing" | "to-end" | "another-head";
+export type BodyFraming = "no-body" | "until-eof" | "another-head";
 
 export interface HttpReaderHooks {
   /** Called before the body. @throws HttpParseError */
@@ -53,7 +53,7 @@ export interface HttpReaderHooks {
  * What the reader expects next. "size" is a chunk-size line, "data-end" is the line break after a
  * chunk, and "until-eof" is a body without a declared length. "done" means the message is complete.
  */
-type ParserState = "head" | "size" | "data" | "data-end" | "trailers" | "to-end" | "over";
+type ParserState = "head" | "size" | "data" | "data-end" | "trailers" | "until-eof" | "done";
 
 const CR = 13;
 const LF = 10;
@@ -114,7 +114,7 @@ export class HttpReader {
 
   /** Reports whether the whole message has arrived, except perhaps for trailers. */
   get isComplete(): boolean {
-    return this.#state === "over" || (!this.#isChunked && this.#remainingBytes === 0);
+    return this.#state === "done" || (!this.#isChunked && this.#remainingBytes === 0);
   }
 
   /** Parses the received bytes. @throws HttpParseError */
@@ -125,8 +125,8 @@ export class HttpReader {
 
   /** Handles the end of the connection. @throws HttpParseError if the message is incomplete */
   receiveEnd(): void {
-    if (this.#state === "over") return;
-    if (this.#state !== "to-end") throw new HttpParseError(400, "unexpected EOF");
+    if (this.#state === "done") return;
+    if (this.#state !== "until-eof") throw new HttpParseError(400, "unexpected EOF");
     this.#end();
   }
 
@@ -155,7 +155,7 @@ export class HttpReader {
     const { bytes, at, end } = this.#input;
     this.#input.consume(end);
     this.#input.release();
-    this.#state = "over";
+    this.#state = "done";
     return Buffer.from(bytes.subarray(at, end));
   }
 
@@ -164,7 +164,7 @@ export class HttpReader {
     if (this.#isReading) return;
     this.#isReading = true;
     try {
-      while (this.#state !== "over" && !this.#isPaused && this.#step());
+      while (this.#state !== "done" && !this.#isPaused && this.#step());
     } finally {
       this.#isReading = false;
       this.#input.release();
@@ -173,7 +173,7 @@ export class HttpReader {
 
   /** Returns false if more input is needed. */
   #step(): boolean {
-    if (this.#state === "data" || this.#state === "to-end") return this.#readData();
+    if (this.#state === "data" || this.#state === "until-eof") return this.#readData();
     if (this.#state === "data-end") return this.#readDataEnd();
     const isHead = this.#state === "head";
     const before = this.#input.at;
@@ -241,22 +241,22 @@ export class HttpReader {
       throw new HttpParseError(400, "bad Content-Length");
     }
     this.#remainingBytes = this.#isChunked ? 0 : Number(length ?? 0);
-    this.#state = this.#isChunked ? "size" : this.#remainingBytes > 0 ? "data" : "over";
+    this.#state = this.#isChunked ? "size" : this.#remainingBytes > 0 ? "data" : "done";
     const framing = this.#hooks.onHead(this.#firstLine, headers);
     if (framing === "another-head") this.next();
-    else if (framing === "to-end" && !this.#isChunked && length === undefined) {
-      this.#state = "to-end";
-    } else if (this.#state === "over") this.#hooks.onEnd();
+    else if (framing === "until-eof" && !this.#isChunked && length === undefined) {
+      this.#state = "until-eof";
+    } else if (this.#state === "done") this.#hooks.onEnd();
   }
 
   #readData(): boolean {
     const { bytes, at, end } = this.#input;
-    const isToEnd = this.#state === "to-end";
-    const next = isToEnd ? end : Math.min(end, at + this.#remainingBytes);
+    const isUntilEof = this.#state === "until-eof";
+    const next = isUntilEof ? end : Math.min(end, at + this.#remainingBytes);
     if (next === at) return false;
     this.#input.consume(next);
-    if (!isToEnd) this.#remainingBytes -= next - at;
-    const isEnd = !isToEnd && this.#remainingBytes === 0;
+    if (!isUntilEof) this.#remainingBytes -= next - at;
+    const isEnd = !isUntilEof && this.#remainingBytes === 0;
     if (isEnd && this.#isChunked) this.#state = "data-end";
     this.#hooks.onBody(at === 0 && next === bytes.length ? bytes : bytes.subarray(at, next));
     if (isEnd && !this.#isChunked) this.#end();
@@ -286,7 +286,7 @@ export class HttpReader {
   }
 
   #end(): void {
-    this.#state = "over";
+    this.#state = "done";
     this.#hooks.onEnd();
   }
 

@@ -64,7 +64,7 @@ export class PeerTls {
       });
     this.#context = new WatchedContext(
       { ...options, ...clientPair },
-      !options.isSelfSigned,
+      /* verifiesRemote */ !options.isSelfSigned,
       clock,
       log,
     );

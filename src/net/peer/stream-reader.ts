@@ -236,7 +236,7 @@ class Attempt {
     } else {
       this.#errorResponse = { status, headers };
     }
-    return "to-end";
+    return "until-eof";
   }
 
   #onBody(bytes: Uint8Array): void {

@@ -126,7 +126,7 @@ export class LoopCallbacks implements LoopHooks {
   /** Calls `task` once the backend has fetched the missing pages and is not overloaded. */
   whenReady(task: () => void): void {
     const { backend } = this.#deps;
-    backend.afterPrefetch(() => backend.afterOverload(task), true);
+    backend.afterPrefetch(() => backend.afterOverload(task), /* isUrgent */ true);
   }
 
   applySlice(): boolean {

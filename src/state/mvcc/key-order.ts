@@ -307,7 +307,7 @@ export class KeyOrder {
 
   /** Returns the slot of a key, or -1. */
   find(key: string): number {
-    this.#seek(key, false);
+    this.#seek(key, /* stayInLeaf */ false);
     const leaf = this.#groups[this.#group]?.leaves[this.#leaf];
     if (leaf === undefined || leaf.keyAt(this.#position) !== key) return -1;
     return leaf.slots[this.#position]!;
@@ -321,10 +321,10 @@ export class KeyOrder {
       this.#groups.push(new Group());
       this.#groups[0]!.insert(0, leaf);
     } else {
-      this.#seek(key, true);
+      this.#seek(key, /* stayInLeaf */ true);
       if (this.#groups[this.#group]!.leaves[this.#leaf]!.size === LEAF_SLOTS) {
         this.#split();
-        this.#seek(key, true);
+        this.#seek(key, /* stayInLeaf */ true);
       }
       const group = this.#groups[this.#group]!;
       group.leaves[this.#leaf]!.insert(this.#position, slot, key);
@@ -337,7 +337,7 @@ export class KeyOrder {
    * Updates the live counts after a deleted key was created again (1) or a key was deleted (-1).
    */
   adjustLiveCount(key: string, by: 1 | -1): void {
-    this.#seek(key, true);
+    this.#seek(key, /* stayInLeaf */ true);
     this.#addLive(by);
   }
 
@@ -350,7 +350,7 @@ export class KeyOrder {
 
   /** Removes a key that is not live. */
   remove(key: string): void {
-    this.#seek(key, true);
+    this.#seek(key, /* stayInLeaf */ true);
     const group = this.#groups[this.#group]!;
     const leaf = group.leaves[this.#leaf]!;
     leaf.remove(this.#position);
@@ -384,7 +384,7 @@ export class KeyOrder {
   /** Counts the live keys in [from, to); `to` undefined means the end. */
   countLive(from: string, to: string | undefined): number {
     if (to !== undefined && to <= from) return 0;
-    this.#seek(from, false);
+    this.#seek(from, /* stayInLeaf */ false);
     const fromGroup = this.#group;
     const fromLeaf = this.#leaf;
     const fromPosition = this.#position;
@@ -394,7 +394,7 @@ export class KeyOrder {
         this.#countLiveBefore(fromGroup, fromLeaf, fromPosition)
       );
     }
-    this.#seek(to, false);
+    this.#seek(to, /* stayInLeaf */ false);
     if (fromGroup === this.#group && fromLeaf === this.#leaf) {
       const leaf = this.#groups[fromGroup]?.leaves[fromLeaf];
       return leaf === undefined ? 0 : this.#countLiveSlots(leaf, fromPosition, this.#position);
@@ -416,7 +416,7 @@ export class KeyOrder {
     limit: number,
     liveOnly: boolean,
   ): number {
-    this.#seek(from, false);
+    this.#seek(from, /* stayInLeaf */ false);
     let count = 0;
     let position = this.#position;
     let leafAt = this.#leaf;
@@ -463,9 +463,9 @@ export class KeyOrder {
     this.#position = 0;
     const group = groups[this.#group];
     if (group === undefined) return;
-    this.#leaf = Math.max(0, group.search(key, true) - 1);
+    this.#leaf = Math.max(0, group.search(key, /* isUpperBound */ true) - 1);
     const leaf = group.leaves[this.#leaf]!;
-    low = leaf.search(key, false);
+    low = leaf.search(key, /* isUpperBound */ false);
     this.#position = low;
     if (inside || low < leaf.size) return;
     this.#position = 0;

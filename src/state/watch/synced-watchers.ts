@@ -158,7 +158,7 @@ export class SyncedWatchers implements DeliveryGate {
   step(): void {
     let remaining = this.#limits.stepCost;
     while (remaining > 0) {
-      remaining = this.#fanOut.deliver(this.#sender, this, 0, remaining);
+      remaining = this.#fanOut.deliver(this.#sender, this, /* headerRevision */ 0, remaining);
       if (!this.#fanOut.isEmpty) return;
       if (this.#firstDroppedRevision === this.#offeredRevision + 1) {
         remaining = this.#unsyncAll(remaining);
@@ -188,7 +188,7 @@ export class SyncedWatchers implements DeliveryGate {
   #join(watcher: Watcher): void {
     assert(this.#fanOut.isEmpty, "watcher joined while older events were pending: ID", watcher.id);
     watcher.state = "synced";
-    this.#fanOut.index.add(watcher, 0);
+    this.#fanOut.index.add(watcher, /* since */ 0);
   }
 
   get #isQueueFull(): boolean {

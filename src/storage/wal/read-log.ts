@@ -227,7 +227,7 @@ export function snapshotRecordsSteps(
     disk,
     directory,
     lastContiguousRun(listSegments(disk, directory)),
-    true,
+    /* includesLastSegment */ true,
   );
 }
 
@@ -244,7 +244,14 @@ function* scanSnapshotRecords(
     if (type === RecordType.Snapshot) snapshots.push(decodeSnapshot(bytes, dataStart, dataEnd));
     if (type === RecordType.State) commit = decodeState(reader).commit;
   };
-  yield* readSegments(disk, directory, segments, false, visit, includesLastSegment);
+  yield* readSegments(
+    disk,
+    directory,
+    segments,
+    /* verifyEntries */ false,
+    visit,
+    includesLastSegment,
+  );
   return { snapshots, commit };
 }
 
