@@ -76,9 +76,9 @@ function startServer(source, cache) {
 /** Starts etcdctl or etcdutl. */
 function startCommand(binary, source, cache) {
   const script = compile(source, cache);
-  const { commandOf, redactSecrets, main, restoreArguments } = run(script, cache.bundle);
+  const { commandOf, redactSecrets, main, recoverNonUtf8Arguments } = run(script, cache.bundle);
   // Only etcdctl needs this, because its keys and values may be arbitrary bytes.
-  restoreArguments?.();
+  recoverNonUtf8Arguments?.();
   const args = process.argv.slice(2);
   const command = commandOf(args);
   setTitle(binary, redactSecrets(args));

@@ -27,8 +27,8 @@ import {
   ObservedStreamCall,
   ObservedUnaryCall,
   observeStream,
+  parseWatcherChange,
   type StreamObserver,
-  watcherChange,
 } from "./observed-calls.ts";
 
 /** For requests that succeeded. The server has already limited their number of operations. */
@@ -304,7 +304,7 @@ class AuditedWatch implements StreamObserver {
   }
 
   onResponse(bytes: Uint8Array, start: number, end: number): void {
-    const change = watcherChange(bytes, start, end);
+    const change = parseWatcherChange(bytes, start, end);
     if (change === undefined) return;
     const result = { error: change.error, isUnanswered: false };
     const watcher = `${this.#streamField},"watch_id":${change.watchId}`;

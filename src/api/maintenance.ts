@@ -108,8 +108,8 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
       unary((call, bytes, start, end) => {
         // Validate first, because every member must be able to decode the log entry.
         const { action } = decodeAlarmRequest(bytes, start, end);
-        const isReading = action === AlarmAction.GET;
-        const rejection = isReading ? null : member.auth.checkAdminCall(call);
+        const isGet = action === AlarmAction.GET;
+        const rejection = isGet ? null : member.auth.checkAdminCall(call);
         if (rejection !== null) {
           call.fail(rejection);
           return;
@@ -118,7 +118,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
           call.fail(Errors.RequestTooManyRequests);
           return;
         }
-        member.propose(RequestField.Alarm, bytes, start, end, alarmResponse(member, call));
+        member.propose(RequestField.Alarm, bytes, start, end, alarmWaiter(member, call));
       }),
     ],
   ];
@@ -152,7 +152,7 @@ function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
   return errors;
 }
 
-function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
+function alarmWaiter(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
   return new ProposalWaiter(call, (outcome) => {
     sendBytes(call, encodeAlarmResponse({ header: member.headers.at(), alarms: outcome.alarms }));
   });
@@ -201,7 +201,7 @@ class SnapshotStream {
   readonly #startedAtMs: number;
   #snapshot: BackendSnapshot | undefined;
   #sentBytes = 0;
-  #fetchedBytes = 0;
+  #prefetchedBytes = 0;
   isCanceled = false;
 
   constructor(member: MaintenanceBackend, call: StreamCall) {
@@ -246,8 +246,8 @@ class SnapshotStream {
         this.#finish(snapshot);
         return;
       }
-      if (this.#sentBytes >= this.#fetchedBytes) {
-        this.#fetchedBytes += PREFETCH_BYTES;
+      if (this.#sentBytes >= this.#prefetchedBytes) {
+        this.#prefetchedBytes += PREFETCH_BYTES;
         snapshot.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
           this.#member.clock.jobs.clients.enqueue(this.#pump),
         );

@@ -16,7 +16,7 @@ import type {
 } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 
-const canceled: RpcError = new RpcError(Code.Canceled, "context canceled");
+const canceledError: RpcError = new RpcError(Code.Canceled, "context canceled");
 
 export interface CallResult {
   /** null means success. */
@@ -56,7 +56,7 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
    */
   get isCanceled(): boolean {
     const { isCanceled } = this.inner;
-    if (isCanceled) this.ended(canceled);
+    if (isCanceled) this.reportEnd(canceledError);
     return isCanceled;
   }
 
@@ -73,11 +73,11 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
   }
 
   /** Reports the call's completion. Only the first invocation has an effect. */
-  ended(error: RpcError | null): void {
+  reportEnd(error: RpcError | null): void {
     const onEnded = this.#onEnded;
     if (onEnded === undefined) return;
     this.#onEnded = undefined;
-    onEnded({ error, isUnanswered: error !== canceled && this.inner.isCanceled });
+    onEnded({ error, isUnanswered: error !== canceledError && this.inner.isCanceled });
   }
 }
 
@@ -90,25 +90,25 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
     // Expose the optional methods only if the transport has them, because handlers test for them.
     if (inner.sendChunks !== undefined) {
       this.sendChunks = (chunks, sizeBytes) => {
-        this.ended(null);
+        this.reportEnd(null);
         inner.sendChunks!(chunks, sizeBytes);
       };
     }
     if (inner.sendFrom !== undefined) {
       this.sendFrom = (sizeBytes, source) => {
-        this.ended(null);
+        this.reportEnd(null);
         return inner.sendFrom!(sizeBytes, source);
       };
     }
   }
 
   send(): void {
-    this.ended(null);
+    this.reportEnd(null);
     this.inner.send();
   }
 
   fail(error: RpcError): void {
-    this.ended(error);
+    this.reportEnd(error);
     this.inner.fail(error);
   }
 }
@@ -159,18 +159,18 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   }
 
   end(): void {
-    this.ended(null);
+    this.reportEnd(null);
     this.inner.end();
   }
 
   fail(error: RpcError): void {
-    this.ended(error);
+    this.reportEnd(error);
     this.inner.fail(error);
   }
 
   /** Called when the client has disconnected. */
   markCanceled(): void {
-    this.ended(canceled);
+    this.reportEnd(canceledError);
   }
 }
 
@@ -235,7 +235,7 @@ const CANCELED_FIELD = 4;
  * Returns the creation or cancellation that a watch response reports, or undefined. It never parses
  * events, which may be megabytes long.
  */
-export function watcherChange(
+export function parseWatcherChange(
   bytes: Uint8Array,
   start: number,
   end: number,

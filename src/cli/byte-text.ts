@@ -49,7 +49,7 @@ export function bytesOf(text: string): Uint8Array {
  * Recovers invalid UTF-8 in `process.argv` from /proc/self/cmdline. Must be called before
  * `process.title` is set, because that overwrites the original arguments.
  */
-export function restoreArguments(): void {
+export function recoverNonUtf8Arguments(): void {
   const { argv } = process;
   if (!argv.some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
   try {

@@ -96,7 +96,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
     await running.stop();
     throw error;
   }
-  if (!running.isStopped) host.ready();
+  if (!running.isStopping) host.ready();
   return running;
 }
 
@@ -179,7 +179,7 @@ export class RunningMember {
   }
 
   /** True as soon as the member begins to stop. */
-  get isStopped(): boolean {
+  get isStopping(): boolean {
     return this.#stopPromise !== undefined;
   }
 
@@ -265,11 +265,11 @@ export class RunningMember {
     });
     for (const { address } of this.#ports.peer) log.info("serving peer traffic", { address });
     await this.#initialCorruptCheck();
-    if (this.isStopped) return this.#startupDone;
+    if (this.isStopping) return this.#startupDone;
     member.start();
     this.#clientPorts.open(member, this.#pprofHandler, this.#tracing);
     await this.#startupDone;
-    if (this.isStopped) return;
+    if (this.isStopping) return;
     log.info("ready to serve client requests");
     this.#clientPorts.serve();
     log.info("grpc service status changed", { service: "", status: "SERVING" });

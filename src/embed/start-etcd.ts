@@ -175,7 +175,7 @@ export class StartedMember implements EmbeddedMember {
   }
 
   get isRunning(): boolean {
-    return this.#running?.isStopped === false;
+    return this.#running?.isStopping === false;
   }
 
   async start(): Promise<void> {
@@ -225,7 +225,7 @@ export class StartedMember implements EmbeddedMember {
     });
     try {
       const running = await start(await loadConfig(embeddedConfigDeps(flags, disk, log)), host);
-      if (running.isStopped) {
+      if (running.isStopping) {
         // Wait for shutdown to close the ports before the files are released. Closing the ports is
         // the last step of shutdown, which would never be reached if the files were closed first.
         await running.stop();

@@ -34,7 +34,8 @@ let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]>
  * writable fallback directory for that file.
  */
 export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
-  if (library === undefined || (library === null && folder !== undefined)) library = open(folder);
+  if (library === undefined || (library === null && folder !== undefined))
+    library = loadLibrary(folder);
   try {
     return library?.handle.func(declaration);
   } catch {
@@ -42,7 +43,7 @@ export function libcFunction(declaration: string, folder?: string): LibcFunction
   }
 }
 
-function open(folder: string | undefined): typeof library {
+function loadLibrary(folder: string | undefined): typeof library {
   try {
     const native = embeddedFile("koffi.node");
     const koffi =
@@ -87,13 +88,13 @@ export function preferHugePages(bytes: Uint8Array): void {
   madvise(start, end - start, MADV_HUGEPAGE);
 }
 
-let trim: LibcFunction | null | undefined;
+let mallocTrim: LibcFunction | null | undefined;
 
 /**
  * Returns free heap pages to the kernel (malloc_trim). Otherwise glibc retains fragmented free
  * memory indefinitely, and it counts toward RSS. Blocks the thread.
  */
 export function trimMemory(): void {
-  if (trim === undefined) trim = libcFunction("int malloc_trim(size_t)") ?? null;
-  trim?.(0);
+  if (mallocTrim === undefined) mallocTrim = libcFunction("int malloc_trim(size_t)") ?? null;
+  mallocTrim?.(0);
 }

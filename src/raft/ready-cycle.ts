@@ -120,7 +120,7 @@ export function takeEarlyReady(
   const committed = takeCommittedEarly(core, durableIndex);
   const { readStates } = core;
   core.readStates = [];
-  const messages = takeMatching(core, isLeader ? () => true : canSendBeforeDurable);
+  const messages = takeMessagesIf(core, isLeader ? () => true : canSendBeforeDurable);
   if (committed.length === 0 && readStates.length === 0 && messages.length === 0) return undefined;
   return { readStates, messages, committed };
 }
@@ -143,7 +143,7 @@ function canSendBeforeDurable({ type }: Message): boolean {
   );
 }
 
-function takeMatching(core: Core, matches: (message: Message) => boolean): Message[] {
+function takeMessagesIf(core: Core, matches: (message: Message) => boolean): Message[] {
   const { messages } = core;
   if (messages.length === 0 || !messages.some(matches)) return [];
   core.messages = messages.filter((message) => !matches(message));

@@ -10,7 +10,7 @@ export interface StorageVersion {
 /** The version that Quorate reads and writes. */
 export const STORAGE_VERSION: StorageVersion = { major: 3, minor: 7 };
 /** The minor number of the first etcd version (3.6) that records the storage version. */
-export const FIRST_WRITTEN_MINOR = 6;
+export const FIRST_VERSIONED_MINOR = 6;
 
 /** Parses a version such as "3.7.0". Returns undefined if it is malformed. */
 export function parseStorageVersion(text: string): StorageVersion | undefined {
@@ -35,7 +35,7 @@ export function storageVersionProblem(
   for (let minor = lower + 1; minor <= higher; minor++) steps.push(minor);
   if (target.minor < current.minor) steps.reverse();
   for (const minor of steps) {
-    const isKnown = minor >= FIRST_WRITTEN_MINOR && minor <= STORAGE_VERSION.minor;
+    const isKnown = minor >= FIRST_VERSIONED_MINOR && minor <= STORAGE_VERSION.minor;
     if (!isKnown) return `version "${storageVersionText({ major, minor })}" is not supported`;
   }
   return undefined;

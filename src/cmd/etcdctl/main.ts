@@ -1,6 +1,6 @@
 // The `etcdctl` binary.
 
-import { restoreArguments } from "../../cli/byte-text.ts";
+import { recoverNonUtf8Arguments } from "../../cli/byte-text.ts";
 import { commandName } from "../../cli/command.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
@@ -19,7 +19,7 @@ export function commandOf(words: readonly string[]): string {
   return commandName(tree.root, words);
 }
 
-export { redactSecrets, restoreArguments };
+export { recoverNonUtf8Arguments, redactSecrets };
 
 async function open(options: ClientOptions): Promise<CallEngine> {
   const { dial } = await import("../../client/rpc/dial.ts");

@@ -8,7 +8,7 @@ import type { Backend } from "../../storage/backend.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { Bucket, MetaKey } from "../../storage/schema.ts";
 import {
-  FIRST_WRITTEN_MINOR,
+  FIRST_VERSIONED_MINOR,
   type StorageVersion,
   storageVersionProblem,
   storageVersionText,
@@ -79,7 +79,7 @@ function minVersionForWal(session: UtlSession, dataDir: string): StorageVersion 
     const test = decodeInternalRaftRequest(data).downgradeVersionTest;
     if (test === undefined) continue;
     const [major = 0, minor = 0] = test.ver.split(".").map(Number);
-    newest = { major, minor: Math.max(newest.minor, minor, FIRST_WRITTEN_MINOR) };
+    newest = { major, minor: Math.max(newest.minor, minor, FIRST_VERSIONED_MINOR) };
   }
   return newest;
 }
@@ -111,7 +111,7 @@ async function migrate(
 }
 
 function hasVersionField({ major, minor }: StorageVersion): boolean {
-  return major > 3 || minor >= FIRST_WRITTEN_MINOR;
+  return major > 3 || minor >= FIRST_VERSIONED_MINOR;
 }
 
 function setStorageVersion(backend: Backend, target: StorageVersion): void {

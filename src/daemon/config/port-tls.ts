@@ -100,7 +100,7 @@ function withoutRestrictions(tls: TlsConfig, log: Logger): TlsConfig {
 }
 
 /** The dial timeout is this plus one election timeout, like etcd's peerDialTimeout. */
-const DIAL_MS = 1000;
+const BASE_DIAL_TIMEOUT_MS = 1000;
 
 /** Loopback and unspecified addresses, which other hosts cannot reach. */
 const UNROUTABLE_ADDRESS = /^(?:127\..*|0\.0\.0\.0|::1?)$/;
@@ -112,7 +112,7 @@ export async function peerTransportOptions(
 ): Promise<Pick<PeerTransportOptions, "timeouts" | "tls" | "localAddress">> {
   return {
     timeouts: {
-      dialMs: DIAL_MS + config.electionMs,
+      dialMs: BASE_DIAL_TIMEOUT_MS + config.electionMs,
       readMs: config.raftReadTimeoutMs,
       writeMs: config.raftWriteTimeoutMs,
     },

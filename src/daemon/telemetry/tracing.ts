@@ -39,7 +39,7 @@ import {
   ObservedStreamCall,
   ObservedUnaryCall,
   observeStream,
-  watcherChange,
+  parseWatcherChange,
 } from "../../api/observed-calls.ts";
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
@@ -198,7 +198,7 @@ export class Tracing {
           pending.shift()?.end();
           return;
         }
-        const change = watcherChange(bytes, start, end);
+        const change = parseWatcherChange(bytes, start, end);
         if (change?.isCreated === true) watchers.set(change.watchId, pending.shift());
         if (change?.isEnded !== true) return;
         watchers.get(change.watchId)?.end();

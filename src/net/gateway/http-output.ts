@@ -5,7 +5,7 @@
 
 import { type JsonStyle, quoteJson } from "../../wire/json/to-json.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { UNIT_MS } from "../grpc/text.ts";
+import { TIMEOUT_UNIT_MS } from "../grpc/text.ts";
 import type { HeaderList, HttpExchange } from "../http1/exchange.ts";
 import type { HttpHeaders } from "../http1/http-reader.ts";
 
@@ -140,7 +140,7 @@ export const methodNotAllowed: RpcError = new RpcError(Code.Unimplemented, "Meth
 export function parseGatewayTimeout(text: string): number | RpcError {
   const match = /^([+-]?[0-9]+)([HMSmun])$/.exec(text);
   if (match === null) return new RpcError(Code.InvalidArgument, `invalid grpc-timeout: ${text}`);
-  return Number(match[1]) * UNIT_MS[match[2]!]!;
+  return Number(match[1]) * TIMEOUT_UNIT_MS[match[2]!]!;
 }
 
 /**

@@ -5,7 +5,7 @@ import type { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /** Milliseconds in each unit of a timeout. */
-export const UNIT_MS: Readonly<Record<string, number>> = {
+export const TIMEOUT_UNIT_MS: Readonly<Record<string, number>> = {
   H: 3_600_000,
   M: 60_000,
   S: 1000,
@@ -20,7 +20,7 @@ const MAX_STATUS_MESSAGE_CHARS = 4096;
 /** Parses a "grpc-timeout" value into milliseconds. Returns -1 when it is malformed. */
 export function parseTimeout(text: string): number {
   if (text.length > MAX_TIMEOUT_CHARS || !/^[0-9]+[HMSmun]$/.test(text)) return -1;
-  return Number(text.slice(0, -1)) * UNIT_MS[text.at(-1)!]!;
+  return Number(text.slice(0, -1)) * TIMEOUT_UNIT_MS[text.at(-1)!]!;
 }
 
 export function malformedTimeout(text: string): RpcError {
@@ -29,7 +29,7 @@ export function malformedTimeout(text: string): RpcError {
   if (text.length < 2) reason = `transport: timeout string is too short: ${quoted}`;
   else if (text.length > MAX_TIMEOUT_CHARS)
     reason = `transport: timeout string is too long: ${quoted}`;
-  else if (UNIT_MS[text.at(-1)!] !== undefined)
+  else if (TIMEOUT_UNIT_MS[text.at(-1)!] !== undefined)
     reason = `strconv.ParseUint: parsing ${JSON.stringify(text.slice(0, -1))}: invalid syntax`;
   return new RpcError(Code.Internal, `malformed grpc-timeout: ${reason}`);
 }

@@ -83,12 +83,12 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #unread: Uint8Array = EMPTY;
   #exchange: Http1Exchange | null = null;
   /**
-   * The deadline for the next request head, or, after `#finish` has ended our side of the
+   * The deadline for the next request head, or, after `#closeGracefully` has ended our side of the
    * connection, for destroying the socket.
    */
   #deadlineMs: number;
   /** True once `#deadlineMs` has been shortened for a request head that has begun to arrive. */
-  #isInHead = false;
+  #hasHeadDeadline = false;
   /** Set when the connection accepts no further requests. */
   #isDraining = false;
   #isClosed = false;
@@ -170,7 +170,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   /** Closes the connection after the current request, or immediately if it is idle. */
   drain(): void {
     this.#isDraining = true;
-    if (this.isIdle) this.#finish();
+    if (this.isIdle) this.#closeGracefully();
   }
 
   destroy(): void {
@@ -197,8 +197,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= stallMs) this.socket.destroy();
     if (this.#exchange !== null) return;
-    if (this.#reader.isInHead && !this.#isInHead) {
-      this.#isInHead = true;
+    if (this.#reader.isInHead && !this.#hasHeadDeadline) {
+      this.#hasHeadDeadline = true;
       this.#deadlineMs = Math.min(this.#deadlineMs, nowMs + headMs);
     }
     if (nowMs < this.#deadlineMs) return;
@@ -262,16 +262,16 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const exchange = this.#exchange;
     if (exchange === null || !exchange.isSent) return;
     if (exchange.closesConnection) {
-      this.#finish();
+      this.#closeGracefully();
       return;
     }
     if (!exchange.isRequestComplete) return;
     this.#exchange = null;
     exchange.close();
     this.#deadlineMs = this.#owner.clock.monotonicMs() + this.#owner.timeouts.idleMs;
-    this.#isInHead = false;
+    this.#hasHeadDeadline = false;
     this.#droppedBytes = 0;
-    if (this.#isDraining) this.#finish();
+    if (this.#isDraining) this.#closeGracefully();
     else if (this.#reader.unreadBytes === 0) this.#readNextRequest();
     else this.#owner.input.enqueue(this.#readNextRequest);
   }
@@ -326,7 +326,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   readonly #onData = (bytes: Buffer): void => stallMeter.run(() => this.receive(bytes));
 
-  readonly #onClose = (): void => stallMeter.run(() => this.#close());
+  readonly #onClose = (): void => stallMeter.run(() => this.#handleSocketClosed());
 
   #catchParseError(read: () => void): void {
     try {
@@ -345,14 +345,14 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
       const headers = "Content-Type: text/plain; charset=utf-8\r\nConnection: close";
       this.write([Buffer.from(`HTTP/1.1 ${text}\r\n${headers}\r\n\r\n${text}`)]);
     }
-    this.#finish();
+    this.#closeGracefully();
   }
 
   /**
    * Closes gracefully: ends our side of the connection, but keeps reading and discarding input for
    * up to LINGER_MS, so that the client can still read the response.
    */
-  #finish(): void {
+  #closeGracefully(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#deadlineMs = this.#owner.clock.monotonicMs() + LINGER_MS;
@@ -367,7 +367,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (this.#droppedBytes > MAX_DROPPED_BYTES) this.socket.destroy();
   }
 
-  #close(): void {
+  #handleSocketClosed(): void {
     this.#isClosed = true;
     this.#closeExchange();
     if (!this.socket.destroyed) return;

@@ -27,7 +27,7 @@ export class Peer {
   readonly status: PeerStatus;
   readonly #context: PeerContext;
   readonly #peerId: bigint;
-  readonly #id: string;
+  readonly #peerIdHex: string;
   readonly #picker: UrlPicker;
   readonly #pipeline: Pipeline;
   readonly #writers: Readonly<Record<StreamKind, StreamWriter>>;
@@ -40,7 +40,7 @@ export class Peer {
     context.log.info("starting remote peer", { "remote-peer-id": id });
     this.#context = context;
     this.#peerId = peerId;
-    this.#id = id;
+    this.#peerIdHex = id;
     this.status = new PeerStatus(context, id);
     this.#picker = new UrlPicker(urls);
     const common = { context, peerId, picker: this.#picker, status: this.status };
@@ -116,7 +116,7 @@ export class Peer {
 
   stop(): void {
     const { log } = this.#context;
-    log.info("stopping remote peer", { "remote-peer-id": this.#id });
+    log.info("stopping remote peer", { "remote-peer-id": this.#peerIdHex });
     this.#writers.msgapp.stop();
     this.#writers.message.stop();
     this.#pipeline.stop();
@@ -124,7 +124,7 @@ export class Peer {
     for (const reader of this.#readers) reader.stop();
     for (const prober of this.#probers) prober.stop();
     this.status.forget();
-    log.info("stopped remote peer", { "remote-peer-id": this.#id });
+    log.info("stopped remote peer", { "remote-peer-id": this.#peerIdHex });
   }
 
   #drop(message: Message, channel: string): void {

@@ -128,14 +128,14 @@ export class ExpiryWatch {
 
   /** Returns the earliest-expiring certificates of connected clients, earliest first. */
   clients(): CertificateExpiry[] {
-    const first: CertificateExpiry[] = [];
+    const earliest: CertificateExpiry[] = [];
     for (const { expiry } of this.#clients.values()) {
-      const last = first[MAX_REPORTED_CLIENTS - 1];
+      const last = earliest[MAX_REPORTED_CLIENTS - 1];
       if (last !== undefined && last.expiresUnixMs <= expiry.expiresUnixMs) continue;
-      first[Math.min(first.length, MAX_REPORTED_CLIENTS - 1)] = expiry;
-      first.sort((a, b) => a.expiresUnixMs - b.expiresUnixMs);
+      earliest[Math.min(earliest.length, MAX_REPORTED_CLIENTS - 1)] = expiry;
+      earliest.sort((a, b) => a.expiresUnixMs - b.expiresUnixMs);
     }
-    return first;
+    return earliest;
   }
 
   /**

@@ -302,6 +302,6 @@ export class Admission {
   }
 
   recordRejection(call: Caller): void {
-    this.#deps.writers.rejected(call.origin);
+    this.#deps.writers.recordRejected(call.origin);
   }
 }

@@ -21,7 +21,7 @@ const MIN_TOKENS_PER_USER = 100;
 const MAX_REMOVALS_PER_LOGIN = 8;
 
 /** A user's tokens since the last password change, as a linked list in LRU order. */
-interface Session {
+interface UserTokens {
   isRevoked: boolean;
   count: number;
   first: Token | undefined;
@@ -31,7 +31,7 @@ interface Session {
 interface Token {
   text: string;
   readonly username: string;
-  readonly session: Session;
+  readonly userTokens: UserTokens;
   previous: Token | undefined;
   next: Token | undefined;
   expiresMs: number;
@@ -48,9 +48,9 @@ export class SimpleTokens {
   readonly #ttlMs: number;
   readonly #maxCount: number;
   readonly #byText = new Map<string, Token>();
-  readonly #sessions = new Map<string, Session>();
+  readonly #byUser = new Map<string, UserTokens>();
   readonly #heap = new Heap<Token>((a, b) => a.dueMs < b.dueMs);
-  #last: Token | undefined;
+  #lastFound: Token | undefined;
 
   constructor(ttlMs: number, maxCount: number = MAX_TOKENS) {
     this.#ttlMs = ttlMs;
@@ -63,11 +63,11 @@ export class SimpleTokens {
 
   add(text: string, username: string, nowMs: number): void {
     this.#removeExpired(nowMs);
-    const session = this.#sessionOf(username);
+    const userTokens = this.#tokensOf(username);
     const expiresMs = nowMs + this.#ttlMs;
     const userLimit = Math.max(MIN_TOKENS_PER_USER, this.#maxCount - this.#byText.size);
-    const { first } = session;
-    if (first !== undefined && session.count >= userLimit) {
+    const { first } = userTokens;
+    if (first !== undefined && userTokens.count >= userLimit) {
       // Evict the user's least recently used token. Its object is reused for the new token, which
       // therefore also takes its place in the heap.
       this.#remove(first);
@@ -78,7 +78,7 @@ export class SimpleTokens {
     }
     const times = { expiresMs, dueMs: expiresMs };
     const links = { previous: undefined, next: undefined };
-    const token: Token = { text, username, session, ...links, ...times, authInfo: NO_USER };
+    const token: Token = { text, username, userTokens, ...links, ...times, authInfo: NO_USER };
     this.#append(token);
     this.#heap.push(token);
   }
@@ -86,10 +86,10 @@ export class SimpleTokens {
   /** Returns the token's user with the given auth revision, and extends the token's life. */
   find(text: string, authRevision: number, nowMs: number): AuthInfo | undefined {
     // Most calls carry the same token as the call before, often even the same string object.
-    const token = this.#last?.text === text ? this.#last : this.#byText.get(text);
-    if (token === undefined || token.session.isRevoked || token.expiresMs <= nowMs)
+    const token = this.#lastFound?.text === text ? this.#lastFound : this.#byText.get(text);
+    if (token === undefined || token.userTokens.isRevoked || token.expiresMs <= nowMs)
       return undefined;
-    this.#last = token;
+    this.#lastFound = token;
     token.expiresMs = nowMs + this.#ttlMs;
     if (token.next !== undefined) {
       unlink(token);
@@ -103,25 +103,25 @@ export class SimpleTokens {
 
   /** Invalidates all tokens of a user who was deleted or whose password has changed. */
   revokeUserTokens(username: string): void {
-    const session = this.#sessions.get(username);
-    if (session !== undefined) session.isRevoked = true;
-    this.#sessions.delete(username);
+    const userTokens = this.#byUser.get(username);
+    if (userTokens !== undefined) userTokens.isRevoked = true;
+    this.#byUser.delete(username);
   }
 
   clear(): void {
-    this.#last = undefined;
+    this.#lastFound = undefined;
     this.#byText.clear();
-    this.#sessions.clear();
+    this.#byUser.clear();
     this.#heap.clear();
   }
 
-  #sessionOf(username: string): Session {
-    let session = this.#sessions.get(username);
-    if (session === undefined) {
-      session = { isRevoked: false, count: 0, first: undefined, last: undefined };
-      this.#sessions.set(username, session);
+  #tokensOf(username: string): UserTokens {
+    let userTokens = this.#byUser.get(username);
+    if (userTokens === undefined) {
+      userTokens = { isRevoked: false, count: 0, first: undefined, last: undefined };
+      this.#byUser.set(username, userTokens);
     }
-    return session;
+    return userTokens;
   }
 
   #removeExpired(nowMs: number): void {
@@ -129,7 +129,7 @@ export class SimpleTokens {
       const first = this.#heap.peek();
       if (first === undefined || first.dueMs > nowMs) return;
       this.#heap.pop();
-      if (first.expiresMs <= nowMs || first.session.isRevoked) {
+      if (first.expiresMs <= nowMs || first.userTokens.isRevoked) {
         this.#remove(first);
       } else {
         first.dueMs = first.expiresMs;
@@ -145,26 +145,26 @@ export class SimpleTokens {
 
   #remove(token: Token): void {
     this.#byText.delete(token.text);
-    if (this.#last === token) this.#last = undefined;
+    if (this.#lastFound === token) this.#lastFound = undefined;
     unlink(token);
   }
 }
 
-/** Appends the token to its session as the most recently used. */
+/** Appends the token to its user's list as the most recently used. */
 function link(token: Token): void {
-  const { session } = token;
-  token.previous = session.last;
+  const { userTokens } = token;
+  token.previous = userTokens.last;
   token.next = undefined;
-  if (session.last === undefined) session.first = token;
-  else session.last.next = token;
-  session.last = token;
-  session.count++;
+  if (userTokens.last === undefined) userTokens.first = token;
+  else userTokens.last.next = token;
+  userTokens.last = token;
+  userTokens.count++;
 }
 
-function unlink({ session, previous, next }: Token): void {
-  if (previous === undefined) session.first = next;
+function unlink({ userTokens, previous, next }: Token): void {
+  if (previous === undefined) userTokens.first = next;
   else previous.next = next;
-  if (next === undefined) session.last = previous;
+  if (next === undefined) userTokens.last = previous;
   else next.previous = previous;
-  session.count--;
+  userTokens.count--;
 }

@@ -608,7 +608,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       raft.tick();
       proposals.expire();
       peers.tick();
-      reads.expire();
+      reads.tick();
       membership.expire();
       memory.update();
       loop.onTick();

@@ -46,8 +46,8 @@ const FORWARDING_TICKS = 2;
 
 export class Leadership {
   readonly #deps: LeadershipDeps;
-  #timer: Timer | undefined;
-  #waitingForPeers: Timer | undefined;
+  #transferTimer: Timer | undefined;
+  #peersTimer: Timer | undefined;
 
   constructor(deps: LeadershipDeps) {
     this.#deps = deps;
@@ -111,7 +111,7 @@ export class Leadership {
       } else if (tookMs >= requestTimeoutMs(options)) {
         done(timedOut);
       } else {
-        this.#timer = clock.after(options.tickMs, check);
+        this.#transferTimer = clock.after(options.tickMs, check);
       }
     };
     check();
@@ -141,7 +141,7 @@ export class Leadership {
     }
     const finish = (error: RpcError | null): void => {
       if (error === null) {
-        this.#timer = clock.after(FORWARDING_TICKS * options.tickMs, done);
+        this.#transferTimer = clock.after(FORWARDING_TICKS * options.tickMs, done);
         return;
       }
       const local = { "local-member-id": idText(memberId) };
@@ -185,10 +185,10 @@ export class Leadership {
       // Like etcd, wait for at least two connected peers.
       if (this.#activePeerCount() > 1) this.#skipTicks();
       else if (clock.monotonicMs() < untilMs) {
-        this.#waitingForPeers = clock.after(PEERS_CHECK_MS, check);
+        this.#peersTimer = clock.after(PEERS_CHECK_MS, check);
       }
     };
-    this.#waitingForPeers = clock.after(PEERS_CHECK_MS, check);
+    this.#peersTimer = clock.after(PEERS_CHECK_MS, check);
   }
 
   #activePeerCount(): number {
@@ -214,7 +214,7 @@ export class Leadership {
   }
 
   stop(): void {
-    this.#timer?.cancel();
-    this.#waitingForPeers?.cancel();
+    this.#transferTimer?.cancel();
+    this.#peersTimer?.cancel();
   }
 }

@@ -59,7 +59,7 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   begin(): void {
-    this.#deps.reads.begin();
+    this.#deps.reads.maybeStartRound();
   }
 
   send(ready: Pick<Ready, "messages">): void {
@@ -80,7 +80,7 @@ export class LoopCallbacks implements LoopHooks {
       }
       this.#lastLead = lead;
     }
-    if (ready.readStates.length > 0) reads.confirmed(ready.readStates);
+    if (ready.readStates.length > 0) reads.onReadStates(ready.readStates);
   }
 
   apply(entry: Entry): boolean {

@@ -110,7 +110,7 @@ export class Applier {
       return true;
     }
     this.#partial = undefined;
-    this.#applied(entry, outcome, beganMs);
+    this.#afterApply(entry, outcome, beganMs);
     return true;
   }
 
@@ -125,14 +125,14 @@ export class Applier {
       return true;
     }
     if (outcome.continuation === null) {
-      this.#applied(entry, outcome, beganMs);
+      this.#afterApply(entry, outcome, beganMs);
       return true;
     }
     this.#partial = { entry, outcome, beganMs };
     return false;
   }
 
-  #applied(entry: Entry, outcome: ApplyOutcome, beganMs: number): void {
+  #afterApply(entry: Entry, outcome: ApplyOutcome, beganMs: number): void {
     const { clock, state } = this.#deps;
     const nowMs = clock.monotonicMs();
     this.#deps.time.nowMs = nowMs;

@@ -35,8 +35,8 @@ test("reads in a later slice wait for a partially applied entry to finish", () =
   for (let at = 0; at < count; at++) {
     reads.wait({ ready: () => released.push(at), fail() {} });
   }
-  reads.begin();
-  reads.confirmed([{ index: 5, context }]);
+  reads.maybeStartRound();
+  reads.onReadStates([{ index: 5, context }]);
   assert.equal(released.length, PER_SLICE);
 
   state.readableIndex = -1;
@@ -73,10 +73,10 @@ test("a slow ReadIndex is logged with etcd's text", () => {
     },
   });
   reads.wait({ ready() {}, fail() {} });
-  reads.begin();
+  reads.maybeStartRound();
   for (const delayMs of [400, 100, 7000]) {
     clock.pass(delayMs);
-    reads.expire();
+    reads.tick();
   }
   assert.deepEqual(
     log.lines.map(({ message }) => message),

@@ -49,7 +49,7 @@ interface Round {
 /** Delay before a ReadIndex request is resent (etcd: readIndexRetryTime). */
 const RETRY_MS = 500;
 
-type Consensus = Pick<
+type ReadIndexRaft = Pick<
   Raft,
   "lead" | "isOnlyVoterAndLeader" | "commit" | "term" | "termAt" | "readIndex"
 >;
@@ -57,7 +57,7 @@ type Consensus = Pick<
 export class Reads implements ReadBarrier {
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #raft: Consensus;
+  readonly #raft: ReadIndexRaft;
   readonly #metrics: Pick<ServerMetrics, "readIndexesFailed" | "slowReadIndexes">;
   readonly #state: Pick<State, "readableIndex">;
   readonly #wake: () => void;
@@ -76,7 +76,7 @@ export class Reads implements ReadBarrier {
   constructor(deps: {
     clock: Clock;
     log: Logger;
-    raft: Consensus;
+    raft: ReadIndexRaft;
     metrics: Pick<ServerMetrics, "readIndexesFailed" | "slowReadIndexes">;
     options: { readonly electionMs: number };
     state: Pick<State, "readableIndex">;
@@ -139,7 +139,7 @@ export class Reads implements ReadBarrier {
    * Called before each Ready cycle. Starts one round for all reads that arrived since the last
    * round.
    */
-  begin(): void {
+  maybeStartRound(): void {
     if (this.#round === undefined) this.#startRound();
   }
 
@@ -167,7 +167,7 @@ export class Reads implements ReadBarrier {
   }
 
   /** Called with the read states of Raft's Ready. */
-  confirmed(states: readonly ReadState[]): void {
+  onReadStates(states: readonly ReadState[]): void {
     for (const state of states) {
       const round = this.#round;
       if (round === undefined || state.context.length !== 8) continue;
@@ -237,7 +237,7 @@ export class Reads implements ReadBarrier {
   }
 
   /** Called on every tick. Resends slow ReadIndex requests and fails reads that have timed out. */
-  expire(): void {
+  tick(): void {
     const round = this.#round;
     if (round === undefined) return;
     const nowMs = this.#clock.monotonicMs();

@@ -79,11 +79,11 @@ export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
     put: () => {},
     delete: () => {},
     forEach(bucket: string, visit: (key: Uint8Array, value: Uint8Array) => unknown): void {
-      const value = new Uint8Array(0);
+      const empty = new Uint8Array(0);
       if (bucket === Bucket.members) {
-        for (const member of dumped.members) visit(value, encodeMember(member));
+        for (const member of dumped.members) visit(empty, encodeMember(member));
       } else if (bucket === Bucket.membersRemoved) {
-        for (const id of dumped.removed) visit(encoder.encode(id.toString(16)), value);
+        for (const id of dumped.removed) visit(encoder.encode(id.toString(16)), empty);
       }
     },
   };

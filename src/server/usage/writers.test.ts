@@ -12,7 +12,7 @@ test("a client is identified by certificate, address and user agent, not by its 
   }
   const other = new ClientInfo("10.0.0.1:9", "kube-apiserver", "etcdctl");
   writers.record(other, "", WriteKind.Delete, 7, 6);
-  writers.rejected(other);
+  writers.recordRejected(other);
   assert.deepEqual(
     writers.top(9).map(({ address, certificateName, counts, bytes, rejected, lastMs }) => ({
       address,

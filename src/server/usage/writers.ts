@@ -86,7 +86,7 @@ export class Writers {
   }
 
   /** Counts the client's last write as rejected by a quota or a limit. */
-  rejected(client: ClientInfo): void {
+  recordRejected(client: ClientInfo): void {
     this.rejectedCount++;
     const row = client.memo as WriterRow | null;
     if (row !== null) row.rejected++;
@@ -98,7 +98,7 @@ export class Writers {
    */
   recordThrottled(client: ClientInfo, user: string): void {
     this.#cachedRow(client, user);
-    this.rejected(client);
+    this.recordRejected(client);
   }
 
   /** Returns the clients with the most writes, busiest first. */

@@ -30,7 +30,7 @@ import { writeNumber } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { type HashStorage, isRecordKept, KeepSet, KeyValueHasher, keyOfRecord } from "./hash.ts";
 import type { Mvcc } from "./mvcc.ts";
-import { RecordScan, recordCost, type SliceVisitor } from "./record-store.ts";
+import { RecordScan, recordCost, type ScanVisitor } from "./record-store.ts";
 
 /** Index keys per step: about 0.5 ms at ten revisions per key. */
 const INDEX_STEP_KEYS = 512;
@@ -261,7 +261,7 @@ export class Compaction {
   #scanRecords(job: CompactionJob): boolean {
     const keepSet = job.keepSet!;
     const hasher = job.hasher!;
-    const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
+    const visit: ScanVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept = isRecordKept(keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
       this.#stepRecordCount++;

@@ -26,7 +26,7 @@ import type { RpcError } from "../../wire/status.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { Mvcc } from "./mvcc.ts";
 import { ALL_REVISIONS } from "./pins.ts";
-import { RecordScan, type SliceVisitor } from "./record-store.ts";
+import { RecordScan, type ScanVisitor } from "./record-store.ts";
 
 /** etcd's hashStorageMaxSize. */
 const MAX_STORED_HASHES = 10;
@@ -172,7 +172,7 @@ export class KeyValueHashJob {
 
   #scan(budget: number): boolean {
     const hasher = this.#hasher!;
-    const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
+    const visit: ScanVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept =
         hasher.usesKeepSet(main) && isRecordKept(this.#keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);

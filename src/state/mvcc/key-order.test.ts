@@ -33,7 +33,7 @@ class List extends AbbreviatedKeys {
   cut(size: number): void {
     this.keys.length = size;
     this.size = size;
-    this.tighten();
+    this.rebuildIfPrefixGrew();
   }
 }
 

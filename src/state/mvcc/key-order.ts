@@ -31,7 +31,7 @@ export abstract class AbbreviatedKeys {
   /** Signed, because V8 handles int32 values without boxing. */
   heads: Int32Array = NO_HEADS;
   /** A lower bound on the length of the prefix that all keys share. */
-  prefix = 0;
+  prefixLength = 0;
 
   readonly #capacity: number;
 
@@ -43,19 +43,19 @@ export abstract class AbbreviatedKeys {
 
   /** Returns the first position whose key is >= `key`, or > `key` if `isUpperBound`. */
   search(key: string, isUpperBound: boolean): number {
-    if (this.prefix === UNCOMPUTED) this.rebuild();
-    const { size, heads, prefix } = this;
+    if (this.prefixLength === UNCOMPUTED) this.rebuild();
+    const { size, heads, prefixLength } = this;
     if (size === 0) return 0;
-    if (prefix > 0) {
+    if (prefixLength > 0) {
       const sample = this.keyAt(0);
-      const shared = sharedLength(key, sample, prefix);
-      if (shared < prefix) {
+      const shared = sharedLength(key, sample, prefixLength);
+      if (shared < prefixLength) {
         // `key` diverges within the shared prefix, so it sorts before or after the whole list.
         if (shared === key.length) return 0;
         return key.charCodeAt(shared) < sample.charCodeAt(shared) ? 0 : size;
       }
     }
-    const head = headOf(key, prefix);
+    const head = headOf(key, prefixLength);
     let low = lowerBound(heads, 0, size, head);
     if (low === size || heads[low] !== head) return low;
     let high = head === MAX_HEAD ? size : lowerBound(heads, low + 1, size, head + 1);
@@ -78,8 +78,8 @@ export abstract class AbbreviatedKeys {
   /** Updates the head after the key at `at` was replaced. */
   protected replaceHead(at: number, key: string): void {
     const other = this.size === 1 ? key : this.keyAt(at === 0 ? 1 : 0);
-    const shared = sharedLength(key, other, this.prefix);
-    if (this.size === 1 || shared < this.prefix) this.rebuild();
+    const shared = sharedLength(key, other, this.prefixLength);
+    if (this.size === 1 || shared < this.prefixLength) this.rebuild();
     else this.heads[at] = headOf(key, shared);
   }
 
@@ -91,8 +91,8 @@ export abstract class AbbreviatedKeys {
   /**
    * Recomputes the heads if the keys now share a longer prefix. Call it after truncating the list.
    */
-  protected tighten(): void {
-    if (this.size > 0 && this.#sharedByAll() > this.prefix) this.rebuild();
+  protected rebuildIfPrefixGrew(): void {
+    if (this.size > 0 && this.#commonPrefixLength() > this.prefixLength) this.rebuild();
   }
 
   /** Computes all heads again. */
@@ -100,12 +100,12 @@ export abstract class AbbreviatedKeys {
     if (this.heads === NO_HEADS) this.heads = new Int32Array(this.#capacity);
     const { size, heads } = this;
     if (size === 0) return;
-    this.prefix = this.#sharedByAll();
-    for (let at = 0; at < size; at++) heads[at] = headOf(this.keyAt(at), this.prefix);
+    this.prefixLength = this.#commonPrefixLength();
+    for (let at = 0; at < size; at++) heads[at] = headOf(this.keyAt(at), this.prefixLength);
   }
 
   /** In a sorted list, the prefix shared by all keys is the prefix shared by the first and last. */
-  #sharedByAll(): number {
+  #commonPrefixLength(): number {
     const first = this.keyAt(0);
     return sharedLength(first, this.keyAt(this.size - 1), first.length);
   }
@@ -183,7 +183,7 @@ class Leaf extends AbbreviatedKeys {
     super(LEAF_SLOTS);
     this.slots = slots;
     this.size = slots.length;
-    this.prefix = UNCOMPUTED;
+    this.prefixLength = UNCOMPUTED;
     this.#keyOf = keyOf;
   }
 
@@ -217,7 +217,7 @@ class Leaf extends AbbreviatedKeys {
   /** Keeps the first `size` entries. */
   truncate(size: number): void {
     this.size = size;
-    this.tighten();
+    this.rebuildIfPrefixGrew();
   }
 }
 
@@ -269,7 +269,7 @@ class Group extends AbbreviatedKeys {
     for (const { live } of next.leaves) next.live += live;
     this.live -= next.live;
     this.size = from;
-    this.tighten();
+    this.rebuildIfPrefixGrew();
     return next;
   }
 }
@@ -449,7 +449,7 @@ export class KeyOrder {
    * Seeks to the first key >= `key`. With `stayInLeaf`, it stays in the leaf where `key` would be
    * inserted, so the position may be one past that leaf's last key.
    */
-  #seek(key: string, inside: boolean): void {
+  #seek(key: string, stayInLeaf: boolean): void {
     const groups = this.#groups;
     let low = 0;
     let high = groups.length;
@@ -467,7 +467,7 @@ export class KeyOrder {
     const leaf = group.leaves[this.#leaf]!;
     low = leaf.search(key, /* isUpperBound */ false);
     this.#position = low;
-    if (inside || low < leaf.size) return;
+    if (stayInLeaf || low < leaf.size) return;
     this.#position = 0;
     this.#leaf++;
     if (this.#leaf < group.size) return;

@@ -76,7 +76,7 @@ export interface RecordStore {
 }
 
 /** Receives a record whose bytes are valid only during the call. */
-export type SliceVisitor = (...record: Parameters<RecordVisitor>) => void;
+export type ScanVisitor = (...record: Parameters<RecordVisitor>) => void;
 
 /** An incremental scan over records in revision order. */
 export class RecordScan {
@@ -92,7 +92,7 @@ export class RecordScan {
    * Visits about `budget` records, or fewer if they are large or not cached. Returns true when no
    * record up to revision `lastMain` remains. A step that uses its whole budget never returns true.
    */
-  step(records: RecordStore, lastMain: number, budget: number, visit: SliceVisitor): boolean {
+  step(records: RecordStore, lastMain: number, budget: number, visit: ScanVisitor): boolean {
     let remaining = budget;
     const next: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
       if (main > lastMain) return false;

@@ -95,7 +95,7 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /** Reports whether the watcher has received everything up to `sentRevision`. */
-  isServed(watcher: Watcher): boolean {
+  isCaughtUp(watcher: Watcher): boolean {
     return watcher.state === "synced" && watcher.group!.pendingCount === 0;
   }
 
@@ -246,8 +246,8 @@ export class SyncedWatchers implements DeliveryGate {
    */
   #offerQueued(): number {
     const firstAt = this.#queueAt;
-    const end = this.#future.firstRevision;
-    let last = 0;
+    const stopRevision = this.#future.firstRevision;
+    let lastOffered = 0;
     for (;;) {
       const event = this.#queue[this.#queueAt];
       if (event === undefined) {
@@ -255,11 +255,11 @@ export class SyncedWatchers implements DeliveryGate {
         break;
       }
       const { revision, key, tombstone, bytes, start, end: endOfBytes } = event;
-      if (revision !== last && (revision >= end || this.#fanOut.isFull)) {
+      if (revision !== lastOffered && (revision >= stopRevision || this.#fanOut.isFull)) {
         this.#offeredRevision = revision - 1;
         break;
       }
-      last = revision;
+      lastOffered = revision;
       this.#fanOut.offer(revision, key, tombstone, bytes, start, endOfBytes, null);
       this.#queuedBytes -= endOfBytes - start;
       this.#queueAt++;

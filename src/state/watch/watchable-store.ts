@@ -197,7 +197,8 @@ export class WatchableStore {
    * it did not request.
    */
   isUpToDate(watcher: Watcher): boolean {
-    if (!this.#synced.isServed(watcher) || this.sentRevision < watcher.startRevision) return false;
+    if (!this.#synced.isCaughtUp(watcher) || this.sentRevision < watcher.startRevision)
+      return false;
     return this.#canSend(watcher.stream);
   }
 

@@ -100,11 +100,11 @@ export function readLog(
   directory: string,
   from: WalSnapshot,
   readOptions: WalReadOptions = READ_ALL,
-): ReadLog {
+): ReadLogResult {
   return Job.finish(readLogSteps(disk, directory, from, readOptions));
 }
 
-interface ReadLog {
+interface ReadLogResult {
   readonly contents: WalContents;
   readonly tail: WalTail;
 }
@@ -115,7 +115,7 @@ export function* readLogSteps(
   directory: string,
   from: WalSnapshot,
   readOptions: WalReadOptions = READ_ALL,
-): Generator<undefined, ReadLog> {
+): Generator<undefined, ReadLogResult> {
   const segments = selectSegments(disk, directory, from.index);
   const skipped = skippableSegments(disk, directory, segments, readOptions);
   // Try without the skippable segments first. If they turn out to be needed, read all segments.
@@ -305,19 +305,19 @@ function* readSegments(
     try {
       const isLast = includesLastSegment && at === segments.length - 1;
       const reader = new SegmentReader({ file, isLast, crc, verifyEntries });
-      let reading = reader.next();
+      let status = reader.next();
       let pauseAt = STEP_BYTES;
-      for (let number = 0; reading === "record"; number++) {
+      for (let number = 0; status === "record"; number++) {
         checkOrder(reader, number);
         visitChecked(reader, visit);
         if (reader.offset > pauseAt) {
           pauseAt = reader.offset + STEP_BYTES;
           yield;
         }
-        reading = reader.next();
+        status = reader.next();
       }
       crc = reader.crc;
-      tail = { segment, offset: reader.offset, crc, torn: reading === "torn" };
+      tail = { segment, offset: reader.offset, crc, torn: status === "torn" };
     } finally {
       file.close();
     }
