@@ -54,7 +54,7 @@ export function recoverNonUtf8Arguments(): void {
   if (!argv.some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
   try {
     const words = byteText(readFileSync("/proc/self/cmdline")).split("\0").slice(0, -1);
-    // Our arguments come last, after Node's own flags.
+    // Our arguments are the last `argv.length - 2` words, after Node's own flags.
     process.argv = [...argv.slice(0, 2), ...words.slice(2 - argv.length)];
   } catch {
     // The file exists only on Linux.

@@ -129,12 +129,11 @@ export class StopSignals {
 // NOTIFY_SOCKET. They cannot come from a helper process, because with the default NotifyAccess=main
 // systemd accepts them only from the main process.
 //
-//   loading ─ EXTEND_TIMEOUT_USEC every 10 s ─► waiting for quorum ─► READY=1 ─► STOPPING=1
-//                                                TimeoutStartSec       WATCHDOG=1
-//
-// Loading the data may take longer than TimeoutStartSec, so the timeout is extended during loading.
-// Once the member is ready, it sends WATCHDOG=1 periodically if the watchdog is enabled. While the
-// member is only waiting for a quorum, the operator's timeout applies, as it does for etcd.
+//   state                notification
+//   loading the data     EXTEND_TIMEOUT_USEC every 10 s, since loading can exceed TimeoutStartSec
+//   waiting for quorum   one last EXTEND_TIMEOUT_USEC, so the start can time out, as it can in etcd
+//   serving clients      READY=1, then WATCHDOG=1 periodically if the watchdog is enabled
+//   shutting down        STOPPING=1
 
 const EXTENSION_PERIOD_MS = 10_000;
 /** Each extension is 60 s, so that an event-loop stall can safely delay the next message. */

@@ -43,7 +43,8 @@ export function hasCommitToSend(core: Core, member: Progress): boolean {
   const { commit } = core.log;
   if (member === core.tracker.self || !member.canBumpCommit(commit)) return false;
   if (!core.defersCommits || member.isAwaitingCommit) return true;
-  // Never defer a committed conf change. It may be the last message that a removed member gets.
+  // Never defer the commit of a conf change, because this append could be the last message that a
+  // removed member receives.
   return core.pendingConfIndex > member.sentCommit && core.pendingConfIndex <= commit;
 }
 

@@ -86,6 +86,7 @@ const sortKeys = new Float64Array(MAX_COPIES);
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);
+  // `cache.attempt` returns false if its callback was aborted because a page is not in memory.
   let count = 0;
   const hasBranches = view.cache.attempt(() => {
     const bucket = view.bucket(Bucket.key);
@@ -150,6 +151,7 @@ class LeafRuns {
     };
     let misses = 0;
     while (!this.#cache.attempt(copyRest) && ++misses < MAX_MISSES) {
+      // Those pages are now being fetched. Skip them, to start fetching the later ones as well.
       const end = Math.max(this.#first + this.#pageCount, idAt(at) + 1);
       while (at < count && idAt(at) < end) at++;
     }

@@ -134,9 +134,9 @@ export class Store {
   }
 
   /**
-   * Shortens a file that is longer than its pages need by up to `TRUNCATE_STEP_BYTES`, then calls
-   * `done`. Returns false and does not call `done` if the excess is small or `isAllowed` returns
-   * false. It must not be called during a commit.
+   * Truncates up to `TRUNCATE_STEP_BYTES` of unused space from the end of the file, then calls
+   * `done`. Returns false and does not call `done` if there is little unused space or `isAllowed`
+   * returns false. This method must not be called during a commit.
    */
   truncateStep(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = fileLengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
@@ -327,6 +327,7 @@ function isUninitialized(file: File): boolean {
   const bytes = new Uint8Array(sizeBytes);
   file.read(bytes, 0);
   const isFirstPageEmpty = bytes.subarray(0, DEFAULT_PAGE_SIZE).every((byte) => byte === 0);
+  // `decodeMeta` returns a string if the page, here meta page 1, is invalid.
   return isFirstPageEmpty && typeof decodeMeta(bytes, DEFAULT_PAGE_SIZE) === "string";
 }
 

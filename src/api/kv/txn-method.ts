@@ -209,6 +209,7 @@ export class TxnCheck {
       const valueLength = value.length;
       return checkPut({ keyLength, valueLength, lease, ignoreValue, ignoreLease });
     }
+    // etcd returns this error for an operation that has no request set.
     if (requestDeleteRange === undefined) return Errors.KeyNotFound;
     return requestDeleteRange.key.length === 0 ? Errors.EmptyKey : null;
   }

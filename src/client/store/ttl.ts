@@ -16,7 +16,7 @@ import { type Deadline, formatLeaseId, type Key, type RequestOptions, Scope } fr
 /** Options for locks, elections and shared leases. */
 export interface LeaseOptions {
   /**
-   * The lease TTL in seconds. The lease survives this long if this process stops renewing it.
+   * The lease TTL in seconds: how long the lease survives after this process stops renewing it.
    * Default: 15.
    */
   readonly ttlSeconds?: number | undefined;
@@ -120,6 +120,7 @@ async function currentLease(
 ): Promise<bigint> {
   const key = keys[0]!;
   if (compare.length === 0) return (await kv.range({ key }, options)).kvs[0]?.lease ?? 0n;
+  // A write that requires the key to be absent has no current lease to renew.
   const isCreate = compare.some(
     (condition) => condition.modRevision === 0 && Buffer.compare(condition.key!, key) === 0,
   );

@@ -9,6 +9,7 @@ const MAX_INT64 = 2n ** 63n - 1n;
 
 /** Returns the retention in etcd's unit: nanoseconds or revisions. @throws ParseError */
 export function parseRetention(mode: string, retention: string): number {
+  // Match the non-negative integers that Go's strconv.Atoi accepts, which include "+5" and "-0".
   if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= MAX_INT64) {
     return Math.abs(Number(retention)) * (mode === "periodic" ? HOUR_NS : 1);
   }

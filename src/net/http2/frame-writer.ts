@@ -221,8 +221,8 @@ export class FrameWriter implements Flushable {
  */
 const SMALL_TRANSFER_BYTES = 16 * 1024;
 /**
- * Maximum number of delayed acknowledgments. At the limit, the next ping is acknowledged
- * immediately. A BDP estimator has only one ping outstanding at a time.
+ * Maximum number of held acknowledgments. At the limit, the next ping is acknowledged immediately.
+ * A BDP estimator has only one ping outstanding at a time.
  */
 const MAX_DELAYED_ACKS = 4;
 
@@ -234,7 +234,7 @@ class PingAcks implements HeldAcks {
   readonly #owner: Flushable;
   #delayedAcks: Uint8Array[] = [];
   #lastPingMs = Number.NEGATIVE_INFINITY;
-  /** The value of `sentCount` at the last ping. */
+  /** The number of frames and of bytes that had been sent when the last ping arrived. */
   #sentCount = 0;
   #sentBytes = 0;
 
@@ -280,7 +280,7 @@ class PingAcks implements HeldAcks {
   }
 
   /**
-   * Writes the delayed acknowledgments now, in order. This is needed, for example, when data is
+   * Writes the held acknowledgments now, in order. This is needed, for example, when data is
    * blocked, because the client enlarges its windows only after an acknowledgment.
    */
   release(): void {

@@ -17,8 +17,8 @@ const CLIENT_HELLO = 0x01;
 const RECORD_HEADER_BYTES = 5;
 const MESSAGE_HEADER_BYTES = 4;
 /**
- * Limits the ClientHello, including its record headers. A large one, with a post-quantum key share
- * and many extensions, is 2 KiB.
+ * The maximum size of a ClientHello, including its record headers. Even a large ClientHello, with a
+ * post-quantum key share and many extensions, is only 2 KiB.
  */
 const MAX_HELLO_BYTES: number = 32 * 1024;
 

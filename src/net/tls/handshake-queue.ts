@@ -55,6 +55,7 @@ export class HandshakeQueue {
   readonly #limits: { readonly waiting: number; readonly active: number };
   /** Returns the thread's cumulative busy time in seconds, excluding handshakes. */
   readonly #busySeconds: () => number;
+  /** Handshakes that have not begun, whether or not their ClientHello has arrived. */
   readonly #waiting = new FairQueue<Handshake>();
   /** Waiting handshakes whose ClientHello has arrived. */
   readonly #ready = new FairQueue<Handshake>();

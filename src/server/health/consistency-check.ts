@@ -122,6 +122,7 @@ export class ConsistencyCheck {
       members: state.members,
       quarantine: quarantine.enter.bind(quarantine),
       raiseAlarm: () => {
+        // Member ID 0 means that the corrupted member is unknown.
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
       },
     };
@@ -152,6 +153,7 @@ export class ConsistencyCheck {
     return typeof response === "object" && response.isQuarantined;
   }
 
+  /** Schedules the next comparison. Each comparison calls this method again when it finishes. */
   start(): void {
     const { clock, intervalMs } = this.#deps;
     if (intervalMs === 0 || this.#isStopped) return;
@@ -297,7 +299,10 @@ export class ConsistencyCheck {
     });
   }
 
-  /** Returns the revisions and checksums at the log index for which most members have a sample. */
+  /**
+   * Returns the revisions and checksums at the log index for which most members have a sample.
+   * `before` is this member's checksum from just before it sent the probes.
+   */
   #checksumsOf(results: readonly ProbeResult[], before: ChecksumSample | undefined): Digests {
     const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
     for (const { member, response } of results) {

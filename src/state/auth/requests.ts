@@ -1,5 +1,5 @@
 // The handlers that apply auth requests from the Raft log. All except Authenticate require the root
-// role. As in etcd, the role is checked before anything else, including alarms.
+// role. As in etcd, that requirement is checked before anything else, even before alarms.
 
 import type { Job } from "../../base/job.ts";
 import { decodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";

@@ -267,6 +267,7 @@ export class Compaction {
       this.#stepRecordCount++;
       if (isKept) return;
       job.pendingDeletes.push(main, sub, tombstone, end - start);
+      // After a resume, skip the records that were already subtracted from the space usage.
       if (main < job.scannedMain || (main === job.scannedMain && sub < job.scannedSub)) return;
       job.scannedMain = main;
       job.scannedSub = sub + 1;
@@ -288,6 +289,7 @@ export class Compaction {
       this.deletedTotal++;
       this.deletedBytes += pendingDeletes.sizeBytes;
     }
+    // If this step scanned no records, pace it by its deletions instead.
     this.#stepRecordCount ||= (this.deletedTotal - before) / DELETES_PER_SCANNED_RECORD;
   }
 }

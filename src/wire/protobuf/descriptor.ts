@@ -5,10 +5,11 @@
 // gives faster startup and smaller bundles than one object per field:
 //
 //   TTL:1i ID:2I kvs:3m* request_put:2m@request
-//   │   ││              │             │└ member of the oneof "request"
-//   │   ││              └ repeated    └ a message; its type is the next element of `types`
-//   │   └ type: see TYPES; uppercase means bigint
-//   └ name : number
+//
+// Each field is written as `name:`, the field number and a type letter (see TYPES). An uppercase
+// letter means bigint. The suffix `*` marks a repeated field, and `@request` marks a member of the
+// oneof "request". Each enum or message field takes its type from the next element of the `types`
+// argument of `describeMessage`.
 
 export type ScalarType = "int64" | "uint64" | "int32" | "uint32" | "bool" | "string" | "bytes";
 
@@ -120,7 +121,7 @@ function parseFields(text: string, types: readonly FieldType[]): FieldDescriptor
       number: Number(number),
       type,
       repeated: star !== "",
-      big: letter < "a",
+      big: letter < "a", // uppercase
       oneof: oneof === "" ? undefined : oneof,
       message: type === "message" ? () => target as MessageDescriptor : undefined,
       enum: type === "enum" ? (target as EnumDescriptor) : undefined,

@@ -69,6 +69,7 @@ export class Reader {
 
   tag(): number {
     const first = this.bytes[this.at]!;
+    // Fast path for a one-byte tag. A tag below 8 would have the invalid field number 0.
     if (first < 128 && first > 7) {
       this.at++;
       return first;
@@ -229,19 +230,19 @@ export class Reader {
   /** Skips the value of an unknown field. */
   skip(tag: number): void {
     switch (tag & 7) {
-      case 0:
+      case 0: // varint
         this.varint();
         return;
-      case 1:
+      case 1: // fixed64
         this.#advance(8);
         return;
-      case 2:
+      case 2: // length-delimited
         this.#advance(this.length());
         return;
-      case 3:
+      case 3: // start of a group
         this.#skipGroup(tag);
         return;
-      case 5:
+      case 5: // fixed32
         this.#advance(4);
         return;
       default:
@@ -261,6 +262,7 @@ export class Reader {
       // Inside groups, Go accepts larger field numbers than elsewhere.
       const field = (this.high >>> 0) * 2 ** 29 + (this.low >>> 3);
       if (field === 0 || field > 0x7fff_ffff) throw malformed();
+      // Wire type 3 starts a group, and wire type 4 ends one.
       if (type === 3) {
         if (open.push(field) > MAX_GROUP_DEPTH) throw malformed();
       } else if (type !== 4) this.skip(type);

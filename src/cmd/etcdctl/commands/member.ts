@@ -133,8 +133,7 @@ export async function promoteWhenReady(session: CtlSession, id: bigint): Promise
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
       const { code, message } = error;
-      // The member is already a voter, because an earlier attempt that timed out may have
-      // succeeded.
+      // The member is already a voter. An earlier attempt can succeed even though it timed out.
       if (message === Errors.MemberNotLearner.message) break;
       const isUnavailable = code === Code.Unavailable || code === Code.DeadlineExceeded;
       if (!isUnavailable && !TEMPORARY_REJECTIONS.includes(message)) {
