@@ -252,7 +252,7 @@ export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
     // cache, and it must be durable before we rely on it.
     file.syncNow();
     disk.syncDirectory(dirname(path));
-    return new Store(file, false);
+    return new Store(file, /* loadsFreelist */ false);
   } catch (error) {
     file.close();
     throw error;

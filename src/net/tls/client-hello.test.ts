@@ -31,19 +31,19 @@ test("a ClientHello is complete at its last byte, in one record or several", () 
     for (const end of [0, 1, 5, 8, 300, bytes.length - 1]) {
       assert.equal(inspectHello(bytes.subarray(0, end)), "partial", `${end} of ${bytes.length}`);
     }
-    assert.equal(inspectHello(bytes), "whole");
+    assert.equal(inspectHello(bytes), "complete");
     const packets = Array.from(bytes, (byte) => Buffer.from([byte]));
     assert.equal(inspectHello(...packets.slice(0, -1)), "partial");
-    assert.equal(inspectHello(...packets), "whole");
-    assert.equal(inspectHello(Buffer.concat([bytes, Buffer.from("more")])), "whole");
+    assert.equal(inspectHello(...packets), "complete");
+    assert.equal(inspectHello(Buffer.concat([bytes, Buffer.from("more")])), "complete");
   }
 });
 
 test("input that is not a ClientHello is rejected", () => {
-  assert.equal(inspectHello(Buffer.from("GET / HTTP/1.1\r\n")), "wrong");
-  assert.equal(inspectHello(hello(40_000, 16_384)), "wrong");
-  assert.equal(inspectHello(hello(10_000, 1)), "wrong", "record headers exceed the size limit");
+  assert.equal(inspectHello(Buffer.from("GET / HTTP/1.1\r\n")), "invalid");
+  assert.equal(inspectHello(hello(40_000, 16_384)), "invalid");
+  assert.equal(inspectHello(hello(10_000, 1)), "invalid", "record headers exceed the size limit");
   // A ServerHello, and an empty record.
-  assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 4, 2, 0, 0, 0])), "wrong");
-  assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 0, 0x16, 3, 1, 0, 0])), "wrong");
+  assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 4, 2, 0, 0, 0])), "invalid");
+  assert.equal(inspectHello(Buffer.from([0x16, 3, 1, 0, 0, 0x16, 3, 1, 0, 0])), "invalid");
 });

@@ -39,10 +39,10 @@ export class ClientHello {
   }
 
   /**
-   * Appends received bytes. Returns "whole" if the ClientHello is complete, "partial" if more bytes
-   * are needed, and "wrong" if the input is not TLS or is too large.
+   * Appends received bytes. Returns "complete" if the ClientHello is complete, "partial" if more
+   * bytes are needed, and "invalid" if the input is not TLS or is too large.
    */
-  push(chunk: Buffer): "whole" | "partial" | "wrong" {
+  push(chunk: Buffer): "complete" | "partial" | "invalid" {
     this.#input.append(chunk);
     for (;;) {
       const state = this.#readRecord();
@@ -50,13 +50,13 @@ export class ClientHello {
     }
   }
 
-  #readRecord(): "whole" | "partial" | "wrong" | "next" {
+  #readRecord(): "complete" | "partial" | "invalid" | "next" {
     const { bytes, end } = this.#input;
     const start = this.#recordAt + RECORD_HEADER_BYTES;
-    if (this.#recordAt < end && bytes[this.#recordAt] !== HANDSHAKE_RECORD) return "wrong";
-    if (start > end) return this.#isTooLong() ? "wrong" : "partial";
+    if (this.#recordAt < end && bytes[this.#recordAt] !== HANDSHAKE_RECORD) return "invalid";
+    if (start > end) return this.#isTooLong() ? "invalid" : "partial";
     const sizeBytes = (bytes[start - 2]! << 8) | bytes[start - 1]!;
-    if (sizeBytes === 0) return "wrong";
+    if (sizeBytes === 0) return "invalid";
     const arrivedBytes = this.#foundBytes + Math.min(sizeBytes, end - start);
     while (this.#headerBytes < Math.min(arrivedBytes, MESSAGE_HEADER_BYTES)) {
       const byte = bytes[start + this.#headerBytes - this.#foundBytes]!;
@@ -65,10 +65,10 @@ export class ClientHello {
     }
     if (this.#headerBytes === MESSAGE_HEADER_BYTES) {
       const wantedBytes = MESSAGE_HEADER_BYTES + (this.#header & 0xff_ffff);
-      if (this.#header >>> 24 !== CLIENT_HELLO || wantedBytes > MAX_HELLO_BYTES) return "wrong";
-      if (arrivedBytes >= wantedBytes) return "whole";
+      if (this.#header >>> 24 !== CLIENT_HELLO || wantedBytes > MAX_HELLO_BYTES) return "invalid";
+      if (arrivedBytes >= wantedBytes) return "complete";
     }
-    if (this.#isTooLong()) return "wrong";
+    if (this.#isTooLong()) return "invalid";
     if (start + sizeBytes > end) return "partial";
     this.#foundBytes = arrivedBytes;
     this.#recordAt = start + sizeBytes;

@@ -162,7 +162,9 @@ export class Compaction {
     const isNewClientRequest = by === "client" && revision > requested;
     if (revision <= compactRevision && !isNewClientRequest) return Errors.Compacted;
     if (revision > compactRevision) {
-      this.#add(new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, true));
+      this.#add(
+        new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, /* storesHash */ true),
+      );
     }
     this.#setRequested(isNewClientRequest ? revision : Math.max(0, requested));
     return null;
@@ -173,7 +175,7 @@ export class Compaction {
    * save a hash for HashKV.
    */
   resume(progress: CompactionProgress): void {
-    this.#add(new CompactionJob(progress, this.#mvcc.compactRevision, false));
+    this.#add(new CompactionJob(progress, this.#mvcc.compactRevision, /* storesHash */ false));
   }
 
   /**
@@ -246,8 +248,9 @@ export class Compaction {
     job.fromKey = count < INDEX_STEP_KEYS ? undefined : `${index.keyOf(slotScratch[count - 1]!)}\0`;
     job.keptCount += index.compact(slotScratch, count, job.revision);
     if (job.fromKey !== undefined) return;
+    // A nonzero `scannedMain` records that the key index is compacted (see `CompactionProgress`).
     job.scannedMain ||= 1;
-    job.keepSet = new KeepSet(index, job.revision, true);
+    job.keepSet = new KeepSet(index, job.revision, /* withTombstones */ true);
     job.hasher = new KeyValueHasher(job.previous, job.revision, job.keptCount === 0);
   }
 
