@@ -9,7 +9,7 @@
 // fields are printed, so values, passwords and tokens stay out of the log even if etcd adds fields.
 
 import { isUtf8 } from "node:buffer";
-import { isLargeTxn, parseWatchRequest } from "../wire/element-limits.ts";
+import { hasTooManyTxnElements, parseWatchRequest } from "../wire/element-limits.ts";
 import { decodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import type { FieldDescriptor, MessageDescriptor } from "../wire/protobuf/descriptor.ts";
@@ -80,7 +80,7 @@ export function formatRequest(
   try {
     if (path === Paths.Watch.Watch) message = parseWatchRequest(bytes);
     else if (path !== Paths.KV.Txn) message = decodeMessage(descriptor, bytes);
-    else if (isLargeTxn(bytes, 0, bytes.length, limits.txnElements)) return undefined;
+    else if (hasTooManyTxnElements(bytes, 0, bytes.length, limits.txnElements)) return undefined;
     else message = decodeTxnRequest(bytes);
   } catch (error) {
     if (!(error instanceof ProtoError)) throw error;

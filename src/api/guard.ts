@@ -9,7 +9,7 @@ import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import { type Admission, CATCH_UP_FIRST } from "../server/admission/admission.ts";
 import type { Permit } from "../server/admission/caller-limits.ts";
-import { errorOf, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
+import { errorForMethod, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
@@ -170,7 +170,7 @@ export class Guard {
         this.#failWith(policy.path, call, error);
       }
     };
-    reads.wait({ ready, fail: (error) => call.fail(errorOf(policy.path, error)) });
+    reads.wait({ ready, fail: (error) => call.fail(errorForMethod(policy.path, error)) });
   }
 
   /** Closes the stream if its client requires a leader and the member stays leaderless. */

@@ -44,7 +44,7 @@ function tree(): Command<Call[]> {
     name: "tool",
     short: "A tool.",
     footer: "That is all.",
-    persistent,
+    persistentFlags: persistent,
     groups: [
       { id: "keys", title: "Key commands" },
       { id: "more", title: "More commands" },
@@ -63,7 +63,7 @@ function tree(): Command<Call[]> {
         name: "endpoint",
         short: "Endpoints",
         group: "more",
-        persistent: cluster,
+        persistentFlags: cluster,
         commands: [
           { name: "status", short: "State", load: leaf("status") },
           { name: "secret", short: "?", hidden: true, load: leaf("secret") },

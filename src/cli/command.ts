@@ -41,7 +41,7 @@ export interface Command<Context> {
   readonly arguments?: string;
   readonly short: string;
   /** The text that command listings show instead of `short`. */
-  readonly listed?: string;
+  readonly listingText?: string;
   readonly long?: string;
   readonly example?: string;
   readonly aliases?: readonly string[];
@@ -56,7 +56,7 @@ export interface Command<Context> {
   /** Maximum edit distance at which this command is suggested for a misspelled word. */
   readonly suggestionDistance?: number;
   /** Flags shared by this command and all its subcommands. */
-  readonly persistent?: FlagSet;
+  readonly persistentFlags?: FlagSet;
   /** The subcommands, if any. */
   readonly commands?: readonly Command<Context>[];
   /** The headings under which the help lists the subcommands. Only used on the root. */
@@ -78,8 +78,8 @@ export function leafCommand<Context>(path: CommandPath<Context>): Command<Contex
 export function inheritedFlags<Context>(path: CommandPath<Context>): FlagSet {
   const flags = new FlagSet();
   for (let i = path.length - 1; i >= 0; i--) {
-    const persistent = path[i]!.persistent;
-    if (persistent !== undefined) flags.addAll(persistent);
+    const persistentFlags = path[i]!.persistentFlags;
+    if (persistentFlags !== undefined) flags.addAll(persistentFlags);
   }
   return flags;
 }
@@ -186,7 +186,8 @@ export async function prepare<Context>(
   const ownFlags = new FlagSet();
   const parentFlags = inheritedFlags(path);
   const run = body.prepare(ownFlags);
-  if (command.persistent !== undefined && path.length > 1) ownFlags.addAll(command.persistent);
+  if (command.persistentFlags !== undefined && path.length > 1)
+    ownFlags.addAll(command.persistentFlags);
   ownFlags.boolean("help", false, `help for ${command.name}`, { short: "h" });
   const allFlags = new FlagSet();
   allFlags.addAll(ownFlags);

@@ -222,7 +222,7 @@ export function flagTable(flags: readonly Flag<unknown>[]): string {
 
 function commandTable<Context>(commands: readonly Command<Context>[], width: number): string {
   return commands
-    .map((entry) => `  ${entry.name.padEnd(width)} ${entry.listed ?? entry.short}\n`)
+    .map((entry) => `  ${entry.name.padEnd(width)} ${entry.listingText ?? entry.short}\n`)
     .join("");
 }
 

@@ -161,7 +161,7 @@ class SystemdNotifier {
 
   static of(environment: Environment, log: Logger): SystemdNotifier {
     const { NOTIFY_SOCKET: address = "" } = environment;
-    const send = address === "" ? undefined : sender(address, log);
+    const send = address === "" ? undefined : createSender(address, log);
     return new SystemdNotifier(send, log, watchdogMs(environment, process.pid));
   }
 
@@ -217,7 +217,7 @@ export function watchdogMs(environment: Environment, pid: number): number {
   return isForThisProcess && /^[1-9]\d*$/.test(period) ? Number(period) / 1000 : 0;
 }
 
-function sender(address: string, log: Logger): Send | undefined {
+function createSender(address: string, log: Logger): Send | undefined {
   const isUnix = address.startsWith("/") || address.startsWith("@");
   if (isUnix && hasUnixDatagrams()) return (message) => sendUnixDatagram(address, message);
   const reason = isUnix

@@ -278,7 +278,7 @@ export function removeQuietly(disk: Pick<Disk, "remove">, path: string): void {
 const MAX_SMALL_FILE_BYTES = 4096;
 
 /** Writes and syncs a file. The caller syncs the directory. */
-export function writeSmall(disk: Disk, path: string, text: string): void {
+export function writeSmallFile(disk: Disk, path: string, text: string): void {
   const file = disk.open(path, { mode: "create" });
   try {
     file.writeNow(Buffer.from(text), 0);
@@ -289,7 +289,7 @@ export function writeSmall(disk: Disk, path: string, text: string): void {
 }
 
 /** Returns up to the first `maxBytes` of a file as text. Default: 4 KiB. */
-export function readSmall(
+export function readSmallFile(
   disk: Disk,
   path: string,
   maxBytes: number = MAX_SMALL_FILE_BYTES,

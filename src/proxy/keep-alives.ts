@@ -45,7 +45,7 @@ export class KeepAliveCoalescer {
     const stream = this.#streams.get(key) ?? new UpstreamKeepAlive(this.#upstream, options);
     this.#streams.set(key, stream);
     stream.clientCount++;
-    let last: Promise<unknown> = Promise.resolve();
+    let lastRenewal: Promise<unknown> = Promise.resolve();
     let isOpen = true;
     let pendingCount = 0;
     const leave = (): void => {
@@ -74,10 +74,10 @@ export class KeepAliveCoalescer {
       onMessage(bytes, start, end) {
         const { id } = decodeMessage(LeaseKeepAliveRequest_DESCRIPTOR, bytes, start, end);
         if (++pendingCount > MAX_PENDING_KEEP_ALIVES) fail(Errors.RequestTooManyRequests);
-        else last = renew(id, last).catch(fail);
+        else lastRenewal = renew(id, lastRenewal).catch(fail);
       },
       onEnd() {
-        void last.then(() => {
+        void lastRenewal.then(() => {
           if (isOpen) call.end();
           leave();
         });
@@ -108,8 +108,8 @@ class UpstreamKeepAlive {
   }
 
   renew(id: bigint): Promise<LeaseKeepAliveResponse> {
-    const open = this.#pending.get(id);
-    if (open !== undefined) return open.response;
+    const existing = this.#pending.get(id);
+    if (existing !== undefined) return existing.response;
     let settle!: Pick<PendingKeepAlive, "resolve" | "reject">;
     const response = new Promise<LeaseKeepAliveResponse>((resolve, reject) => {
       settle = { resolve, reject };

@@ -116,7 +116,7 @@ export class Core {
    * The queued MsgProp with which this follower forwards proposals to the leader. Later proposals
    * in the same Ready cycle are batched into it.
    */
-  forwarding: { readonly message: Message; bytes: number } | undefined = undefined;
+  forwardBatch: { readonly message: Message; bytes: number } | undefined = undefined;
   /** Responses that the server may send only after the state they acknowledge is durable. */
   messagesAfterAppend: Message[] = [];
   /** This member's votes for itself; they count once they are durable. */

@@ -31,7 +31,7 @@ export class Progress {
    * The number of consecutive quorum checks (one per election timeout) without a response from the
    * member.
    */
-  inactiveChecks = 0;
+  missedQuorumChecks = 0;
   /** Leader ticks since the member's last response. */
   inactiveTicks = 0;
   /** True from the start of a snapshot transfer until the member has caught up with the log. */
@@ -59,7 +59,7 @@ export class Progress {
     this.match = match;
     this.next = next;
     this.recentActive = false;
-    this.inactiveChecks = 0;
+    this.missedQuorumChecks = 0;
     this.inactiveTicks = 0;
     this.isCatchingUpFromSnapshot = false;
     this.sentCommit = 0;
@@ -95,7 +95,7 @@ export class Progress {
 
   /** Closes the current quorum check interval, which lasts one election timeout. */
   endQuorumCheck(): void {
-    this.inactiveChecks = this.recentActive ? 0 : this.inactiveChecks + 1;
+    this.missedQuorumChecks = this.recentActive ? 0 : this.missedQuorumChecks + 1;
     this.recentActive = false;
   }
 

@@ -48,7 +48,7 @@ export function handleProposal(core: Core, message: Message): ProposeResult {
 function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
   if (!hasLeader(core)) return "unavailable";
   const bytes = payloadBytes(entries);
-  const batch = core.forwarding;
+  const batch = core.forwardBatch;
   const limit = core.options.maxSizePerMessageBytes;
   if (batch !== undefined && batch.message.to === core.lead && batch.bytes + bytes <= limit) {
     for (const entry of entries) batch.message.entries.push(entry);
@@ -60,7 +60,7 @@ function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
   message.from = core.id;
   message.entries = [...entries];
   core.messages.push(message);
-  core.forwarding = { message, bytes };
+  core.forwardBatch = { message, bytes };
   return "ok";
 }
 
@@ -100,8 +100,8 @@ function leaderAcceptsProposals(core: Core): boolean {
  */
 function fitsUncommittedLimit(core: Core, bytes: number): boolean {
   const limit = core.options.maxUncommittedBytes;
-  const waiting = core.uncommittedBytes;
-  return limit === 0 || bytes === 0 || waiting === 0 || waiting + bytes <= limit;
+  const uncommitted = core.uncommittedBytes;
+  return limit === 0 || bytes === 0 || uncommitted === 0 || uncommitted + bytes <= limit;
 }
 
 function appendProposal(core: Core, type: EntryType, data: Uint8Array): void {

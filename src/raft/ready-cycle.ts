@@ -147,7 +147,7 @@ function takeMessagesIf(core: Core, matches: (message: Message) => boolean): Mes
   const { messages } = core;
   if (messages.length === 0 || !messages.some(matches)) return [];
   core.messages = messages.filter((message) => !matches(message));
-  core.forwarding = undefined;
+  core.forwardBatch = undefined;
   return messages.filter(matches);
 }
 
@@ -186,7 +186,7 @@ function takeMessages(core: Core): Message[] {
     core.messagesAfterAppend = [];
   }
   core.messages = [];
-  core.forwarding = undefined;
+  core.forwardBatch = undefined;
   return messages;
 }
 

@@ -66,7 +66,10 @@ export function hasUnsentCommit(core: Core): boolean {
 export function maxCompactIndex(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;
   for (const member of core.tracker.members) {
-    if (!member.isCatchingUpFromSnapshot || member.inactiveChecks > MAX_SILENT_ELECTION_TIMEOUTS)
+    if (
+      !member.isCatchingUpFromSnapshot ||
+      member.missedQuorumChecks > MAX_SILENT_ELECTION_TIMEOUTS
+    )
       continue;
     const { state, pendingSnapshot, match, next } = member;
     const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;

@@ -110,7 +110,7 @@ test("reads in the log are skipped without a local waiter, but a txn is still va
     const txn = s.txn({ success: [{ requestRange: everything }] });
     assert.equal(txn.txn!.ops[0]!.range !== null, s === awaited);
     const response = new TxnResponseEncoder(txn.txn!);
-    while (!response.size());
+    while (!response.measureStep());
     assert.ok(response.sizeBytes > 0);
     const future = { requestRange: { ...everything, revision: 100 } };
     const rejected = s.txn({ success: [{ requestPut: { key: bytes("b") } }, future] });

@@ -347,7 +347,7 @@ export class KeySpaceLoader {
    * done.
    */
   preloadCheckpoint(): boolean {
-    return this.#restore.loadSection() && this.mvcc.index.hashLoadedKeys();
+    return this.#restore.loadSection() && this.mvcc.index.fillHashTableStep();
   }
 
   /** The number of records read so far. */

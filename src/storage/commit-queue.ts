@@ -698,7 +698,7 @@ function* appendRecords(
     cost += COST_APPEND + length * COST_BYTE;
     if (--untilFlush > 0 && cost < FLUSH_COST) continue;
     untilFlush = FLUSH_RECORDS;
-    if (tree.isLastLeafFull) tree.flushFull();
+    if (tree.isLastLeafFull) tree.flushFullPages();
     yield cost;
     cost = 0;
   }

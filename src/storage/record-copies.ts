@@ -84,20 +84,21 @@ const sortKeys = new Float64Array(MAX_COPIES);
  * concurrently and returns false, and the caller must try again.
  */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
-  let firstInMemory = Number.POSITIVE_INFINITY;
-  for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);
+  let firstBufferedRevision = Number.POSITIVE_INFINITY;
+  for (const { records } of batches)
+    firstBufferedRevision = Math.min(firstBufferedRevision, records.firstMain);
   // `cache.attempt` returns false if its callback was aborted because a page is not in memory.
   let count = 0;
-  const hasBranches = view.cache.attempt(() => {
+  const foundAllLeaves = view.cache.attempt(() => {
     const bucket = view.bucket(Bucket.key);
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
     for (let at = 0; at < copies.count; at++) {
       const main = copies.mainRevisions[at]!;
-      if (main >= firstInMemory || finder === undefined) copyOne(view, batches, copies, at);
+      if (main >= firstBufferedRevision || finder === undefined) copyOne(view, batches, copies, at);
       else sortKeys[count++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
     }
   });
-  return hasBranches && (count === 0 || new LeafRuns(view, copies).copy(count));
+  return foundAllLeaves && (count === 0 || new LeafReader(view, copies).copy(count));
 }
 
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
@@ -117,13 +118,13 @@ let pages: Uint8Array = new Uint8Array(0);
 let pagesView: DataView = viewOf(pages);
 
 /** Reads the leaves in `sortKeys`, coalescing nearby pages into one read. */
-class LeafRuns {
+class LeafReader {
   readonly #cache: PageCache;
   readonly #copies: RecordCopies;
   readonly #pageSize: number;
   readonly #filePageCount: number;
   /** Number of the first page in `pages`. */
-  #first = 0;
+  #firstPageId = 0;
   #pageCount = 0;
 
   constructor({ cache, meta }: View, copies: RecordCopies) {
@@ -152,7 +153,7 @@ class LeafRuns {
     let misses = 0;
     while (!this.#cache.attempt(copyRest) && ++misses < MAX_MISSES) {
       // Those pages are now being fetched. Skip them, to start fetching the later ones as well.
-      const end = Math.max(this.#first + this.#pageCount, idAt(at) + 1);
+      const end = Math.max(this.#firstPageId + this.#pageCount, idAt(at) + 1);
       while (at < count && idAt(at) < end) at++;
     }
     return misses === 0;
@@ -174,17 +175,17 @@ class LeafRuns {
   #leaf(id: number, at: number, count: number): Page {
     const cached = this.#cache.cached(id);
     if (cached !== undefined) return cached;
-    if (id >= this.#first + this.#pageCount) this.#read(id, this.#runLength(id, at, count));
+    if (id >= this.#firstPageId + this.#pageCount) this.#read(id, this.#runLength(id, at, count));
     const pageSize = this.#pageSize;
-    const header = readHeader(pagesView, (id - this.#first) * pageSize);
+    const header = readHeader(pagesView, (id - this.#firstPageId) * pageSize);
     let problem = headerProblem(header, id);
     if (problem === null && header.flags !== PageFlag.leaf) problem = "expected a leaf page";
     const length = (1 + header.overflow) * pageSize;
-    if (problem === null && id + header.overflow >= this.#first + this.#pageCount) {
+    if (problem === null && id + header.overflow >= this.#firstPageId + this.#pageCount) {
       if (length > pages.length) return this.#cache.page(id);
       this.#read(id, 1 + header.overflow);
     }
-    const start = (id - this.#first) * pageSize;
+    const start = (id - this.#firstPageId) * pageSize;
     problem ??= elementsProblem(pagesView, start, length, header);
     if (problem !== null) throw pageError(id, pageSize, problem);
     return new Page(pages, pagesView, start, header);
@@ -219,7 +220,7 @@ class LeafRuns {
 
   #read(id: number, pageCount: number): void {
     const pageSize = this.#pageSize;
-    this.#first = id;
+    this.#firstPageId = id;
     this.#pageCount = pageCount;
     const target = pages.subarray(0, this.#pageCount * pageSize);
     const read = this.#cache.source.read(target, id * pageSize);

@@ -38,7 +38,12 @@ const MAX_FILTERS = 1000;
  *
  * @throws ProtoError if the request is malformed
  */
-export function isLargeTxn(bytes: Uint8Array, start: number, end: number, max: number): boolean {
+export function hasTooManyTxnElements(
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+  max: number,
+): boolean {
   return exceedsLimit(bytes, start, end, TXN, max);
 }
 

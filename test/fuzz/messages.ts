@@ -3,7 +3,7 @@
 // after commit.
 
 import assert from "node:assert/strict";
-import { isLargeTxn, parseWatchRequest } from "../../src/wire/element-limits.ts";
+import { hasTooManyTxnElements, parseWatchRequest } from "../../src/wire/element-limits.ts";
 import {
   decodeInternalRaftRequest,
   encodeInternalRaftRequest,
@@ -89,7 +89,7 @@ export const protobuf: FuzzTarget = {
     checkView(input, new PutView(), readPut, decodePutRequest);
     checkView(input, new RangeView(), readRange, decodeRangeRequest);
     checkView(input, new DeleteView(), readDelete, decodeDeleteRangeRequest);
-    tryParse(ProtoError, () => isLargeTxn(input, 0, input.length, 4));
+    tryParse(ProtoError, () => hasTooManyTxnElements(input, 0, input.length, 4));
     tryParse(ProtoError, () => parseWatchRequest(input));
     tryParse(ProtoError, () => readProposal(input, new Proposal()));
     tryParse(ProtoError, () => JSON.parse(toJson(TxnRequest_DESCRIPTOR, input)));

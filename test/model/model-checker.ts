@@ -340,7 +340,7 @@ export class ModelChecker {
     assert.equal(outcome.error, expected instanceof RpcError ? expected : null);
     if (expected instanceof RpcError) return;
     const encoder = new TxnResponseEncoder(outcome.txn!);
-    while (!encoder.size());
+    while (!encoder.measureStep());
     const body = new Uint8Array(encoder.sizeBytes);
     assert.equal(writeTxnBody(outcome.txn!, body, 0), body.length);
     Job.finish(encoder);

@@ -69,7 +69,7 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
   // etcdctl hides its global flags from the help output, but they belong on this page.
   const flags =
     path.length === 1
-      ? (command.persistent?.sorted() ?? [])
+      ? (command.persistentFlags?.sorted() ?? [])
       : own.sorted().filter(({ name, hidden }) => !hidden && name !== "help");
   const blocks = [
     `${"#".repeat(path.length)} ${name}`,

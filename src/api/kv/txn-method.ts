@@ -11,9 +11,9 @@ import { WriteKind } from "../../server/usage/writers.ts";
 import { putCostForLengths } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/txn/txn.ts";
-import { hasKey, txnCostBytes } from "../../state/txn/txn-plan.ts";
+import { compareHasKey, txnCostBytes } from "../../state/txn/txn-plan.ts";
 import { TxnResponseEncoder, type TxnResult, writeTxnBody } from "../../state/txn/txn-result.ts";
-import { isLargeTxn } from "../../wire/element-limits.ts";
+import { hasTooManyTxnElements } from "../../wire/element-limits.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { DeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -48,7 +48,14 @@ export function handleTxn(
     propose(member, call, bytes, start, end, fastPathCost);
     return;
   }
-  if (isLargeTxn(bytes, start, end, ELEMENTS_PER_OP * Math.max(MAX_TOTAL_TXN_OPS, maxTxnOps))) {
+  if (
+    hasTooManyTxnElements(
+      bytes,
+      start,
+      end,
+      ELEMENTS_PER_OP * Math.max(MAX_TOTAL_TXN_OPS, maxTxnOps),
+    )
+  ) {
     call.fail(Errors.TooManyOps);
     return;
   }
@@ -92,8 +99,8 @@ function propose(
     return;
   }
   admission.recordWrite(call, WriteKind.Txn, end - start);
-  const response = new TxnWaiter(member, call, end - start);
-  admission.write(call, RequestField.Txn, bytes, start, end, costBytes, response);
+  const waiter = new TxnWaiter(member, call, end - start);
+  admission.write(call, RequestField.Txn, bytes, start, end, costBytes, waiter);
 }
 
 class TxnWaiter implements Waiter {
@@ -237,14 +244,14 @@ interface Changes {
 function collectChanges(ops: readonly RequestOp[]): Changes | null {
   const puts = new Set<string>();
   const deletions: Deletion[] = [];
-  const tree = new IntervalTree<null>();
-  const isChanged = (key: string): boolean => puts.has(key) || tree.has(key);
-  const remove = (deletion: Deletion): void => {
+  const deletedRanges = new IntervalTree<null>();
+  const isChanged = (key: string): boolean => puts.has(key) || deletedRanges.has(key);
+  const addDeletion = (deletion: Deletion): void => {
     deletions.push(deletion);
-    tree.set(deletion.from, deletion.to, null);
+    deletedRanges.set(deletion.from, deletion.to, null);
   };
   for (const { requestDeleteRange } of ops) {
-    if (requestDeleteRange !== undefined) remove(deletedRange(requestDeleteRange));
+    if (requestDeleteRange !== undefined) addDeletion(deletedRange(requestDeleteRange));
   }
   for (const { requestTxn } of ops) {
     if (requestTxn === undefined) continue;
@@ -257,7 +264,7 @@ function collectChanges(ops: readonly RequestOp[]): Changes | null {
     }
     for (const changes of branches) {
       for (const key of changes.puts) puts.add(key);
-      for (const deletion of changes.deletions) remove(deletion);
+      for (const deletion of changes.deletions) addDeletion(deletion);
     }
   }
   for (const { requestPut } of ops) {
@@ -321,7 +328,7 @@ export function fastPathTxnCost(
     const tag = r.tag();
     if (tag === COMPARE_TAG) {
       const length = r.length();
-      if (!hasKey(bytes, r.at, r.at + length)) return -1;
+      if (!compareHasKey(bytes, r.at, r.at + length)) return -1;
       r.at += length;
       compares++;
     } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
@@ -362,7 +369,7 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
 // Read-only transactions bypass the Raft log. All their ranges read at the same revision, which is
 // protected from compaction if the transaction is too long to finish in one step.
 
-const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
+const READ_ONLY_OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
 function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
@@ -383,7 +390,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
       durationMs,
     });
   };
-  const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, OPTIONS);
+  const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, READ_ONLY_OPTIONS);
   const respond = (): void => {
     if (job.result instanceof RpcError) call.fail(job.result);
     else sendTxn(member, call, job.result, record);
@@ -432,14 +439,14 @@ function sendTxn(
   const { template: header, term } = member.headers;
   const headBytes = header.size(result.revision, term);
   const body = new TxnResponseEncoder(result);
-  if (body.size() && body.sizeBytes <= MAX_IN_PLACE_BYTES) {
+  if (body.measureStep() && body.sizeBytes <= MAX_IN_PLACE_BYTES) {
     const at = call.reserve(headBytes + body.sizeBytes);
     writeTxnBody(result, call.buffer, header.write(call.buffer, at, result.revision, term));
     call.send();
     onSent(headBytes + body.sizeBytes);
     return;
   }
-  runForCall(member, call, METHOD, { step: () => body.size() }, () => {
+  runForCall(member, call, METHOD, { step: () => body.measureStep() }, () => {
     const sizeBytes = headBytes + body.sizeBytes;
     if (!checkResponseSize(call, sizeBytes)) return;
     runForCall(member, call, METHOD, body, () => {

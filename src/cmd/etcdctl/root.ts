@@ -25,7 +25,7 @@ export function rootCommand(): CtlRoot {
   const commands = topLevelCommands().map((command) => {
     const { name, short, commands: children } = command;
     if (children === undefined) return command;
-    return { ...command, listed: `${short}; see \`etcdctl ${name} --help\`` };
+    return { ...command, listingText: `${short}; see \`etcdctl ${name} --help\`` };
   });
   const root: Command<CtlSession> = {
     name: "etcdctl",
@@ -33,7 +33,7 @@ export function rootCommand(): CtlRoot {
     footer:
       'Use "etcdctl options" for a list of global command-line options ' +
       "(applies to all commands).",
-    persistent: globals.flags,
+    persistentFlags: globals.flags,
     groups,
     commands,
   };

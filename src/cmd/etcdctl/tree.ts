@@ -88,7 +88,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
     {
       name: "endpoint",
       short: "Queries individual endpoints",
-      persistent: endpointFlags,
+      persistentFlags: endpointFlags,
       group: "cluster",
       commands: [
         {
@@ -439,7 +439,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
 
 // Quorate's own commands.
 
-const quota: readonly Command<CtlSession>[] = [
+const quotaSubcommands: readonly Command<CtlSession>[] = [
   {
     name: "list",
     short: "Lists the prefix quotas and their usage",
@@ -459,7 +459,7 @@ const quota: readonly Command<CtlSession>[] = [
   },
 ];
 
-const throttle: readonly Command<CtlSession>[] = [
+const throttleSubcommands: readonly Command<CtlSession>[] = [
   {
     name: "add",
     arguments: "<condition>... (--rate <writes per second> | --block)",
@@ -484,77 +484,77 @@ const throttle: readonly Command<CtlSession>[] = [
  * abbreviations of etcd's commands ambiguous, and from changing the "Did you mean" suggestions for
  * misspellings of etcd's commands.
  */
-const quorateCommand = { group: "quorate", suggestionDistance: 1, needsFullName: true };
+const quorateDefaults = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
 const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "status",
     short: "Checks the health of the cluster and suggests fixes",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/status.ts")).statusCommand,
   },
   {
     name: "runbook",
     arguments: "[name]",
     short: "Prints a runbook, or lists all runbooks",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/runbook.ts")).runbookCommand,
   },
   {
     name: "du",
     arguments: "[prefix]",
     short: "Shows storage usage by prefix",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/du.ts")).duCommand,
   },
   {
     name: "top",
     arguments: "[prefix]",
     short: "Shows live write rates by prefix and client",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
   {
     name: "writers",
     short: "Lists the clients with the most writes",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/writers.ts")).writersCommand,
   },
   {
     name: "forecast",
     short: "Projects when the database will reach its quota",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/maintenance.ts")).forecastCommand,
   },
   {
     name: "quota",
     short: "Manages prefix quotas",
-    ...quorateCommand,
-    commands: quota,
+    ...quorateDefaults,
+    commands: quotaSubcommands,
   },
   {
     name: "throttle",
     short: "Manages client write throttles",
-    ...quorateCommand,
-    commands: throttle,
+    ...quorateDefaults,
+    commands: throttleSubcommands,
   },
   {
     name: "auto-maintenance",
     short: "Lists recent auto-maintenance actions",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/maintenance.ts")).autoMaintenanceCommand,
   },
   {
     name: "reclaim",
     short: "Frees space after a NOSPACE alarm by discarding history",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/reclaim.ts")).reclaimCommand,
   },
   {
     name: "revert",
     arguments: "<prefix> (--to-time <time> | --to-revision <revision>)",
     short: "Reverts the keys under a prefix to an earlier time or revision",
-    ...quorateCommand,
+    ...quorateDefaults,
     load: async () => (await import("./commands/admin/revert.ts")).revertCommand,
   },
 ];

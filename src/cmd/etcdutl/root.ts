@@ -114,7 +114,7 @@ export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals 
   const root: Command<UtlSession> = {
     name: "etcdutl",
     short: "An offline utility for Quorate and etcd data files.",
-    persistent: flags,
+    persistentFlags: flags,
     commands,
   };
   return { root, globals };

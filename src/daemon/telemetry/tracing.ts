@@ -44,7 +44,7 @@ import {
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
 import { dial } from "../../client/rpc/dial.ts";
-import { isLargeTxn, parseWatchRequest } from "../../wire/element-limits.ts";
+import { hasTooManyTxnElements, parseWatchRequest } from "../../wire/element-limits.ts";
 import {
   decodeDeleteRangeRequest,
   decodePutRequest,
@@ -317,7 +317,8 @@ function describeRange(bytes: Uint8Array, start: number, end: number): Attribute
 }
 
 function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes {
-  if (isLargeTxn(bytes, start, end, MAX_TXN_ELEMENTS)) throw new ProtoError("not described");
+  if (hasTooManyTxnElements(bytes, start, end, MAX_TXN_ELEMENTS))
+    throw new ProtoError("not described");
   const { compare, success, failure } = decodeTxnRequest(bytes, start, end);
   const first = success.map(typeAndKeyOf).find(({ key }) => key.length > 0);
   const put = success.find(({ requestPut }) => requestPut !== undefined)?.requestPut;

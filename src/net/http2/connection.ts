@@ -240,7 +240,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   onPing(hasStreams: boolean): void {
     const nowMs = this.#streams.nowMs();
-    if (this.#keepalive.onPing(nowMs, hasStreams, this.#sender.sentCount)) return;
+    if (this.#keepalive.onPing(nowMs, hasStreams, this.#sender.sentFrameCount)) return;
     throw new ConnectionError(ErrorCode.EnhanceYourCalm, "too_many_pings");
   }
 
@@ -394,14 +394,14 @@ export class Keepalive {
   }
 
   /**
-   * Records a client ping. `sentCount` is the number of HEADERS and DATA frames sent so far.
+   * Records a client ping. `sentFrameCount` is the number of HEADERS and DATA frames sent so far.
    * Returns false if there are too many strikes.
    */
-  onPing(nowMs: number, hasStreams: boolean, sentCount: number): boolean {
+  onPing(nowMs: number, hasStreams: boolean, sentFrameCount: number): boolean {
     const msSinceLastPing = nowMs - this.#lastPingMs;
     this.#lastPingMs = nowMs;
-    if (sentCount !== this.#sentCountAtLastPing) {
-      this.#sentCountAtLastPing = sentCount;
+    if (sentFrameCount !== this.#sentCountAtLastPing) {
+      this.#sentCountAtLastPing = sentFrameCount;
       this.#strikes = 0;
       return true;
     }

@@ -33,7 +33,7 @@ export class FrameWriter implements Flushable {
   /** True while input is being handled. No flush needs to be scheduled, because one follows. */
   isCorked = false;
   /** True while this writer is in the outbox's list of connections to flush. */
-  isListed = false;
+  isFlushScheduled = false;
   /** True while this writer is waiting for a delayed flush by the outbox. */
   isDelayed = false;
   /** The send window of the connection. */
@@ -44,7 +44,7 @@ export class FrameWriter implements Flushable {
    */
   responseCount = 0;
   /** The number of HEADERS and DATA frames sent. */
-  sentCount = 0;
+  sentFrameCount = 0;
   readonly #outbox: Outbox;
 
   constructor(output: OutputBuffer, outbox: Outbox) {
@@ -60,7 +60,7 @@ export class FrameWriter implements Flushable {
   }
 
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
-    stream.windowChange += bytes;
+    stream.sendWindowDelta += bytes;
     return stream.sendWindowBytes <= MAX_WINDOW_BYTES;
   }
 
@@ -89,7 +89,7 @@ export class FrameWriter implements Flushable {
     const at = output.length;
     writeFrameHeader(output.bytes, at, payloadBytes, FrameType.Data, 0, stream.id);
     output.length = at + FRAME_HEADER_BYTES + payloadBytes;
-    this.#countData(stream, payloadBytes);
+    this.#debitWindows(stream, payloadBytes);
     this.responseCount++;
   }
 
@@ -101,7 +101,7 @@ export class FrameWriter implements Flushable {
     const at = writeFrameHeader(bytes, output.length, length, FrameType.Data, 0, stream.id);
     bytes.set(from.subarray(start, start + length), at);
     output.length = at + length;
-    this.#countData(stream, length);
+    this.#debitWindows(stream, length);
   }
 
   /**
@@ -150,7 +150,7 @@ export class FrameWriter implements Flushable {
       this.responseCount++;
     }
     writeEnding(this.output, this.encoder, stream.id, ending);
-    this.sentCount++;
+    this.sentFrameCount++;
   }
 
   /** Writes a control frame with a short payload. */
@@ -160,7 +160,7 @@ export class FrameWriter implements Flushable {
   }
 
   /** Writes a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
-  writeNumber(type: number, streamId: number, value: number): void {
+  writeUint32Frame(type: number, streamId: number, value: number): void {
     const output = this.output;
     output.ensure(FRAME_HEADER_BYTES + 4);
     const at = writeFrameHeader(output.bytes, output.length, 4, type, 0, streamId);
@@ -170,7 +170,7 @@ export class FrameWriter implements Flushable {
 
   /** Schedules a flush, unless one follows anyway. */
   scheduleFlush(): void {
-    if (!this.isCorked && !this.isListed) this.#outbox.add(this);
+    if (!this.isCorked && !this.isFlushScheduled) this.#outbox.add(this);
   }
 
   /** Schedules a flush after a complete response; see `Outbox`. */
@@ -192,10 +192,10 @@ export class FrameWriter implements Flushable {
     output.length = encoder.writeGrpcHead(output.bytes, at + FRAME_HEADER_BYTES);
   }
 
-  #countData(stream: Http2Stream, bytes: number): void {
+  #debitWindows(stream: Http2Stream, bytes: number): void {
     this.windowBytes -= bytes;
-    stream.windowChange -= bytes;
-    this.sentCount++;
+    stream.sendWindowDelta -= bytes;
+    this.sentFrameCount++;
   }
 }
 
@@ -224,25 +224,25 @@ const SMALL_TRANSFER_BYTES = 16 * 1024;
  * Maximum number of held acknowledgments. At the limit, the next ping is acknowledged immediately.
  * A BDP estimator has only one ping outstanding at a time.
  */
-const MAX_DELAYED_ACKS = 4;
+const MAX_HELD_ACKS = 4;
 
 class PingAcks implements HeldAcks {
   /** The size of the acknowledgments that are in the output buffer and not flushed yet. */
   unsentBytes = 0;
   readonly #output: OutputBuffer;
   readonly #outbox: Outbox;
-  readonly #owner: Flushable;
-  #delayedAcks: Uint8Array[] = [];
+  readonly #writer: Flushable;
+  #heldAcks: Uint8Array[] = [];
   #lastPingMs = Number.NEGATIVE_INFINITY;
   /** The number of frames and of bytes that had been sent when the last ping arrived. */
-  #sentCount = 0;
-  #sentBytes = 0;
+  #framesAtLastPing = 0;
+  #bytesAtLastPing = 0;
 
-  /** `owner` flushes `output`. */
-  constructor(output: OutputBuffer, outbox: Outbox, owner: Flushable) {
+  /** `writer` flushes `output`. */
+  constructor(output: OutputBuffer, outbox: Outbox, writer: Flushable) {
     this.#output = output;
     this.#outbox = outbox;
-    this.#owner = owner;
+    this.#writer = writer;
   }
 
   /** True when the output contains nothing but acknowledgments. */
@@ -252,27 +252,32 @@ class PingAcks implements HeldAcks {
 
   /** Delays the flush so that it can be coalesced with a pending response. */
   waitForResponse(): void {
-    if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#owner);
+    if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#writer);
   }
 
   /**
-   * `sentCount` is the number of HEADERS and DATA frames sent so far. `hasBlockedData` is true if
-   * data is blocked by flow control.
+   * `sentFrameCount` is the number of HEADERS and DATA frames sent so far. `hasBlockedData` is true
+   * if data is blocked by flow control.
    */
-  onPing(payload: Uint8Array, sentCount: number, hasBlockedData: boolean, nowMs: number): void {
+  onPing(
+    payload: Uint8Array,
+    sentFrameCount: number,
+    hasBlockedData: boolean,
+    nowMs: number,
+  ): void {
     const sentBytes = this.#output.writtenBytes + this.#output.length;
-    const isBdpProbe = sentCount !== this.#sentCount;
-    const isSmall = sentBytes - this.#sentBytes < SMALL_TRANSFER_BYTES;
+    const isBdpProbe = sentFrameCount !== this.#framesAtLastPing;
+    const isSmall = sentBytes - this.#bytesAtLastPing < SMALL_TRANSFER_BYTES;
     // If pings are further apart than the hold time, responses are too rare to share a write with
     // the acknowledgment, and holding it would only add two timer wakeups.
-    const isSoon = nowMs - this.#lastPingMs < ACK_HOLD_MS;
+    const isLastPingRecent = nowMs - this.#lastPingMs < ACK_HOLD_MS;
     this.#lastPingMs = nowMs;
-    this.#sentCount = sentCount;
-    this.#sentBytes = sentBytes;
-    const mayHold = isBdpProbe && isSoon && isSmall && !hasBlockedData;
-    if (mayHold && this.#delayedAcks.length < MAX_DELAYED_ACKS) {
-      this.#delayedAcks.push(payload.slice());
-      if (this.#delayedAcks.length === 1) this.#outbox.hold(this);
+    this.#framesAtLastPing = sentFrameCount;
+    this.#bytesAtLastPing = sentBytes;
+    const mayHold = isBdpProbe && isLastPingRecent && isSmall && !hasBlockedData;
+    if (mayHold && this.#heldAcks.length < MAX_HELD_ACKS) {
+      this.#heldAcks.push(payload.slice());
+      if (this.#heldAcks.length === 1) this.#outbox.hold(this);
     } else {
       this.release();
       this.#put(payload);
@@ -284,13 +289,13 @@ class PingAcks implements HeldAcks {
    * blocked, because the client enlarges its windows only after an acknowledgment.
    */
   release(): void {
-    if (this.#delayedAcks.length === 0) return;
-    for (const payload of this.#delayedAcks) this.#put(payload);
-    this.#delayedAcks = [];
+    if (this.#heldAcks.length === 0) return;
+    for (const payload of this.#heldAcks) this.#put(payload);
+    this.#heldAcks = [];
   }
 
   onHoldExpired(): void {
-    if (this.#delayedAcks.length === 0) return;
+    if (this.#heldAcks.length === 0) return;
     this.release();
     this.waitForResponse();
   }

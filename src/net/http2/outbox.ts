@@ -37,7 +37,7 @@ export interface Flushable {
    * True while the connection is in the outbox's list of connections to flush. Only the outbox
    * changes this field.
    */
-  isListed: boolean;
+  isFlushScheduled: boolean;
   /** True while the connection is waiting for a delayed flush. */
   isDelayed: boolean;
   flush(): void;
@@ -57,8 +57,8 @@ export class Outbox {
   }
 
   add(connection: Flushable): void {
-    if (connection.isListed) return;
-    connection.isListed = true;
+    if (connection.isFlushScheduled) return;
+    connection.isFlushScheduled = true;
     this.#dirty.push(connection);
     this.#scheduleFlush();
   }
@@ -104,7 +104,7 @@ export class Outbox {
     if (previous !== connection) {
       this.#lastResponder = connection;
       // The previous connection can stay in `#dirty`, because flushing it again is a no-op.
-      if (previous?.isListed) previous.flush();
+      if (previous?.isFlushScheduled) previous.flush();
     }
     this.add(connection);
   }
@@ -122,7 +122,7 @@ export class Outbox {
     const untilMs = this.clock.monotonicMs() + SLICE_MS;
     for (let at = 0; at < dirty.length; at++) {
       const connection = dirty[at]!;
-      connection.isListed = false;
+      connection.isFlushScheduled = false;
       if (connection !== last) connection.flush();
       if (at + 1 < dirty.length && this.clock.monotonicMs() >= untilMs) {
         this.#dirty = dirty.slice(at + 1).concat(this.#dirty);

@@ -94,7 +94,7 @@ test("the outbox flushes each connection once, by the end of the iteration", () 
   const tasks: (() => void)[] = [];
   const outbox = outboxWith({ monotonicMs: () => 0, setImmediate: (task) => tasks.push(task) });
   let flushes = 0;
-  const connection = { isListed: false, isDelayed: false, flush: () => flushes++ };
+  const connection = { isFlushScheduled: false, isDelayed: false, flush: () => flushes++ };
   outbox.add(connection);
   outbox.add(connection);
   assert.equal(tasks.length, 1);
@@ -112,7 +112,7 @@ test("watch events are flushed before the response to the write that caused them
   const outbox = outboxWith({ monotonicMs: () => 0, setImmediate: () => {} });
   const order: string[] = [];
   const connection = (name: string) => ({
-    isListed: false,
+    isFlushScheduled: false,
     isDelayed: false,
     flush: () => order.push(name),
   });
@@ -134,7 +134,7 @@ test("the outbox flushes thousands of connections over several iterations", () =
       nowMs += 0.1;
       flushed.push(id);
     };
-    outbox.add({ isListed: false, isDelayed: false, flush });
+    outbox.add({ isFlushScheduled: false, isDelayed: false, flush });
   }
   while (tasks.length > 0) {
     const beganMs = nowMs;

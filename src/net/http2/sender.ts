@@ -74,8 +74,8 @@ export class Http2Sender {
   }
 
   /** HEADERS and DATA frames sent. */
-  get sentCount(): number {
-    return this.#frames.sentCount;
+  get sentFrameCount(): number {
+    return this.#frames.sentFrameCount;
   }
 
   /** True when the send queue is above its soft limit; new streams are rejected until it drains. */
@@ -216,12 +216,12 @@ export class Http2Sender {
   }
 
   sendPingAck(payload: Uint8Array, nowMs: number): void {
-    this.#frames.acks.onPing(payload, this.#frames.sentCount, this.#hasBlockedData(), nowMs);
+    this.#frames.acks.onPing(payload, this.#frames.sentFrameCount, this.#hasBlockedData(), nowMs);
   }
 
   /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
   sendUint32Frame(type: number, streamId: number, value: number): void {
-    this.#frames.writeNumber(type, streamId, value);
+    this.#frames.writeUint32Frame(type, streamId, value);
   }
 
   /** Grows the connection's send window. Returns false if it would exceed 2^31-1. */

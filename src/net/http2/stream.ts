@@ -87,7 +87,7 @@ export class Http2Stream implements TableEntry {
 
   // Written by the FrameWriter.
   /** The client's window updates minus the data sent. */
-  windowChange = 0;
+  sendWindowDelta = 0;
   headSent = false;
 
   /** How the stream ends once its data is sent. Written by the Http2Sender. */
@@ -105,7 +105,7 @@ export class Http2Stream implements TableEntry {
 
   /** Computed rather than stored, because one SETTINGS frame shifts the windows of all streams. */
   get sendWindowBytes(): number {
-    return this.sender.peerWindowBytes + this.windowChange;
+    return this.sender.peerWindowBytes + this.sendWindowDelta;
   }
 
   /** Reports whether the stream has data blocked by flow control or by the socket. */

@@ -306,7 +306,9 @@ class ClientHelloReader {
     }
     if (found === "partial") return;
     this.#isComplete = true;
-    this.#done(found === "complete" ? null : "tls: first record does not look like a TLS handshake");
+    this.#done(
+      found === "complete" ? null : "tls: first record does not look like a TLS handshake",
+    );
   };
 
   #stop(): void {

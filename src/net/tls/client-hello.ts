@@ -27,7 +27,7 @@ export class ClientHello {
   /** The offset in `#input` of the record that is being parsed. */
   #recordAt = 0;
   /** The number of ClientHello bytes in the records before `#recordAt`. */
-  #foundBytes = 0;
+  #parsedBytes = 0;
   /** The message header as a uint32, and how many of its bytes have arrived. */
   #header = 0;
   #headerBytes = 0;
@@ -57,20 +57,20 @@ export class ClientHello {
     if (start > end) return this.#isTooLong() ? "invalid" : "partial";
     const sizeBytes = (bytes[start - 2]! << 8) | bytes[start - 1]!;
     if (sizeBytes === 0) return "invalid";
-    const arrivedBytes = this.#foundBytes + Math.min(sizeBytes, end - start);
+    const arrivedBytes = this.#parsedBytes + Math.min(sizeBytes, end - start);
     while (this.#headerBytes < Math.min(arrivedBytes, MESSAGE_HEADER_BYTES)) {
-      const byte = bytes[start + this.#headerBytes - this.#foundBytes]!;
+      const byte = bytes[start + this.#headerBytes - this.#parsedBytes]!;
       this.#header = this.#header * 256 + byte;
       this.#headerBytes++;
     }
     if (this.#headerBytes === MESSAGE_HEADER_BYTES) {
-      const wantedBytes = MESSAGE_HEADER_BYTES + (this.#header & 0xff_ffff);
-      if (this.#header >>> 24 !== CLIENT_HELLO || wantedBytes > MAX_HELLO_BYTES) return "invalid";
-      if (arrivedBytes >= wantedBytes) return "complete";
+      const messageBytes = MESSAGE_HEADER_BYTES + (this.#header & 0xff_ffff);
+      if (this.#header >>> 24 !== CLIENT_HELLO || messageBytes > MAX_HELLO_BYTES) return "invalid";
+      if (arrivedBytes >= messageBytes) return "complete";
     }
     if (this.#isTooLong()) return "invalid";
     if (start + sizeBytes > end) return "partial";
-    this.#foundBytes = arrivedBytes;
+    this.#parsedBytes = arrivedBytes;
     this.#recordAt = start + sizeBytes;
     return "next";
   }

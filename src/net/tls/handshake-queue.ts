@@ -45,7 +45,7 @@ export interface Handshake {
   readonly network: string;
   readonly steps: HandshakeSteps;
   /** The monotonic time at which the handshake times out. */
-  readonly endMs: number;
+  readonly deadlineMs: number;
 }
 
 export class HandshakeQueue {
@@ -64,7 +64,7 @@ export class HandshakeQueue {
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
   /** The time of the last handshake, and the thread's cumulative busy time at that point. */
-  #last = { atMs: 0, busySeconds: 0 };
+  #lastHandshake = { atMs: 0, busySeconds: 0 };
   #sweepTimer: Timer | null = null;
 
   constructor(
@@ -86,8 +86,8 @@ export class HandshakeQueue {
   }
 
   add(socket: Socket, steps: HandshakeSteps): Handshake {
-    const endMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
-    const handshake: Handshake = { network: networkOf(socket.remoteAddress), steps, endMs };
+    const deadlineMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
+    const handshake: Handshake = { network: networkOf(socket.remoteAddress), steps, deadlineMs };
     if (this.#waiting.size >= this.#limits.waiting) this.#evictFrom(this.#waiting);
     this.#waiting.add(handshake.network, handshake);
     this.#all.add(handshake);
@@ -133,7 +133,7 @@ export class HandshakeQueue {
     // microtask can measure how long it took.
     queueMicrotask(() => {
       const nowMs = this.#clock.monotonicMs();
-      this.#last = { atMs: nowMs, busySeconds: this.#busySeconds() };
+      this.#lastHandshake = { atMs: nowMs, busySeconds: this.#busySeconds() };
       const next = (): void => {
         this.#isScheduled = false;
         this.#schedule();
@@ -146,8 +146,8 @@ export class HandshakeQueue {
 
   /** Reports whether the thread has had other work since the last handshake. */
   #isBusy(): boolean {
-    const busyMs = (this.#busySeconds() - this.#last.busySeconds) * 1000;
-    return busyMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_UTILIZATION;
+    const busyMs = (this.#busySeconds() - this.#lastHandshake.busySeconds) * 1000;
+    return busyMs > (this.#clock.monotonicMs() - this.#lastHandshake.atMs) * BUSY_UTILIZATION;
   }
 
   #evictFrom(queue: FairQueue<Handshake>): void {
@@ -168,7 +168,7 @@ export class HandshakeQueue {
       this.#sweepTimer = null;
       const nowMs = this.#clock.monotonicMs();
       for (const handshake of this.#all) {
-        if (handshake.endMs > nowMs) break;
+        if (handshake.deadlineMs > nowMs) break;
         this.#reject(handshake, "i/o timeout");
       }
       if (this.#all.size > 0) this.#startSweep();

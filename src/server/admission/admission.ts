@@ -26,7 +26,7 @@ import type { ServerMetrics } from "../server-metrics.ts";
 import type { WriteKind, Writers } from "../usage/writers.ts";
 import { type CallerLimiter, Permit } from "./caller-limits.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
-import { errorOf, type MethodPolicy } from "./method-policy.ts";
+import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
 import type { Throttles } from "./throttles.ts";
@@ -180,7 +180,7 @@ export class Admission {
    * counts the call against those limits. Release the permit when the call ends.
    */
   newPermit(method: MethodPolicy, requestBytes: number): Permit | undefined {
-    const isLimited = method.isLimited && this.#deps.callerLimiter.isEnabled;
+    const isLimited = method.hasCallerLimits && this.#deps.callerLimiter.isEnabled;
     return isLimited ? new Permit(requestBytes) : undefined;
   }
 
@@ -211,7 +211,7 @@ export class Admission {
     if (authInfo instanceof RpcError) denial = authInfo;
     else denial = permission === "admin" ? auth.checkAdmin(authInfo) : auth.checkUser(authInfo);
     if (denial === null) return null;
-    return !hasCaughtUp && reads.mayBeStale ? CATCH_UP_FIRST : errorOf(method.path, denial);
+    return !hasCaughtUp && reads.mayBeStale ? CATCH_UP_FIRST : errorForMethod(method.path, denial);
   }
 
   /** Resumes stage 1 after `CATCH_UP_FIRST`. */

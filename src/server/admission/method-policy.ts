@@ -9,7 +9,7 @@ export interface MethodPolicy {
   readonly path: string;
   readonly permission: MethodPermission;
   /** Counts against --connection-limits and --user-limits, if the method is unary. */
-  readonly isLimited: boolean;
+  readonly hasCallerLimits: boolean;
   /** True if a throttle (a limit that an operator sets on a client's writes) applies. */
   readonly isThrottled: boolean;
   readonly isServedByLearner: boolean;
@@ -28,7 +28,7 @@ export function policyOf(path: string): MethodPolicy {
   return {
     path,
     permission,
-    isLimited: !UNLIMITED_METHODS.has(path),
+    hasCallerLimits: !UNLIMITED_METHODS.has(path),
     isThrottled: THROTTLED_METHODS.has(path),
     isServedByLearner: LEARNER_METHODS.has(path),
     isKvWrite: KV_WRITE_METHODS.has(path),
@@ -119,6 +119,6 @@ export function withUnknownCode(error: RpcError): RpcError {
 }
 
 /** Returns the error in the form in which the method's service reports it. */
-export function errorOf(path: string, error: RpcError): RpcError {
+export function errorForMethod(path: string, error: RpcError): RpcError {
   return LOCK_SERVICES.test(path) ? withUnknownCode(error) : error;
 }

@@ -7,7 +7,7 @@
 // An empty member never reads the second file, so an ID that may have voted is never used with
 // another log, even if only the WAL directory was lost.
 
-import { type Disk, type Random, readSmall, writeSmall } from "../../io/io.ts";
+import { type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
 import { decodePeerMembers, encodePeerMembers } from "../peer-http.ts";
@@ -60,7 +60,7 @@ export class IdentityFile {
     makeDirectoryDurably(disk, this.#directory);
     disk.remove(temporary);
     const founders = Buffer.from(encodePeerMembers(identity.founders));
-    writeSmall(disk, temporary, `${identity.id}\n${founders}`);
+    writeSmallFile(disk, temporary, `${identity.id}\n${founders}`);
     disk.rename(temporary, this.#unusedPath);
     disk.syncDirectory(this.#directory);
     return identity;
@@ -79,7 +79,9 @@ export class IdentityFile {
   /** Treats a corrupted file as missing, which at worst makes an empty member generate a new ID. */
   #read(path: string): JoinIdentity | undefined {
     if (!this.#disk.exists(path)) return undefined;
-    const [id = "", founders = ""] = readSmall(this.#disk, path, 2 * MAX_MEMBERS_BYTES).split("\n");
+    const [id = "", founders = ""] = readSmallFile(this.#disk, path, 2 * MAX_MEMBERS_BYTES).split(
+      "\n",
+    );
     try {
       return { id: BigInt(id), founders: decodePeerMembers(Buffer.from(founders)) };
     } catch {

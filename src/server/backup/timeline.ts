@@ -14,7 +14,7 @@
 // state that etcd's own restore erases.
 
 import { dirname } from "node:path/posix";
-import { type Clock, type Disk, type Random, readSmall, writeSmall } from "../../io/io.ts";
+import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 
 const ID_BYTES = 6;
@@ -62,7 +62,7 @@ export function chooseTimeline(
 /** Returns the stored ID, or undefined if the file is missing or unreadable. */
 export function loadTimeline(disk: Disk, dataDir: DataDir): string | undefined {
   try {
-    return ID.exec(readSmall(disk, pathOf(dataDir)).trim())?.[0];
+    return ID.exec(readSmallFile(disk, pathOf(dataDir)).trim())?.[0];
   } catch {
     return undefined;
   }
@@ -72,7 +72,7 @@ export function loadTimeline(disk: Disk, dataDir: DataDir): string | undefined {
 export function saveTimeline(disk: Disk, dataDir: DataDir, timeline: string | undefined): void {
   const path = pathOf(dataDir);
   disk.remove(path);
-  if (timeline !== undefined) writeSmall(disk, path, `${timeline}\n`);
+  if (timeline !== undefined) writeSmallFile(disk, path, `${timeline}\n`);
   disk.syncDirectory(dirname(path));
 }
 

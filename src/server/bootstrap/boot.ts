@@ -23,7 +23,7 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import { type Disk, type Io, readSmall, writeSmall } from "../../io/io.ts";
+import { type Disk, type Io, readSmallFile, writeSmallFile } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
@@ -714,11 +714,11 @@ function restoredChecksum(
       fingerprint: hashRestoredState(state),
     };
     if (disk.exists(path)) disk.remove(path);
-    writeSmall(disk, path, `${JSON.stringify(sample)}\n`);
+    writeSmallFile(disk, path, `${JSON.stringify(sample)}\n`);
     disk.syncDirectory(directory);
     return sample;
   }
-  return disk.exists(path) ? parseRestoredFile(readSmall(disk, path)) : undefined;
+  return disk.exists(path) ? parseRestoredFile(readSmallFile(disk, path)) : undefined;
 }
 
 /** Hashes everything that comes from the backup: keys, leases, users, roles and alarms. */

@@ -43,10 +43,10 @@ import {
   type PeerHandlers,
   type PeerRequest,
   type PeerResponse,
-  readSmall,
+  readSmallFile,
   type SnapshotSource,
   type Timer,
-  writeSmall,
+  writeSmallFile,
 } from "../../io/io.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -349,7 +349,7 @@ function save(disk: Disk, dataDir: DataDir, { unverified, excluded }: Admissions
   const temporary = `${path}.tmp`;
   const content = { unverified: [...unverified].map(idText), excluded: [...excluded].map(idText) };
   disk.remove(temporary);
-  writeSmall(disk, temporary, `${JSON.stringify(content)}\n`);
+  writeSmallFile(disk, temporary, `${JSON.stringify(content)}\n`);
   disk.rename(temporary, path);
   disk.syncDirectory(dirname(path));
 }
@@ -360,7 +360,7 @@ function load({ disk, dataDir, log }: GuardDeps): Admissions | undefined {
   const parseIds = (ids: readonly string[]): Set<bigint> =>
     new Set(ids.map((id) => BigInt(`0x${id}`)));
   try {
-    const { unverified, excluded } = JSON.parse(readSmall(disk, path));
+    const { unverified, excluded } = JSON.parse(readSmallFile(disk, path));
     return { unverified: parseIds(unverified), excluded: parseIds(excluded) };
   } catch (error) {
     log.warn("ignoring an unreadable incarnation file", { path, error });

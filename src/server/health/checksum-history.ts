@@ -64,7 +64,7 @@ export class ChecksumHistory {
   }
 }
 
-export function isEqual(left: ChecksumSample, right: ChecksumSample): boolean {
+export function hasSameData(left: ChecksumSample, right: ChecksumSample): boolean {
   return left.revision === right.revision && left.fingerprint === right.fingerprint;
 }
 
@@ -97,7 +97,7 @@ export function compareChecksums(
   }
   const result = new Map<bigint, ChecksumComparison>();
   for (const [id, sample] of best) {
-    const equalCount = [...best.values()].filter((other) => isEqual(sample, other)).length;
+    const equalCount = [...best.values()].filter((other) => hasSameData(sample, other)).length;
     result.set(id, {
       revision: sample.revision,
       fingerprint: sample.fingerprint.toString(16).padStart(8, "0"),

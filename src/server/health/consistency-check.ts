@@ -29,7 +29,7 @@ import {
   ChecksumHistory,
   type ChecksumSample,
   compareChecksums,
-  isEqual,
+  hasSameData,
 } from "./checksum-history.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
 import { type Digests, DivergenceDetector } from "./divergence.ts";
@@ -106,7 +106,7 @@ export class ConsistencyCheck {
   #timer: Timer | undefined;
   /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueAtMs = 0;
-  #isWaiting = false;
+  #hasLoggedWait = false;
   /** Addresses at which a member of another cluster has responded. */
   readonly #foreignUrls = new Set<string>();
   readonly #checksumDetector: DivergenceDetector;
@@ -217,15 +217,16 @@ export class ConsistencyCheck {
       return;
     }
     this.#probe(this.#peers(), FIRST_CONTACT_TIMEOUT_MS, (results) => {
-      const different = findDifferent(results, restored);
+      const different = findConflictingPeer(results, restored);
       if (different !== undefined) {
         done(restoreMismatchMessage(memberId, different.member));
         return;
       }
       const reached = results.filter(({ response }) => response !== "unreachable");
       if (reached.length + 1 < quorumOf(results.length + 1)) {
-        if (!this.#isWaiting) log.info("waiting to compare the restored data with other members");
-        this.#isWaiting = true;
+        if (!this.#hasLoggedWait)
+          log.info("waiting to compare the restored data with other members");
+        this.#hasLoggedWait = true;
         this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareRestored(done));
         return;
       }
@@ -350,16 +351,16 @@ export class ConsistencyCheck {
  * If there are no such peers, any peer that has advanced past that index conflicts, because it
  * shows that only this member was restored.
  */
-function findDifferent(
+function findConflictingPeer(
   results: readonly ProbeResult[],
   restored: ChecksumSample,
 ): ProbeResult | undefined {
-  const isKnown = ({ response }: ProbeResult): boolean =>
+  const wasRestoredAtSameIndex = ({ response }: ProbeResult): boolean =>
     typeof response === "object" && response.restored?.index === restored.index;
-  const isEqualTo = ({ response }: ProbeResult): boolean =>
-    typeof response === "object" && isEqual(response.restored!, restored);
-  const known = results.filter(isKnown);
-  if (known.length > 0) return known.find((result) => !isEqualTo(result));
+  const matchesRestored = ({ response }: ProbeResult): boolean =>
+    typeof response === "object" && hasSameData(response.restored!, restored);
+  const restoredPeers = results.filter(wasRestoredAtSameIndex);
+  if (restoredPeers.length > 0) return restoredPeers.find((result) => !matchesRestored(result));
   const hasAdvanced = ({ response }: ProbeResult): boolean =>
     typeof response === "object" && response.marks.some(({ index }) => index > restored.index);
   return results.find(hasAdvanced);

@@ -67,14 +67,14 @@ export class Peers implements PeerHandlers {
   /** The members that the transport knows, with their URLs. */
   readonly #peerUrls = new Map<bigint, readonly string[]>();
   /** When the last heartbeat to each member was sent. */
-  readonly #heartbeatMs = new Map<bigint, number>();
-  readonly #proposals: HeldProposals;
+  readonly #lastHeartbeatMs = new Map<bigint, number>();
+  readonly #heldProposals: HeldProposals;
   #isStopped = false;
 
   constructor(deps: PeersDeps) {
     this.#deps = deps;
     this.#raft = deps.raft;
-    this.#proposals = new HeldProposals(deps.raft, requestTimeoutMs(deps));
+    this.#heldProposals = new HeldProposals(deps.raft, requestTimeoutMs(deps));
     this.#members = deps.members;
     this.memberId = deps.memberId;
     this.clusterId = deps.clusterId;
@@ -125,7 +125,7 @@ export class Peers implements PeerHandlers {
 
   #remove(id: bigint): void {
     this.#peerUrls.delete(id);
-    this.#heartbeatMs.delete(id);
+    this.#lastHeartbeatMs.delete(id);
     this.#deps.network.removePeer(id);
   }
 
@@ -239,8 +239,8 @@ export class Peers implements PeerHandlers {
   #observeHeartbeat(to: bigint): void {
     const { clock, tickMs, log, metrics } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const lateMs = nowMs - (this.#heartbeatMs.get(to) ?? nowMs) - 2 * tickMs;
-    this.#heartbeatMs.set(to, nowMs);
+    const lateMs = nowMs - (this.#lastHeartbeatMs.get(to) ?? nowMs) - 2 * tickMs;
+    this.#lastHeartbeatMs.set(to, nowMs);
     if (lateMs <= 0) return;
     log.warn(
       "leader failed to send out heartbeat on time; took too long, " +
@@ -260,14 +260,14 @@ export class Peers implements PeerHandlers {
    * Raft.
    */
   leaderChanged(): void {
-    this.#heartbeatMs.clear();
+    this.#lastHeartbeatMs.clear();
     this.tick();
     this.#deps.wake();
   }
 
   /** Passes to Raft the forwarded proposals that were held while there was no leader. */
   tick(): void {
-    this.#proposals.release(this.#deps.clock.monotonicMs());
+    this.#heldProposals.release(this.#deps.clock.monotonicMs());
   }
 
   stop(): void {
@@ -294,7 +294,7 @@ export class Peers implements PeerHandlers {
     // `snapshot` below.
     if (message.type === MessageType.MsgSnap) return;
     if (message.type === MessageType.MsgProp) {
-      this.#proposals.offer(message, this.#deps.clock.monotonicMs());
+      this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
     } else this.#raft.step(message);
     this.#deps.wake();
   }
@@ -396,8 +396,8 @@ export class HeldProposals {
   release(nowMs: number): void {
     if (this.#heldMessages.length === 0) return;
     const unexpired = this.#heldMessages.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
-    const isAccepted = this.#raft.acceptsProposals;
-    this.#heldMessages = isAccepted ? [] : unexpired;
-    if (isAccepted) for (const { message } of unexpired) this.#raft.step(message);
+    const acceptsProposals = this.#raft.acceptsProposals;
+    this.#heldMessages = acceptsProposals ? [] : unexpired;
+    if (acceptsProposals) for (const { message } of unexpired) this.#raft.step(message);
   }
 }

@@ -120,7 +120,7 @@ export class IndexCheckpointer {
   #buildHashTable(): void {
     const { clock, state } = this.#deps;
     const { index } = state.mvcc;
-    const step = (): boolean => index.hashLoadedKeys();
+    const step = (): boolean => index.fillHashTableStep();
     clock.jobs.internal.run({ step }, { operation: "key hash table", peer: null }, () => {});
   }
 

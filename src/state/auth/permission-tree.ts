@@ -14,7 +14,7 @@ export class PermissionTree {
   /** The rightmost node. It speeds up insertion, because permissions are usually added in order. */
   #last: Node | undefined;
   /** True if `maxTo` is up to date in all nodes. It is computed lazily, on the first query. */
-  #isSearchable = true;
+  #isMaxToCurrent = true;
 
   /** Adds [from, to). */
   add(from: string, to: string): void {
@@ -32,7 +32,7 @@ export class PermissionTree {
     if (parent === undefined) this.#root = node;
     else if (isLeft) parent.left = node;
     else parent.right = node;
-    this.#isSearchable = false;
+    this.#isMaxToCurrent = false;
     this.#balance(node);
   }
 
@@ -56,8 +56,8 @@ export class PermissionTree {
 
   /** Brings `maxTo` up to date and returns the root. */
   #searchableRoot(): Node | undefined {
-    if (!this.#isSearchable) setMax(this.#root);
-    this.#isSearchable = true;
+    if (!this.#isMaxToCurrent) updateMaxTo(this.#root);
+    this.#isMaxToCurrent = true;
     return this.#root;
   }
 
@@ -128,11 +128,11 @@ function isBefore(a: Node, b: Node): boolean {
 }
 
 /** Recomputes `maxTo` for the subtree. */
-function setMax(node: Node | undefined): void {
+function updateMaxTo(node: Node | undefined): void {
   if (node === undefined) return;
   const { left, right } = node;
-  setMax(left);
-  setMax(right);
+  updateMaxTo(left);
+  updateMaxTo(right);
   let max = node.to;
   if (left !== undefined && compare(left.maxTo, max) > 0) max = left.maxTo;
   if (right !== undefined && compare(right.maxTo, max) > 0) max = right.maxTo;
@@ -164,18 +164,18 @@ class Coverage {
 /** Visits the ranges that overlap [from, to) in order, until there is a gap. */
 function visit(node: Node | undefined, from: string, to: string, cover: Coverage): boolean {
   if (node === undefined) return true;
-  const where = side(from, to, node.from, node.to);
+  const where = compareRanges(from, to, node.from, node.to);
   if (where < 0) return visit(node.left, from, to, cover);
-  // Keep the argument order of this `side` call. Swapping the two ranges can change the result if
-  // one of them is inverted.
-  if (where > 0 && side(node.from, node.maxTo, from, to) !== 0) return true;
+  // Keep the argument order of this `compareRanges` call. Swapping the two ranges can change the
+  // result if one of them is inverted.
+  if (where > 0 && compareRanges(node.from, node.maxTo, from, to) !== 0) return true;
   if (!visit(node.left, from, to, cover)) return false;
   if (where === 0 && !cover.add(node)) return false;
   return visit(node.right, from, to, cover);
 }
 
 /** Returns -1 if the first range is left of the second, 1 if it is right of it, or 0 on overlap. */
-function side(from: string, to: string, otherFrom: string, otherTo: string): number {
+function compareRanges(from: string, to: string, otherFrom: string, otherTo: string): number {
   if (compare(from, otherFrom) < 0 && compare(to, otherFrom) <= 0) return -1;
   return compare(from, otherTo) >= 0 ? 1 : 0;
 }

@@ -48,7 +48,7 @@ test("compactions run in the order in which they were scheduled", () => {
   for (let n = 0; n < 6; n++) s.put("a", `${n}`);
   const first = s.compact(3).compaction!;
   const second = s.compact(6).compaction!;
-  assert.deepEqual([first.previous, second.previous], [-1, 3]);
+  assert.deepEqual([first.previousRevision, second.previousRevision], [-1, 3]);
   while (!first.isDone) s.state.compaction.step();
   assert.equal(second.isDone, false);
   assert.equal(metaRevision(s, MetaKey.finishedCompactRev), 3);

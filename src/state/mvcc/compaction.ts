@@ -65,7 +65,7 @@ export function hasScanned(progress: CompactionProgress, revision: number): bool
 export class CompactionJob {
   readonly revision: number;
   /** The revision of the previous compaction, or -1. */
-  readonly previous: number;
+  readonly previousRevision: number;
   readonly storesHash: boolean;
   isDone = false;
   /** The next key of the index pass, or undefined once that pass is complete. */
@@ -86,9 +86,13 @@ export class CompactionJob {
   scannedSub: number;
   readonly #doneCallbacks: (() => void)[] = [];
 
-  constructor({ revision, main, sub }: CompactionProgress, previous: number, storesHash: boolean) {
+  constructor(
+    { revision, main, sub }: CompactionProgress,
+    previousRevision: number,
+    storesHash: boolean,
+  ) {
     this.revision = revision;
-    this.previous = previous;
+    this.previousRevision = previousRevision;
     this.storesHash = storesHash;
     this.scannedMain = main;
     this.scannedSub = sub;
@@ -100,7 +104,7 @@ export class CompactionJob {
     else this.#doneCallbacks.push(task);
   }
 
-  done(): void {
+  finish(): void {
     this.isDone = true;
     for (const task of this.#doneCallbacks.splice(0)) task();
   }
@@ -188,12 +192,12 @@ export class Compaction {
     if (job === undefined) return fullyScanned(this.#mvcc.compactRevision);
     const { revision, scannedMain: main, scannedSub: sub } = job;
     if (job.isScanned) return fullyScanned(revision);
-    return main > 0 ? { revision, main, sub } : fullyScanned(job.previous);
+    return main > 0 ? { revision, main, sub } : fullyScanned(job.previousRevision);
   }
 
   /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
   clear(): void {
-    for (const job of this.#jobs.splice(0)) job.done();
+    for (const job of this.#jobs.splice(0)) job.finish();
   }
 
   step(): CompactionStep {
@@ -204,7 +208,7 @@ export class Compaction {
     if (job.fromKey !== undefined) {
       // After an index checkpoint is loaded, keys cannot be removed until all of them have been
       // added to the index's hash table.
-      if (this.#mvcc.index.hashLoadedKeys()) this.#compactIndex(job, job.fromKey);
+      if (this.#mvcc.index.fillHashTableStep()) this.#compactIndex(job, job.fromKey);
       return "index";
     }
     if (!job.isScanned) job.isScanned = this.#scanRecords(job);
@@ -214,7 +218,7 @@ export class Compaction {
     this.#mvcc.records.put(Bucket.meta, MetaKey.finishedCompactRev, revisionBytes(job.revision, 0));
     if (job.storesHash) this.#hashes.store(job.hasher!.result());
     this.#jobs.shift();
-    job.done();
+    job.finish();
     return "finished";
   }
 
@@ -251,7 +255,7 @@ export class Compaction {
     // A nonzero `scannedMain` records that the key index is compacted (see `CompactionProgress`).
     job.scannedMain ||= 1;
     job.keepSet = new KeepSet(index, job.revision, /* withTombstones */ true);
-    job.hasher = new KeyValueHasher(job.previous, job.revision, job.keptCount === 0);
+    job.hasher = new KeyValueHasher(job.previousRevision, job.revision, job.keptCount === 0);
   }
 
   #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {

@@ -220,7 +220,7 @@ export class KeyIndex {
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
     if (!this.#isInOrder) {
-      while (!this.hashLoadedKeys());
+      while (!this.fillHashTableStep());
       return;
     }
     const slots = new Uint32Array(count);
@@ -233,7 +233,7 @@ export class KeyIndex {
    * then, no key may be removed. Startup does not have to wait for this, because a lookup that
    * misses in the incomplete hash table falls back to the B+ tree.
    */
-  hashLoadedKeys(): boolean {
+  fillHashTableStep(): boolean {
     const first = this.#hashedEnd;
     const count = Math.min(HASH_SLOTS_PER_STEP, this.#loadedEnd - first);
     const hashes = new Int32Array(count);

@@ -324,7 +324,7 @@ function evaluateCompare(
 }
 
 /** Reports whether an encoded Compare has a non-empty key. */
-export function hasKey(bytes: Uint8Array, start: number, end: number): boolean {
+export function compareHasKey(bytes: Uint8Array, start: number, end: number): boolean {
   readCompare(bytes, start, end, scratchCompare);
   return scratchCompare.keyStart < scratchCompare.keyEnd;
 }

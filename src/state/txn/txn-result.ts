@@ -227,7 +227,7 @@ const SPARE_BYTES = 128;
 const EMPTY = new Uint8Array(0);
 
 export class TxnResponseEncoder implements Job {
-  /** The total size of all chunks. Valid once `size` has returned true. */
+  /** The total size of all chunks. Valid once `measureStep` has returned true. */
   sizeBytes = 0;
   readonly chunks: Uint8Array[] = [];
   readonly #txn: TxnResult;
@@ -250,7 +250,7 @@ export class TxnResponseEncoder implements Job {
    * Computes the sizes of some operations. Call this method until it returns true, and then call
    * `step`.
    */
-  size(): boolean {
+  measureStep(): boolean {
     for (let remaining = STEP_ITEMS; remaining > 0 && this.#sizedFrom > 0; ) {
       const to = this.#sizedFrom--;
       remaining -= sizeTxnOps(this.#txn, to - 1, to);

@@ -14,8 +14,8 @@ const YIELD_BYTES = 64 << 10;
 /** The fraction of each page that is filled. The remaining space absorbs later changes. */
 const COPY_FILL_FACTOR = 0.9;
 /** The estimated cost of copying one entry and one byte, in microseconds. */
-const COST_ENTRY = 0.5;
-const COST_BYTE = 0.0005;
+const ENTRY_COST_US = 0.5;
+const BYTE_COST_US = 0.0005;
 
 /**
  * Appends about `maxBytes` of entries, starting at `from`. Returns the key to resume at, or null at
@@ -44,10 +44,10 @@ function* copyBucket(
       return true;
     };
     const isComplete = scanBucket(bucket, next, visit, memory);
-    if (tree.isLastLeafFull) tree.flushFull();
+    if (tree.isLastLeafFull) tree.flushFullPages();
     if (isComplete) return null;
     remainingBytes -= copiedBytes;
-    yield count * COST_ENTRY + copiedBytes * COST_BYTE;
+    yield count * ENTRY_COST_US + copiedBytes * BYTE_COST_US;
   }
   return next;
 }
@@ -55,8 +55,8 @@ function* copyBucket(
 export class DatabaseCopier {
   readonly #view: View;
   readonly #names: readonly string[];
-  #bucket = 0;
-  #from: Uint8Array | null = null;
+  #bucketIndex = 0;
+  #resumeKey: Uint8Array | null = null;
 
   constructor(view: View) {
     this.#view = view;
@@ -64,15 +64,15 @@ export class DatabaseCopier {
   }
 
   get isComplete(): boolean {
-    return this.#bucket === this.#names.length;
+    return this.#bucketIndex === this.#names.length;
   }
 
   /** Appends about `maxBytes` to the target, stopping early at the end of a bucket. */
   *fill(tx: Tx, maxBytes: number): Generator<number, void> {
-    const name = this.#names[this.#bucket]!;
+    const name = this.#names[this.#bucketIndex]!;
     const tree = tx.bucket(name, COPY_FILL_FACTOR);
     const bucket = this.#view.bucket(name)!;
-    this.#from = yield* copyBucket(tree, bucket, this.#from, maxBytes, tx.memory);
-    if (this.#from === null) this.#bucket++;
+    this.#resumeKey = yield* copyBucket(tree, bucket, this.#resumeKey, maxBytes, tx.memory);
+    if (this.#resumeKey === null) this.#bucketIndex++;
   }
 }

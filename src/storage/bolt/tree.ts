@@ -11,8 +11,8 @@
 //            ∙ [f…m] ∙                                      ∙ [f] [h] [k] ∙
 //
 // Committed pages are never modified. The hot path, appending records with increasing keys, skips
-// the search. `flushFull` writes full leaves as records are appended, which spreads the work out so
-// that the event loop is never blocked for long.
+// the search. `flushFullPages` writes full leaves as records are appended, which spreads the work
+// out so that the event loop is never blocked for long.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -142,7 +142,7 @@ export class Tree {
   /**
    * Writes the full pages of the rightmost leaf. The remainder stays in memory for more appends.
    */
-  flushFull(): void {
+  flushFullPages(): void {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const parent = this.#lastParent ?? this.#newRootAbove(leaf);
     const entry = parent.inodes.pop()!;

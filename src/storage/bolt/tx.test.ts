@@ -229,7 +229,7 @@ test("appending and flushing gives the same content as putting", () => {
         expected.set(key, value);
         const bytes = Buffer.from(key + value);
         tree.append(bytes, 0, key.length, value.length);
-        if (tree.isLastLeafFull && i % 50 === 0) tree.flushFull();
+        if (tree.isLastLeafFull && i % 50 === 0) tree.flushFullPages();
       }
     });
     assert.deepEqual(content(store.db.view, "key"), expected);

@@ -109,11 +109,11 @@ function compareFields(a: FieldDescriptor, b: FieldDescriptor): number {
 }
 
 function parseFields(text: string, types: readonly FieldType[]): FieldDescriptor[] {
-  let taken = 0;
+  let nextType = 0;
   return Array.from(text.matchAll(/(\w+):(\d+)(\w)(\*?)@?(\w*)/g), (match) => {
     const [, name = "", number, letter = "", star, oneof] = match;
     const type = TYPES[letter.toLowerCase()]!;
-    const target = type === "enum" || type === "message" ? types[taken++] : undefined;
+    const target = type === "enum" || type === "message" ? types[nextType++] : undefined;
     return {
       name,
       jsonName: jsonNameOf(name),

@@ -102,11 +102,11 @@ export class Reader {
     this.low = low | ((fifth & 127) << 28);
     this.at = at;
     this.high = (fifth & 127) >>> 4;
-    if (fifth >= 128) this.#highPart();
+    if (fifth >= 128) this.#readVarintTail();
   }
 
   /** Reads bytes six to ten of a varint. */
-  #highPart(): void {
+  #readVarintTail(): void {
     const bytes = this.bytes;
     const end = this.end;
     let at = this.at;
@@ -212,13 +212,13 @@ export class Reader {
   /** Narrows the range to the nested message that follows; pass the result to `leave`. */
   enter(): number {
     const length = this.length();
-    this.enterDepth();
+    this.incrementDepth();
     const outer = this.end;
     this.end = this.at + length;
     return outer;
   }
 
-  enterDepth(): void {
+  incrementDepth(): void {
     if (++this.depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_MESSAGE);
   }
 

@@ -17,7 +17,7 @@ import { type OutputChunk, toBytes } from "../../common/console.ts";
 import { badArguments, Exit } from "../../common/exit.ts";
 import { messageView, type PermissionRange, rangeChunks } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { permissionRange } from "./role.ts";
+import { defineRangeFlags } from "./role.ts";
 
 export const authDisable: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
@@ -151,9 +151,9 @@ async function evaluate(
   const applicable = permissions.filter(({ permission: { permType } }) => {
     return permType === needed || permType === PermissionType.READWRITE;
   });
-  const all = new PermissionTree();
-  for (const { permission } of applicable) addPermission(all, permission);
-  if (!covers(all, range)) {
+  const granted = new PermissionTree();
+  for (const { permission } of applicable) addPermission(granted, permission);
+  if (!covers(granted, range)) {
     const roleText = roles.length === 0 ? "has no roles" : `has the roles ${roles.join(", ")}`;
     return no(`${name} ${roleText} and may not ${access} `, ...rangeChunks(range));
   }
@@ -180,7 +180,7 @@ export const authCan: CommandBody<CtlSession> = {
   long: `Checks whether a user is allowed to call a method, and explains why. Exits with 1 if not. The
 method is a command or RPC name, such as get, put, del, watch, defrag, member-add or KV/Txn.`,
   prepare: (flags) => {
-    const rangeOf = permissionRange(flags);
+    const rangeOf = defineRangeFlags(flags);
     return async (session, args) => {
       const [name, method, ...keys] = args;
       if (name === undefined || method === undefined || keys.length > 2) {

@@ -13,7 +13,7 @@ import type { Member, MemberListResponse } from "../../../wire/generated/message
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { confirm } from "../session/confirm.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { addedView, peerUrls, promoteWhenReady } from "./member.ts";
+import { addedView, parsePeerUrls, promoteWhenReady } from "./member.ts";
 
 export const memberReplace: CommandBody<CtlSession> = {
   long: `Removes a member, adds it again as a learner with a new ID, and promotes it when it has caught up.
@@ -27,7 +27,7 @@ do not need this command.`,
     const yes = flags.boolean("yes", false, "do not ask for confirmation");
     return async (session, args) => {
       if (args.length !== 1) throw badArguments("expected one member name or ID");
-      const newUrls = urls.value === "" ? undefined : peerUrls(urls.value);
+      const newUrls = urls.value === "" ? undefined : parsePeerUrls(urls.value);
       const { cluster, members, target } = await findMember(session, args[0]!);
       const peerURLs = newUrls ?? target.peerURLs;
       // The server would report this conflict only after the removal, which cannot be undone.

@@ -58,7 +58,7 @@ function urlProblem(text: string): string | undefined {
 }
 
 /** Parses a comma-separated list of peer URLs. @throws Exit if any is invalid */
-export function peerUrls(list: string): string[] {
+export function parsePeerUrls(list: string): string[] {
   const urls = list.split(",");
   for (const url of urls) {
     const problem = urlProblem(url.trim());
@@ -168,7 +168,7 @@ export const memberAdd: CommandBody<CtlSession> = {
       if (urls.value === "") throw badArguments("member peer urls not provided");
       if (autoPromote.value && !learner.value)
         throw badArguments("--auto-promote requires --learner");
-      const request = { peerURLs: peerUrls(urls.value), isLearner: learner.value };
+      const request = { peerURLs: parsePeerUrls(urls.value), isLearner: learner.value };
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberAdd(request, session.callOptions);
       session.show(addedView(response, name));
@@ -265,7 +265,7 @@ export const memberUpdate: CommandBody<CtlSession> = {
     return async (session, args) => {
       const id = memberIdArgument(args);
       if (urls.value === "") throw badArguments("member peer urls not provided");
-      const peerURLs = peerUrls(urls.value);
+      const peerURLs = parsePeerUrls(urls.value);
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberUpdate({ id, peerURLs }, session.callOptions);
       const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);

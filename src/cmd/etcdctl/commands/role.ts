@@ -31,7 +31,7 @@ import type { CtlSession } from "../session/ctl-session.ts";
 /**
  * Defines `--prefix` and `--from-key`. The returned function parses `<key> [endkey]`. @throws Exit
  */
-export function permissionRange(flags: FlagSet): (words: readonly string[]) => PermissionRange {
+export function defineRangeFlags(flags: FlagSet): (words: readonly string[]) => PermissionRange {
   const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
   const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
   return (words) => {
@@ -83,7 +83,7 @@ export const roleGet: CommandBody<CtlSession> = {
 
 export const roleGrantPermission: CommandBody<CtlSession> = {
   prepare(flags) {
-    const range = permissionRange(flags);
+    const parseRange = defineRangeFlags(flags);
     return async (session, args) => {
       const [name, kind] = args;
       if (name === undefined || kind === undefined || args.length < 3) {
@@ -95,7 +95,7 @@ export const roleGrantPermission: CommandBody<CtlSession> = {
         | PermissionType
         | undefined;
       if (permType === undefined) throw badArguments(`invalid permission type: ${kind}`);
-      const perm = { permType, ...range(args.slice(2)) };
+      const perm = { permType, ...parseRange(args.slice(2)) };
       const auth = new Auth(await session.client());
       const response = await auth.roleGrantPermission({ name, perm }, session.callOptions);
       session.show(
@@ -123,7 +123,7 @@ export const roleList: CommandBody<CtlSession> = {
 
 export const roleRevokePermission: CommandBody<CtlSession> = {
   prepare(flags) {
-    const range = permissionRange(flags);
+    const parseRange = defineRangeFlags(flags);
     return async (session, args) => {
       const [role] = args;
       if (role === undefined || args.length < 2) {
@@ -131,7 +131,7 @@ export const roleRevokePermission: CommandBody<CtlSession> = {
           "role revoke-permission command requires role name and key [endkey] as its argument",
         );
       }
-      const keys = range(args.slice(1));
+      const keys = parseRange(args.slice(1));
       const auth = new Auth(await session.client());
       const response = await auth.roleRevokePermission({ role, ...keys }, session.callOptions);
       const what = keys.rangeEnd.length === 0 ? "key" : "range";

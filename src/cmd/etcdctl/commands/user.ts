@@ -17,12 +17,12 @@ import {
 import { badArguments, onlyArgument } from "../../common/exit.ts";
 import { changeView, messageView, roleView, type View } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { newPassword } from "../session/passwords.ts";
+import { readNewPassword } from "../session/passwords.ts";
 
 type UserRequest = AuthUserAddRequestInit & { readonly name: string };
 
 /** @throws Exit */
-function userRequest(
+function definePasswordFlags(
   flags: FlagSet,
 ): (session: CtlSession, argument: string) => Promise<UserRequest> {
   const interactive = flags.boolean("interactive", true, "prompt for the password");
@@ -40,16 +40,16 @@ function userRequest(
     if (colon > 0) {
       return { name: argument.slice(0, colon), password: argument.slice(colon + 1) };
     }
-    const typed = await newPassword(session, argument, { interactive: interactive.value });
+    const typed = await readNewPassword(session, argument, { interactive: interactive.value });
     return { name: argument, password: typed };
   };
 }
 
 export const userAdd: CommandBody<CtlSession> = {
   prepare(flags) {
-    const request = userRequest(flags);
+    const buildRequest = definePasswordFlags(flags);
     return async (session, args) => {
-      const user = await request(
+      const user = await buildRequest(
         session,
         onlyArgument(args, "user add command requires user name as its argument"),
       );
@@ -136,7 +136,7 @@ export const userPasswd: CommandBody<CtlSession> = {
     const interactive = flags.boolean("interactive", true, "prompt for the password");
     return async (session, args) => {
       const name = onlyArgument(args, "user passwd command requires user name as its argument");
-      const password = await newPassword(session, name, { interactive: interactive.value });
+      const password = await readNewPassword(session, name, { interactive: interactive.value });
       const auth = new Auth(await session.client());
       const response = await auth.userChangePassword({ name, password }, session.callOptions);
       session.show(

@@ -34,7 +34,7 @@ export async function promptPassword(console: Console, prompt: string): Promise<
  * one line of standard input.
  * @throws Exit if an interactive password is empty or the two entries differ
  */
-export async function newPassword(
+export async function readNewPassword(
   session: CtlSession,
   name: string,
   options: { interactive: boolean },
