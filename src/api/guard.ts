@@ -228,6 +228,10 @@ export class Guard {
     failWith(this.#deps, path, call, error);
   }
 
+  /**
+   * Applies admission control, and returns the error that rejects the call, or null. The call is
+   * counted in `clientRequests` unless it needs a permit and did not get one.
+   */
   #admit(
     policy: MethodPolicy,
     call: Caller,
@@ -296,7 +300,7 @@ class RequireLeaderMonitor {
     this.#deps = deps;
   }
 
-  /** Supervises the stream until the returned function is called. */
+  /** Monitors the stream until the returned function is called. */
   add(call: StreamCall, handler: Cancelable): () => void {
     const stream = { call, handler };
     this.#streams.add(stream);

@@ -78,6 +78,7 @@ function decodeMessage(bytes: Uint8Array, fields: string): Record<string, JsonVa
 
 function decodeField(reader: Reader, tag: number, type: string | undefined): JsonValue {
   switch (tag & 7) {
+    // Wire type 0 is a varint, and 2 is length-delimited.
     case 0: {
       const value = reader.bigInt64();
       if (type === "bool") return value !== 0n;
@@ -99,6 +100,7 @@ function decodeLengthDelimited(bytes: Uint8Array, type: string | undefined): Jso
       return decodeUnknown(bytes);
     case "":
       return printableText(bytes) ?? toHex(bytes);
+    // A ManagedFieldsEntry. `decodeMessage` shows only how many there are.
     case "count":
       return "";
     case "time": {
@@ -108,6 +110,7 @@ function decodeLengthDelimited(bytes: Uint8Array, type: string | undefined): Jso
     }
     case "quantity":
       return decodeMessage(bytes, "1text:")["text"] ?? "";
+    // An IntOrString.
     case "either": {
       const { number = 0, text = number } = decodeMessage(bytes, "2number: 3text:");
       return text;

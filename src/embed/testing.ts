@@ -53,6 +53,7 @@ function forwardingStore(
   cluster: () => EmbeddedCluster | undefined,
 ): TestStore {
   const store = Object.defineProperty({}, "cluster", { get: cluster });
+  // `Etcd` extends `Store`, so these are the methods and getters of `Store`.
   const members = Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(Etcd.prototype));
   for (const [name, { value }] of Object.entries(members)) {
     const read = (): unknown => Reflect.get(current(), name);

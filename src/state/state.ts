@@ -325,6 +325,7 @@ export class KeySpaceLoader {
   readonly authStore: AuthStore;
   readonly #restore: Restore;
   #beforeRecordsJob: Job | undefined;
+  /** "first" loads leases, auth and the checkpoint. "rest" sorts the keys and attaches leases. */
   #phase: "first" | "records" | "rest" = "first";
   #finishJob: Job | undefined;
 

@@ -64,6 +64,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
       if (view.revision > 0) member.noteRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
+      // If `confirm` returns false, it calls `waiter` once a linearizable read can be served.
       if (view.serializable || member.reads.confirm(waiter)) stream.start();
       return { onCancel: stream.cancel };
     },
@@ -217,6 +218,7 @@ class RangeStream {
     const { pins } = this.#member.mvcc;
     this.#isPinned = true;
     pins.add(this.#revision);
+    // Let the store release the pin before a snapshot replaces the database.
     pins.revocable.add(this.#unpin);
   }
 

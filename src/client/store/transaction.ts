@@ -186,6 +186,7 @@ export async function transaction<Value, Input, Result>(
       throw new EtcdError("Conflict", message);
     }
     await scope.pause(Math.min(MAX_CONFLICT_BACKOFF_MS, CONFLICT_BACKOFF_MS * attempts));
+    // Queue up with this client's other writers of the key, so that they retry one at a time.
     leaveQueue = await enterKeyQueue(
       engine,
       key,

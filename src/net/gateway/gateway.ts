@@ -155,6 +155,7 @@ export class JsonGateway {
         incoming?.onDone(endedByMethod);
       },
     });
+    // The default "0n" (zero nanoseconds) means no timeout.
     const timeout = parseGatewayTimeout(peer.metadata("grpcgateway-grpc-timeout") ?? "0n");
     if (typeof timeout !== "number") {
       output.fail(timeout);

@@ -33,6 +33,7 @@ export class GatewayMessages {
     context: GatewayContext;
     account: MemoryAccount;
     output: GatewayOutput;
+    /** The message type of the responses. */
     response: MessageDescriptor;
   }) {
     this.#context = options.context;

@@ -150,6 +150,7 @@ export class SendQueue {
     data.offset += length;
     backlog.sizeBytes -= length;
     if (data.offset === data.bytes.length) {
+      // Flood detection uses this count as a measure of the connection's useful work.
       this.#frames.responseCount++;
       this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
       backlog.first = data.next;

@@ -121,6 +121,7 @@ export class StreamWriter {
     context.self.unreachable(peerId);
   }
 
+  /** Closes the current connection. Returns false if there was none. */
   #detach(): boolean {
     const link = this.#link;
     if (link === null) return false;
@@ -264,6 +265,7 @@ export class ChunkedOutput implements FrameOutput {
     this.length = HEAD_BYTES;
   }
 
+  /** Writes the buffered bytes and then `data`, without copying it, and starts a new buffer. */
   appendZeroCopy(data: Uint8Array): void {
     const remainingBytes = this.bytes.length - this.length - TAIL_BYTES;
     this.#write(data);

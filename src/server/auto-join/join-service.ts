@@ -49,6 +49,7 @@ interface JoinServiceDeps {
   readonly raft: Pick<Raft, "lead">;
   readonly members: Members;
   readonly membership: Pick<Membership, "addMember" | "remove" | "promote">;
+  /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   /**
    * False if an operator added this member. It then does not promote itself, because the operator
@@ -76,6 +77,7 @@ export class JoinService {
     const { clock, members, memberId, isAutoJoined } = this.#deps;
     this.#timer = every(clock, PERIOD_MS, () => {
       const self = members.find(memberId);
+      // A member has no name until it has published its attributes at its first startup.
       if (self === undefined || self.name === "") return;
       this.#announce(self);
       if (self.isLearner && isAutoJoined) this.#promoteIfCaughtUp();
@@ -156,6 +158,7 @@ export class JoinService {
     if (members.isRemoved(id))
       return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
+    // The negation also rejects a malformed version, for which the comparison returns NaN.
     if (!(compareMinor(version, clusterVersion) >= 0)) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);
     }

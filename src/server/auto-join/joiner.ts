@@ -107,6 +107,7 @@ export class Joiner {
     this.#peers = this.#founders.filter(({ name }) => name !== options.name);
     this.#startedMs = io.clock.monotonicMs();
     checkWritable(io.disk, options);
+    // An identity is unused until a WAL has been created with it.
     const unused = this.#file.readUnused();
     const { database, wal } = memberPaths(options);
     // The database may be the last copy of the data, so this member must not count as empty.
@@ -154,6 +155,7 @@ export class Joiner {
         const failures: string[] = [];
         results.forEach((state, at) => {
           const peer = peers[at]!;
+          // An empty peer lists only itself in `state.members`.
           if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
           else if (state.isEmpty && state.members[0]!.name !== peer.name) {
             failures.push(

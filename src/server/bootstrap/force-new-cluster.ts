@@ -152,7 +152,7 @@ function withoutOwnRemoval(
   return entries.slice(0, at);
 }
 
-/** Returns the members after the last entry: their IDs, and whether they are learners. */
+/** Returns the membership after the last entry, as a map from member ID to `isLearner`. */
 function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
   const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
   members.restore();
@@ -189,6 +189,7 @@ function changesToSingleMember(
       context: encodePromotion(localId),
     });
   } else if (isLearner === undefined) {
+    // This member is not in the membership, so its URL is unknown. Use etcd's default peer URL.
     const peerUrls = ["http://localhost:2380"];
     const member = { id: localId, peerUrls, isLearner: false, name: "", clientUrls: [] };
     const context = encodeMember(member);

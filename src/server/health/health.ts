@@ -405,6 +405,7 @@ export class Health {
   #prefixQuotas(): Resource[] {
     const { prefixQuotas, clock } = this.#deps;
     return prefixQuotas.states.flatMap(({ prefix, quota, tracker }): Resource[] => {
+      // A string is the reason why the quota is not enforced.
       if (typeof quota === "string") return [];
       const scope = printable(Buffer.from(prefix, "latin1").toString());
       const now = { atMs: clock.monotonicMs(), bytes: tracker.bytes(), keys: tracker.keys() };

@@ -55,6 +55,7 @@ export interface Member {
   readonly clusterId: bigint;
   readonly options: MemberOptions;
   readonly clock: Clock;
+  /** The latest reading of `clock`, for hot paths. */
   readonly time: CachedTime;
   readonly log: Logger;
   readonly metrics: ServerMetrics;

@@ -66,9 +66,11 @@ export class ApplyQueue {
   /** True while the last entry is only partly applied. */
   #isPartial = false;
   #isBehind = false;
-  /** The number of entries added in this iteration, and the time at which its slice ends. */
+  /** The number of entries that `add` has started to apply since the last `flush`. */
   #addedCount = 0;
+  /** When the slice in which `add` applies those entries ends. */
   #untilMs = 0;
+  /** The callback passed to `stop`, or undefined if `stop` has not been called. */
   #whenStopped: (() => void) | undefined;
 
   constructor(

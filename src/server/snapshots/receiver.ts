@@ -108,12 +108,14 @@ class FileSink implements SnapshotSink {
   readonly #file: File;
   readonly #beganMs: number;
   #sizeBytes = 0;
+  /** The size of the file when the latest sync was requested. */
   #syncedBytes = 0;
   #isWriting = false;
   #isSyncing = false;
   /** Remembered because a later fsync would not report the error again. */
   #syncError: Error | null = null;
   #afterSync: (() => void) | undefined;
+  /** True once the sink accepts no more writes, because the transfer ended, failed or broke off. */
   #isFinished = false;
   /** The fetch of the rest of the database, which starts if the connection breaks. */
   #resumedFetch: { stop(): void } | undefined;
@@ -126,6 +128,7 @@ class FileSink implements SnapshotSink {
   ) {
     this.#deps = deps;
     this.#message = message;
+    // The leader requires this secret in requests for the checkpoint and the rest of the database.
     this.#source = { urls, secret: message.context };
     const index = message.snapshot!.metadata!.index;
     this.#index = index;
@@ -155,6 +158,7 @@ class FileSink implements SnapshotSink {
     this.#isWriting = true;
     const written = (error: Error | null): void => {
       this.#isWriting = false;
+      // If the connection broke during this write, `abort` has left it to us to fetch the rest.
       if (this.#isFinished) this.#fetchRest();
       else if (error !== null) {
         this.#isFinished = true;

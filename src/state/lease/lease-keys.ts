@@ -26,6 +26,7 @@ export class LeaseKeysEncoder implements Job {
   readonly #blocks: string[][] = [];
   #count = 0;
   #sort: IncrementalSort | undefined;
+  /** While keys are collected, the size to allocate. While they are written, the write offset. */
   #size: number;
   #target: Uint8Array | undefined;
   #written = 0;

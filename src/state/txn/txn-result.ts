@@ -25,11 +25,15 @@ import type { KeyValueList } from "../mvcc/key-value-list.ts";
 import type { RangeResult } from "../range/range.ts";
 
 export class OpResult {
-  /** The operation's type, as an `OpField` value: its field number in RequestOp and ResponseOp. */
+  /**
+   * The operation's type, as an `OpField` value: its field number in RequestOp and ResponseOp, or 0
+   * for an empty RequestOp.
+   */
   readonly field: number;
   revision = 0;
   deleted = 0;
   range: RangeResult | null = null;
+  /** The previous KeyValues of a put or a delete, if the request asked for them. */
   previous: KeyValueList | null = null;
   /** For a nested transaction: whether its compares succeeded. */
   succeeded = false;

@@ -29,6 +29,7 @@ export class FanOut {
   readonly #records: Mvcc["records"];
   readonly #batch: EventBatch;
   readonly #limits: WatchLimits;
+  /** The groups whose range contains the key in `offer`. The array is reused between calls. */
   readonly #found: WatcherGroup[] = [];
   /** The groups that have pending events. */
   #pendingGroups: WatcherGroup[] = [];

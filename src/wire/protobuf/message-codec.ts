@@ -1,5 +1,8 @@
 // Generic, descriptor-driven protobuf codec. High-volume messages have generated codecs, which are
 // several times faster. All other messages use this codec, which keeps the generated code small.
+//
+// A field's tag is its number times 8, plus its wire type: 0 for a varint, and 2 for
+// length-delimited data.
 
 import { type FieldDescriptor, isLengthDelimited, type MessageDescriptor } from "./descriptor.ts";
 import { EMPTY_BYTES, Reader } from "./reader.ts";
@@ -146,11 +149,13 @@ export function readMessage<Message>(
     const tag = reader.tag();
     const field = declared.find(({ number }) => number === tag >>> 3);
     const wireType = tag & 7;
+    // Skip unknown fields, and fields whose wire type does not match their declared type.
     if (field === undefined || (wireType !== 2 && (wireType !== 0 || isLengthDelimited(field)))) {
       reader.skip(tag);
     } else if (wireType === 0 || isLengthDelimited(field)) {
       readField(reader, declared, field, message as Fields);
     } else if (field.repeated) {
+      // A packed list of varints.
       const outer = reader.enter();
       while (reader.at < reader.end) readField(reader, declared, field, message as Fields);
       reader.leave(outer);
@@ -176,8 +181,8 @@ function readField(
 }
 
 /**
- * If a message field occurs twice, protobuf merges the second value into the first. `before` is the
- * first value, if any.
+ * If a message field occurs twice, protobuf merges the second value into the first. `existing` is
+ * the first value, if any.
  */
 function readValue(reader: Reader, field: FieldDescriptor, before: unknown): unknown {
   switch (field.type) {

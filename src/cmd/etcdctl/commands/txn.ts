@@ -245,6 +245,7 @@ export function splitWords(line: string): string[] {
   });
 }
 
+/** Declares an operation's flags, and returns a function that builds its request. */
 type Operation = (flags: FlagSet) => (deps: CtlDeps, args: string[]) => Promise<RequestOpInit>;
 
 const operations: Readonly<Record<string, Operation>> = {

@@ -91,6 +91,7 @@ export class ClientSession {
   readonly #frames = new FrameReader(this);
   readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
   readonly #block = new HeaderBlock(MAX_HEADER_LIST_BYTES, MAX_CONTINUATION_FRAMES);
+  /** Reused for every header block. */
   readonly #head: ResponseHead = resetHead({});
   readonly #streams = new Map<number, RequestStream>();
   /** Requests waiting for a slot under the server's concurrent stream limit. */
@@ -104,6 +105,7 @@ export class ClientSession {
   #settingsAckCount = 0;
   #receivedBytes = 0;
   #unprobedBytes = 0;
+  /** The server's SETTINGS_INITIAL_WINDOW_SIZE, which is the send window of a new stream. */
   #peerWindowBytes = DEFAULT_WINDOW_BYTES;
   #nextId = 1;
   /** Bytes received since the last connection-level WINDOW_UPDATE. */
@@ -126,6 +128,7 @@ export class ClientSession {
     this.#output.ensure(PREFACE.length);
     this.#output.bytes.set(PREFACE, this.#output.length);
     this.#output.length += PREFACE.length;
+    // Each setting is a 16-bit ID and a 32-bit value. EnablePush keeps the value 0.
     const settings = new Uint8Array(2 * SETTING_BYTES);
     settings[1] = Setting.EnablePush;
     settings[SETTING_BYTES + 1] = Setting.InitialWindowSize;
@@ -194,6 +197,7 @@ export class ClientSession {
     const { bytes } = output;
     const flags = isLast ? Flag.EndStream : 0;
     const at = writeFrameHeader(bytes, output.length, length, FrameType.Data, flags, stream.id);
+    // The message prefix: a compression flag (0 means uncompressed), and the length.
     bytes[at] = 0;
     bytes.set(message, writeUint32(bytes, at + 1, message.length));
     output.length = at + length;
@@ -279,6 +283,7 @@ export class ClientSession {
         this.#onData(flags, streamId, bytes.subarray(begin, to), end - start);
         break;
       case FrameType.Headers: {
+        // Skip the 5 bytes of priority fields, if present.
         const from = begin + (flags & Flag.Priority ? 5 : 0);
         if (flags & Flag.EndHeaders) this.#onBlock(flags, streamId, bytes, from, to);
         else this.#block.begin(streamId, flags, bytes, from, to);
@@ -304,6 +309,7 @@ export class ClientSession {
         this.#onGoaway(readUint32(bytes, start) & MAX_STREAM_ID);
         break;
       case FrameType.WindowUpdate: {
+        // Like a stream ID, the increment has 31 bits.
         const increment = readUint32(bytes, start) & MAX_STREAM_ID;
         const stream = this.#streams.get(streamId);
         if (streamId === 0) this.#windowBytes += increment;
@@ -620,8 +626,6 @@ function prefaceErrorText(chunk: Uint8Array, error: ConnectionError): string {
   );
 }
 
-// Per-request client state: the stream's send and receive windows, and the data waiting to be sent.
-
 /** The response headers that gRPC uses. */
 export interface ResponseHead {
   status: string | undefined;
@@ -637,12 +641,13 @@ export interface ResponseSink {
   /** The bytes remain valid after the call. */
   onData(bytes: Uint8Array): void;
   /**
-   * The stream has closed. `reset` is 0 for a normal end, an HTTP/2 error code for a reset, or
+   * The stream has closed. `code` is 0 for a normal end, an HTTP/2 error code for a reset, or
    * undefined if the connection was lost.
    */
   onClosed(reset: number | undefined): void;
 }
 
+/** The state of one request: its flow-control windows, and the data waiting to be sent. */
 export class RequestStream {
   readonly head: RequestHead;
   readonly sink: ResponseSink;
