@@ -78,7 +78,7 @@ export class JsonGateway {
       network: exchange.network,
       metadata: (name) => gatewayMetadata(exchange.headers, name),
     };
-    const opened = this.#open(route, output, peer, false);
+    const opened = this.#open(route, output, peer, /* isEager */ false);
     if (opened === undefined) return true;
     const { call, incoming } = opened;
     exchange.body = {
@@ -119,7 +119,7 @@ export class JsonGateway {
       metadata: (name) =>
         name === "authorization" && bearer !== undefined ? bearer : gatewayMetadata(headers, name),
     };
-    const opened = this.#open(route, webSocket, peer, true);
+    const opened = this.#open(route, webSocket, peer, /* isEager */ true);
     if (opened === undefined) return;
     const { call, incoming } = opened;
     const sink = {

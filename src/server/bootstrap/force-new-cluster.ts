@@ -221,7 +221,7 @@ function append(
   hardState: { readonly term: number; readonly vote: bigint; readonly commit: number },
 ): Promise<void> {
   return new Promise((resolve, reject) => {
-    wal.append(entries, hardState, true, (error) => {
+    wal.append(entries, hardState, /* mustSync */ true, (error) => {
       if (error === null) resolve();
       else reject(error);
     });

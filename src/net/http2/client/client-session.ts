@@ -173,7 +173,7 @@ export class ClientSession {
     if (this.#streams.size < this.#maxStreams) this.#begin(stream);
     else {
       this.#waiting.add(stream);
-      this.#watchForExhaustion(false);
+      this.#watchForExhaustion(/* wasRefused */ false);
     }
     return stream;
   }
@@ -294,7 +294,7 @@ export class ClientSession {
         break;
       case FrameType.RstStream: {
         const code = readUint32(bytes, start);
-        if (code === ErrorCode.RefusedStream) this.#watchForExhaustion(true);
+        if (code === ErrorCode.RefusedStream) this.#watchForExhaustion(/* wasRefused */ true);
         this.#close(streamId, code);
         break;
       }
@@ -382,7 +382,7 @@ export class ClientSession {
       const isQueued = this.#waiting.size > 0;
       if (this.#headerBlockCount === before && (wasRefused || isQueued)) {
         this.#listener.onExhausted();
-      } else if (isQueued) this.#watchForExhaustion(false);
+      } else if (isQueued) this.#watchForExhaustion(/* wasRefused */ false);
     }, EXHAUSTION_TIMEOUT_MS).unref();
   }
 
