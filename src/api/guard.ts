@@ -196,30 +196,30 @@ export class Guard {
 
   /** Wraps a stream so that an exception while handling a message fails only that stream. */
   #isolateErrors(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
-    const supervised = this.#closeBidiIfLeaderless(call, handler);
+    const monitored = this.#closeBidiIfLeaderless(call, handler);
     const abort = (error: unknown): void => {
       // The transport reports malformed messages itself.
       if (error instanceof ProtoError) throw error;
       this.#failWith(path, call, error);
-      supervised.onCancel();
+      monitored.onCancel();
     };
     return {
       onMessage(bytes, start, end) {
         stallMeter.label(path, call.origin);
         try {
-          supervised.onMessage(bytes, start, end);
+          monitored.onMessage(bytes, start, end);
         } catch (error) {
           abort(error);
         }
       },
       onEnd() {
         try {
-          supervised.onEnd();
+          monitored.onEnd();
         } catch (error) {
           abort(error);
         }
       },
-      onCancel: () => supervised.onCancel(),
+      onCancel: () => monitored.onCancel(),
     };
   }
 
@@ -279,7 +279,7 @@ const MAX_LEADERLESS_CHECKS = 3;
 /** The number of streams that one job step checks. Closing all of them takes about 0.5 ms. */
 const STREAMS_PER_STEP = 200;
 
-interface Stream {
+interface MonitoredStream {
   readonly call: StreamCall;
   readonly handler: Cancelable;
 }
@@ -292,7 +292,7 @@ interface Stream {
  */
 class RequireLeaderMonitor {
   readonly #deps: GuardDeps;
-  readonly #streams = new Set<Stream>();
+  readonly #streams = new Set<MonitoredStream>();
   #timer: Timer | undefined;
   #leaderlessChecks = 0;
 
@@ -329,7 +329,7 @@ class RequireLeaderMonitor {
   }
 
   /** Checks one batch of streams. Returns true when none remain. */
-  #checkBatch(remaining: Iterator<Stream>, isLeaderLost: boolean): boolean {
+  #checkBatch(remaining: Iterator<MonitoredStream>, isLeaderLost: boolean): boolean {
     for (let count = 0; count < STREAMS_PER_STEP; count++) {
       const { value: stream, done } = remaining.next();
       if (done === true) return true;

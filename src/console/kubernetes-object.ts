@@ -57,19 +57,19 @@ function decodeMessage(bytes: Uint8Array, fields: string): Record<string, JsonVa
   while (reader.at < reader.end) {
     const tag = reader.tag();
     const number = String(tag >>> 3);
-    const [, , name = number, shape, type] = known.find((field) => field[1] === number) ?? [];
+    const [, , name = number, separator, type] = known.find((field) => field[1] === number) ?? [];
     const existing = object[name];
-    if (shape === "=") {
+    if (separator === "=") {
       const { key = "", value = "" } = decodeMessage(reader.view(), `1key: 2value:${type}`);
       object[name] = { ...(existing as object), [String(key)]: value };
       continue;
     }
     const value = decodeField(reader, tag, type);
     // Kubernetes also encodes unset strings. Omit them, as kubectl does.
-    if (shape === ":" && value === "") continue;
+    if (separator === ":" && value === "") continue;
     if (type === "count")
       object[name] = `${Number.parseInt(String(existing ?? 0), 10) + 1} not shown`;
-    else if (existing === undefined) object[name] = shape === "*" ? [value] : value;
+    else if (existing === undefined) object[name] = separator === "*" ? [value] : value;
     else if (Array.isArray(existing)) existing.push(value);
     else object[name] = [existing, value];
   }

@@ -116,11 +116,11 @@ export class SharedBudget {
   }
 
   /** Records a change of an account's balance. Only `MemoryAccount` may call this method. */
-  change(account: MemoryAccount, bytes: number): void {
+  recordChange(account: MemoryAccount, bytes: number): void {
     this.usedBytes += bytes;
     if (account.heldBytes + account.longLivedBytes === 0) this.#accounts.delete(account);
     // Restart the account's age when it releases memory, or when it held nothing before.
-    if (bytes < 0 || account.heldBytes === bytes) account.progressMs = this.#clock.monotonicMs();
+    if (bytes < 0 || account.heldBytes === bytes) account.lastReleaseMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
     this.#accounts.add(account);
     this.#evictIfOverLimit();
@@ -179,7 +179,7 @@ export class MemoryAccount {
   /** See `setLongLived`. */
   longLivedBytes = 0;
   /** When the account last released memory. */
-  progressMs = 0;
+  lastReleaseMs = 0;
   readonly network: string;
   readonly owner: Evictable;
   readonly #budget: SharedBudget;
@@ -195,7 +195,7 @@ export class MemoryAccount {
   charge(bytes: number): void {
     if (bytes === 0 || this.#isClosed) return;
     this.heldBytes += bytes;
-    this.#budget.change(this, bytes);
+    this.#budget.recordChange(this, bytes);
   }
 
   /** Sets the total of the account's long-lived memory, whose score does not grow with time. */
@@ -204,7 +204,7 @@ export class MemoryAccount {
     if (change === 0 || this.#isClosed) return;
     this.longLivedBytes = bytes;
     this.#budget.longLivedBytes += change;
-    this.#budget.change(this, change);
+    this.#budget.recordChange(this, change);
   }
 
   /** Releases all memory. Later charges are ignored. */
@@ -216,7 +216,8 @@ export class MemoryAccount {
 
   evictionScoreAt(nowMs: number): number {
     return (
-      this.heldBytes * (BASE_AGE_MS + nowMs - this.progressMs) + this.longLivedBytes * BASE_AGE_MS
+      this.heldBytes * (BASE_AGE_MS + nowMs - this.lastReleaseMs) +
+      this.longLivedBytes * BASE_AGE_MS
     );
   }
 }

@@ -271,11 +271,11 @@ const LOW_48 = (1n << 48n) - 1n;
 /** Loads a State incrementally. `state` is complete once `step` has returned true. */
 export class StateLoader {
   readonly state: State;
-  readonly #keys: KeySpaceLoader;
+  readonly #keySpaceLoader: KeySpaceLoader;
 
   constructor(options: StateOptions, state: State, checkpoint?: CheckpointSource) {
     this.state = state;
-    this.#keys = new KeySpaceLoader(
+    this.#keySpaceLoader = new KeySpaceLoader(
       state.mvcc,
       state.leases,
       state.authStore,
@@ -285,33 +285,33 @@ export class StateLoader {
   }
 
   get recordCount(): number {
-    return this.#keys.recordCount;
+    return this.#keySpaceLoader.recordCount;
   }
 
   /** The size of the records read so far. */
   get readBytes(): number {
-    return this.#keys.readBytes;
+    return this.#keySpaceLoader.readBytes;
   }
 
   /** The sum of the checksums of the records read so far. See `Restore.recordsSum`. */
   get recordsSum(): number {
-    return this.#keys.recordsSum;
+    return this.#keySpaceLoader.recordsSum;
   }
 
   /** Passes a checkpoint of the index built so far to `write` (see `Restore`). */
   writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
-    return this.#keys.writeCheckpoint(write);
+    return this.#keySpaceLoader.writeCheckpoint(write);
   }
 
   /** True if `writeCheckpoint` may be called now. */
   get canCheckpoint(): boolean {
-    return this.#keys.canCheckpoint;
+    return this.#keySpaceLoader.canCheckpoint;
   }
 
   /** Reads about `budget` records. Returns true when the state is complete. */
   step(budget: number): boolean {
-    if (!this.#keys.step(budget)) return false;
-    this.state.finishRestore(this.#keys.unfinishedCompactions);
+    if (!this.#keySpaceLoader.step(budget)) return false;
+    this.state.finishRestore(this.#keySpaceLoader.unfinishedCompactions);
     return true;
   }
 }

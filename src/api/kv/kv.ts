@@ -277,7 +277,7 @@ function sendDeleted(
   { revision, deleted, previous }: ApplyOutcome,
 ): void {
   const header = member.headers.at(revision);
-  const encoded = previous?.chunks ?? null;
+  const encoded = previous?.encoded ?? null;
   if (previous === null || encoded === null) {
     send(call, deleteRangeEncoder, { header, deleted, prevKvs: previous?.views() });
     return;

@@ -95,7 +95,7 @@ export class RangeResponder {
 
   #send(): void {
     const member = this.#member;
-    const { count: unencodedCount, chunks } = this.#result.kvs;
+    const { count: unencodedCount, encoded: chunks } = this.#result.kvs;
     const count = (chunks?.count ?? 0) + unencodedCount;
     const send = chunks === null ? sendRange : sendRangeChunks;
     const sizeBytes = send(member, this.#call, this.#result);
@@ -280,7 +280,7 @@ function sendRangeChunks(member: KvBackend, call: UnaryCall, result: RangeResult
     sizeKeyValues(kvs, 0, kvs.count) + sizeRangeResponseTail(more, total),
   );
   writeRangeResponseTail(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
-  const { chunks, sizeBytes: chunksBytes } = kvs.chunks!;
+  const { chunks, sizeBytes: chunksBytes } = kvs.encoded!;
   const sizeBytes = head.length + chunksBytes + tail.length;
   sendChunks(call, [head, ...chunks, tail], sizeBytes);
   return sizeBytes;

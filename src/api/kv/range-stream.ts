@@ -74,9 +74,9 @@ export function rangeStreamMethod(member: KvBackend): Method {
 function checkSupported(view: RangeView): RpcError | null {
   const isKeyOrder = view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
   if (view.sortOrder !== SortOrder.NONE && !isKeyOrder) return customSort;
-  const bounds = [view.minModRevision, view.maxModRevision];
-  bounds.push(view.minCreateRevision, view.maxCreateRevision);
-  return bounds.some((bound) => bound !== 0) ? customFilter : null;
+  const filters = [view.minModRevision, view.maxModRevision];
+  filters.push(view.minCreateRevision, view.maxCreateRevision);
+  return filters.some((filter) => filter !== 0) ? customFilter : null;
 }
 
 /**
@@ -102,7 +102,7 @@ class RangeStream {
    * The key and range end of the part of the range that is not read yet. `#view` holds offsets into
    * these bytes.
    */
-  #range: Uint8Array;
+  #remainingRange: Uint8Array;
   #revision = 0;
   #headerRevision = 0;
   #isPinned = false;
@@ -123,7 +123,7 @@ class RangeStream {
   constructor(member: KvBackend, call: StreamCall, request: Uint8Array, view: RangeView) {
     this.#member = member;
     this.#call = call;
-    this.#range = request;
+    this.#remainingRange = request;
     this.#view = { ...view };
     this.#bounds = copyBounds(request, view);
     this.#needsSort = view.sortTarget !== SortTarget.KEY && !view.countOnly;
@@ -131,7 +131,7 @@ class RangeStream {
 
   readonly start = (): void => {
     const { mvcc } = this.#member;
-    const range = this.#range;
+    const range = this.#remainingRange;
     const rejection = this.#member.authorizeRead(
       this.#call,
       RequestField.Range,
@@ -180,7 +180,7 @@ class RangeStream {
       // database.
       if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
       if (!this.#needsSort) this.#readSlice();
-      else if (!this.#sortAll()) {
+      else if (!this.#sortStep()) {
         this.#pumpLater();
         return;
       }
@@ -231,10 +231,10 @@ class RangeStream {
   };
 
   /** Runs one step of reading and sorting the whole range. Returns true when it is complete. */
-  #sortAll(): boolean {
+  #sortStep(): boolean {
     const { mvcc } = this.#member;
     const view = { ...this.#view, revision: this.#revision };
-    this.#sorter ??= openRange(mvcc, this.#range, view, this.#result);
+    this.#sorter ??= openRange(mvcc, this.#remainingRange, view, this.#result);
     this.#isComplete = this.#sorter.step(KEYS_PER_SLICE);
     if (this.#isComplete) this.#sorter = null;
     return this.#isComplete;
@@ -262,9 +262,9 @@ class RangeStream {
     // If this slice has reached the limit, its cursor may have gone on to count further keys.
     // Discard that count and resume after the last returned key, because the next cursor counts
     // those keys again.
-    const isFull =
+    const reachesLimit =
       !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
-    this.#setNextKey(isFull ? keyAfter(result.kvs) : this.#cursor.nextKey);
+    this.#setNextKey(reachesLimit ? keyAfter(result.kvs) : this.#cursor.nextKey);
     this.#closeCursor();
   }
 
@@ -281,7 +281,7 @@ class RangeStream {
     const isCountOnly = countOnly || this.#isLimitReached;
     const view = { ...this.#view, revision: this.#revision, countOnly: isCountOnly };
     if (limit > 0) view.limit = limit - this.#sentFromEarlierSlices;
-    return new RangeCursor(mvcc, this.#range, view, this.#result, mvcc.readRevision);
+    return new RangeCursor(mvcc, this.#remainingRange, view, this.#result, mvcc.readRevision);
   }
 
   #closeCursor(): void {
@@ -293,13 +293,13 @@ class RangeStream {
 
   #setNextKey(nextKey: string): void {
     const view = this.#view;
-    const rangeEnd = this.#range.subarray(view.rangeEndStart, view.rangeEndEnd);
+    const rangeEnd = this.#remainingRange.subarray(view.rangeEndStart, view.rangeEndEnd);
     const range = new Uint8Array(nextKey.length + rangeEnd.length);
     view.keyStart = 0;
     view.keyEnd = view.rangeEndStart = writeLatin1(nextKey, range, 0);
     view.rangeEndEnd = range.length;
     range.set(rangeEnd, view.rangeEndStart);
-    this.#range = range;
+    this.#remainingRange = range;
   }
 
   /** Sends the slice's next chunk. Returns true if it was the last message of the stream. */
@@ -308,7 +308,7 @@ class RangeStream {
     const chunk: Uint8Array[] = [];
     let size = 0;
     while (this.#sentFromSlice < kvs.count && size < CHUNK_BYTES) {
-      const kv = viewOf(kvs, this.#sentFromSlice++);
+      const kv = keyValueAt(kvs, this.#sentFromSlice++);
       size += kv.length;
       chunk.push(kv);
     }
@@ -338,6 +338,6 @@ function keyAfter({ buffers, starts, ends, count }: KeyValueColumns): string {
   return `${keyOfRecord(buffers[count - 1]!, starts[count - 1]!, ends[count - 1]!)}\0`;
 }
 
-function viewOf(kvs: KeyValueColumns, at: number): Uint8Array {
+function keyValueAt(kvs: KeyValueColumns, at: number): Uint8Array {
   return kvs.buffers[at]!.subarray(kvs.starts[at], kvs.ends[at]);
 }

@@ -91,11 +91,11 @@ export class Transaction<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
   readonly #invocation: Invocation;
 
-  constructor(scope: Scope<Value, Input>, run: Invocation) {
+  constructor(scope: Scope<Value, Input>, invocation: Invocation) {
     this.#scope = scope;
-    this.#invocation = run;
+    this.#invocation = invocation;
     const { guard } = scope.options;
-    if (guard !== undefined) run.fencedScopes.set(guard.compare, scope);
+    if (guard !== undefined) invocation.fencedScopes.set(guard.compare, scope);
   }
 
   /**
@@ -131,8 +131,8 @@ export class Transaction<Value = string, Input = Value> {
    * @throws EtcdError
    */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
-    const names = keys.map((key) => this.#scope.key(key));
-    const values = await this.#invocation.read(names).catch((error) => {
+    const fullKeys = keys.map((key) => this.#scope.key(key));
+    const values = await this.#invocation.read(fullKeys).catch((error) => {
       // `transact` catches this error and restarts the transaction.
       if (isError(error, Errors.Compacted)) throw error;
       throw toEtcdError(error, `transaction: get ${quote(keys[0]!)}`, "read");
@@ -140,7 +140,11 @@ export class Transaction<Value = string, Input = Value> {
     return values.map((value, index) =>
       value === undefined
         ? undefined
-        : this.#scope.decode(names[index]!, value, this.#invocation.revisionRead(names[index]!)),
+        : this.#scope.decode(
+            fullKeys[index]!,
+            value,
+            this.#invocation.revisionRead(fullKeys[index]!),
+          ),
     );
   }
 

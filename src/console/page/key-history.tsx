@@ -51,10 +51,10 @@ async function readHistoryPage(key: string, from: number): Promise<HistoryPage> 
 async function readPageBeforeDeletion(
   key: string,
   revision: number,
-  abort: AbortSignal,
+  signal: AbortSignal,
 ): Promise<HistoryPage> {
   let deletedAt: number | undefined;
-  for await (const deletion of replayDeletions({ key }, abort)) {
+  for await (const deletion of replayDeletions({ key }, signal)) {
     if (deletion.revision > revision) break;
     deletedAt = deletion.revision;
   }

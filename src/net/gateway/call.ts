@@ -28,7 +28,7 @@ import {
   BufferedResponse,
   type GatewayContext,
   GatewayMessages,
-  LargeMessage,
+  LargeMessageConverter,
   MAX_UNCHUNKED_BYTES,
 } from "./messages.ts";
 
@@ -44,7 +44,7 @@ export interface GatewayPeer {
 
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly transport = "gateway";
-  readonly count: GatewayCallMetrics;
+  readonly metrics: GatewayCallMetrics;
   readonly account: MemoryAccount;
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
@@ -57,14 +57,14 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   /** Converts a stream's messages to JSON and sends them. */
   readonly #messages: GatewayMessages;
   /** A large unary response that is still being converted to JSON. */
-  #largeResponse: LargeMessage | null = null;
+  #largeResponse: LargeMessageConverter | null = null;
 
   /**
    * `onDone` is called once. Its argument is true if the RPC handler ended the call, and false if
    * the call ended for another reason and the handler must still be canceled.
    */
   constructor(options: {
-    count: GatewayCallMetrics;
+    metrics: GatewayCallMetrics;
     peer: GatewayPeer;
     output: GatewayOutput;
     context: GatewayContext;
@@ -72,7 +72,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     isUnary: boolean;
     onDone: (endedByMethod: boolean) => void;
   }) {
-    this.count = options.count;
+    this.metrics = options.metrics;
     this.#peer = options.peer;
     this.#output = options.output;
     this.#context = options.context;
@@ -117,7 +117,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (message.length > MAX_UNCHUNKED_BYTES) {
       this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
-      this.count.sent(message.length);
+      this.metrics.sent(message.length);
       this.#finish(true, Code.OK);
       this.#output.respond(toJson(this.#response, message));
     }
@@ -135,9 +135,9 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       this.fail(tooLargeToSend(sizeBytes, MAX_MESSAGE_BYTES));
       return { abort() {} };
     }
-    this.count.sent(sizeBytes);
+    this.metrics.sent(sizeBytes);
     this.#finish(true, Code.OK);
-    this.#largeResponse = new LargeMessage({
+    this.#largeResponse = new LargeMessageConverter({
       context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#response, sizeBytes, "spaced"),
@@ -149,7 +149,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   sendMessage(): void {
     if (this.#isDone) return;
-    this.count.sent(this.#buffer.length);
+    this.metrics.sent(this.#buffer.length);
     this.#messages.send(this.#buffer);
   }
 
@@ -199,7 +199,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   #finish(endedByMethod: boolean, code: Code): void {
     this.#isDone = true;
-    this.count.end(code);
+    this.metrics.end(code);
     this.#onDone(endedByMethod);
   }
 }
@@ -258,7 +258,7 @@ export class GatewayRequest {
     this.#reader = new JsonMessageReader(options.route.request);
     this.#isEager = options.isEager || options.method.kind === "bidi-stream";
     if (options.method.kind !== "bidi-stream") return;
-    options.call.count.begin();
+    options.call.metrics.begin();
     this.#setHandler(options.method.open(options.call));
   }
 
@@ -333,7 +333,7 @@ export class GatewayRequest {
   }
 
   #deliver(message: Uint8Array): void {
-    this.#call.count.received(message.length);
+    this.#call.metrics.received(message.length);
     try {
       this.#dispatch(message);
     } catch (error) {

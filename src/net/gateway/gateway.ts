@@ -78,7 +78,7 @@ export class JsonGateway {
       network: exchange.network,
       metadata: (name) => gatewayMetadata(exchange.headers, name),
     };
-    const opened = this.#open(route, output, peer, /* isEager */ false);
+    const opened = this.#startCall(route, output, peer, /* isEager */ false);
     if (opened === undefined) return true;
     const { call, incoming } = opened;
     exchange.body = {
@@ -119,7 +119,7 @@ export class JsonGateway {
       metadata: (name) =>
         name === "authorization" && bearer !== undefined ? bearer : gatewayMetadata(headers, name),
     };
-    const opened = this.#open(route, webSocket, peer, /* isEager */ true);
+    const opened = this.#startCall(route, webSocket, peer, /* isEager */ true);
     if (opened === undefined) return;
     const { call, incoming } = opened;
     const sink = {
@@ -133,7 +133,7 @@ export class JsonGateway {
    * Starts a call, or returns undefined if it failed before it could start. If `isEager` is true,
    * each request message is delivered as soon as it is parsed, instead of when the input ends.
    */
-  #open(
+  #startCall(
     route: ServiceMethod,
     output: GatewayOutput,
     peer: GatewayPeer,
@@ -143,7 +143,7 @@ export class JsonGateway {
     let timer: Timer | undefined;
     let incoming: GatewayRequest | undefined;
     const call = new GatewayCall({
-      count: new GatewayCallMetrics(metrics, route.path, () => clock.monotonicMs()),
+      metrics: new GatewayCallMetrics(metrics, route.path, () => clock.monotonicMs()),
       peer,
       output,
       context: this.#context,
@@ -188,8 +188,8 @@ const MIN_DEADLINE_MS = 0.01;
 
 /** Returns the URL's path if it is a gateway path. /v3beta is the legacy name of /v3. */
 function gatewayPath(url: string): string | undefined {
-  const question = url.indexOf("?");
-  let path = question < 0 ? url : url.slice(0, question);
+  const queryStart = url.indexOf("?");
+  let path = queryStart < 0 ? url : url.slice(0, queryStart);
   if (path.startsWith("/v3beta/")) path = `/v3/${path.slice("/v3beta/".length)}`;
   if (!path.startsWith("/v3/")) return undefined;
   try {

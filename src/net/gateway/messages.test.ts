@@ -91,7 +91,7 @@ class Harness {
 
   call(output: GatewayOutput, isUnary = true): GatewayCall {
     return new GatewayCall({
-      count: new GatewayCallMetrics(new GrpcMetrics(new Map()), "", () => 0),
+      metrics: new GatewayCallMetrics(new GrpcMetrics(new Map()), "", () => 0),
       peer: { origin: undefined as never, network: "", metadata: () => undefined },
       output,
       context: this.context,

@@ -27,7 +27,7 @@ export class GatewayMessages {
   /** Queued messages and tasks, in order. A task runs once all earlier messages have been sent. */
   readonly #waiting: (Uint8Array | (() => void))[] = [];
   #waitingBytes = 0;
-  #largeMessage: LargeMessage | null = null;
+  #converter: LargeMessageConverter | null = null;
 
   constructor(options: {
     context: GatewayContext;
@@ -50,27 +50,27 @@ export class GatewayMessages {
     this.#account.charge(message.length);
     this.#waitingBytes += message.length;
     this.#waiting.push(message);
-    if (this.#largeMessage === null) this.#sendQueued();
+    if (this.#converter === null) this.#sendQueued();
   }
 
   /** Runs `task` after all previously queued messages have been sent. */
   afterPending(task: () => void): void {
     this.#waiting.push(task);
-    if (this.#largeMessage === null) this.#sendQueued();
+    if (this.#converter === null) this.#sendQueued();
   }
 
   /** Called when the client disconnects. */
   close(): void {
     for (const item of this.#waiting) if (typeof item !== "function") this.#release(item);
     this.#waiting.length = 0;
-    this.#largeMessage?.close();
+    this.#converter?.close();
   }
 
   #sendQueued(): void {
-    while (this.#largeMessage === null && this.#waiting.length > 0) {
+    while (this.#converter === null && this.#waiting.length > 0) {
       const next = this.#waiting.shift()!;
       if (typeof next === "function") next();
-      else if (next.length > MAX_UNCHUNKED_BYTES) this.#printLarge(next);
+      else if (next.length > MAX_UNCHUNKED_BYTES) this.#convertLarge(next);
       else {
         this.#release(next);
         const json = toJson(this.#descriptor, next, 0, next.length, "compact");
@@ -79,16 +79,16 @@ export class GatewayMessages {
     }
   }
 
-  #printLarge(message: Uint8Array): void {
+  #convertLarge(message: Uint8Array): void {
     const chunks: Buffer[] = [];
     let textBytes = 0;
     const source = new BufferedResponse([message], () => {
       this.#account.charge(-textBytes);
       this.#release(message);
-      this.#largeMessage = null;
+      this.#converter = null;
       this.#sendQueued();
     });
-    this.#largeMessage = new LargeMessage({
+    this.#converter = new LargeMessageConverter({
       context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
@@ -137,7 +137,7 @@ export interface GatewayContext {
 /** Receives a chunk of a message's JSON. */
 type ChunkWriter = (text: string, isLast: boolean) => void;
 
-export class LargeMessage implements ResponseStream {
+export class LargeMessageConverter implements ResponseStream {
   readonly #context: GatewayContext;
   readonly #output: GatewayOutput;
   readonly #printer: JsonMessagePrinter;

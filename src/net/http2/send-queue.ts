@@ -59,7 +59,7 @@ export class SendQueue {
   /** Appends a stream to the ready queue. */
   enqueue(stream: Http2Stream): void {
     const backlog = ensureBacklog(stream);
-    if (backlog.isWaiting) {
+    if (backlog.isLinked) {
       if (!backlog.isBlocked) return;
       backlog.unlink();
     }
@@ -208,7 +208,7 @@ class ListNode {
   next: ListNode = this;
 
   /** True if this node is in a queue. For a queue's sentinel, true if the queue is not empty. */
-  get isWaiting(): boolean {
+  get isLinked(): boolean {
     return this.next !== this;
   }
 
@@ -248,7 +248,7 @@ class StreamQueue extends ListNode {
   }
 
   takeFirst(): Backlog | null {
-    if (!this.isWaiting) return null;
+    if (!this.isLinked) return null;
     const first = this.next as Backlog;
     first.unlink();
     return first;
@@ -256,7 +256,7 @@ class StreamQueue extends ListNode {
 
   /** Moves all streams of `other` to the end of this queue. */
   append(other: StreamQueue): void {
-    if (!other.isWaiting) return;
+    if (!other.isLinked) return;
     const { next: first, previous: last } = other;
     other.next = other.previous = other;
     first.previous = this.previous;

@@ -109,8 +109,8 @@ export class PeerServer {
 
   #onRequest(exchange: Http1Exchange): void {
     const target = exchange.url;
-    const question = target.indexOf("?");
-    const path = question < 0 ? target : target.slice(0, question);
+    const queryStart = target.indexOf("?");
+    const path = queryStart < 0 ? target : target.slice(0, queryStart);
     // Only browsers send Origin. Without this check, a web page could promote a learner (CSRF).
     if (exchange.headers["origin"] !== undefined) {
       sendPlainError(exchange, 403, "browser requests are not allowed on the peer port");

@@ -34,7 +34,7 @@ test("large entries are sent without a copy and arrive in order", () => {
     output.endFrame();
   }
   output.flush();
-  assert.equal(output.frames, 2);
+  assert.equal(output.unwrittenFrames, 2);
   for (const { data } of entries) assert.equal(writes.includes(data), data.length > 100_000);
   const body = unchunked(Buffer.concat(writes));
   assert.equal(body.length, sizeBytes);

@@ -39,18 +39,18 @@ interface StreamWriterDeps {
 
 export class StreamWriter {
   readonly #deps: StreamWriterDeps;
-  readonly #id: string;
-  readonly #fields: Readonly<Record<string, string>>;
+  readonly #peerIdHex: string;
+  readonly #logFields: Readonly<Record<string, string>>;
   readonly #sentBytes: Counter;
   #link: Link | null = null;
 
   constructor(deps: StreamWriterDeps) {
     const { context, kind, peerId } = deps;
     this.#deps = deps;
-    this.#id = hexId(peerId);
-    this.#sentBytes = context.metrics.sentBytes.with(this.#id);
-    const ids = { "local-member-id": context.localId, "remote-peer-id": this.#id };
-    this.#fields = { "stream-writer-type": streamNames[kind], ...ids };
+    this.#peerIdHex = hexId(peerId);
+    this.#sentBytes = context.metrics.sentBytes.with(this.#peerIdHex);
+    const ids = { "local-member-id": context.localId, "remote-peer-id": this.#peerIdHex };
+    this.#logFields = { "stream-writer-type": streamNames[kind], ...ids };
     context.log.info("started stream writer with remote peer", ids);
   }
 
@@ -66,12 +66,13 @@ export class StreamWriter {
     this.#link = new Link(socket, context, newEncoder(kind), (error) => this.#onBroken(error));
     log.info("set message encoder", {
       from: context.localId,
-      to: this.#id,
+      to: this.#peerIdHex,
       "stream-type": streamNames[kind],
     });
     status.activate();
-    if (hadConnection) log.warn("closed TCP streaming connection with remote peer", this.#fields);
-    log.info("established TCP streaming connection with remote peer", this.#fields);
+    if (hadConnection)
+      log.warn("closed TCP streaming connection with remote peer", this.#logFields);
+    log.info("established TCP streaming connection with remote peer", this.#logFields);
   }
 
   /** Returns false when the queue is full. Call it only while attached. */
@@ -106,9 +107,9 @@ export class StreamWriter {
   stop(): void {
     const { log } = this.#deps.context;
     if (this.#detach()) {
-      log.warn("closed TCP streaming connection with remote peer", this.#fields);
+      log.warn("closed TCP streaming connection with remote peer", this.#logFields);
     }
-    log.info("stopped TCP streaming connection with remote peer", this.#fields);
+    log.info("stopped TCP streaming connection with remote peer", this.#logFields);
   }
 
   #onBroken(error: string): void {
@@ -116,8 +117,8 @@ export class StreamWriter {
     if (this.#link === null) return;
     this.#detach();
     status.deactivate(streamNames[kind], "write", error);
-    context.log.warn("lost TCP streaming connection with remote peer", this.#fields);
-    context.metrics.sentFailures.with(this.#id).add();
+    context.log.warn("lost TCP streaming connection with remote peer", this.#logFields);
+    context.metrics.sentFailures.with(this.#peerIdHex).add();
     context.self.unreachable(peerId);
   }
 
@@ -161,7 +162,7 @@ class Link {
   }
 
   get isFull(): boolean {
-    const { frames, unwrittenBytes } = this.#output;
+    const { unwrittenFrames: frames, unwrittenBytes } = this.#output;
     return frames >= MAX_QUEUED_MESSAGES || unwrittenBytes > MAX_QUEUED_BYTES;
   }
 
@@ -178,7 +179,8 @@ class Link {
   /** Returns the number of consecutive ticks in which pending output made no progress. */
   countStuckTicks(): number {
     const output = this.#output;
-    this.#stuckTicks = output.frames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;
+    this.#stuckTicks =
+      output.unwrittenFrames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;
     output.hasProgressed = false;
     return this.#stuckTicks;
   }
@@ -187,7 +189,7 @@ class Link {
   close(): boolean {
     const socket = this.#socket;
     this.#isClosed = true;
-    const isLossy = this.#output.frames > 0;
+    const isLossy = this.#output.unwrittenFrames > 0;
     // Flush first, because the last message of a stopping leader may be a leadership transfer.
     this.#output.flush();
     socket.end(LAST_CHUNK);
@@ -247,7 +249,7 @@ export class ChunkedOutput implements FrameOutput {
   }
 
   /** Frames that the kernel has not accepted yet. */
-  get frames(): number {
+  get unwrittenFrames(): number {
     return this.#queuedFrames + this.#unflushedFrames;
   }
 

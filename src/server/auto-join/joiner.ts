@@ -82,7 +82,7 @@ interface ProbedPeer {
 export class Joiner {
   readonly #deps: JoinerDeps;
   readonly #channel: JoinChannel;
-  readonly #file: IdentityFile;
+  readonly #identityFile: IdentityFile;
   /** The founders as configured, without IDs. The first is the coordinator. */
   readonly #founders: readonly MemberRecord[];
   /** The other founders, and the members that have announced themselves. */
@@ -90,7 +90,7 @@ export class Joiner {
   readonly #startedMs: number;
   #identity: JoinIdentity;
   /** True if the latest round found that all peers are empty, and no peer was added since. */
-  #areAllEmpty = false;
+  #areAllPeersEmpty = false;
   #isDecided = false;
   #admissionAttempts = 0;
   #nextLogMs = 0;
@@ -100,7 +100,7 @@ export class Joiner {
     const { io, options } = deps;
     this.#deps = deps;
     this.#channel = new JoinChannel(io.network, options.autoJoin?.secret);
-    this.#file = new IdentityFile(io.disk, options);
+    this.#identityFile = new IdentityFile(io.disk, options);
     this.#founders = [...options.initialCluster.keys()]
       .sort()
       .map((name) => newMember(name, options.initialCluster.get(name)!));
@@ -108,7 +108,7 @@ export class Joiner {
     this.#startedMs = io.clock.monotonicMs();
     checkWritable(io.disk, options);
     // An identity is unused until a WAL has been created with it.
-    const unused = this.#file.readUnused();
+    const unused = this.#identityFile.readUnused();
     const { database, wal } = memberPaths(options);
     // The database may be the last copy of the data, so this member must not count as empty.
     if (unused === undefined && io.disk.exists(database)) {
@@ -119,7 +119,9 @@ export class Joiner {
     }
     // Save the identity again, because the previous process may have been killed before it synced
     // the file.
-    this.#identity = unused ? this.#file.save(unused) : this.#file.create(io.random);
+    this.#identity = unused
+      ? this.#identityFile.save(unused)
+      : this.#identityFile.create(io.random);
   }
 
   start(): void {
@@ -138,7 +140,7 @@ export class Joiner {
   }
 
   /** The ID of the cluster that this member has prepared, or 0. */
-  get #preparedId(): bigint {
+  get #preparedClusterId(): bigint {
     const { founders } = this.#identity;
     return founders.length === 0 ? 0n : clusterIdOf(founders.map(({ id }) => id));
   }
@@ -174,7 +176,7 @@ export class Joiner {
   #evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): void {
     const running = probed.filter(({ state }) => !state.isEmpty);
     const clusterIds = new Set(running.map(({ state }) => state.clusterId));
-    this.#areAllEmpty = running.length === 0 && failures.length === 0;
+    this.#areAllPeersEmpty = running.length === 0 && failures.length === 0;
     // If the running peers do not list this founder, it was removed from the cluster before it
     // started. It must then ask for admission with a new ID instead of bootstrapping. An empty list
     // does not count as a removal, because a peer that has just bootstrapped lists no members yet.
@@ -184,13 +186,13 @@ export class Joiner {
     );
     if (clusterIds.size > 1) {
       const list = running.map(({ peer, state }) => `${peer.name}: ${idText(state.clusterId)}`);
-      this.#wait(`the peers belong to different clusters (${list.join("; ")})`);
-    } else if (clusterIds.has(this.#preparedId) && isListed) this.#decide(undefined);
+      this.#retryLater(`the peers belong to different clusters (${list.join("; ")})`);
+    } else if (clusterIds.has(this.#preparedClusterId) && isListed) this.#decide(undefined);
     else if (running.length > 0) {
       // Ask the members in rotation, because one of them may be cut off from the quorum.
       this.#requestAdmission(running[this.#admissionAttempts++ % running.length]!.peer);
     } else if (failures.length > 0) {
-      this.#wait(`cannot tell whether a cluster exists (${failures.join("; ")})`);
+      this.#retryLater(`cannot tell whether a cluster exists (${failures.join("; ")})`);
     } else this.#bootstrapIfCoordinator(probed);
   }
 
@@ -205,13 +207,13 @@ export class Joiner {
     this.#channel.send(peerUrls, request, (result) => {
       if (result instanceof Error) {
         if (result instanceof JoinRejection && result.status === STATUS_REMOVED) {
-          this.#identity = this.#file.create(this.#deps.io.random);
+          this.#identity = this.#identityFile.create(this.#deps.io.random);
         }
-        this.#wait(`${name} has not admitted this member: ${result.message}`);
+        this.#retryLater(`${name} has not admitted this member: ${result.message}`);
         return;
       }
       const { id } = this.#identity;
-      this.#identity = this.#file.save({ id, founders: [] });
+      this.#identity = this.#identityFile.save({ id, founders: [] });
       this.#decide({ memberId: id, clusterId: result.clusterId, members: result.members });
     });
   }
@@ -220,18 +222,22 @@ export class Joiner {
     const { io, options, mayBootstrap } = this.#deps;
     const coordinator = this.#founders[0]!.name;
     if (!mayBootstrap) {
-      this.#wait("no peer has data, and --initial-cluster-state=existing forbids a bootstrap");
+      this.#retryLater(
+        "no peer has data, and --initial-cluster-state=existing forbids a bootstrap",
+      );
     } else if (coordinator !== options.name) {
-      this.#wait(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
+      this.#retryLater(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
     } else if (io.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
-      this.#wait("listening for members of an existing cluster before bootstrapping a new one");
+      this.#retryLater(
+        "listening for members of an existing cluster before bootstrapping a new one",
+      );
     } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
   }
 
   /** Asks the other founders to prepare the cluster, and bootstraps it if all of them do. */
   #prepare(others: readonly ProbedPeer[]): void {
     const founders = [this.#self, ...others.map(({ state }) => state.members[0]!)];
-    this.#identity = this.#file.save({ id: this.#identity.id, founders });
+    this.#identity = this.#identityFile.save({ id: this.#identity.id, founders });
     requestAll<ProbedPeer, string | undefined>(
       others,
       ({ peer, state }, done) => {
@@ -244,14 +250,17 @@ export class Joiner {
       },
       (results) => {
         const failures = results.filter((failure) => failure !== undefined);
-        if (!this.#areAllEmpty) failures.push("a running member has announced itself");
+        if (!this.#areAllPeersEmpty) failures.push("a running member has announced itself");
         if (failures.length === 0) this.#decide(undefined);
-        else this.#wait(`not all initial members are ready to bootstrap (${failures.join("; ")})`);
+        else
+          this.#retryLater(
+            `not all initial members are ready to bootstrap (${failures.join("; ")})`,
+          );
       },
     );
   }
 
-  #wait(reason: string): void {
+  #retryLater(reason: string): void {
     const { io, log, onWaiting } = this.#deps;
     const nowMs = io.clock.monotonicMs();
     if (nowMs >= this.#nextLogMs) {
@@ -269,7 +278,7 @@ export class Joiner {
       joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap",
       {
         "local-member-id": idText(this.#identity.id),
-        "cluster-id": idText(joined?.clusterId ?? this.#preparedId),
+        "cluster-id": idText(joined?.clusterId ?? this.#preparedClusterId),
       },
     );
     onDecided(joined);
@@ -283,16 +292,16 @@ export class Joiner {
     if (action === "prepare") {
       const obstacle = this.#checkPrepare(members, query);
       if (obstacle !== undefined) return new Error(obstacle);
-      this.#identity = this.#file.save({ id: this.#identity.id, founders: members });
+      this.#identity = this.#identityFile.save({ id: this.#identity.id, founders: members });
     }
-    return { isEmpty: true, clusterId: this.#preparedId, members: [this.#self] };
+    return { isEmpty: true, clusterId: this.#preparedClusterId, members: [this.#self] };
   }
 
   #addPeer(announced: MemberRecord): void {
     const isKnown = this.#peers.some((peer) => haveSameUrls(peer, announced));
     if (isKnown || this.#peers.length >= MAX_PEERS) return;
     this.#peers.push(announced);
-    this.#areAllEmpty = false;
+    this.#areAllPeersEmpty = false;
   }
 
   /**
@@ -309,10 +318,10 @@ export class Joiner {
       list.map((founder) => `${founder.name}=${founder.peerUrls}`).join();
     if (describe(founders) !== describe(this.#founders)) return "its --initial-cluster differs";
     if (!this.#deps.mayBootstrap) return "it has --initial-cluster-state=existing";
-    if (!this.#areAllEmpty) return "it has not confirmed that none of its peers has data";
+    if (!this.#areAllPeersEmpty) return "it has not confirmed that none of its peers has data";
     const isCurrent =
       to === name &&
-      replaces === idText(this.#preparedId) &&
+      replaces === idText(this.#preparedClusterId) &&
       founders.some((founder) => founder.id === id);
     return isCurrent ? undefined : "its state has changed since the probe";
   }

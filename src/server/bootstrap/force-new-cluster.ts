@@ -95,29 +95,29 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       // Appending after a gap would corrupt the WAL.
       checkWalEnd(lastIndex, backend.appliedIndex, dataDir);
       const { nodeID, clusterID } = decodeMetadata(contents.metadata);
-      const state = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
-      const commit = Math.max(state.commit, backend.appliedIndex, snapshot.index);
+      const hardState = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
+      const commit = Math.max(hardState.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);
-      const members = membersAt(backend, entries);
-      const changes = changesToSingleMember(members, nodeID, state.term, lastKeptIndex);
+      const members = membersAfter(backend, entries);
+      const changes = changesToSingleMember(members, nodeID, hardState.term, lastKeptIndex);
       const hasDiscarded = entries.length < contents.entries.length;
       const forcedEntries =
         changes.length === 0 && hasDiscarded
-          ? [emptyEntry(state.term, lastKeptIndex + 1)]
+          ? [emptyEntry(hardState.term, lastKeptIndex + 1)]
           : changes;
-      const last = lastKeptIndex + forcedEntries.length;
+      const newCommit = lastKeptIndex + forcedEntries.length;
       // The history may diverge from the old cluster's here. Delete the ID under which continuous
       // backup archives this history (the timeline ID), so that it starts a new one.
       saveTimeline(disk, dataDir, undefined);
-      await append(wal, forcedEntries, { ...state, commit: last });
+      await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...members.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);
       log.info("forcing restart member", {
         "cluster-id": idText(clusterID),
         "local-member-id": idText(nodeID),
-        "wal-commit-index": state.commit,
-        "commit-index": last,
+        "wal-commit-index": hardState.commit,
+        "commit-index": newCommit,
       });
     } finally {
       wal.close();
@@ -153,20 +153,20 @@ function withoutOwnRemoval(
 }
 
 /** Returns the membership after the last entry, as a map from member ID to `isLearner`. */
-function membersAt(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
+function membersAfter(backend: Backend, entries: readonly Entry[]): ReadonlyMap<bigint, boolean> {
   const members = new Members(backend, { maxLearners: Infinity, serverVersion: ETCD_VERSION });
   members.restore();
-  const found = new Map(members.all().map(({ id, isLearner }) => [id, isLearner]));
+  const isLearnerById = new Map(members.all().map(({ id, isLearner }) => [id, isLearner]));
   for (const entry of entries) {
     const isApplied = entry.index <= backend.appliedIndex;
     if (isApplied || entry.type !== EntryType.EntryConfChange) continue;
     const change = confChangeOf(entry);
-    if (change.type === ConfChangeType.ConfChangeRemoveNode) found.delete(change.nodeId);
+    if (change.type === ConfChangeType.ConfChangeRemoveNode) isLearnerById.delete(change.nodeId);
     else if (change.type !== ConfChangeType.ConfChangeUpdateNode) {
-      found.set(change.nodeId, change.type === ConfChangeType.ConfChangeAddLearnerNode);
+      isLearnerById.set(change.nodeId, change.type === ConfChangeType.ConfChangeAddLearnerNode);
     }
   }
-  return found;
+  return isLearnerById;
 }
 
 /**
@@ -178,7 +178,7 @@ function changesToSingleMember(
   members: ReadonlyMap<bigint, boolean>,
   localId: bigint,
   term: number,
-  commit: number,
+  lastIndex: number,
 ): Entry[] {
   const changes: ConfChangeInit[] = [];
   const isLearner = members.get(localId);
@@ -202,7 +202,7 @@ function changesToSingleMember(
   return changes.map((change, at) => ({
     type: EntryType.EntryConfChange,
     term,
-    index: commit + 1 + at,
+    index: lastIndex + 1 + at,
     data: encodeConfChange(change),
   }));
 }

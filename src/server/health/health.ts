@@ -111,11 +111,11 @@ export type Audience = "admin" | "user" | "unauthenticated";
 
 export class Health {
   readonly #deps: HealthDeps;
-  readonly #requests = new RequestWindow();
+  readonly #requestWindow = new RequestWindow();
   /** Callers that are waiting for the current round of probes. */
   readonly #waiting: (() => void)[] = [];
   /** The versions of members that run Go etcd and therefore send no report. */
-  readonly #goVersions = new Map<bigint, string>();
+  readonly #goEtcdVersions = new Map<bigint, string>();
   #probeStartedMs = Number.NEGATIVE_INFINITY;
   readonly #cache = new Map<Audience, { readonly atMs: number; readonly report: HealthReport }>();
 
@@ -125,7 +125,7 @@ export class Health {
 
   /** Samples the cumulative request counts, for the failed-request rate. */
   sampleRequests(totals: RequestTotals): void {
-    this.#requests.sample(this.#deps.clock.monotonicMs(), totals);
+    this.#requestWindow.sample(this.#deps.clock.monotonicMs(), totals);
   }
 
   /** Probes all members and calls `done` with the report, whose header is left unset. */
@@ -142,7 +142,7 @@ export class Health {
     this.#probeStartedMs = nowMs;
     this.#cache.clear();
     consistency.probePeers(PROBE_TIMEOUT_MS, () => {
-      this.#fetchGoVersions(() => {
+      this.#fetchGoEtcdVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
         clock.jobs.internal.run(job, { operation: "health reports", peer: null }, () => {});
       });
@@ -165,7 +165,7 @@ export class Health {
       certificates: (stats?.certificates ?? []).map((inUseCertificate) =>
         certificateOf(inUseCertificate, clock.wallMs()),
       ),
-      requests: this.#requests.recent(stats?.requests ?? NO_REQUESTS),
+      requests: this.#requestWindow.recent(stats?.requests ?? NO_REQUESTS),
       walFsyncP99Ms: this.#medianMs("wal_fsync_p99_us"),
       longestStallMs: this.#medianMs("longest_stall_us"),
       backup: this.backup(),
@@ -267,7 +267,7 @@ export class Health {
     };
   }
 
-  #fetchGoVersions(done: () => void): void {
+  #fetchGoEtcdVersions(done: () => void): void {
     const { state } = this.#deps;
     const { clusterVersion } = state.members;
     const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unsupported");
@@ -275,7 +275,7 @@ export class Health {
       { ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS },
       (all) => {
         for (const { id, versions } of all) {
-          if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
+          if (versions !== undefined) this.#goEtcdVersions.set(id, versions.etcdserver);
         }
         done();
       },
@@ -319,7 +319,7 @@ export class Health {
         probeError: reachable ? "" : printable(probeErrors.get(id) ?? ""),
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
         lastContactMs: reachable ? 0 : silentMs,
-        etcdVersion: printable(report?.etcdVersion ?? this.#goVersions.get(id) ?? ""),
+        etcdVersion: printable(report?.etcdVersion ?? this.#goEtcdVersions.get(id) ?? ""),
         raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
         revision: compared?.revision ?? 0,
         checksum: compared?.fingerprint ?? "",
@@ -411,12 +411,12 @@ export class Health {
       const now = { atMs: clock.monotonicMs(), bytes: tracker.bytes(), keys: tracker.keys() };
       const earlier = tracker.baseline ?? now;
       const windowMs = now.atMs - earlier.atMs;
-      const evaluate = (level: "bytes" | "keys", limit: number): Resource[] => {
+      const evaluate = (measure: "bytes" | "keys", limit: number): Resource[] => {
         if (!Number.isFinite(limit)) return [];
-        const used = now[level];
+        const used = now[measure];
         const growthPerMs =
-          windowMs < MIN_FORECAST_WINDOW_MS ? 0 : (used - earlier[level]) / windowMs;
-        const unit = level === "bytes" ? "bytes" : "count";
+          windowMs < MIN_FORECAST_WINDOW_MS ? 0 : (used - earlier[measure]) / windowMs;
+        const unit = measure === "bytes" ? "bytes" : "count";
         return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
       };
       return [...evaluate("bytes", quota.maxBytes), ...evaluate("keys", quota.maxKeys)];

@@ -71,7 +71,7 @@ export class ApplyQueue {
   /** When the slice in which `add` applies those entries ends. */
   #untilMs = 0;
   /** The callback passed to `stop`, or undefined if `stop` has not been called. */
-  #whenStopped: (() => void) | undefined;
+  #onStopped: (() => void) | undefined;
 
   constructor(
     clock: Clock,
@@ -101,7 +101,7 @@ export class ApplyQueue {
    * `flush` in the same event-loop iteration.
    */
   add(entry: Entry): void {
-    if (this.#whenStopped !== undefined) return;
+    if (this.#onStopped !== undefined) return;
     if (this.#isBehind) {
       this.#queued.push(entry);
       this.#queuedBytes += entry.data.length;
@@ -131,24 +131,24 @@ export class ApplyQueue {
    * are dropped, because they are in the WAL and are replayed at the next startup.
    */
   stop(done: () => void): void {
-    assert(this.#whenStopped === undefined, "the apply queue was stopped twice");
-    this.#whenStopped = done;
+    assert(this.#onStopped === undefined, "the apply queue was stopped twice");
+    this.#onStopped = done;
     if (!this.#isPartial) done();
   }
 
   #continueLater(): void {
-    this.#hooks.whenReady(() => this.#clock.setImmediate(this.#slice));
+    this.#hooks.whenReady(() => this.#clock.setImmediate(this.#runSlice));
   }
 
-  readonly #slice = (): void => {
-    if (this.#whenStopped !== undefined && !this.#isPartial) return;
+  readonly #runSlice = (): void => {
+    if (this.#onStopped !== undefined && !this.#isPartial) return;
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     let stepsLeft = SLICE_STEPS;
     while (this.#isPartial || this.#next < this.#queued.length) {
       if (this.#isPartial) {
         this.#isPartial = !this.#hooks.applySlice();
         if (--stepsLeft === 0) break;
-      } else if (this.#whenStopped === undefined && !this.#hooks.isOverloaded) {
+      } else if (this.#onStopped === undefined && !this.#hooks.isOverloaded) {
         this.#isPartial = !this.#hooks.apply(this.#takeNext());
       } else break;
       if (this.#clock.monotonicMs() >= untilMs) break;
@@ -161,7 +161,7 @@ export class ApplyQueue {
       this.#isBehind = false;
       this.#onDrained();
     }
-    if (!this.#isPartial) this.#whenStopped?.();
+    if (!this.#isPartial) this.#onStopped?.();
   };
 
   #takeNext(): Entry {

@@ -49,7 +49,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
 
 export class SnapshotReceiver {
   readonly #deps: SnapshotReceiverDeps;
-  #count = 0;
+  #transferCount = 0;
   #lastSink: FileSink | undefined;
   #isStopped = false;
 
@@ -64,7 +64,12 @@ export class SnapshotReceiver {
     try {
       this.#lastSink?.stopFetching();
       const isStopped = (): boolean => this.#isStopped;
-      this.#lastSink = new FileSink(this.#deps, { message, urls }, this.#count++, isStopped);
+      this.#lastSink = new FileSink(
+        this.#deps,
+        { message, urls },
+        this.#transferCount++,
+        isStopped,
+      );
       return this.#lastSink;
     } catch (error) {
       return new RejectingSink(error as Error);
@@ -156,7 +161,7 @@ class FileSink implements SnapshotSink {
       return;
     }
     this.#isWriting = true;
-    const written = (error: Error | null): void => {
+    const onWritten = (error: Error | null): void => {
       this.#isWriting = false;
       // If the connection broke during this write, `abort` has left it to us to fetch the rest.
       if (this.#isFinished) this.#fetchRest();
@@ -170,7 +175,7 @@ class FileSink implements SnapshotSink {
     // The leader does not announce the size, so check the free space every few megabytes.
     const spaceError = this.#syncedBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
     if (spaceError !== null) {
-      written(spaceError);
+      onWritten(spaceError);
       return;
     }
     this.#file.write(bytes, this.#sizeBytes, (error) => {
@@ -179,9 +184,9 @@ class FileSink implements SnapshotSink {
         this.#syncedBytes = this.#sizeBytes;
         this.#whenSynced(() => {
           if (this.#syncError === null) this.#beginSync();
-          written(this.#syncError);
+          onWritten(this.#syncError);
         });
-      } else written(error);
+      } else onWritten(error);
     });
   }
 
@@ -230,16 +235,16 @@ class FileSink implements SnapshotSink {
     };
     const { clock, metrics } = this.#deps;
     const syncBeganMs = clock.monotonicMs();
-    const synced = (error: Error | null): void => {
+    const onSynced = (error: Error | null): void => {
       const nowMs = clock.monotonicMs();
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
       if (error !== null) reject(error);
-      else this.#checkpointFetcher.finish(() => this.#accept(done, reject));
+      else this.#checkpointFetcher.finish(() => this.#verifyAndCommit(done, reject));
     };
     this.#whenSynced(() => {
-      if (this.#syncError === null) this.#file.sync(synced);
-      else synced(this.#syncError);
+      if (this.#syncError === null) this.#file.sync(onSynced);
+      else onSynced(this.#syncError);
     });
   }
 
@@ -268,15 +273,15 @@ class FileSink implements SnapshotSink {
     });
   }
 
-  #accept(done: Done, reject: (error: Error) => void): void {
+  #verifyAndCommit(done: Done, reject: (error: Error) => void): void {
     if (this.#isObsolete) {
-      this.#skip(done);
+      this.#discardAndStep(done);
       return;
     }
     this.#file.close();
     this.#verify((error) => {
       if (error !== null) reject(error);
-      else if (this.#isObsolete) this.#skip(done);
+      else if (this.#isObsolete) this.#discardAndStep(done);
       else this.#commitFile(done, reject);
     });
   }
@@ -291,7 +296,7 @@ class FileSink implements SnapshotSink {
     return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);
   }
 
-  #skip(done: Done): void {
+  #discardAndStep(done: Done): void {
     this.#discard();
     if (!this.#isStopped()) this.#deps.step(this.#message);
     done(null);

@@ -16,19 +16,19 @@ export class KeyValueList implements KeyValueColumns {
   ends: number[] = [];
   count = 0;
   /** Already encoded KeyValues that precede the entries. Null until the list first gets large. */
-  chunks: KeyValueChunks | null = null;
+  encoded: KeyValueChunks | null = null;
   #isEncoding = false;
 
   /**
-   * If the list is large, moves its entries into `chunks`, encoded with field tag `tag`. The list
+   * If the list is large, moves its entries into `encoded`, using field tag `tag`. The list
    * must stay short for two reasons: growing an array of a million elements blocks the event loop
    * for 65 ms, and the entries are views that keep database pages in memory. Returns false if the
    * caller must call this method again before it adds more entries.
    */
   flushIfLarge(tag: number): boolean {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
-    this.chunks ??= new KeyValueChunks(tag);
-    this.#isEncoding = !this.chunks.encodeNext(this);
+    this.encoded ??= new KeyValueChunks(tag);
+    this.#isEncoding = !this.encoded.encodeNext(this);
     if (!this.#isEncoding) this.#clearEntries();
     return !this.#isEncoding;
   }
@@ -65,7 +65,7 @@ export class KeyValueList implements KeyValueColumns {
 
   /** Empties the list. Short arrays are not truncated, because refilling them would allocate. */
   clear(): void {
-    this.chunks = null;
+    this.encoded = null;
     this.#clearEntries();
   }
 

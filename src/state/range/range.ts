@@ -136,7 +136,7 @@ export class RangeJob implements Job {
 
   /** The memory held by the response so far. */
   get heldBytes(): number {
-    return (this.#result.kvs.chunks?.sizeBytes ?? 0) + (this.#reader.heldBytes ?? 0);
+    return (this.#result.kvs.encoded?.sizeBytes ?? 0) + (this.#reader.heldBytes ?? 0);
   }
 
   step(): boolean {

@@ -117,7 +117,7 @@ export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): nu
   for (const op of txn.ops) {
     offset = writeOpHead(op, target, offset);
     const { list } = op;
-    for (const chunk of list?.chunks?.chunks ?? NO_CHUNKS) {
+    for (const chunk of list?.encoded?.chunks ?? NO_CHUNKS) {
       target.set(chunk, offset);
       offset += chunk.length;
     }
@@ -154,7 +154,7 @@ function sizeResponse(op: OpResult): number {
   }
   const { list } = op;
   if (list === null) return size;
-  if (list.chunks !== null) size += list.chunks.sizeBytes;
+  if (list.encoded !== null) size += list.encoded.sizeBytes;
   const { starts, ends, count } = list;
   for (let i = 0; i < count; i++) size += 1 + sizeDelimited(ends[i]! - starts[i]!);
   return size;
@@ -292,7 +292,7 @@ export class TxnResponseEncoder implements Job {
     if (this.#keyValue < 0) {
       this.#end = writeOpHead(op, this.#chunk, this.#end);
       this.#keyValue = 0;
-      const encoded = op.list?.chunks ?? null;
+      const encoded = op.list?.encoded ?? null;
       if (encoded === null) return;
       this.#finishChunk();
       for (const chunk of encoded.chunks) this.chunks.push(chunk);

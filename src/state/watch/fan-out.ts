@@ -102,11 +102,11 @@ export class FanOut {
    * `headerRevision` is 0.
    */
   deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
-    const dirty = this.#pendingGroups;
-    if (dirty.length === 0) return budget;
+    const groups = this.#pendingGroups;
+    if (groups.length === 0) return budget;
     let remaining = budget;
-    while (this.#at < dirty.length) {
-      const group = dirty[this.#at]!;
+    while (this.#at < groups.length) {
+      const group = groups[this.#at]!;
       remaining = this.#deliverTo(group, sender, gate, headerRevision, remaining);
       if (group.pendingCount > 0) return remaining;
       this.#at++;
@@ -139,13 +139,13 @@ export class FanOut {
     chunkBytes: number,
     onChunk: (group: WatcherGroup, chunk: Uint8Array, count: number) => void,
   ): void {
-    const dirty = this.#pendingGroups;
-    if (dirty.length === 0) return;
+    const groups = this.#pendingGroups;
+    if (groups.length === 0) return;
     const batch = this.#batch;
     const isEncoded = this.#records.attempt(() => {
       // Encode in event order, so that each group's events are usually contiguous.
       for (const wantsPrevious of [false, true]) {
-        if (!dirty.some((group) => group.wantsPrevious === wantsPrevious)) continue;
+        if (!groups.some((group) => group.wantsPrevious === wantsPrevious)) continue;
         for (let eventIndex = 0; eventIndex < batch.count; eventIndex++)
           batch.encode(eventIndex, wantsPrevious);
       }
@@ -153,7 +153,7 @@ export class FanOut {
     if (!isEncoded) return;
     this.#pendingGroups = [];
     const bytes = batch.copyArena();
-    for (const group of dirty) {
+    for (const group of groups) {
       const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
       let start = starts[group.pending[0]!]!;
       let end = start;
@@ -188,7 +188,7 @@ export class FanOut {
     const { members, pending, pendingCount, wantsPrevious } = group;
     const batch = this.#batch;
     const { revisions } = batch;
-    const column = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
+    const encodedEvents = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
     let remaining = budget;
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;
@@ -202,8 +202,8 @@ export class FanOut {
         group.unservedCount = members.length;
       }
       const to = this.#to;
-      const header = headerRevision || revisions[pending[to - 1]!]!;
-      sender.prepare(batch, column, pending, from, to, header, members.length > 1);
+      const responseRevision = headerRevision || revisions[pending[to - 1]!]!;
+      sender.prepare(batch, encodedEvents, pending, from, to, responseRevision, members.length > 1);
       while (group.unservedCount > 0) {
         if (remaining <= 0) return remaining;
         const watcher = members[--group.unservedCount]!;

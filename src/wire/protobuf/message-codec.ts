@@ -184,12 +184,12 @@ function readField(
  * If a message field occurs twice, protobuf merges the second value into the first. `existing` is
  * the first value, if any.
  */
-function readValue(reader: Reader, field: FieldDescriptor, before: unknown): unknown {
+function readValue(reader: Reader, field: FieldDescriptor, existing: unknown): unknown {
   switch (field.type) {
     case "message": {
       const outer = reader.enter();
       const type = field.message!();
-      const value = readMessage(reader, type, before ?? newMessage(type));
+      const value = readMessage(reader, type, existing ?? newMessage(type));
       reader.leave(outer);
       return value;
     }

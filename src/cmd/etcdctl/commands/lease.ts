@@ -67,7 +67,7 @@ function headerEntries(header: ResponseHeader | undefined): (readonly [string, b
 /**
  * Formats the header as top-level JSON properties, because Go's lease responses embed the header.
  */
-function headerMembers(header: ResponseHeader | undefined): string {
+function headerJson(header: ResponseHeader | undefined): string {
   return headerEntries(header)
     .map(([name, value]) => `"${name}":${value},`)
     .join("");
@@ -90,7 +90,7 @@ function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
   return {
     ...headerProtobuf(header),
     simple: () => [`lease ${leaseId(id)} granted with TTL(${ttl}s)\n`],
-    json: () => [`{${headerMembers(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`],
+    json: () => [`{${headerJson(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`],
     fields: (style) => [
       headerFields(header, style),
       leaseField("ID", id, style),
@@ -116,7 +116,7 @@ function keepAliveView({ header, id, ttl }: LeaseKeepAliveResponse): View {
   return {
     ...headerProtobuf(header),
     simple: () => [`lease ${leaseId(id)} keepalived with TTL(${ttl})\n`],
-    json: () => [`{${headerMembers(header)}"ID":${id},"TTL":${ttl}}\n`],
+    json: () => [`{${headerJson(header)}"ID":${id},"TTL":${ttl}}\n`],
     fields: (style) => [
       headerFields(header, style),
       leaseField("ID", id, style),
@@ -183,7 +183,7 @@ function listView({ header, leases }: LeaseLeasesResponse): View {
     ],
     json: () => {
       const ids = leases.map(({ id }) => `{"id":${id}}`).join(",");
-      return [`{${headerMembers(header)}"leases":[${ids}]}\n`];
+      return [`{${headerJson(header)}"leases":[${ids}]}\n`];
     },
     fields: (style) => [
       headerFields(header, style),
@@ -243,7 +243,7 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
     // scripts must get the same keys as from etcd.
     simple: () => [Buffer.from(simpleText(response, withKeys))],
     json: () => [
-      `{${headerMembers(header)}"id":${id},"ttl":${ttl},"granted-ttl":${grantedTTL},` +
+      `{${headerJson(header)}"id":${id},"ttl":${ttl},"granted-ttl":${grantedTTL},` +
         `"keys":${keysJson}}\n`,
     ],
     fields: (style) => [

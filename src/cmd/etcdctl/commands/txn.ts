@@ -147,14 +147,14 @@ function panic(deps: CtlDeps, text: string): Exit {
   return new Exit(2);
 }
 
-const results: Readonly<Record<string, CompareResult>> = {
+const RESULT_BY_OPERATOR: Readonly<Record<string, CompareResult>> = {
   "=": CompareResult.EQUAL,
   "!=": CompareResult.NOT_EQUAL,
   ">": CompareResult.GREATER,
   "<": CompareResult.LESS,
 };
 
-const targets: Readonly<Record<string, CompareTarget>> = {
+const TARGET_BY_NAME: Readonly<Record<string, CompareTarget>> = {
   ver: CompareTarget.VERSION,
   version: CompareTarget.VERSION,
   c: CompareTarget.CREATE,
@@ -208,11 +208,11 @@ function parseCompare(deps: CtlDeps, line: string): CompareInit {
     const got = `${name}(${quote(key)}) ${operator} ${quote(value)}`;
     throw invalid(`malformed comparison: ${line}; got ${got}`);
   }
-  const target = targets[name];
+  const target = TARGET_BY_NAME[name];
   if (target === undefined) {
     throw invalid(`malformed comparison: ${line} (unknown target ${name})`);
   }
-  const result = results[operator];
+  const result = RESULT_BY_OPERATOR[operator];
   const parseNumber = (): number => Number(parseInt64(Buffer.from(value).toString()));
   const number =
     target === CompareTarget.VALUE || target === CompareTarget.LEASE
@@ -272,7 +272,7 @@ async function parseOperation(deps: CtlDeps, line: string): Promise<RequestOpIni
   const operation = operations[words[0]!];
   if (operation === undefined) throw invalid(`invalid txn request: ${line}`);
   const flags = new FlagSet();
-  const request = operation(flags);
+  const buildRequest = operation(flags);
   try {
     flags.parse(words.slice(1));
   } catch (error) {
@@ -280,7 +280,7 @@ async function parseOperation(deps: CtlDeps, line: string): Promise<RequestOpIni
     deps.console.err(`${await operationUsage(words[0]!, operation)}\n`);
     throw invalid(`invalid txn request: ${line}`);
   }
-  return request(deps, flags.args);
+  return buildRequest(deps, flags.args);
 }
 
 async function operationUsage(name: string, operation: Operation): Promise<string> {

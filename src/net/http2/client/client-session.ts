@@ -82,7 +82,7 @@ export class ClientSession {
   readonly #output: OutputBuffer;
   /** Streams blocked by flow control. */
   readonly #blocked = new Set<RequestStream>();
-  #windowBytes = DEFAULT_WINDOW_BYTES;
+  #sendWindowBytes = DEFAULT_WINDOW_BYTES;
   #isFlushScheduled = false;
   readonly #flush = (): void => {
     this.#isFlushScheduled = false;
@@ -90,9 +90,9 @@ export class ClientSession {
   };
   readonly #frames = new FrameReader(this);
   readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
-  readonly #block = new HeaderBlock(MAX_HEADER_LIST_BYTES, MAX_CONTINUATION_FRAMES);
+  readonly #headerBlock = new HeaderBlock(MAX_HEADER_LIST_BYTES, MAX_CONTINUATION_FRAMES);
   /** Reused for every header block. */
-  readonly #head: ResponseHead = resetHead({});
+  readonly #responseHead: ResponseHead = resetHead({});
   readonly #streams = new Map<number, RequestStream>();
   /** Requests waiting for a slot under the server's concurrent stream limit. */
   readonly #waiting = new Set<RequestStream>();
@@ -106,7 +106,7 @@ export class ClientSession {
   #receivedBytes = 0;
   #unprobedBytes = 0;
   /** The server's SETTINGS_INITIAL_WINDOW_SIZE, which is the send window of a new stream. */
-  #peerWindowBytes = DEFAULT_WINDOW_BYTES;
+  #initialSendWindowBytes = DEFAULT_WINDOW_BYTES;
   #nextId = 1;
   /** Bytes received since the last connection-level WINDOW_UPDATE. */
   #unackedBytes = 0;
@@ -170,7 +170,7 @@ export class ClientSession {
     const stream = new RequestStream(head, sink);
     // Only requests keep the process alive, not the connection by itself.
     if (!this.hasStreams) this.#socket.ref();
-    if (this.#streams.size < this.#maxStreams) this.#begin(stream);
+    if (this.#streams.size < this.#maxStreams) this.#beginStream(stream);
     else {
       this.#waiting.add(stream);
       this.#watchForExhaustion(/* wasRefused */ false);
@@ -181,7 +181,7 @@ export class ClientSession {
   /** Sends a message; `isLast` ends the request. */
   send(stream: RequestStream, message: Uint8Array, isLast: boolean): void {
     const length = MESSAGE_PREFIX_BYTES + message.length;
-    if (stream.id === 0 || stream.queue.length > 0 || !this.#fits(stream, length)) {
+    if (stream.id === 0 || stream.queue.length > 0 || !this.#canSendNow(stream, length)) {
       const framed = new Uint8Array(length);
       writeUint32(framed, 1, message.length);
       framed.set(message, MESSAGE_PREFIX_BYTES);
@@ -206,7 +206,7 @@ export class ClientSession {
 
   end(stream: RequestStream): void {
     if (stream.id === 0 || stream.queue.length > 0) stream.isEnding = true;
-    else if (!stream.hasEnded) {
+    else if (!stream.hasSentEnd) {
       const nothing = new Uint8Array(0);
       writeControlFrame(this.#output, FrameType.Data, Flag.EndStream, stream.id, nothing);
       this.#onDataSent(stream, 0, true);
@@ -222,7 +222,7 @@ export class ClientSession {
     } else if (this.#streams.has(stream.id)) {
       if (!stream.hasResponse) this.#canceledCount++;
       this.#writeUint32Frame(FrameType.RstStream, stream.id, ErrorCode.Cancel);
-      this.#close(stream.id, ErrorCode.Cancel);
+      this.#closeStream(stream.id, ErrorCode.Cancel);
     }
   }
 
@@ -269,7 +269,7 @@ export class ClientSession {
     start: number,
     end: number,
   ): void {
-    if (this.#block.isOpen && type !== FrameType.Continuation) {
+    if (this.#headerBlock.isOpen && type !== FrameType.Continuation) {
       throw new ConnectionError(ErrorCode.ProtocolError, "a header block was interrupted");
     }
     if (!this.#isReady && type !== FrameType.Settings) {
@@ -285,8 +285,8 @@ export class ClientSession {
       case FrameType.Headers: {
         // Skip the 5 bytes of priority fields, if present.
         const from = begin + (flags & Flag.Priority ? 5 : 0);
-        if (flags & Flag.EndHeaders) this.#onBlock(flags, streamId, bytes, from, to);
-        else this.#block.begin(streamId, flags, bytes, from, to);
+        if (flags & Flag.EndHeaders) this.#onHeaderBlock(flags, streamId, bytes, from, to);
+        else this.#headerBlock.begin(streamId, flags, bytes, from, to);
         break;
       }
       case FrameType.Continuation:
@@ -295,7 +295,7 @@ export class ClientSession {
       case FrameType.RstStream: {
         const code = readUint32(bytes, start);
         if (code === ErrorCode.RefusedStream) this.#watchForExhaustion(/* wasRefused */ true);
-        this.#close(streamId, code);
+        this.#closeStream(streamId, code);
         break;
       }
       case FrameType.Settings:
@@ -312,8 +312,8 @@ export class ClientSession {
         // Like a stream ID, the increment has 31 bits.
         const increment = readUint32(bytes, start) & MAX_STREAM_ID;
         const stream = this.#streams.get(streamId);
-        if (streamId === 0) this.#windowBytes += increment;
-        else if (stream !== undefined) stream.windowBytes += increment;
+        if (streamId === 0) this.#sendWindowBytes += increment;
+        else if (stream !== undefined) stream.sendWindowBytes += increment;
         if (streamId === 0 || this.#blocked.has(stream!)) this.#sendQueuedData();
         break;
       }
@@ -322,10 +322,10 @@ export class ClientSession {
   }
 
   onField({ name, value }: HeaderField): void {
-    if (name === ":status") this.#head.status = value;
-    else if (name === "content-type") this.#head.contentType = value;
-    else if (name === "grpc-status") this.#head.grpcStatus = value;
-    else if (name === "grpc-message") this.#head.grpcMessage = value;
+    if (name === ":status") this.#responseHead.status = value;
+    else if (name === "content-type") this.#responseHead.contentType = value;
+    else if (name === "grpc-status") this.#responseHead.grpcStatus = value;
+    else if (name === "grpc-message") this.#responseHead.grpcMessage = value;
   }
 
   #onChunk(chunk: Buffer): void {
@@ -341,10 +341,10 @@ export class ClientSession {
     }
   }
 
-  #begin(stream: RequestStream): void {
+  #beginStream(stream: RequestStream): void {
     stream.id = this.#nextId;
     this.#nextId += 2;
-    stream.windowBytes = this.#peerWindowBytes;
+    stream.sendWindowBytes = this.#initialSendWindowBytes;
     this.#streams.set(stream.id, stream);
     this.#writeHead(stream);
     // Send any data that was queued while the stream waited for the concurrent stream limit.
@@ -363,7 +363,7 @@ export class ClientSession {
     for (const stream of this.#waiting) {
       if (this.#streams.size >= this.#maxStreams) return;
       this.#waiting.delete(stream);
-      this.#begin(stream);
+      this.#beginStream(stream);
     }
   }
 
@@ -410,18 +410,24 @@ export class ClientSession {
   }
 
   #onContinuation(flags: number, bytes: Uint8Array, start: number, end: number): void {
-    const block = this.#block;
+    const block = this.#headerBlock;
     if (!block.isOpen) {
       throw new ConnectionError(ErrorCode.ProtocolError, "CONTINUATION without HEADERS");
     }
     block.append(bytes, start, end);
     if (!(flags & Flag.EndHeaders)) return;
     const all = block.finish();
-    this.#onBlock(block.flags, block.streamId, all, 0, all.length);
+    this.#onHeaderBlock(block.flags, block.streamId, all, 0, all.length);
   }
 
-  #onBlock(flags: number, streamId: number, bytes: Uint8Array, start: number, end: number): void {
-    const head = resetHead(this.#head);
+  #onHeaderBlock(
+    flags: number,
+    streamId: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): void {
+    const head = resetHead(this.#responseHead);
     // Decode even for canceled streams, because the HPACK table is per connection.
     this.#decoder.decode(bytes, start, end, this);
     this.#headerBlockCount++;
@@ -438,12 +444,12 @@ export class ClientSession {
    */
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
-    if (!stream.hasEnded) this.#writeUint32Frame(FrameType.RstStream, stream.id, 0);
+    if (!stream.hasSentEnd) this.#writeUint32Frame(FrameType.RstStream, stream.id, 0);
     else if (this.#canceledCount > 0) this.#canceledCount--;
-    this.#close(stream.id, ErrorCode.NoError);
+    this.#closeStream(stream.id, ErrorCode.NoError);
   }
 
-  #close(streamId: number, code: number): void {
+  #closeStream(streamId: number, code: number): void {
     const stream = this.#streams.get(streamId);
     if (stream === undefined) return;
     this.#streams.delete(streamId);
@@ -472,9 +478,9 @@ export class ClientSession {
       else if (id === Setting.MaxConcurrentStreams) this.#maxStreams = value;
       else if (id === Setting.MaxHeaderListSize) this.#maxHeaderListBytes = value;
       else if (id === Setting.InitialWindowSize) {
-        const change = value - this.#peerWindowBytes;
-        this.#peerWindowBytes = value;
-        for (const stream of this.#streams.values()) stream.windowBytes += change;
+        const change = value - this.#initialSendWindowBytes;
+        this.#initialSendWindowBytes = value;
+        for (const stream of this.#streams.values()) stream.sendWindowBytes += change;
       }
     }
     this.#writeControl(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
@@ -492,7 +498,7 @@ export class ClientSession {
     this.#rejectWaitingStreams();
     // The server has not processed streams above `lastId`, so they get REFUSED_STREAM.
     for (const stream of [...this.#streams.values()]) {
-      if (stream.id > lastId) this.#close(stream.id, ErrorCode.RefusedStream);
+      if (stream.id > lastId) this.#closeStream(stream.id, ErrorCode.RefusedStream);
     }
     this.#listener.onGoaway();
   }
@@ -562,7 +568,11 @@ export class ClientSession {
       if (stream.isEnding) this.end(stream);
       return false;
     }
-    const windowBytes = Math.min(this.#windowBytes, stream.windowBytes, FRAME_PAYLOAD_BYTES);
+    const windowBytes = Math.min(
+      this.#sendWindowBytes,
+      stream.sendWindowBytes,
+      FRAME_PAYLOAD_BYTES,
+    );
     const length = Math.min(part.length - stream.sentBytes, windowBytes);
     if (length <= 0 || this.#output.isBacklogged) return false;
     const start = stream.sentBytes;
@@ -579,19 +589,19 @@ export class ClientSession {
     return true;
   }
 
-  #fits(stream: RequestStream, bytes: number): boolean {
+  #canSendNow(stream: RequestStream, bytes: number): boolean {
     return (
-      bytes <= this.#windowBytes &&
-      bytes <= stream.windowBytes &&
+      bytes <= this.#sendWindowBytes &&
+      bytes <= stream.sendWindowBytes &&
       bytes <= FRAME_PAYLOAD_BYTES &&
       !this.#output.isBacklogged
     );
   }
 
   #onDataSent(stream: RequestStream, bytes: number, isLast: boolean): void {
-    this.#windowBytes -= bytes;
-    stream.windowBytes -= bytes;
-    if (isLast) stream.hasEnded = true;
+    this.#sendWindowBytes -= bytes;
+    stream.sendWindowBytes -= bytes;
+    if (isLast) stream.hasSentEnd = true;
     this.#unprobedBytes += bytes;
     if (this.#unprobedBytes >= PROBE_INTERVAL_BYTES) {
       this.#unprobedBytes = 0;
@@ -644,7 +654,7 @@ export interface ResponseSink {
    * The stream has closed. `code` is 0 for a normal end, an HTTP/2 error code for a reset, or
    * undefined if the connection was lost.
    */
-  onClosed(reset: number | undefined): void;
+  onClosed(code: number | undefined): void;
 }
 
 /** The state of one request: its flow-control windows, and the data waiting to be sent. */
@@ -653,9 +663,9 @@ export class RequestStream {
   readonly sink: ResponseSink;
   /** 0 while the request is waiting for a slot under the server's concurrent stream limit. */
   id = 0;
-  windowBytes = 0;
+  sendWindowBytes = 0;
   /** True once END_STREAM has been sent. */
-  hasEnded = false;
+  hasSentEnd = false;
   /** True when response headers have arrived. */
   hasResponse = false;
   /** Bytes received since the stream's last WINDOW_UPDATE. */
