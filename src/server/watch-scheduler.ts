@@ -37,10 +37,13 @@ const LISTENER_JOB_LABEL: JobLabel = { operation: "lock and election notificatio
 type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
 
 class WatchMetrics {
-  /** Seconds to send one response, and seconds per event of a response. */
+  /** Time to send one watch response. */
   readonly streamSeconds: Histogram = newHistogram();
+  /** Time to send one watch response, divided by its number of events. */
   readonly perEventSeconds: Histogram = newHistogram();
+  /** Time to handle a request on a watch stream. */
   readonly controlSeconds: Histogram = newHistogram();
+  /** Time to send a progress notification. */
   readonly progressSeconds: Histogram = newHistogram();
 }
 
@@ -59,10 +62,7 @@ export class WatchScheduler {
   #isContinuing = false;
   /** True if a job is scheduled to notify the Lock and Election services of key changes. */
   #isCallingListeners = false;
-  /**
-   * The number of watch responses in the current delivery that determine the length of the pause
-   * after it.
-   */
+  /** The number of responses in the current delivery beyond one per event. It sets the pause. */
   #fanOutCount = 0;
   #isScheduled = false;
   #isStopped = false;

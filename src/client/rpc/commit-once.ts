@@ -178,6 +178,7 @@ function valueBytes(operations: readonly RequestOpInit[]): number {
   }, 0);
 }
 
+/** Returns the key as a string, or "" for an already encoded request, whose key is not known. */
 function keyString(request: { readonly key?: Uint8Array | undefined } | Uint8Array): string {
   return request instanceof Uint8Array ? "" : Buffer.from(request.key ?? []).toString("latin1");
 }

@@ -199,6 +199,7 @@ export class Watcher {
     return this.#engine.isTokenError(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS;
   }
 
+  /** Collects fragments. Returns true once `response` is complete and holds all their events. */
   #reassemble(response: WatchResponse): boolean {
     if (!response.fragment && this.#fragments.length === 0) return true;
     // Not push(...events), because a revision may exceed the limit on function arguments.

@@ -49,6 +49,7 @@ function App() {
     document.title = `${route.title} – Quorate`;
   }, [route]);
   const prompt = loginPrompt.value;
+  // A fault tolerance of -1 means that the member has no quorum.
   const isLoginUnavailable =
     prompt !== "none" && health.error === undefined && health.data?.fault_tolerance === -1;
   const isPageVisible = prompt === "none" || (prompt === "expired" && health.data !== undefined);

@@ -417,7 +417,7 @@ const UNSAFE_FLAGS = {
   ),
 };
 
-/** Flags that etcd 3.7 still accepts but ignores. */
+/** Flags that etcd 3.7 has deprecated but still accepts. */
 const DEPRECATED_FLAGS = {
   discardsV2Data: flag(
     "v2-deprecation",

@@ -23,6 +23,7 @@ const TIMEOUTS: Http1Timeouts = {
 
 export class Http1Server implements Http1Owner {
   readonly clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">;
+  /** Shares the thread fairly among connections with pending input. */
   readonly input: JobQueue;
   readonly timeouts: Http1Timeouts;
   readonly budget: SharedBudget;

@@ -60,6 +60,7 @@ export class ResponseScheduler {
     return this.#readsAhead ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
   }
 
+  /** True while so few responses are in progress that each gets large chunks and a backlog. */
   get #readsAhead(): boolean {
     return this.count <= MAX_READ_AHEAD_RESPONSES;
   }

@@ -117,6 +117,7 @@ export class Replayer {
     } else {
       state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }
+    // A checksum of 0 means that the member did not record one.
     if (checksum !== 0 && checksum !== state.mvcc.checksums.sum) {
       throw new Error(`checksum mismatch after replaying entry ${index}`);
     }
@@ -168,6 +169,7 @@ export class Replayer {
     return this.#wait((resolve) => this.#backend.commit(resolve));
   }
 
+  /** Like `new Promise(start)`, but also rejects if a commit fails. */
   #wait(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
     return Promise.race([new Promise<void>(start), this.#failure]);
   }

@@ -385,8 +385,8 @@ function stateOptionsOf(
 }
 
 /**
- * Reports whether two copies of the keys might not fit in memory. The size of the records is used
- * as an upper bound for one copy.
+ * Reports whether memory might be too small to sort all keys at the end of the load, which needs a
+ * second copy of them. The size of the records is used as an upper bound for one copy.
  */
 function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
   const { usedBytes, limitBytes } = memory.read();
@@ -491,8 +491,8 @@ type BootedRaft = Pick<
 
 /**
  * Reports whether a crash interrupted the first startup of a new cluster's member. Nothing was
- * committed, so the member can be bootstrapped again. A joining member gets its log from the leader
- * anyway.
+ * committed, so the member can be bootstrapped again. The result is false for a member that joined
+ * an existing cluster, because such a member gets its log from the leader.
  */
 function* canBootstrapAgain(
   { disk, directory }: WalOptions,
@@ -694,9 +694,9 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
 }
 
 /**
- * Returns the checksum of the restored state, or undefined if the member was not restored. If
- * `state` is given, it is the freshly restored state, and its checksum is written to the file
- * first.
+ * Returns the checksum of the state that the member was restored to from a backup, or undefined if
+ * it was not restored. Pass `state` only at the first startup after a restore, to compute the
+ * checksum and save it. Later startups read the saved checksum.
  */
 function restoredChecksum(
   disk: Disk,

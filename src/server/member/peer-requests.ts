@@ -57,6 +57,7 @@ interface PeerRequestsDeps {
   readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
   /** Undefined without --auto-join. */
   readonly joinService?: Pick<JoinService, "handleRequest"> | undefined;
+  /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
 }
 

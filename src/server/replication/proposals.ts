@@ -350,8 +350,8 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /**
-   * Called when a leader's first entry is applied. All entries of earlier terms in its log have
-   * been applied by then, so older proposals that are still pending were lost in the leader change.
+   * Called when a leader's first entry is applied. All entries of earlier terms in the leader's log
+   * have been applied by then, so older proposals that are still pending were lost in the change.
    * `expire` fails them after a grace period, which starts now.
    */
   firstCommitInTerm(term: number): void {

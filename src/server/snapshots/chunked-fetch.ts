@@ -93,6 +93,7 @@ export class OutgoingSnapshot {
   #isClosed = false;
   #isStopped = false;
   #isFinished = false;
+  /** The number of chunk reads in progress. The files stay open until it is 0. */
   #readCount = 0;
 
   /** `done` is called when the follower no longer needs the database. */
@@ -158,6 +159,7 @@ export class OutgoingSnapshot {
       respond(textResponse(404, "404 page not found"));
       return;
     }
+    // The timer runs only after the transport's own transfer has failed.
     if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
     this.#readCount++;
     file.prefetch(from, CHUNK_BYTES, () => {
@@ -217,10 +219,10 @@ export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest
   const params = new URLSearchParams(query);
   const from = Number(params.get("from") ?? -1);
   const secret = Buffer.from(headers?.[SECRET_HEADER] ?? "", "hex");
-  // A fractional offset is invalid.
   return {
     name,
     member: params.get("member") ?? "",
+    // A fractional offset is invalid.
     from: Number.isInteger(from) ? from : -1,
     secret,
   };
@@ -345,7 +347,7 @@ export class CheckpointFetcher {
     this.#fetch = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
   }
 
-  /** Calls `done` when the fetch has completed or failed. */
+  /** Calls `done` when the fetch has ended. Cancels the fetch after `CHECKPOINT_TIMEOUT_MS`. */
   finish(done: () => void): void {
     if (this.#isFinished) {
       done();

@@ -1,6 +1,6 @@
-// Encodes the response to a Range request in key order piece by piece, so that a large response is
-// never in memory as a whole. gRPC needs the message size up front, so the range is read in two
-// passes:
+// Encodes the response to a Range request in chunks, so that a large response is never in memory as
+// a whole. The keys are in ascending order. gRPC needs the message size up front, so the range is
+// read in two passes:
 //
 //   measure  scan the key index to compute the encoded size, the number of keys to return, and
 //            the response's `count`
@@ -107,6 +107,7 @@ export class SizedRange {
         for (; at < count; at++) this.#measureOne(slots[at]!);
       });
       if (at < count) {
+        // A cache miss aborted the loop. The next call resumes at this key.
         this.#from = index.keyOf(slots[at]!);
         return false;
       }
@@ -153,6 +154,7 @@ export class SizedRange {
       if (this.#mvcc.verifiesRanges) this.#verifyCopies();
       return copies.bytes.subarray(0, used);
     }
+    // A cache miss: rewind, so that the next call retries the same keys.
     this.#from = from;
     this.#sentKeys = sentKeys;
     return copies.bytes.subarray(0, 0);
@@ -251,6 +253,7 @@ export class SizedRange {
     return records.foundEnd - records.foundStart;
   }
 
+  /** Writes the tag and length of a KeyValue at `at`, and encodes or queues its content. */
   #add(slot: number, size: number, at: number): void {
     const { index } = this.#mvcc;
     const { foundCreated, foundMain, foundSub, foundVersion } = index.history;

@@ -292,8 +292,8 @@ export class WatchableStore {
   }
 
   /**
-   * Called after a snapshot has replaced the store. `before` is the old store's revision. Watchers
-   * that were synced at that revision catch up on the missed events from history.
+   * Called after a snapshot has replaced the store. Watchers that were synced at `oldRevision`, the
+   * old store's revision, catch up on the missed events from history.
    */
   onStoreReplaced(oldRevision: number): void {
     if (this.revision > oldRevision) this.#synced.onStoreReplaced(oldRevision);

@@ -38,6 +38,7 @@ export interface RestoredMember {
   readonly json: Uint8Array;
 }
 
+/** From this file size on, the backend does not wait for the freelist scan when it opens. */
 const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
 
 export interface RestoreOptions {

@@ -108,8 +108,8 @@ export class PageCache {
   }
 
   /**
-   * Runs `read`. An exception aborts it if it needs a page that is not in memory. In that case, the
-   * page is fetched from disk in the background and the result is false.
+   * Runs `read` without blocking on the disk. If `read` needs a page that is not in memory, it is
+   * aborted, the page is fetched in the background, and the result is false.
    */
   attempt(read: () => void): boolean {
     if (this.source.attempt !== undefined) return this.source.attempt(read);
@@ -190,6 +190,7 @@ export class PageCache {
     return false;
   }
 
+  /** Fills `target` from page `from` onward. `id` is the page to name in an error. */
   #read(target: Uint8Array, from: number, id: number): void {
     const count = this.source.read(target, from * this.pageSize);
     if (count < target.length) throw this.#truncatedError(id);

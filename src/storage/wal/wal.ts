@@ -65,6 +65,7 @@ export class Wal {
   #isClosed = false;
   #areFilesClosed = false;
   #queued: QueuedAppend | undefined;
+  /** The callback of the append or reset that is being written. */
   #done: Done | undefined;
   #writeStartMs = 0;
   #failure: Error | undefined;

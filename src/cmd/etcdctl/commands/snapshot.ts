@@ -92,6 +92,7 @@ async function receive(
       await writeFully(path, descriptor, blob);
       sizeBytes += blob.length;
       version = server === "" ? version : server;
+      // Hold back the last bytes received, because they may be the hash and not data.
       const pending = Buffer.concat([tail, blob]);
       const end = Math.max(0, pending.length - HASH_BYTES);
       hash.update(pending.subarray(0, end));

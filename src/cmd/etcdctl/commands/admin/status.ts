@@ -35,6 +35,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
   const request = (login: { readonly username?: string }): Promise<HealthReport> =>
     new EndpointClient(session, endpoint, {
       ...login,
+      // A member that is waiting for a quorum serves only connections that send this PING payload.
       greeting: Buffer.from(STATUS_GREETING),
     }).call((admin) => admin.status(session.callOptions));
   try {
