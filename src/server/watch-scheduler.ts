@@ -149,7 +149,7 @@ export class WatchScheduler {
     const store = this.#store;
     if (store.isDelivering && !this.#isContinuing) {
       this.#isContinuing = true;
-      this.#backend.afterPrefetch(() => this.#clock.setImmediate(this.#continue), true);
+      this.#backend.afterPrefetch(() => this.#clock.setImmediate(this.#continue), /* isUrgent */ true);
     }
     if (store.hasWork && !this.#isScheduled) {
       this.#isScheduled = true;

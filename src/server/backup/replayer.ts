@@ -162,7 +162,7 @@ export class Replayer {
   }
 
   #prefetch(): Promise<void> {
-    return new Promise((resolve) => this.#backend.afterPrefetch(resolve, true));
+    return new Promise((resolve) => this.#backend.afterPrefetch(resolve, /* isUrgent */ true));
   }
 
   #commit(): Promise<void> {

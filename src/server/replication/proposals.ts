@@ -261,7 +261,7 @@ export class Proposals implements Proposer, ProposalLoad {
   ): boolean {
     const hasSpace =
       this.#awaitingSpace.length === 0 &&
-      this.#admission.hasSpace(this.#proposedBytes + sizeBytes, 0);
+      this.#admission.hasSpace(this.#proposedBytes + sizeBytes, /* waitedMs */ 0);
     return !hasSpace && costOf(field, bytes, start, end) > 0;
   }
 

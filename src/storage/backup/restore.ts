@@ -197,7 +197,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
  */
 function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   let latest = 0;
-  backend.scanRecords(0, 0, (main) => {
+  backend.scanRecords(/* fromMain */ 0, /* fromSub */ 0, (main) => {
     latest = main;
     return true;
   });
@@ -207,7 +207,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
     "bump-amount": amount,
     "new-latest-revision": revision,
   });
-  backend.reserveRecord(revision, 0, false, 0);
+  backend.reserveRecord(revision, /* sub */ 0, /* tombstone */ false, /* valueBytes */ 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
   backend.delete(Bucket.meta, MetaKey.clientCompactRev);
@@ -240,7 +240,7 @@ function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string)
       const metadata = encodeMetadata({ nodeID: options.memberId, clusterID: options.clusterId });
       makeDirectoryDurably(disk, dirname(walDir));
       wal = Wal.create({ disk, clock, log, directory: walDir }, metadata);
-      wal.append(entries, state, true, next);
+      wal.append(entries, state, /* mustSync */ true, next);
     },
     (next) => writeSnapshot(disk, snapDir, snapshot, membership, next, RESTORED_PERMISSIONS),
     (next) => wal.saveSnapshot(snapshot, next),

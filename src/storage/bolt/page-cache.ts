@@ -88,7 +88,7 @@ export class PageCache {
 
   /** @throws BoltError if `id` is not a valid branch or leaf page */
   page(id: number): Page {
-    return this.#pages.get(id) ?? this.#load(id, false);
+    return this.#pages.get(id) ?? this.#load(id, /* allowTransient */ false);
   }
 
   /**
@@ -97,7 +97,7 @@ export class PageCache {
    */
   transientPage(id: number): Page {
     if (this.#transient?.id === id) return this.#transient;
-    return this.#pages.get(id) ?? this.#load(id, true);
+    return this.#pages.get(id) ?? this.#load(id, /* allowTransient */ true);
   }
 
   /**

@@ -86,7 +86,13 @@ async function receive(
         info(session, "opened snapshot stream; downloading", {});
         const expectedBytes = blob.length + remainingBytes;
         if (part !== undefined) {
-          checkDiskSpace(new NodeDisk(), dirname(part), "the snapshot", expectedBytes, 0);
+          checkDiskSpace(
+            new NodeDisk(),
+            dirname(part),
+            "the snapshot",
+            expectedBytes,
+            /* reservedBytes */ 0,
+          );
         }
       }
       await writeFully(path, descriptor, blob);
