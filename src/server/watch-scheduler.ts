@@ -53,21 +53,21 @@ export class WatchScheduler {
   readonly #random: Random;
   readonly #store: WatchableStore;
   readonly #backend: WatchedBackend;
-  readonly #progressMs: number;
-  #timer: Timer | undefined;
+  readonly #progressIntervalMs: number;
+  #catchUpTimer: Timer | undefined;
   #pauseTimer: Timer | undefined;
   /** The end of the current pause. Until then, changes are collected instead of sent. */
   #pausedUntilMs = 0;
   /** True if the continuation of a delivery is scheduled. */
-  #isContinuing = false;
+  #isDeliveryScheduled = false;
   /** True if a job is scheduled to notify the Lock and Election services of key changes. */
   #isCallingListeners = false;
   /** The number of responses in the current delivery beyond one per event. It sets the pause. */
   #fanOutCount = 0;
-  #isScheduled = false;
+  #isCatchUpScheduled = false;
   #isStopped = false;
   #previousAppliedIndex = 0;
-  #pauseFactor = MAX_PAUSE_FACTOR;
+  #catchUpPauseFactor = MAX_PAUSE_FACTOR;
   #lagCheckedAtMs = 0;
   #previousLag = 0;
 
@@ -82,7 +82,7 @@ export class WatchScheduler {
     this.#random = deps.random;
     this.#store = deps.store;
     this.#backend = deps.backend;
-    this.#progressMs = deps.progressNotifyMs;
+    this.#progressIntervalMs = deps.progressNotifyMs;
   }
 
   /**
@@ -111,7 +111,7 @@ export class WatchScheduler {
 
   #flush(beganMs: number): void {
     const pendingEvents = this.#store.pendingEventCount;
-    const responses = this.#send("flush", beganMs);
+    const responses = this.#runStep("flush", beganMs);
     if (responses === 0) return;
     // Count only the fan-out, that is, responses beyond one per event. Pausing does not help if
     // each change goes to a different watcher.
@@ -130,10 +130,10 @@ export class WatchScheduler {
    * Runs one delivery step, records its latency and returns the number of responses. The time is
    * divided evenly among the responses, because reading the clock for each would be too expensive.
    */
-  #send(what: "flush" | "continueDelivery" | "step", beganMs: number): number {
+  #runStep(method: "flush" | "continueDelivery" | "step", beganMs: number): number {
     const store = this.#store;
     const { eventsSent, responsesSent } = store;
-    store[what]();
+    store[method]();
     const events = store.eventsSent - eventsSent;
     if (events === 0) return 0;
     const responses = store.responsesSent - responsesSent;
@@ -147,13 +147,16 @@ export class WatchScheduler {
   readonly wake = (): void => {
     if (this.#isStopped) return;
     const store = this.#store;
-    if (store.isDelivering && !this.#isContinuing) {
-      this.#isContinuing = true;
-      this.#backend.afterPrefetch(() => this.#clock.setImmediate(this.#continue), /* isUrgent */ true);
+    if (store.isDelivering && !this.#isDeliveryScheduled) {
+      this.#isDeliveryScheduled = true;
+      this.#backend.afterPrefetch(
+        () => this.#clock.setImmediate(this.#continueDelivery),
+        /* isUrgent */ true,
+      );
     }
-    if (store.hasWork && !this.#isScheduled) {
-      this.#isScheduled = true;
-      this.#clock.setImmediate(this.#step);
+    if (store.hasWork && !this.#isCatchUpScheduled) {
+      this.#isCatchUpScheduled = true;
+      this.#clock.setImmediate(this.#catchUpStep);
     }
     if (store.hasPendingListeners && !this.#isCallingListeners) {
       this.#isCallingListeners = true;
@@ -165,61 +168,62 @@ export class WatchScheduler {
     }
   };
 
-  readonly #continue = (): void => {
-    this.#isContinuing = false;
+  readonly #continueDelivery = (): void => {
+    this.#isDeliveryScheduled = false;
     const store = this.#store;
     if (this.#isStopped || !store.isDelivering) return;
     stallMeter.label("events for watchers");
-    this.#fanOutCount += this.#send("continueDelivery", this.#clock.monotonicMs());
+    this.#fanOutCount += this.#runStep("continueDelivery", this.#clock.monotonicMs());
     if (store.isDelivering) this.wake();
     else this.#pauseAfterDelivery();
   };
 
   /** Returns how long a stream waits until its next round of progress notifications. */
   nextProgressMs(): number {
-    const jitterMs = Math.floor(this.#progressMs * PROGRESS_JITTER);
-    return this.#progressMs + (jitterMs > 0 ? this.#random.below(jitterMs + 1) : 0);
+    const jitterMs = Math.floor(this.#progressIntervalMs * PROGRESS_JITTER);
+    return this.#progressIntervalMs + (jitterMs > 0 ? this.#random.below(jitterMs + 1) : 0);
   }
 
   stop(): void {
     this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#catchUpTimer?.cancel();
     this.#pauseTimer?.cancel();
   }
 
-  readonly #step = (): void => {
-    this.#isScheduled = false;
+  readonly #catchUpStep = (): void => {
+    this.#isCatchUpScheduled = false;
     const store = this.#store;
     if (this.#isStopped || !store.hasWork) return;
     stallMeter.label("history for watchers");
     const beganMs = this.#clock.monotonicMs();
-    this.#send("step", beganMs);
+    this.#runStep("step", beganMs);
     if (!store.hasWork) return;
     const tookMs = this.#clock.monotonicMs() - beganMs;
-    this.#isScheduled = true;
-    this.#backend.afterPrefetch(() => this.#schedule(tookMs));
+    this.#isCatchUpScheduled = true;
+    this.#backend.afterPrefetch(() => this.#scheduleCatchUp(tookMs));
   };
 
-  #schedule(tookMs: number): void {
+  #scheduleCatchUp(tookMs: number): void {
     const applied = this.#backend.appliedIndex;
     const isBusy = applied !== this.#previousAppliedIndex;
     this.#previousAppliedIndex = applied;
     if (!isBusy) {
-      this.#clock.setImmediate(this.#step);
+      this.#clock.setImmediate(this.#catchUpStep);
       return;
     }
-    this.#adjustPause();
-    this.#timer = this.#clock.after(tookMs * this.#pauseFactor, this.#step);
+    this.#adjustCatchUpPause();
+    this.#catchUpTimer = this.#clock.after(tookMs * this.#catchUpPauseFactor, this.#catchUpStep);
   }
 
   /** Halves the pauses while the lag grows, and doubles them when it shrinks. */
-  #adjustPause(): void {
+  #adjustCatchUpPause(): void {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#lagCheckedAtMs < LAG_CHECK_MS) return;
     this.#lagCheckedAtMs = nowMs;
     const lag = this.#store.lag().maxRevisions;
-    const factor = lag > this.#previousLag ? this.#pauseFactor / 2 : this.#pauseFactor * 2;
-    this.#pauseFactor = Math.min(MAX_PAUSE_FACTOR, Math.max(MIN_PAUSE_FACTOR, factor));
+    const factor =
+      lag > this.#previousLag ? this.#catchUpPauseFactor / 2 : this.#catchUpPauseFactor * 2;
+    this.#catchUpPauseFactor = Math.min(MAX_PAUSE_FACTOR, Math.max(MIN_PAUSE_FACTOR, factor));
     this.#previousLag = lag;
   }
 }

@@ -59,12 +59,12 @@ export class EmptyLeaseLimit {
       if (this.#grants.size > 0) this.#grants.clear();
       return grant;
     }
-    const caller = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
-    let grants = this.#grants.get(caller) ?? [];
+    const userOrHost = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
+    let grants = this.#grants.get(userOrHost) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
       grants = grants.filter((grant) => grant.isPending || leases.find(grant.id)?.slots.size === 0);
     }
-    this.#grants.set(caller, grants);
+    this.#grants.set(userOrHost, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;
     grants.push(grant);
     return grant;

@@ -142,7 +142,7 @@ const ATTEMPT_TIMEOUT_MS = 1_500;
 const SLOW_LINK_BYTES_PER_MS = 125;
 
 /** Returns the time to allow for uploading a request. */
-export function uploadMs(sizeBytes: number): number {
+export function uploadAllowanceMs(sizeBytes: number): number {
   return Math.floor(sizeBytes / SLOW_LINK_BYTES_PER_MS);
 }
 
@@ -329,7 +329,7 @@ export class CallEngine {
     // A proposal is lost silently if it was forwarded to a leader that then fails, so each attempt
     // of an idempotent call has its own timeout.
     let attemptTimeoutMs = options.idempotent
-      ? ATTEMPT_TIMEOUT_MS + uploadMs(message.length)
+      ? ATTEMPT_TIMEOUT_MS + uploadAllowanceMs(message.length)
       : Number.POSITIVE_INFINITY;
     let renewals = 0;
     for (let attempt = 0; ; attempt++) {

@@ -26,7 +26,7 @@ import {
   type TxnResponse,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
-import { type CallEngine, type CallOptions, uploadMs } from "./call-engine.ts";
+import { type CallEngine, type CallOptions, uploadAllowanceMs } from "./call-engine.ts";
 import { Kv, MAX_TXN_OPS } from "./kv.ts";
 
 /** A transaction whose conditions and operations are not encoded yet. */
@@ -64,11 +64,16 @@ export async function commitOnce(
   commit: Commit,
   options: CallOptions,
 ): Promise<TxnResponse> {
-  const isSafe = isSelfInvalidating(commit);
+  const isSafeToResend = isSelfInvalidating(commit);
   const { compare, success, failure } = commit;
   const send = (request: Commit): Promise<TxnResponse> =>
-    isSafe
-      ? sendHedged(engine, request, options, HEDGE_DELAY_MS + uploadMs(valueBytes(success)))
+    isSafeToResend
+      ? sendHedged(
+          engine,
+          request,
+          options,
+          HEDGE_DELAY_MS + uploadAllowanceMs(valueBytes(success)),
+        )
       : new Kv(engine).txn(request, options);
   if (Math.max(compare.length, success.length) <= MAX_TXN_OPS) return send(commit);
   try {

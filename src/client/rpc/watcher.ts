@@ -58,7 +58,7 @@ function isTransient(error: unknown, { requireLeader, timeoutMs }: CallOptions):
  */
 export class Watcher {
   readonly #engine: CallEngine;
-  readonly #create: WatchCreate;
+  readonly #createRequest: WatchCreate;
   readonly #options: WatcherOptions;
   #nextRevision: number;
   #stream: WatchStream | WatchSubscription | undefined;
@@ -80,7 +80,7 @@ export class Watcher {
 
   constructor(engine: CallEngine, create: WatchCreate, options: WatcherOptions = {}) {
     this.#engine = engine;
-    this.#create = create;
+    this.#createRequest = create;
     this.#options = options;
     this.#nextRevision = create.startRevision ?? 0;
     this.#staleSinceMs = engine.clock.monotonicMs();
@@ -175,7 +175,7 @@ export class Watcher {
 
   async #open(): Promise<WatchStream | WatchSubscription> {
     this.#fragments = [];
-    const createRequest = { ...this.#create, startRevision: this.#nextRevision };
+    const createRequest = { ...this.#createRequest, startRevision: this.#nextRevision };
     if (this.#canShare()) {
       return new WatchSubscription(this.#engine, createRequest, this.#options.signal);
     }
@@ -189,7 +189,7 @@ export class Watcher {
    */
   #canShare(): boolean {
     const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
-    const { key, rangeEnd } = this.#create;
+    const { key, rangeEnd } = this.#createRequest;
     const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= MAX_SHARED_KEY_BYTES;
     return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
   }
@@ -222,9 +222,9 @@ export class Watcher {
       this.close();
       return true;
     }
-    const last = response.events.at(-1)?.kv?.modRevision;
+    const lastEventRevision = response.events.at(-1)?.kv?.modRevision;
     const revision = response.header?.revision ?? 0;
-    if (last !== undefined) this.#nextRevision = last + 1;
+    if (lastEventRevision !== undefined) this.#nextRevision = lastEventRevision + 1;
     // A watcher without a start revision begins after the server's revision at its creation.
     else if (response.created ? this.#nextRevision === 0 : revision >= this.#nextRevision) {
       this.#nextRevision = revision + 1;

@@ -34,31 +34,31 @@ export interface ServerFlag<Option = unknown> {
   readonly defaultValue: unknown;
   readonly help: string;
   /** Converts a parsed value to its `EtcdConfig` form. */
-  readonly use: (value: unknown) => Option;
+  readonly toOption: (value: unknown) => Option;
   readonly isOnlyInFiles: boolean;
 }
 
 /**
- * Defines a flag. The optional `use` converts the parsed value to its `EtcdConfig` form. A duration
- * is first converted from nanoseconds to milliseconds.
+ * Defines a flag. The optional `toOption` converts the parsed value to its `EtcdConfig` form. A
+ * duration is first converted from nanoseconds to milliseconds.
  */
 export function flag<Value, Option = Value>(
   name: string,
   kind: FlagType<Value>,
   defaultValue: NoInfer<Value>,
   help: string,
-  use?: (value: Value) => Option,
+  toOption?: (value: Value) => Option,
 ): ServerFlag<Option> {
   const convert = (given: unknown): Option => {
     const value = kind.goType === duration.goType ? (given as number) / 1e6 : given;
-    return use === undefined ? (value as Option) : use(value as Value);
+    return toOption === undefined ? (value as Option) : toOption(value as Value);
   };
   return {
     name,
     kind: kind as FlagType<unknown>,
     defaultValue,
     help,
-    use: convert,
+    toOption: convert,
     isOnlyInFiles: false,
   };
 }
@@ -73,7 +73,7 @@ export function environmentName(flagName: string): string {
   return `ETCD_${flagName.toUpperCase().replaceAll("-", "_")}`;
 }
 
-function kind<Value>(
+function flagType<Value>(
   goType: string,
   parse: (text: string, previous: Value) => Value,
   format: (value: Value) => string,
@@ -98,31 +98,31 @@ function withShortErrors<Value>(parse: (text: string) => Value): (text: string) 
 
 const formatInteger = (value: number): string => BigInt(value).toString();
 
-export const text: FlagType<string> = kind(
+export const text: FlagType<string> = flagType(
   "string",
   (value) => value,
   (value) => value,
 );
-export const bool: FlagType<boolean> = kind("bool", withShortErrors(parseBool), String);
+export const bool: FlagType<boolean> = flagType("bool", withShortErrors(parseBool), String);
 /** A duration in nanoseconds. */
-export const duration: FlagType<number> = kind(
+export const duration: FlagType<number> = flagType(
   "time.Duration",
   withShortErrors(parseDuration),
   formatDuration,
 );
-export const int: FlagType<number> = kind(
+export const int: FlagType<number> = flagType(
   "int",
   withShortErrors((value) => Number(parseInt64(value, 0))),
   formatInteger,
 );
 export const int64: FlagType<number> = { ...int, goType: "int64" };
-export const uint: FlagType<number> = kind(
+export const uint: FlagType<number> = flagType(
   "uint",
   withShortErrors((value) => Number(parseUint64(value, 0))),
   formatInteger,
 );
 export const uint64: FlagType<number> = { ...uint, goType: "uint64" };
-export const uint32: FlagType<number> = kind("uint32", parseUint32, formatInteger);
+export const uint32: FlagType<number> = flagType("uint32", parseUint32, formatInteger);
 
 function parseUint32(value: string): number {
   const parsed = parseUint64(value, 0);
@@ -133,20 +133,20 @@ function parseUint32(value: string): number {
 }
 
 /** A list of URLs. An empty list keeps the default, as in etcd: "" cannot disable a listener. */
-export const urls: FlagType<readonly EtcdUrl[]> = kind<readonly EtcdUrl[]>(
+export const urls: FlagType<readonly EtcdUrl[]> = flagType<readonly EtcdUrl[]>(
   "string",
   (list, previous) => (list === "" ? previous : parseUniqueUrls(list)),
   (value) => value.map((url) => url.text).join(","),
 );
 
 /** A list of CORS origins: URLs, or "*". */
-export const origins: FlagType<readonly string[]> = kind<readonly string[]>(
+export const origins: FlagType<readonly string[]> = flagType<readonly string[]>(
   "string",
   (list) => (list === "*" ? ["*"] : parseUniqueUrls(list).map((url) => url.text)),
   (value) => value.join(","),
 );
 
-export const list: FlagType<readonly string[]> = kind<readonly string[]>(
+export const list: FlagType<readonly string[]> = flagType<readonly string[]>(
   "[]string",
   (value) => value.split(","),
   (value) => value.join(","),
@@ -160,11 +160,11 @@ export const sortedList: FlagType<readonly string[]> = {
 /** Like `sortedList`, but a configuration file gives it as one comma-separated string. */
 export const sortedText: FlagType<readonly string[]> = { ...sortedList, goType: "string" };
 
-export const gates: FlagType<GateSettings> = kind("string", parseGates, formatGates);
+export const gates: FlagType<GateSettings> = flagType("string", parseGates, formatGates);
 
 /** A string validated by `check`, which throws a ParseError if it is invalid. */
 export function checkedText(check: (value: string) => unknown): FlagType<string> {
-  return kind<string>(
+  return flagType<string>(
     "string",
     (value) => {
       check(value);
@@ -176,7 +176,7 @@ export function checkedText(check: (value: string) => unknown): FlagType<string>
 
 /** An enum: exactly one of `words`. */
 export function choice<Word extends string>(...words: readonly Word[]): FlagType<Word> {
-  return kind<Word>(
+  return flagType<Word>(
     "string",
     (value) => {
       const word = words.find((candidate) => candidate === value);
@@ -189,7 +189,7 @@ export function choice<Word extends string>(...words: readonly Word[]): FlagType
 
 /** A comma-separated list of `words`. The error names the first invalid entry. */
 export function choices(...words: readonly string[]): FlagType<readonly string[]> {
-  return kind<readonly string[]>(
+  return flagType<readonly string[]>(
     "string",
     (value) => {
       const chosen = value.split(",");

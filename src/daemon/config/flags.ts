@@ -1001,7 +1001,7 @@ export class FlagValues {
    */
   read<Rows extends Table>(table: Rows): Options<Rows> {
     const options = Object.entries(table).map(([key, row]) => {
-      return [key, isFlag(row) ? row.use(this.get(row.name)) : this.read(row)];
+      return [key, isFlag(row) ? row.toOption(this.get(row.name)) : this.read(row)];
     });
     return Object.fromEntries(options);
   }
@@ -1052,20 +1052,21 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     source === "flags" &&
     values.isSet("listen-client-urls") &&
     !values.isSet("advertise-client-urls");
-  const hasService = discovery.endpoints.length > 0;
-  const usesDiscovery = hasService || config.discoverySrv !== "" || config.discoverySrvName !== "";
-  const hasInterval = values.get("backend-batch-interval") !== 0;
+  const hasDiscoveryService = discovery.endpoints.length > 0;
+  const usesDiscovery =
+    hasDiscoveryService || config.discoverySrv !== "" || config.discoverySrvName !== "";
+  const isBatchIntervalSet = values.get("backend-batch-interval") !== 0;
   return {
     ...config,
     advertiseClientUrls: isAdvertiseUrlMissing ? [] : config.advertiseClientUrls,
     // With discovery there is no initial cluster to parse. With a discovery service, the discovery
     // token is also the cluster token.
     initialCluster: usesDiscovery && !values.isSet("initial-cluster") ? "" : config.initialCluster,
-    initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
-    discovery: hasService ? discovery : undefined,
+    initialClusterToken: hasDiscoveryService ? discovery.token : config.initialClusterToken,
+    discovery: hasDiscoveryService ? discovery : undefined,
     // By default, the backend commits less often under low load. If --backend-batch-interval is
     // set, it applies under low load too.
-    backendSmallBatchIntervalMs: hasInterval
+    backendSmallBatchIntervalMs: isBatchIntervalSet
       ? config.backendBatchIntervalMs
       : LOW_LOAD_COMMIT_INTERVAL_MS,
     tls: { ...commonTls, ...config.tls },

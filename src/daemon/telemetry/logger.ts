@@ -300,7 +300,7 @@ class FileSink implements LogSink {
 
   /** Returns false if the pipe is full. */
   #writePending(): boolean {
-    this.#collect();
+    this.#encodeLines();
     while (this.#pending.length > 0) {
       const bytes = this.#pending[0]!;
       const written = this.#tryWrite(bytes);
@@ -310,12 +310,12 @@ class FileSink implements LogSink {
         return false;
       }
       this.#pending.shift();
-      this.#collect();
+      this.#encodeLines();
     }
     return true;
   }
 
-  #collect(): void {
+  #encodeLines(): void {
     if (this.#pending.length > 0 && this.#lines.length === 0) return;
     if (this.#droppedLineCount > 0 && this.#pendingBytes === 0) {
       this.#lines.push(
@@ -399,11 +399,11 @@ export class JournalSink implements LogSink {
 
   /** Lines that cannot be sent go to `fallback`. @throws Error if the journal is unavailable */
   constructor(socket: string, fallback: LogSink) {
-    const missing = existsSync(socket)
+    const reason = existsSync(socket)
       ? "the optional package koffi is missing"
       : `dial unixgram ${socket}: connect: no such file or directory`;
     if (!existsSync(socket) || !hasUnixDatagrams()) {
-      throw new Error(`can't find journal (${missing})`);
+      throw new Error(`can't find journal (${reason})`);
     }
     this.#socket = socket;
     this.#fallback = fallback;

@@ -18,7 +18,7 @@ import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import type { CallerLimiter } from "../../server/admission/caller-limits.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
-import { filePagesBytes } from "./process-info.ts";
+import { fileBackedRssBytes } from "./process-info.ts";
 
 export function auditMetrics({ written, dropped }: AuditFile): Metric[] {
   return counters({
@@ -102,7 +102,7 @@ export function memoryMetrics(
         const index = mvcc.memoryBytes;
         const connections = budget.usedBytes;
         const pages = Math.max(0, arrayBuffers - index - connections);
-        const binary = filePagesBytes();
+        const binary = fileBackedRssBytes();
         const other = Math.max(0, rss - index - pages - connections - heapTotal - binary);
         const sizes = { index, pages, connections, heap: heapTotal, binary, other };
         return Object.entries(sizes).map(([component, value]) => ({

@@ -6,7 +6,7 @@ import { after, test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { LockedFile } from "../../io/locked-file.ts";
-import { DiskMonitor, filePagesBytes } from "./process-info.ts";
+import { DiskMonitor, fileBackedRssBytes } from "./process-info.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-process-info-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -32,9 +32,9 @@ test("locked file pages count as used memory, because the kernel cannot reclaim 
   };
   // The first lock loads a native library, whose pages are reclaimable.
   const small = await lock("small", 4096);
-  const beforeBytes = filePagesBytes();
+  const beforeBytes = fileBackedRssBytes();
   const large = await lock("large", 6 << 20);
-  assert.ok(filePagesBytes() - beforeBytes < 3 << 20);
+  assert.ok(fileBackedRssBytes() - beforeBytes < 3 << 20);
   large.close();
   small.close();
 });

@@ -39,7 +39,7 @@ export function processInfo(): ProcessInfo {
 export const processMemory: ProcessMemory = {
   read: () => {
     const { used_heap_size: heapUsedBytes, heap_size_limit: heapLimitBytes } = getHeapStatistics();
-    const usedBytes = process.memoryUsage.rss() - filePagesBytes();
+    const usedBytes = process.memoryUsage.rss() - fileBackedRssBytes();
     return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
@@ -70,7 +70,7 @@ let collect: Collect | undefined;
  * Returns the size of the resident file-backed pages that the kernel can reclaim, which are mostly
  * pages of the executable. Database pages locked by --memory-mlock are excluded.
  */
-export function filePagesBytes(): number {
+export function fileBackedRssBytes(): number {
   const status = readOrEmpty("/proc/self/status");
   const sizeOf = (name: string): number =>
     1024 * Number(new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(status)?.[1] ?? 0);

@@ -113,7 +113,7 @@ export class ChunkSender implements ResponseFeeder {
   }
 
   get #isBacklogged(): boolean {
-    return this.#frames.output.pendingBytes > this.#responses.backlogBytes;
+    return this.#frames.output.pendingBytes > this.#responses.maxBacklogBytes;
   }
 
   /** Returns true if the stream must wait for the socket. `#onWritten` then queues it again. */

@@ -56,7 +56,7 @@ export class ResponseScheduler {
   }
 
   /** A socket gets more chunks only while its backlog is at most this size. */
-  get backlogBytes(): number {
+  get maxBacklogBytes(): number {
     return this.#readsAhead ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
   }
 
@@ -95,18 +95,18 @@ export class ResponseScheduler {
   readonly #runBatch = (): void => {
     this.#isBatchScheduled = false;
     stallMeter.label("streamed responses");
-    let remaining = LARGE_RESPONSE_BATCH_BYTES;
+    let remainingBytes = LARGE_RESPONSE_BATCH_BYTES;
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
     // encode.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
-    while (remaining > 0 && this.#queue.length > 0) {
+    while (remainingBytes > 0 && this.#queue.length > 0) {
       const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#readsAhead ? 1 : 4);
       const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.feed(stream, chunkBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
       if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);
-      remaining -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
+      remainingBytes -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }
     this.#scheduleBatch();

@@ -133,7 +133,7 @@ export class Replayer {
 
   /** Writes the current state in the format of `etcdctl snapshot save`. The path must be new. */
   save(path: string): Promise<void> {
-    return this.#wait((resolve, reject) => {
+    return this.#waitOrFail((resolve, reject) => {
       this.#backend.snapshot((snapshot) => {
         writeSnapshot(this.#disk, snapshot, path, (result) => {
           if (result instanceof Error) reject(result);
@@ -145,7 +145,7 @@ export class Replayer {
 
   /** Closes and deletes the scratch database. */
   async close(): Promise<void> {
-    if (!this.#hasFailed) await this.#wait((resolve) => this.#backend.close(resolve));
+    if (!this.#hasFailed) await this.#waitOrFail((resolve) => this.#backend.close(resolve));
     removeQuietly(this.#disk, this.#path);
   }
 
@@ -166,11 +166,11 @@ export class Replayer {
   }
 
   #commit(): Promise<void> {
-    return this.#wait((resolve) => this.#backend.commit(resolve));
+    return this.#waitOrFail((resolve) => this.#backend.commit(resolve));
   }
 
   /** Like `new Promise(start)`, but also rejects if a commit fails. */
-  #wait(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
+  #waitOrFail(start: (resolve: () => void, reject: (error: Error) => void) => void): Promise<void> {
     return Promise.race([new Promise<void>(start), this.#failure]);
   }
 }

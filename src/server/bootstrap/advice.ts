@@ -29,7 +29,7 @@ interface Options extends DataDirOptions {
 }
 
 /** Replaces the generic advice in an UnusableDataError with advice for this member. */
-export function advise(error: unknown, disk: Disk, options: Options): void {
+export function addRecoveryAdvice(error: unknown, disk: Disk, options: Options): void {
   if (error instanceof UnusableDataError) error.advise(adviceFor(disk, options));
 }
 

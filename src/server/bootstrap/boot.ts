@@ -70,7 +70,7 @@ import {
   writePartialCheckpoint,
 } from "../snapshots/index-checkpointer.ts";
 import { correctMembers } from "../snapshots/logged-members.ts";
-import { advise } from "./advice.ts";
+import { addRecoveryAdvice } from "./advice.ts";
 import { checkLearners } from "./join.ts";
 import {
   type BackendOptionName,
@@ -215,7 +215,7 @@ export function* boot(deps: BootDeps): Generator<undefined, Booted> {
     const failure = mayBeCorruption(error)
       ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
       : error;
-    advise(failure, io.disk, options);
+    addRecoveryAdvice(failure, io.disk, options);
     throw failure;
   }
 }
@@ -325,8 +325,8 @@ function* loadDatabase(
     }
     checkVersion(backend, dataDir.databasePath);
     yield* defragmentAtStart(backend, options, log);
-    const restoring = { ...deps, backend, dataDir, state: stateOptionsOf(deps, backend, hooks) };
-    const { state, readBytes } = yield* restore(restoring);
+    const restoreDeps = { ...deps, backend, dataDir, state: stateOptionsOf(deps, backend, hooks) };
+    const { state, readBytes } = yield* loadState(restoreDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
     backend.estimateSizeInUse(state.mvcc.space.recordBytes);
@@ -393,7 +393,7 @@ function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): bool
   return limitBytes - usedBytes < 2 * sizeInUseBytes;
 }
 
-interface RestoreDeps extends Pick<BootDeps, "io" | "log" | "memory"> {
+interface LoadStateDeps extends Pick<BootDeps, "io" | "log" | "memory"> {
   readonly backend: Backend;
   readonly dataDir: DataDir;
   readonly state: StateOptions;
@@ -404,12 +404,12 @@ type LoadedState = Pick<Booted, "state" | "readBytes">;
 /**
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
  */
-function* restore(deps: RestoreDeps): Generator<undefined, LoadedState> {
+function* loadState(deps: LoadStateDeps): Generator<undefined, LoadedState> {
   const { io, log, backend, dataDir } = deps;
   const checkpoint = openCheckpoint(io.disk, dataDir, backend.savedIndex);
   if (checkpoint !== undefined) {
     try {
-      return yield* restoreWith(deps, () => checkpoint.next());
+      return yield* loadStateFrom(deps, () => checkpoint.next());
     } catch (error) {
       log.warn("failed to load the index checkpoint; rebuilding the index from all records", {
         error,
@@ -419,11 +419,11 @@ function* restore(deps: RestoreDeps): Generator<undefined, LoadedState> {
     }
   }
   discardCheckpoint({ backend, disk: io.disk, dataDir });
-  return yield* restoreWith(deps, undefined);
+  return yield* loadStateFrom(deps, undefined);
 }
 
-function* restoreWith(
-  deps: RestoreDeps,
+function* loadStateFrom(
+  deps: LoadStateDeps,
   checkpoint: CheckpointSource | undefined,
 ): Generator<undefined, LoadedState> {
   const { io, log, backend, state, memory } = deps;
@@ -432,7 +432,7 @@ function* restoreWith(
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
   let loggedAtMs = beganMs;
-  let saveAtMs = FIRST_CHECKPOINT_MS;
+  let checkpointAfterMs = FIRST_CHECKPOINT_MS;
   let firstRevision = 0;
   while (!loader.step(RECORDS_PER_STEP)) {
     const nowMs = clock.monotonicMs();
@@ -458,9 +458,9 @@ function* restoreWith(
     // Write a checkpoint only if that is faster than finishing the load. For small keys, writing
     // the checkpoint takes as long as reading the records did.
     const checkpointMs = Math.min(tookMs, CHECKPOINT_MS_PER_KEY * loader.state.mvcc.index.keyCount);
-    if (tookMs >= saveAtMs && leftMs > checkpointMs && loader.canCheckpoint) {
+    if (tookMs >= checkpointAfterMs && leftMs > checkpointMs && loader.canCheckpoint) {
       yield* writePartialCheckpoint(loader, { ...deps, disk, random });
-      saveAtMs = CHECKPOINT_BACKOFF_FACTOR * (clock.monotonicMs() - beganMs);
+      checkpointAfterMs = CHECKPOINT_BACKOFF_FACTOR * (clock.monotonicMs() - beganMs);
     }
     yield;
   }
@@ -531,11 +531,11 @@ function bootstrap(
     "local-member-id": idText(memberId),
     "cluster-id": idText(clusterId),
   });
-  const others =
+  const memberLists =
     joined === undefined
       ? { founders: members, remotes: [] }
       : { founders: [], remotes: joined.members };
-  return { memberId, clusterId, wal, raft, snapshotIndex: 0, restored: undefined, ...others };
+  return { memberId, clusterId, wal, raft, snapshotIndex: 0, restored: undefined, ...memberLists };
 }
 
 /**
@@ -587,21 +587,21 @@ function* restart(
       if (!options.discardsV2Data) throw new V2DataError(v2Keys);
       log.warn("discarding the keys of the v2 store", { keys: v2Keys.length });
     }
-    const members = { snapshot, entries, appliedIndex, maxLearners };
-    correctMembers({ ...members, disk: io.disk, log, state, dataDir });
+    const replay = { snapshot, entries, appliedIndex, maxLearners };
+    correctMembers({ ...replay, disk: io.disk, log, state, dataDir });
   }
   checkLearners(state.members.all(), options.maxLearners);
   const hardState = contents.hardState ?? EMPTY_RAFT_STATE.hardState;
   const { base } = contents;
   const commit = Math.max(hardState.commit, base.index);
   const confState = state.members.confState();
-  const restored = {
+  const raftState = {
     hardState: { ...hardState, commit },
     confState: { ...confState, votersOutgoing: [], learnersNext: [], autoLeave: false },
     base,
     applied: Math.max(appliedIndex, snapshot.index),
   };
-  const raft = newRaft(deps, nodeID, restored, contents.entries as Entry[]);
+  const raft = newRaft(deps, nodeID, raftState, contents.entries as Entry[]);
   log.info("restarting local member", {
     "cluster-id": idText(clusterID),
     "local-member-id": idText(nodeID),
@@ -615,7 +615,7 @@ function* restart(
     snapshotIndex: snapshot.index,
     remotes: [],
     founders: [],
-    restored: restoredChecksum(
+    restored: loadOrSaveRestoredChecksum(
       io.disk,
       dataDir,
       !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
@@ -698,7 +698,7 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
  * it was not restored. Pass `state` only at the first startup after a restore, to compute the
  * checksum and save it. Later startups read the saved checksum.
  */
-function restoredChecksum(
+function loadOrSaveRestoredChecksum(
   disk: Disk,
   dataDir: DataDir,
   state: State | undefined,

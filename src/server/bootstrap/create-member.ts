@@ -358,7 +358,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     backend,
     checkpointer,
     sleepMs: options.compactionSleepMs,
-    hasWaitingWrites: () => proposals.areWaitingForSpace || memory.awaitsCompaction,
+    hasWaitingWrites: () => proposals.hasWritesAwaitingSpace || memory.awaitsCompaction,
   });
   const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
     ...env,

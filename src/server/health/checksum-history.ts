@@ -27,40 +27,41 @@ const CAPACITY = 4096;
 export class ChecksumHistory {
   readonly #revisions = new Float64Array(CAPACITY);
   readonly #checksums = new Uint32Array(CAPACITY);
-  #first = 0;
-  #last = 0;
+  #firstIndex = 0;
+  #lastIndex = 0;
 
   /** Called after each applied entry. */
   record(index: number, { currentRevision, checksums }: Mvcc): void {
-    if (index % SAMPLE_INTERVAL !== 0 || index <= this.#last) return;
-    if (this.#first === 0 || index !== this.#last + SAMPLE_INTERVAL) this.#first = index;
-    this.#last = index;
+    if (index % SAMPLE_INTERVAL !== 0 || index <= this.#lastIndex) return;
+    if (this.#firstIndex === 0 || index !== this.#lastIndex + SAMPLE_INTERVAL)
+      this.#firstIndex = index;
+    this.#lastIndex = index;
     const at = (index / SAMPLE_INTERVAL) % CAPACITY;
     this.#revisions[at] = currentRevision;
     this.#checksums[at] = checksums.sum;
   }
 
   at(index: number): ChecksumSample | undefined {
-    const oldest = Math.max(this.#first, this.#last - (CAPACITY - 1) * SAMPLE_INTERVAL);
-    if (index === 0 || index % SAMPLE_INTERVAL !== 0 || index < oldest || index > this.#last)
+    const oldest = Math.max(this.#firstIndex, this.#lastIndex - (CAPACITY - 1) * SAMPLE_INTERVAL);
+    if (index === 0 || index % SAMPLE_INTERVAL !== 0 || index < oldest || index > this.#lastIndex)
       return undefined;
     const at = (index / SAMPLE_INTERVAL) % CAPACITY;
     return { index, revision: this.#revisions[at]!, fingerprint: this.#checksums[at]! };
   }
 
   get newest(): ChecksumSample | undefined {
-    return this.at(this.#last);
+    return this.at(this.#lastIndex);
   }
 
   /** A recent sample that slightly lagging members are likely to have too. */
   get laggingSample(): ChecksumSample | undefined {
-    return this.at(Math.max(this.#first, this.#last - SAMPLE_LAG_ENTRIES));
+    return this.at(Math.max(this.#firstIndex, this.#lastIndex - SAMPLE_LAG_ENTRIES));
   }
 
   /** Called when a snapshot from the leader has replaced this member's data. */
   clear(): void {
-    this.#first = 0;
-    this.#last = 0;
+    this.#firstIndex = 0;
+    this.#lastIndex = 0;
   }
 }
 

@@ -78,7 +78,7 @@ const LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS = 0.5;
 /** The error for a proposal that Raft drops because the leader has too many uncommitted entries. */
 export const proposalDropped: RpcError = new RpcError(Code.Unknown, "raft proposal dropped");
 
-const timeouts: readonly RpcError[] = [
+const TIMEOUT_ERRORS: readonly RpcError[] = [
   Errors.Timeout,
   Errors.TimeoutDueToConnectionLost,
   Errors.TimeoutDueToLeaderFail,
@@ -89,7 +89,7 @@ const timeouts: readonly RpcError[] = [
  * before it timed out. Retrying such a request could apply it twice.
  */
 export function mayStillApply(error: RpcError): boolean {
-  return timeouts.includes(error);
+  return TIMEOUT_ERRORS.includes(error);
 }
 
 /**
@@ -154,7 +154,7 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #timeouts: Pick<Timeouts, "reason">;
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
-  readonly #waiting = new WaiterRing<Waiter>();
+  readonly #waiters = new WaiterRing<Waiter>();
   readonly #failures: ResponseQueue<Failure>;
   readonly #admission: ProposalAdmission;
   /**
@@ -204,11 +204,11 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   get pendingCount(): number {
-    return this.#waiting.size;
+    return this.#waiters.size;
   }
 
   /** True while writes are waiting for a compaction. */
-  get areWaitingForSpace(): boolean {
+  get hasWritesAwaitingSpace(): boolean {
     return this.#awaitingSpace.length > 0;
   }
 
@@ -229,7 +229,7 @@ export class Proposals implements Proposer, ProposalLoad {
     const { high } = this.#ids;
     const { username, authRevision } = authInfo;
     const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
-    const mustWait = this.#mustWait(field, sizeBytes, bytes, start, end);
+    const mustWait = this.#mustWaitForSpace(field, sizeBytes, bytes, start, end);
     const rejection = this.#isStopped
       ? Errors.Stopped
       : this.#admission.check(field, bytes, start, end, sizeBytes, mustWait);
@@ -240,7 +240,7 @@ export class Proposals implements Proposer, ProposalLoad {
     const data = this.#slab.allocate(sizeBytes);
     writeProposal(data, 0, high, low, field, bytes, start, end, username, authRevision);
     waiter.proposedAtMs = this.#clock.monotonicMs();
-    this.#waiting.add(low, waiter);
+    this.#waiters.add(low, waiter);
     if (!mustWait) {
       this.#trackProposed(waiter, sizeBytes);
       this.#proposeToRaft(data, low);
@@ -252,7 +252,7 @@ export class Proposals implements Proposer, ProposalLoad {
   };
 
   /** Reports whether the request adds data that does not fit until a compaction frees space. */
-  #mustWait(
+  #mustWaitForSpace(
     field: number,
     sizeBytes: number,
     bytes: Uint8Array,
@@ -273,7 +273,7 @@ export class Proposals implements Proposer, ProposalLoad {
     let count = 0;
     for (; count < queue.length; count++) {
       const { low, data } = queue[count]!;
-      const waiter = this.#waiting.get(low);
+      const waiter = this.#waiters.get(low);
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
       const hasSpace =
         this.#raft.lead !== 0n &&
@@ -298,8 +298,8 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /** Removes and returns the waiter of a completed request. */
-  #take(low: number): Waiter | undefined {
-    const waiter = this.#waiting.take(low);
+  #removeWaiter(low: number): Waiter | undefined {
+    const waiter = this.#waiters.take(low);
     if (waiter !== undefined) this.#proposedBytes -= waiter.entryBytes ?? 0;
     return waiter;
   }
@@ -338,7 +338,7 @@ export class Proposals implements Proposer, ProposalLoad {
       const unproposedIds = new Set(
         [...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low),
       );
-      this.#inDoubtIds = this.#waiting.ids().filter((low) => !unproposedIds.has(low));
+      this.#inDoubtIds = this.#waiters.ids().filter((low) => !unproposedIds.has(low));
       this.#lostAtMs = Number.POSITIVE_INFINITY;
     }
     if (this.#awaitingLeader.length === 0) return;
@@ -346,7 +346,7 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#awaitingLeader = [];
     this.#awaitingLeaderBytes = 0;
     for (const { low, data } of queued)
-      if (this.#waiting.get(low) !== undefined) this.#proposeToRaft(data, low);
+      if (this.#waiters.get(low) !== undefined) this.#proposeToRaft(data, low);
   }
 
   /**
@@ -363,7 +363,7 @@ export class Proposals implements Proposer, ProposalLoad {
   /** Passes the result to the waiting caller, if the entry was proposed by this member. */
   settle(outcome: ApplyOutcome, nowMs: number): void {
     if (outcome.idHigh !== this.#ids.high) return;
-    const waiter = this.#take(outcome.idLow48);
+    const waiter = this.#removeWaiter(outcome.idLow48);
     if (waiter === undefined) return;
     const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
     this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
@@ -385,7 +385,7 @@ export class Proposals implements Proposer, ProposalLoad {
    * can skip the reads that only the response needs.
    */
   isAwaited(idHigh: number, idLow48: number): boolean {
-    return idHigh === this.#ids.high && this.#waiting.get(idLow48) !== undefined;
+    return idHigh === this.#ids.high && this.#waiters.get(idLow48) !== undefined;
   }
 
   /**
@@ -396,20 +396,20 @@ export class Proposals implements Proposer, ProposalLoad {
     // Retry the held requests, because no Ready reports a new leader if a leadership transfer
     // fails, or if the leader is lost and found again between two Readys.
     if (this.#awaitingLeader.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
-    const before = this.#clock.monotonicMs() - this.#timeoutMs;
+    const cutoffMs = this.#clock.monotonicMs() - this.#timeoutMs;
     const failures: Failure[] = [];
-    for (let low = this.#waiting.oldest(); low !== undefined; low = this.#waiting.oldest()) {
-      const waiter = this.#waiting.get(low)!;
-      if (waiter.proposedAtMs! > before) break;
+    for (let low = this.#waiters.oldest(); low !== undefined; low = this.#waiters.oldest()) {
+      const waiter = this.#waiters.get(low)!;
+      if (waiter.proposedAtMs! > cutoffMs) break;
       const isAwaitingLeader = low === this.#awaitingLeader[0]?.low;
       const error = isAwaitingLeader ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
       if (isAwaitingLeader) this.#awaitingLeaderBytes -= this.#awaitingLeader.shift()!.data.length;
-      this.#take(low);
+      this.#removeWaiter(low);
       failures.push({ waiter, error });
     }
     if (this.#clock.monotonicMs() >= this.#lostAtMs) {
       for (const low of this.#inDoubtIds) {
-        const waiter = this.#take(low);
+        const waiter = this.#removeWaiter(low);
         if (waiter !== undefined) failures.push({ waiter, error: Errors.TimeoutDueToLeaderFail });
       }
       this.#inDoubtIds = [];
@@ -422,11 +422,11 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#isStopped = true;
     this.#spaceTimer?.cancel();
     for (const { waiter, error } of this.#failures.drain()) waiter.fail(error);
-    for (const low of this.#waiting.ids()) this.#fail(low, Errors.Stopped);
+    for (const low of this.#waiters.ids()) this.#fail(low, Errors.Stopped);
   }
 
   #fail(low: number, error: RpcError): void {
-    const waiter = this.#take(low);
+    const waiter = this.#removeWaiter(low);
     if (waiter === undefined) return;
     this.#metrics.proposalsFailed.add();
     waiter.fail(error);

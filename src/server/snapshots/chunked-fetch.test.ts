@@ -92,7 +92,7 @@ test("a stopped transfer sets no timer, which would keep the process alive", () 
   clock.after = () => assert.fail("a timer was set");
   outgoing.stop();
   outgoing.source.close();
-  outgoing.sent(false);
+  outgoing.onSendFinished(false);
   assert.deepEqual(results, [false]);
 });
 

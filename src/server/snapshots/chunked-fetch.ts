@@ -71,7 +71,7 @@ const PARTIAL_SUFFIX = ".part";
 
 interface TransferFile extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch"> {
   /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
-  readonly number: number;
+  readonly generation: number;
 }
 
 /** A database that is being sent to a follower, with its index checkpoint. */
@@ -85,16 +85,16 @@ export class OutgoingSnapshot {
   readonly #database: BackendSnapshot;
   readonly #secret: Uint8Array;
   readonly #files: Map<string, TransferFile>;
-  readonly #index: File | undefined;
+  readonly #checkpointFile: File | undefined;
   readonly #done: (isOk: boolean) => void;
   #timer: Timer | undefined;
   /** True once the follower has requested a chunk, which shows that it can resume. */
   #canResume = false;
-  #isClosed = false;
+  #isSourceClosed = false;
   #isStopped = false;
   #isFinished = false;
   /** The number of chunk reads in progress. The files stay open until it is 0. */
-  #readCount = 0;
+  #pendingReads = 0;
 
   /** `done` is called when the follower no longer needs the database. */
   constructor(
@@ -109,21 +109,21 @@ export class OutgoingSnapshot {
     const prefetch = database.prefetch.bind(database);
     const read = database.read.bind(database);
     const { txid, sizeBytes, savedIndex } = database;
-    this.#files = new Map([[DATABASE_PATH, { number: txid, sizeBytes, read, prefetch }]]);
+    this.#files = new Map([[DATABASE_PATH, { generation: txid, sizeBytes, read, prefetch }]]);
     this.source = {
       sizeBytes,
       prefetch,
       read: (position, target) => (this.#isStopped ? 0 : read(position, target)),
       close: () => {
-        this.#isClosed = true;
+        this.#isSourceClosed = true;
         if (this.#isStopped) this.#end(false);
       },
     };
     try {
       const file = disk.open(checkpointPath(dataDir, savedIndex), { mode: "read" });
-      this.#index = file;
+      this.#checkpointFile = file;
       this.#files.set(INDEX_PATH, {
-        number: savedIndex,
+        generation: savedIndex,
         sizeBytes: file.sizeBytes(),
         prefetch: file.prefetch.bind(file),
         read: (position, target) => file.read(target, position),
@@ -134,7 +134,7 @@ export class OutgoingSnapshot {
   }
 
   /** Called when the transport has closed the source and knows the result. */
-  sent(isOk: boolean): void {
+  onSendFinished(isOk: boolean): void {
     if (isOk || !this.#canResume || this.#isStopped) this.#end(isOk);
     else this.#keepOpenFor(RESUME_TIMEOUT_MS);
   }
@@ -142,7 +142,7 @@ export class OutgoingSnapshot {
   /** Aborts the source. The transfer ends when the transport has closed it. */
   stop(): void {
     this.#isStopped = true;
-    if (this.#isClosed) this.#end(false);
+    if (this.#isSourceClosed) this.#end(false);
   }
 
   handleFetch(
@@ -161,11 +161,11 @@ export class OutgoingSnapshot {
     }
     // The timer runs only after the transport's own transfer has failed.
     if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
-    this.#readCount++;
+    this.#pendingReads++;
     file.prefetch(from, CHUNK_BYTES, () => {
       respond(readChunk(file, from));
-      this.#readCount--;
-      if (this.#isFinished) this.#close();
+      this.#pendingReads--;
+      if (this.#isFinished) this.#closeFilesIfIdle();
     });
   }
 
@@ -180,14 +180,14 @@ export class OutgoingSnapshot {
     if (this.#isFinished) return;
     this.#isFinished = true;
     this.#timer?.cancel();
-    this.#close();
+    this.#closeFilesIfIdle();
     this.#done(isOk);
   }
 
-  #close(): void {
-    if (this.#readCount > 0) return;
+  #closeFilesIfIdle(): void {
+    if (this.#pendingReads > 0) return;
     this.#database.close();
-    this.#index?.close();
+    this.#checkpointFile?.close();
   }
 }
 
@@ -196,7 +196,7 @@ function readChunk(file: TransferFile, from: number): PeerResponse {
     const chunk = new Uint8Array(Math.min(CHUNK_BYTES, file.sizeBytes - from));
     const body = chunk.subarray(0, file.read(from, chunk));
     const headers = {
-      [GENERATION_HEADER]: String(file.number),
+      [GENERATION_HEADER]: String(file.generation),
       [SIZE_HEADER]: String(file.sizeBytes),
     };
     return { status: 200, headers, body };
@@ -246,7 +246,7 @@ export interface FetchSource {
 
 interface Chunk {
   /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
-  readonly number: number;
+  readonly generation: number;
   readonly bytes: Uint8Array;
   readonly positionBytes: number;
 }
@@ -255,7 +255,7 @@ interface Chunk {
 class ChunkFetcher {
   readonly #deps: FetchDeps;
   readonly #source: FetchSource;
-  readonly #name: string;
+  readonly #path: string;
   readonly #writeChunk: (chunk: Chunk, done: Done) => void;
   readonly #done: (isComplete: boolean) => void;
   #positionBytes: number;
@@ -265,17 +265,17 @@ class ChunkFetcher {
 
   constructor(
     deps: FetchDeps,
-    from: { readonly source: FetchSource; readonly name: string; readonly at: number },
+    from: { readonly source: FetchSource; readonly path: string; readonly at: number },
     writeChunk: (chunk: Chunk, done: Done) => void,
     done: (isComplete: boolean) => void,
   ) {
     this.#deps = deps;
     this.#source = from.source;
-    this.#name = from.name;
+    this.#path = from.path;
     this.#positionBytes = from.at;
     this.#writeChunk = writeChunk;
     this.#done = done;
-    this.#next();
+    this.#fetchNext();
   }
 
   stop(): void {
@@ -289,9 +289,9 @@ class ChunkFetcher {
     this.#done(isComplete);
   }
 
-  #next(): void {
+  #fetchNext(): void {
     const { network, memberId, clock } = this.#deps;
-    const path = `${this.#name}?member=${idText(memberId)}&from=${this.#positionBytes}`;
+    const path = `${this.#path}?member=${idText(memberId)}&from=${this.#positionBytes}`;
     const { urls, secret } = this.#source;
     const headers = { [SECRET_HEADER]: Buffer.from(secret).toString("hex") };
     const request = { method: "GET", path, headers };
@@ -302,27 +302,27 @@ class ChunkFetcher {
       else if (this.#retries++ === MAX_RETRIES) this.#end(false);
       else {
         clock.after(RETRY_MS, () => {
-          if (!this.#isFinished) this.#next();
+          if (!this.#isFinished) this.#fetchNext();
         });
       }
     });
   }
 
   #onResponse({ status, headers, body }: PeerResponse): void {
-    const number = Number(headers[GENERATION_HEADER]);
-    if (status !== 200 || !Number.isSafeInteger(number) || body.length === 0) {
+    const generation = Number(headers[GENERATION_HEADER]);
+    if (status !== 200 || !Number.isSafeInteger(generation) || body.length === 0) {
       this.#end(false);
       return;
     }
     this.#retries = 0;
     this.#isWriting = true;
-    this.#writeChunk({ number, bytes: body, positionBytes: this.#positionBytes }, (error) => {
+    this.#writeChunk({ generation, bytes: body, positionBytes: this.#positionBytes }, (error) => {
       this.#isWriting = false;
       this.#positionBytes += body.length;
       const isComplete = this.#positionBytes >= Number(headers[SIZE_HEADER]);
       if (this.#isFinished || error !== null) this.#end(false);
       else if (isComplete) this.#end(true);
-      else this.#next();
+      else this.#fetchNext();
     });
   }
 }
@@ -330,7 +330,7 @@ class ChunkFetcher {
 /** Fetches the index checkpoint while the database is being received. */
 export class CheckpointFetcher {
   readonly #deps: FetchDeps;
-  readonly #fetch: ChunkFetcher;
+  readonly #fetcher: ChunkFetcher;
   readonly #onArrived: (savedIndex: number) => void;
   #file: File | undefined;
   #checkpointId = 0;
@@ -342,9 +342,9 @@ export class CheckpointFetcher {
   constructor(deps: FetchDeps, source: FetchSource, arrived: (savedIndex: number) => void) {
     this.#deps = deps;
     this.#onArrived = arrived;
-    const from = { source, name: INDEX_PATH, at: 0 };
+    const from = { source, path: INDEX_PATH, at: 0 };
     const writeChunk = (chunk: Chunk, done: Done): void => this.#writeChunk(chunk, done);
-    this.#fetch = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
+    this.#fetcher = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
   }
 
   /** Calls `done` when the fetch has ended. Cancels the fetch after `CHECKPOINT_TIMEOUT_MS`. */
@@ -362,17 +362,17 @@ export class CheckpointFetcher {
 
   /** Cancels the fetch and removes the incomplete file. */
   stop(): void {
-    this.#fetch.stop();
+    this.#fetcher.stop();
   }
 
-  #writeChunk({ number, bytes, positionBytes }: Chunk, done: Done): void {
+  #writeChunk({ generation, bytes, positionBytes }: Chunk, done: Done): void {
     const { disk, dataDir } = this.#deps;
     try {
       if (disk.freeBytes(dataDir.snapDirectory) < MIN_FREE_BYTES)
         throw new Error("not enough disk space");
       if (this.#file === undefined) {
-        this.#checkpointId = number;
-        this.#path = checkpointPath(dataDir, number);
+        this.#checkpointId = generation;
+        this.#path = checkpointPath(dataDir, generation);
         if (disk.exists(this.#path)) throw new Error("the checkpoint already exists");
         disk.remove(`${this.#path}${PARTIAL_SUFFIX}`);
         this.#file = disk.open(`${this.#path}${PARTIAL_SUFFIX}`, { mode: "create" });
@@ -417,13 +417,13 @@ export function resumeDatabase(
   done: (isComplete: boolean) => void,
 ): { stop(): void } {
   const writeChunk = (chunk: Chunk, written: Done): void => {
-    if (chunk.number !== txidOf(file))
+    if (chunk.generation !== txidOf(file))
       written(new Error("the leader is sending a different snapshot"));
     else writeSynced(file, chunk.bytes, chunk.positionBytes, written);
   };
   return new ChunkFetcher(
     deps,
-    { source, name: DATABASE_PATH, at: positionBytes },
+    { source, path: DATABASE_PATH, at: positionBytes },
     writeChunk,
     done,
   );

@@ -192,7 +192,7 @@ export class SnapshotSender {
     });
     this.#outgoing.set(to, outgoing);
     previous?.stop();
-    network.sendSnapshot(message, outgoing.source, (isOk) => outgoing.sent(isOk));
+    network.sendSnapshot(message, outgoing.source, (isOk) => outgoing.onSendFinished(isOk));
   }
 }
 

@@ -49,10 +49,10 @@ export class SizedRange {
   readonly #mvcc: Mvcc;
   readonly #view: RangeView;
   readonly #revision: number;
-  readonly #first: string;
-  readonly #to: string | undefined;
+  readonly #startKey: string;
+  readonly #endKey: string | undefined;
   /** The next key of the current pass, or undefined at the end of the measuring pass. */
-  #from: string | undefined;
+  #nextKey: string | undefined;
   #isMeasured = false;
   #sentKeys = 0;
   #isOpen = true;
@@ -74,13 +74,13 @@ export class SizedRange {
     this.#view = { ...view };
     this.headerRevision = mvcc.readRevision;
     this.#revision = view.revision > 0 ? view.revision : this.headerRevision;
-    this.#first = latin1(bytes, view.keyStart, view.keyEnd);
-    this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
-    this.#from = this.#first;
+    this.#startKey = latin1(bytes, view.keyStart, view.keyEnd);
+    this.#endKey = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
+    this.#nextKey = this.#startKey;
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.
     this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isPaused;
-    if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#first, this.#to);
+    if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
     this.#onRevoked = onRevoked;
     mvcc.pins.add(this.#revision);
     mvcc.pins.revocable.add(onRevoked);
@@ -99,25 +99,25 @@ export class SizedRange {
   #measureSome(budget: number): boolean {
     const { index, records } = this.#mvcc;
     let remaining = budget;
-    while (this.#from !== undefined && remaining > 0) {
+    while (this.#nextKey !== undefined && remaining > 0) {
       const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
-      const count = index.collect(this.#from, this.#to, slots, limit);
+      const count = index.collect(this.#nextKey, this.#endKey, slots, limit);
       let at = 0;
       records.attempt(() => {
         for (; at < count; at++) this.#measureOne(slots[at]!);
       });
       if (at < count) {
         // A cache miss aborted the loop. The next call resumes at this key.
-        this.#from = index.keyOf(slots[at]!);
+        this.#nextKey = index.keyOf(slots[at]!);
         return false;
       }
       remaining -= count;
       const isEnd = count < limit || this.#keysStillNeeded() === 0;
-      this.#from = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
+      this.#nextKey = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
     }
-    if (this.#from !== undefined) return false;
+    if (this.#nextKey !== undefined) return false;
     this.#isMeasured = true;
-    this.#from = this.#first;
+    this.#nextKey = this.#startKey;
     return true;
   }
 
@@ -144,18 +144,18 @@ export class SizedRange {
       "a range was read before it was measured, or beyond its end",
     );
     const { records } = this.#mvcc;
-    const from = this.#from;
+    const from = this.#nextKey;
     const sentKeys = this.#sentKeys;
     let used = 0;
-    const isListed = records.attempt(() => {
-      used = this.#listCopies(maxBytes);
+    const isPlanned = records.attempt(() => {
+      used = this.#planCopies(maxBytes);
     });
-    if (isListed && records.copyRecords(copies)) {
+    if (isPlanned && records.copyRecords(copies)) {
       if (this.#mvcc.verifiesRanges) this.#verifyCopies();
       return copies.bytes.subarray(0, used);
     }
     // A cache miss: rewind, so that the next call retries the same keys.
-    this.#from = from;
+    this.#nextKey = from;
     this.#sentKeys = sentKeys;
     return copies.bytes.subarray(0, 0);
   }
@@ -179,9 +179,14 @@ export class SizedRange {
    * Assigns the next KeyValues their positions in `copies.bytes`, and returns their total size.
    * `copyRecords` copies the stored records to those positions afterward.
    */
-  #listCopies(maxBytes: number): number {
+  #planCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
-    const count = index.collect(this.#from!, this.#to, slots, this.#keyCountToLookUp(maxBytes));
+    const count = index.collect(
+      this.#nextKey!,
+      this.#endKey,
+      slots,
+      this.#keyCountToLookUp(maxBytes),
+    );
     copies.reset(maxBytes);
     let used = 0;
     let last = -1;
@@ -194,13 +199,13 @@ export class SizedRange {
           if (used > 0) break;
           copies.reset(fieldSize);
         }
-        this.#add(slot, size, used);
+        this.#addKeyValue(slot, size, used);
         used += fieldSize;
         this.#sentKeys++;
       }
       last = at;
     }
-    if (last >= 0) this.#from = `${index.keyOf(slots[last]!)}\0`;
+    if (last >= 0) this.#nextKey = `${index.keyOf(slots[last]!)}\0`;
     return used;
   }
 
@@ -254,7 +259,7 @@ export class SizedRange {
   }
 
   /** Writes the tag and length of a KeyValue at `at`, and encodes or queues its content. */
-  #add(slot: number, size: number, at: number): void {
+  #addKeyValue(slot: number, size: number, at: number): void {
     const { index } = this.#mvcc;
     const { foundCreated, foundMain, foundSub, foundVersion } = index.history;
     const { bytes } = copies;

@@ -152,7 +152,7 @@ export class WatchableStore {
   }
 
   /** Removes up to `limits.stepCost` watchers from closed streams. */
-  #removeClosed(): void {
+  #removeClosedWatchers(): void {
     let remaining = this.limits.stepCost;
     for (const stream of this.#closedStreams) {
       for (const watcher of stream.watchers.values()) {
@@ -258,7 +258,7 @@ export class WatchableStore {
    * Notifies in-process listeners, but leaves the watchers' events pending until a later `flush`.
    */
   deferFlush(): void {
-    this.#serveListeners();
+    this.#notifyListeners();
   }
 
   /**
@@ -271,7 +271,7 @@ export class WatchableStore {
       this.#synced.flush();
       if (this.isDelivering) this.#deps.onWork();
     }
-    this.#serveListeners();
+    this.#notifyListeners();
   }
 
   /** Spends a few milliseconds sending events that `flush` could not send in one step. */
@@ -286,7 +286,7 @@ export class WatchableStore {
     return !this.hasPendingListeners;
   }
 
-  #serveListeners(): void {
+  #notifyListeners(): void {
     if (this.hasPendingListeners || !this.#listeners.hasPending) return;
     if (!this.callListeners()) this.#deps.onWork();
   }
@@ -307,7 +307,7 @@ export class WatchableStore {
    */
   step(): void {
     if (this.#closedStreams.size > 0) {
-      this.#removeClosed();
+      this.#removeClosedWatchers();
       return;
     }
     this.flush();

@@ -38,7 +38,7 @@ export interface RestoredMember {
   readonly json: Uint8Array;
 }
 
-/** From this file size on, the backend does not wait for the freelist scan when it opens. */
+/** A file of at least this size is opened without scanning it to rebuild the freelist. */
 const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
 
 export interface RestoreOptions {
@@ -110,8 +110,8 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
     // The cleanup can throw too after a simulated power loss. Run it through `runInOrder`, which
     // catches exceptions.
     const removeAll: Step = (next) => {
-      const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
-      for (const leftover of [paths.member, ...log]) disk.remove(leftover);
+      const walPaths = walExists ? filesIn(disk, paths.wal) : [paths.wal];
+      for (const leftover of [paths.member, ...walPaths]) disk.remove(leftover);
       next(null);
     };
     runInOrder([removeAll], (failure) => done(failure ?? error));
@@ -225,7 +225,7 @@ function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string)
     return { type: EntryType.EntryConfChange, term: TERM, index: at + 1, data };
   });
   const index = members.length;
-  const state = { term: TERM, vote: members[0]!.id, commit: index };
+  const hardState = { term: TERM, vote: members[0]!.id, commit: index };
   const snapshot = { index, term: TERM, confState: { voters: members.map(({ id }) => id) } };
   const membership: DumpedMembership = {
     members: members.map(({ id, name, peerUrls }) => {
@@ -240,7 +240,7 @@ function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string)
       const metadata = encodeMetadata({ nodeID: options.memberId, clusterID: options.clusterId });
       makeDirectoryDurably(disk, dirname(walDir));
       wal = Wal.create({ disk, clock, log, directory: walDir }, metadata);
-      wal.append(entries, state, /* mustSync */ true, next);
+      wal.append(entries, hardState, /* mustSync */ true, next);
     },
     (next) => writeSnapshot(disk, snapDir, snapshot, membership, next, RESTORED_PERMISSIONS),
     (next) => wal.saveSnapshot(snapshot, next),

@@ -68,7 +68,7 @@ export class PageCache {
   readonly #readAhead: ReadAhead;
   readonly #scratch: Uint8Array;
   readonly #scratchView: DataView;
-  readonly #firstPage: Uint8Array;
+  readonly #scratchFirstPage: Uint8Array;
   /** The leaf in the scratch buffer. The next record requested is usually on the same leaf. */
   #transient: Page | undefined;
   /** The admission filter: a direct-mapped table of page IDs. */
@@ -83,7 +83,7 @@ export class PageCache {
     this.#readAhead = new ReadAhead(source, pageSize);
     this.#scratch = allocUninitialized(Math.max(SCRATCH_BYTES, pageSize));
     this.#scratchView = viewOf(this.#scratch);
-    this.#firstPage = this.#scratch.subarray(0, pageSize);
+    this.#scratchFirstPage = this.#scratch.subarray(0, pageSize);
   }
 
   /** @throws BoltError if `id` is not a valid branch or leaf page */
@@ -136,7 +136,7 @@ export class PageCache {
   #load(id: number, allowTransient: boolean): Page {
     const { pageSize } = this;
     this.#transient = undefined;
-    if (!this.#readAhead.read(id, this.#firstPage)) throw this.#truncatedError(id);
+    if (!this.#readAhead.read(id, this.#scratchFirstPage)) throw this.#truncatedError(id);
     const header = readHeader(this.#scratchView, 0);
     const problem = headerProblem(header, id);
     if (problem !== null) throw pageError(id, pageSize, problem);
@@ -144,10 +144,10 @@ export class PageCache {
     const length = (1 + header.overflow) * pageSize;
     // Overflow pages bypass the read-ahead buffer, so reading ahead would read them twice.
     if (header.overflow > 0) this.#readAhead.endSequence();
-    const fits = !isBranch && length <= this.#scratch.length;
+    const fitsScratch = !isBranch && length <= this.#scratch.length;
     if (
       allowTransient &&
-      fits &&
+      fitsScratch &&
       (this.#readAhead.isSequential || !this.#wasReadRecently(header))
     ) {
       if (length > pageSize) this.#read(this.#scratch.subarray(pageSize, length), id + 1, id);
@@ -164,7 +164,7 @@ export class PageCache {
     const leaves = length > pageSize ? this.#overflowLeaves : this.#leaves;
     const slab = (isBranch ? this.#branches : leaves).slabFor(length, this.#pages);
     const at = slab.usedBytes;
-    slab.bytes.set(this.#firstPage, at);
+    slab.bytes.set(this.#scratchFirstPage, at);
     if (length > pageSize) {
       this.#read(slab.bytes.subarray(at + pageSize, at + length), id + 1, id);
     }
@@ -205,7 +205,7 @@ class SlabQueue {
   readonly #limitBytes: number;
   readonly #slabBytes: number;
   #slabs: Slab[] = [];
-  #oldest = 0;
+  #oldestIndex = 0;
   #totalBytes = 0;
 
   constructor(limitBytes: number, pageSize: number) {
@@ -223,23 +223,23 @@ class SlabQueue {
     const slab: Slab = { bytes, view: viewOf(bytes), pages: [], usedBytes: 0 };
     this.#slabs.push(slab);
     this.#totalBytes += bytes.length;
-    while (this.#totalBytes > this.#limitBytes && this.#oldest < this.#slabs.length - 1) {
+    while (this.#totalBytes > this.#limitBytes && this.#oldestIndex < this.#slabs.length - 1) {
       this.#evictOldest(pages);
     }
     return slab;
   }
 
   #evictOldest(pages: Map<number, Page | undefined>): void {
-    const slab = this.#slabs[this.#oldest]!;
-    this.#oldest++;
+    const slab = this.#slabs[this.#oldestIndex]!;
+    this.#oldestIndex++;
     this.#totalBytes -= slab.bytes.length;
     for (const id of slab.pages) {
       const page = pages.get(id);
       if (page === undefined || page.bytes === slab.bytes) pages.delete(id);
     }
-    if (this.#oldest > this.#slabs.length / 2) {
-      this.#slabs = this.#slabs.slice(this.#oldest);
-      this.#oldest = 0;
+    if (this.#oldestIndex > this.#slabs.length / 2) {
+      this.#slabs = this.#slabs.slice(this.#oldestIndex);
+      this.#oldestIndex = 0;
     }
   }
 }
@@ -259,10 +259,10 @@ export class ReadAhead {
   readonly #pageSize: number;
   /** Allocated when first needed. */
   #bytes = new Uint8Array(0);
-  #first = 0;
-  #count = 0;
-  #last = 0;
-  #sequence = 0;
+  #firstId = 0;
+  #pageCount = 0;
+  #lastReadId = 0;
+  #sequentialReads = 0;
 
   constructor(source: PageSource, pageSize: number) {
     this.#source = source;
@@ -271,16 +271,16 @@ export class ReadAhead {
 
   /** Reads one page into `target`. Returns false when the file ends before the page does. */
   read(id: number, target: Uint8Array): boolean {
-    const step = id - this.#last;
-    this.#last = id;
-    this.#sequence = step > 0 && step <= MAX_STRIDE_PAGES ? this.#sequence + 1 : 0;
+    const step = id - this.#lastReadId;
+    this.#lastReadId = id;
+    this.#sequentialReads = step > 0 && step <= MAX_STRIDE_PAGES ? this.#sequentialReads + 1 : 0;
     const pageSize = this.#pageSize;
     if (!this.isSequential) {
       return this.#source.read(target, id * pageSize) === target.length;
     }
-    if (id < this.#first || id >= this.#first + this.#count) this.#fill(id);
-    if (this.#count === 0) return false;
-    const at = (id - this.#first) * pageSize;
+    if (id < this.#firstId || id >= this.#firstId + this.#pageCount) this.#fill(id);
+    if (this.#pageCount === 0) return false;
+    const at = (id - this.#firstId) * pageSize;
     target.set(this.#bytes.subarray(at, at + pageSize));
     return true;
   }
@@ -289,25 +289,25 @@ export class ReadAhead {
    * True if the last read was part of a sequential scan, so its page is unlikely to be reread soon.
    */
   get isSequential(): boolean {
-    return this.#sequence >= SEQUENCE_PAGES;
+    return this.#sequentialReads >= SEQUENCE_PAGES;
   }
 
   endSequence(): void {
-    this.#sequence = 0;
+    this.#sequentialReads = 0;
   }
 
   /** Drops the read-ahead buffer. */
   invalidate(): void {
-    this.#count = 0;
+    this.#pageCount = 0;
   }
 
   #fill(id: number): void {
     const pageSize = this.#pageSize;
     if (this.#bytes.length === 0)
       this.#bytes = new Uint8Array(Math.max(READ_AHEAD_BYTES, pageSize));
-    this.#first = id;
+    this.#firstId = id;
     // Leave the buffer empty if the read throws.
-    this.#count = 0;
-    this.#count = Math.floor(this.#source.read(this.#bytes, id * pageSize) / pageSize);
+    this.#pageCount = 0;
+    this.#pageCount = Math.floor(this.#source.read(this.#bytes, id * pageSize) / pageSize);
   }
 }

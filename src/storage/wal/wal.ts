@@ -57,8 +57,8 @@ export class Wal {
   #lastIndex: number;
   #sizeBytes: number;
   /** The latest hard state, possibly unwritten. Each new segment starts with it. */
-  #state: HardState | undefined;
-  #isStateBuffered = false;
+  #hardState: HardState | undefined;
+  #isHardStateBuffered = false;
   readonly #snapshots: SnapshotRecords;
   #isAppending = false;
   #isWriting = false;
@@ -149,7 +149,7 @@ export class Wal {
     this.#encoder = new RecordEncoder(tail.crc);
     this.#lock = lock;
     this.#files = new SegmentFiles(options, tail);
-    this.#state = contents.hardState;
+    this.#hardState = contents.hardState;
     this.#sizeBytes = contents.sizeBytes;
     const newest = contents.snapshots.reduce((high, { index }) => Math.max(high, index), 0);
     this.#snapshots = new SnapshotRecords(newest);
@@ -201,8 +201,8 @@ export class Wal {
     }
     if (entries.length === 0 && !mustSync) {
       if (hardState !== undefined) {
-        this.#state = hardState;
-        this.#isStateBuffered = true;
+        this.#hardState = hardState;
+        this.#isHardStateBuffered = true;
       }
       done(null);
       return;
@@ -273,15 +273,15 @@ export class Wal {
   #closeFiles(): void {
     this.#areFilesClosed = true;
     this.#files.stop();
-    if (this.#isStateBuffered && this.#failure === undefined) this.#writeLastState();
+    if (this.#isHardStateBuffered && this.#failure === undefined) this.#writeBufferedHardState();
     this.#files.close();
     this.#lock.close();
   }
 
   /** A failure here is harmless, because raft relearns the commit index. */
-  #writeLastState(): void {
-    this.#encoder.addState(this.#state!);
-    this.#isStateBuffered = false;
+  #writeBufferedHardState(): void {
+    this.#encoder.addState(this.#hardState!);
+    this.#isHardStateBuffered = false;
     try {
       this.#files.writeNow(this.#encoder.view());
     } catch (error) {
@@ -295,15 +295,15 @@ export class Wal {
     done: Done | undefined,
   ): void {
     const encoder = this.#encoder;
-    if (this.#isStateBuffered) {
+    if (this.#isHardStateBuffered) {
       // A snapshot record must be preceded by the hard state that committed it.
       const isNeeded = hardState === undefined || this.#snapshots.hasQueued;
-      if (isNeeded) encoder.addState(this.#state!);
-      this.#isStateBuffered = false;
+      if (isNeeded) encoder.addState(this.#hardState!);
+      this.#isHardStateBuffered = false;
     }
     this.#lastIndex = Math.max(this.#lastIndex, this.#snapshots.encode(encoder));
     if (entries.length > 0) this.#lastIndex = entries[entries.length - 1]!.index;
-    if (hardState !== undefined) this.#state = hardState;
+    if (hardState !== undefined) this.#hardState = hardState;
     this.#done = done;
     this.#isWriting = true;
     this.#writeStartMs = this.#clock.monotonicMs();
@@ -333,7 +333,7 @@ export class Wal {
     this.#done = done;
     this.#isWriting = true;
     this.#writeStartMs = this.#clock.monotonicMs();
-    this.#state = hardState;
+    this.#hardState = hardState;
     this.#lastIndex = base.index;
     this.#rotate(base);
   }
@@ -401,17 +401,17 @@ export class Wal {
     // A segment's name contains its first index. Using the snapshot's index there makes a replay
     // from that snapshot start with this segment.
     const firstIndex = base === undefined ? this.#lastIndex + 1 : base.index;
-    const header = (): Uint8Array => {
+    const encodeHeader = (): Uint8Array => {
       const encoder = this.#encoder;
       encoder.reset();
       encoder.addCrc();
       encoder.addMetadata(this.#metadata);
-      if (this.#state !== undefined) encoder.addState(this.#state);
-      this.#isStateBuffered = false;
+      if (this.#hardState !== undefined) encoder.addState(this.#hardState);
+      this.#isHardStateBuffered = false;
       if (base !== undefined) encoder.addSnapshot(base);
       return encoder.view();
     };
-    this.#files.rotate(firstIndex, header, (error) => this.#finish(error));
+    this.#files.rotate(firstIndex, encodeHeader, (error) => this.#finish(error));
   }
 }
 

@@ -60,12 +60,12 @@ function info(session: CtlSession, message: string, fields: Record<string, strin
 }
 
 /**
- * The open output. `part` is the path of the temporary file, or undefined if the snapshot is
+ * The open output. `tempPath` is the temporary file, or undefined if the snapshot is
  * written directly to `path`.
  */
 interface Target {
   readonly path: string;
-  readonly part: string | undefined;
+  readonly tempPath: string | undefined;
   readonly descriptor: number;
 }
 
@@ -73,7 +73,7 @@ interface Target {
 async function receive(
   session: CtlSession,
   chunks: AsyncIterable<SnapshotResponse>,
-  { path, part, descriptor }: Target,
+  { path, tempPath, descriptor }: Target,
 ): Promise<SavedSnapshot> {
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   const hash = createHash("sha256");
@@ -81,14 +81,14 @@ async function receive(
   let version = "";
   let tail: Uint8Array = new Uint8Array(0);
   try {
-    for await (const { blob, remainingBytes, version: server } of chunks) {
+    for await (const { blob, remainingBytes, version: serverVersion } of chunks) {
       if (sizeBytes === 0) {
         info(session, "opened snapshot stream; downloading", {});
         const expectedBytes = blob.length + remainingBytes;
-        if (part !== undefined) {
+        if (tempPath !== undefined) {
           checkDiskSpace(
             new NodeDisk(),
-            dirname(part),
+            dirname(tempPath),
             "the snapshot",
             expectedBytes,
             /* reservedBytes */ 0,
@@ -97,7 +97,7 @@ async function receive(
       }
       await writeFully(path, descriptor, blob);
       sizeBytes += blob.length;
-      version = server === "" ? version : server;
+      version = serverVersion === "" ? version : serverVersion;
       // Hold back the last bytes received, because they may be the hash and not data.
       const pending = Buffer.concat([tail, blob]);
       const end = Math.max(0, pending.length - HASH_BYTES);
@@ -113,7 +113,7 @@ async function receive(
     throw interruptedError("the received snapshot is corrupted: SHA-256 checksum mismatch");
   }
   info(session, "completed snapshot read; closing", {});
-  return { sizeBytes, version, isFile: part !== undefined };
+  return { sizeBytes, version, isFile: tempPath !== undefined };
 }
 
 /** Writes on the thread pool, because blocking on a full pipe would stall the keepalive pings. */
@@ -138,22 +138,23 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
         "refusing to write a binary snapshot to a terminal; redirect it to a file or a pipe",
       );
     }
-    return { path, part: undefined, descriptor: 1 };
+    return { path, tempPath: undefined, descriptor: 1 };
   }
-  if (isStream(path)) return { path, part: undefined, descriptor: await open(path, "w") };
-  let part = `${path}.part`;
-  const stats = statSync(part, { throwIfNoEntry: false });
-  if (stats !== undefined && Date.now() - stats.mtimeMs > STALE_PART_FILE_MS) removeQuietly(part);
+  if (isPipeOrDevice(path)) return { path, tempPath: undefined, descriptor: await open(path, "w") };
+  let tempPath = `${path}.part`;
+  const stats = statSync(tempPath, { throwIfNoEntry: false });
+  if (stats !== undefined && Date.now() - stats.mtimeMs > STALE_PART_FILE_MS)
+    removeQuietly(tempPath);
   let descriptor: number;
   try {
-    descriptor = await open(part, "wx");
+    descriptor = await open(tempPath, "wx");
   } catch (error) {
-    if (!existsSync(part)) throw error;
-    part = `${path}.${process.pid}.part`;
-    descriptor = await open(part, "w");
+    if (!existsSync(tempPath)) throw error;
+    tempPath = `${path}.${process.pid}.part`;
+    descriptor = await open(tempPath, "w");
   }
-  info(session, "created temporary db file", { path: part });
-  return { path, part, descriptor };
+  info(session, "created temporary db file", { path: tempPath });
+  return { path, tempPath, descriptor };
 }
 
 function open(path: string, flags: "w" | "wx"): Promise<number> {
@@ -167,7 +168,7 @@ function open(path: string, flags: "w" | "wx"): Promise<number> {
 }
 
 /** Reports whether a path is a pipe or a device, which a new file must not replace. */
-function isStream(path: string): boolean {
+function isPipeOrDevice(path: string): boolean {
   const stats = statSync(path, { throwIfNoEntry: false });
   return stats !== undefined && !stats.isFile() && !stats.isDirectory();
 }
@@ -200,7 +201,7 @@ export async function save(
   const config = await session.config();
   const engine = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
   const target = await openTarget(session, path);
-  const { part, descriptor } = target;
+  const { tempPath, descriptor } = target;
   try {
     // Backups have no timeout unless the user sets one.
     const { callOptions, longRunningOptions } = session;
@@ -208,7 +209,7 @@ export async function save(
     const chunks = new Maintenance(engine).snapshot(options);
     info(session, "fetching snapshot", { endpoint });
     const saved = await receive(session, chunks, target);
-    if (part !== undefined) fsyncSync(descriptor);
+    if (tempPath !== undefined) fsyncSync(descriptor);
     const took = formatDuration((session.deps.nowMs() - startMs) * 1e6);
     info(session, "fetched snapshot", {
       endpoint,
@@ -217,7 +218,7 @@ export async function save(
       "etcd-version": saved.version,
     });
     if (!overwrite && existsSync(path)) throw interruptedError(`${path} already exists`);
-    if (part !== undefined) rename(part, path);
+    if (tempPath !== undefined) rename(tempPath, path);
     info(session, "saved", { path });
     return saved;
   } catch (error) {
@@ -225,7 +226,7 @@ export async function save(
     throw interruptedError(receiveErrorText(error));
   } finally {
     closeSync(descriptor);
-    if (part !== undefined) removeQuietly(part);
+    if (tempPath !== undefined) removeQuietly(tempPath);
   }
 }
 
