@@ -61,6 +61,7 @@ interface AdminBackend extends ServiceContext {
 }
 
 const DEFAULT_WRITER_LIMIT = 20;
+/** The number of busiest leases that the Writers RPC reports. */
 const MAX_LEASES = 20;
 const HOUR_MS = 3600_000;
 
@@ -270,6 +271,7 @@ function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
   const limit = (value: number): number => (Number.isFinite(value) ? value : -1);
   return prefixQuotas.states.map(({ prefix, quota, tracker }) => {
     const used = { prefix: latin1Bytes(prefix), bytes: tracker.bytes(), keys: tracker.keys() };
+    // A string is the reason why the quota is not enforced.
     if (typeof quota === "string") return { ...used, problem: quota };
     return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
   });

@@ -51,7 +51,8 @@ const MIN_TRIM_BYTES = 16 * 1024 * 1024;
 const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
 
 /**
- * The growth of buffer memory that triggers a minor collection. V8 runs a full one after 64 MiB.
+ * We request a minor collection when buffer memory has grown by this much. V8 would run a full
+ * collection after 64 MiB.
  */
 const YOUNG_BUFFER_BYTES = 8 * 1024 * 1024;
 const BUFFER_POLL_MS = 10;

@@ -262,10 +262,7 @@ class UpstreamWatch {
 class ClientWatcher {
   readonly stream: ClientStream;
   readonly create: WatchCreate;
-  /**
-   * Identifies the request and its call options, and is not an etcd key. Watchers with the same
-   * value can be coalesced.
-   */
+  /** Identifies the request and its call options. Watchers with the same value can be coalesced. */
   readonly key: string;
   /** Resolves when the client has been sent the response to its create request. */
   readonly createResponseSent: Promise<void>;
@@ -305,6 +302,7 @@ class ClientWatcher {
   }
 
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
+    // If the member rejected the watcher, this response also answers the create request.
     const created = !this.#isCreated;
     const watchId = created ? NO_WATCHER : this.id;
     if (cancelReason === Errors.NoLeader.message) this.stream.fail(Errors.NoLeader);

@@ -112,8 +112,8 @@ export class Progress {
 
   /**
    * Reports whether sending `commit` could advance the member's commit index. That requires
-   * `commit` to be higher than the last one sent, and the member to have been sent entries beyond
-   * that one.
+   * `commit` to be higher than `sentCommit`, and the member to have been sent entries beyond
+   * `sentCommit`.
    */
   canBumpCommit(commit: number): boolean {
     return commit > this.sentCommit && this.sentCommit < this.next - 1;

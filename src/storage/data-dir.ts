@@ -53,6 +53,7 @@ export class DataDir {
   readonly walDirectory: string;
   /** True when this member has run before. */
   readonly hasWal: boolean;
+  /** True if the database file existed when the directory was opened. */
   readonly hadDatabase: boolean;
   readonly #disk: Disk;
   readonly #log: Logger;
@@ -171,13 +172,14 @@ function removeTempFiles(disk: Disk, log: Logger, snap: string): void {
   }
 }
 
-// Checks that the member can create files in all its directories. Failing at startup is better than
-// failing days later, when the next WAL segment is needed.
-
 /** The probe file name that etcd uses. */
 const PROBE_NAME = ".touch";
 
-/** Skips directories that do not exist. @throws Error with etcd's message */
+/**
+ * Checks that the member can create files in all its directories that exist. Failing at startup is
+ * better than failing days later, when the next WAL segment is needed.
+ * @throws Error with etcd's message
+ */
 export function checkWritable(disk: Disk, options: DataDirOptions): void {
   const { member, snap, wal } = memberPaths(options);
   probe(disk, options.dataDir, "cannot access data directory");

@@ -3,8 +3,8 @@
 // is then truncated incrementally.
 //
 // Unlike etcd's copying approach, this needs no extra disk space and does not block requests. A
-// crash at any point leaves a valid file. Pages pinned by a reader are not reused, so if they are
-// at the end of the file, the file shrinks only with a commit after the reader has finished.
+// crash at any point leaves a valid file. Pages that a reader has pinned cannot be reused. If they
+// are at the end of the file, the file shrinks with the first commit after that reader finishes.
 //
 // An operator may copy the database file, for example with `cp`. With etcd, such a copy of an idle
 // member's database is always consistent, because etcd defragments into a new file. Shrinking in
@@ -109,8 +109,8 @@ export class Defragmentation {
   }
 
   /**
-   * Starts any request that was waiting for the background scan that rebuilds the freelist after
-   * the file is opened.
+   * Called when the background scan that rebuilds the freelist has finished. Starts any request
+   * that was waiting for it.
    */
   onFreelistLoaded(): void {
     this.#begin();

@@ -144,6 +144,7 @@ export class KeepAliveCall implements StreamHandler {
         this.#isWaitingForDrain = false;
         this.#pump();
       });
+      // `whenDrained` may have run the callback synchronously, in which case we can continue.
       return !this.#isWaitingForDrain;
     }
     const renewal = this.#queued.shift();
@@ -167,6 +168,7 @@ export class KeepAliveCall implements StreamHandler {
     const renewal = this.#window.first;
     if (renewal?.result === undefined || this.#isCheckingKeys) return false;
     const { result } = renewal;
+    // A LeaseCheckJob is an RpcError that means "run this job, then check the permissions again".
     if (result instanceof LeaseCheckJob) {
       this.#checkKeys(result);
     } else if (typeof result !== "number") {
@@ -282,6 +284,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     if (!member.leaseClock.isPrimary) {
       this.#forward(true);
     } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs)) {
+      // Infinity disables the check above, so leadership is confirmed only once more.
       this.#confirmationRequestedAtMs = Number.POSITIVE_INFINITY;
       member.reads.wait(this);
     } else {

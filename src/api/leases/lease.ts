@@ -234,7 +234,7 @@ function checkReadable(
   then: () => void,
 ): void {
   const { auth } = member;
-  // A null result means that the caller has administrator rights, so it may read every key.
+  // An administrator may read every key.
   if (auth.checkAdminCall(call) === null) {
     then();
     return;
@@ -258,8 +258,8 @@ function checkReadable(
 
 /**
  * Yields the keys attached to the leases, plus null after each lease so that leases without keys
- * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot. A slot is the key's numeric
- * ID in the key index. `keyOf` converts a slot to its key.
+ * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot (its ID in the key index),
+ * and `keyOf` converts a slot to its key.
  */
 function* attachedKeys(
   leases: Iterable<Lease>,

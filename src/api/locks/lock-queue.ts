@@ -65,7 +65,7 @@ export interface LockBackend extends ServiceContext {
 const SESSION_TTL_SECONDS = 60;
 /** How often to check for clients that have disconnected, to remove them from the queue. */
 const DISCONNECT_CHECK_MS = 250;
-/** Waiting calls checked per step (about 0.5 ms). */
+/** Waiting calls checked per step (about 0.5 ms). The event loop can run between steps. */
 const CHECKS_PER_STEP = 5000;
 /**
  * The cost of removing a call from the queue, measured in checks. A removal is expensive because it
@@ -163,6 +163,7 @@ export class LockQueue {
     this.member.admission.write(call, field, body, 0, body.length, costBytes, waiter);
   }
 
+  /** Stops tracking a call that was granted the lock or has left. Does not delete its key. */
   end(contender: Contender): void {
     this.#waiting.delete(contender);
     contender.onCancel();
@@ -197,6 +198,7 @@ export class LockQueue {
 /** The key that a search of the queue found, if any, and the revision at which it was observed. */
 export interface QueueObservation {
   readonly revision: number;
+  /** The key as a Latin-1 string, and its encoded KeyValue. */
   readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
 }
 
@@ -231,6 +233,8 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
     searchQueue(member, this.#call, { prefix: this.#prefix, before }, (found) => {
       if (this.isClosed) return;
       const { mvcc } = member;
+      // Search again if the result is outdated: the found key is gone, or no key was found but the
+      // queue has changed since.
       if (found === undefined ? this.#hasChanged : !stillExists(mvcc, found))
         this.search(before, then);
       else then({ revision: mvcc.currentRevision, kv: found && currentKeyValue(mvcc, found.key) });
@@ -272,6 +276,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
     this.stopListening();
   }
 
+  /** Listens to the keys in [from, to), or to a single key if `to` equals `from`. */
   protected listen(from: string, to: string, listener: KeyListener = this.#onEvent): void {
     this.#unsubscribers.push(this.queue.member.listen(from, to, listener));
   }
@@ -299,7 +304,7 @@ class Contender extends QueueCall {
   revision: number;
   /** True if this call created the key. */
   readonly #createdKey: boolean;
-  /** This member is known to have applied everything that was committed before this time. */
+  /** This member has applied everything that was committed before this time. */
   #caughtUpMs: number;
 
   constructor(

@@ -95,10 +95,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   readonly #reauthorizer: Reauthorizer;
   #timer: Timer | undefined;
   #isReportDue = false;
-  /**
-   * True if any watcher visited in the current round of periodic progress notifications has
-   * requested progress notifications.
-   */
+  /** True if the current round of periodic notifications has found a watcher that wants them. */
   #isProgressWanted = false;
   /**
    * Requests queued while a create request waits for the member to catch up; otherwise undefined.

@@ -169,6 +169,7 @@ function checkTimeouts(config: EtcdConfig): string | undefined {
       `and should be set less than ${MAX_ELECTION_MS}ms`
     );
   }
+  // This is not a timeout, but etcd checks it at this point.
   if (config.advertiseClientUrls.length === 0) return ADVERTISE_CLIENT_URLS_UNSET;
   return undefined;
 }

@@ -17,7 +17,7 @@ export class FileUrlError extends Error {
   override name = "FileUrlError";
 }
 
-/** Maps the keys of each group to flags. "" marks an option that has no flag. */
+/** Maps the keys of each group to flags. */
 const GROUPS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   "client-transport-security": {
     "cert-file": "cert-file",

@@ -20,7 +20,7 @@ export const CODE_LENGTHS: readonly number[] = Array.from(
 const EOS = 256;
 const MAX_CODE_LENGTH = 30;
 const NODE_SIZE = 256;
-/** How many inner nodes the code above needs (checked when the tree is built). */
+/** An upper bound on the number of inner nodes in the tree. */
 const MAX_NODE_COUNT = 16;
 
 /** Built lazily, because many etcdctl commands never receive a Huffman-coded string. */

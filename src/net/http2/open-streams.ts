@@ -144,8 +144,8 @@ export class OpenStreams implements StreamOwner {
   }
 
   /**
-   * Called when the response's END_STREAM has been queued. If the client is still sending, reset
-   * its half of the stream.
+   * Called when the response's END_STREAM has been queued. Resets the stream if the client is still
+   * sending.
    */
   onSent(stream: Http2Stream): void {
     if (stream.remoteEnded) this.remove(stream);

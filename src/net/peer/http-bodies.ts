@@ -57,7 +57,7 @@ export class RequestBodies {
   }
 }
 
-// Sends responses on the peer port, in the same format as Go's net/http.
+// The functions below send responses on the peer port, in the same format as Go's net/http.
 
 export function sendResponse(
   exchange: HttpExchange,
@@ -82,9 +82,10 @@ export const TO_MISMATCH = "to field mismatch";
 /**
  * Returns the error response for a message that this member must reject, or null.
  *
- * etcd takes every 403 to mean that it was removed from the cluster, and shuts down permanently. We
- * therefore respond with 412 to a message that is addressed to another member, as we do for a
- * misaddressed stream. (etcd responds with 403 in that case, which shuts down the sender.)
+ * An etcd member takes every 403 to mean that it was removed from the cluster, and shuts down
+ * permanently. We therefore respond with 412 to a message that is addressed to another member, as
+ * we do for a misaddressed stream. (etcd responds with 403 to such a message, which shuts down the
+ * sender.)
  */
 export function messageRejection(self: PeerHandlers, message: Message): PeerResponse | null {
   if (self.isRemoved(message.from)) {

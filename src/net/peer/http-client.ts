@@ -18,8 +18,8 @@ import type { PeerTls } from "./peer-tls.ts";
  */
 const IDLE_MS = 4000;
 /**
- * Large enough to pool the connections on which a follower forwards lease renewals to a leader that
- * runs etcd.
+ * A follower forwards lease renewals to an etcd leader over many connections. This limit is large
+ * enough to keep them in the pool.
  */
 const MAX_IDLE_CONNECTIONS = 512;
 const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: MAX_IDLE_CONNECTIONS };
@@ -159,9 +159,10 @@ export function readResponse(response: IncomingMessage, done: ResponseCallback):
   response.on("error", (error) => done(error));
 }
 
-// Network errors in Go's wording, because operators search etcd's logs for it.
-
-/** Translates a socket error. `address` is host:port, such as "127.0.0.1:2380". */
+/**
+ * Translates a socket error into Go's wording, because operators search the logs for that text.
+ * `address` is host:port, such as "127.0.0.1:2380".
+ */
 export function networkErrorText(error: Error & { code?: string }, address: string): string {
   const code = error.code ?? "";
   if (code === "ENOTFOUND" || code === "EAI_AGAIN") {

@@ -30,6 +30,7 @@ export function checkTlsFiles(tls: TlsOptions): void {
     const pair = { certFile: clientCertFile, keyFile: clientKeyFile };
     checkPair(contextOptions(pair, false), clientCertFile, clientKeyFile);
   }
+  // The constructor throws if the file cannot be parsed.
   if (crlFile !== "") new RevocationList(readCredentials(crlFile));
 }
 
@@ -119,9 +120,6 @@ function parseTlsVersion(name: string): Version | undefined {
   throw new Error(`unexpected TLS version ${quoted} (must be one of: TLS1.2, TLS1.3)`);
 }
 
-// Creates an OpenSSL context for a client or a server. Common errors use Go's wording, because
-// operators may search for that text.
-
 /**
  * Reports whether a PEM file contains a certificate. OpenSSL accepts an empty CA bundle and then
  * rejects every connection.
@@ -130,7 +128,10 @@ export function hasCertificate(pem: Buffer): boolean {
   return /-----BEGIN ([A-Z0-9]+ )?CERTIFICATE-----/.test(pem.toString("latin1"));
 }
 
-/** @throws Error */
+/**
+ * Creates an OpenSSL context for a client or a server.
+ * @throws Error, in Go's wording for a key mismatch, because operators search for that text
+ */
 export function makeContext(options: SecureContextOptions): SecureContext {
   try {
     return nodeTls().createSecureContext(options);
@@ -142,9 +143,6 @@ export function makeContext(options: SecureContextOptions): SecureContext {
   }
 }
 
-// Loads the system CA bundle, as Go programs do. Node's built-in list lacks private CAs installed
-// on the host.
-
 /** CA bundle locations by distribution. The first that exists wins, as in Go. */
 const BUNDLES: readonly string[] = [
   "/etc/ssl/certs/ca-certificates.crt",
@@ -155,7 +153,10 @@ const BUNDLES: readonly string[] = [
   "/etc/ssl/cert.pem",
 ];
 
-/** Returns the system's PEM bundle, or undefined to fall back to Node's built-in list. */
+/**
+ * Returns the system's CA bundle, or undefined to fall back to Node's built-in list. Like Go, we
+ * prefer the system's bundle, because Node's list lacks private CAs installed on the host.
+ */
 export function systemCas(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? BUNDLES : [chosen]) {
@@ -168,7 +169,7 @@ export function systemCas(): Buffer | undefined {
   return undefined;
 }
 
-// Translates Go's (IANA) cipher suite names into OpenSSL's, for --cipher-suites.
+// The code below translates Go's (IANA) cipher suite names into OpenSSL's, for --cipher-suites.
 
 /** The suites of TLS 1.2 that both Go and OpenSSL support. */
 const openSslNames: Readonly<Record<string, string>> = {

@@ -52,9 +52,8 @@ export const notJoined: RpcError = new RpcError(
 /**
  * etcd's Go client balances over all endpoints and retries a write only after this exact error,
  * which promises that the write was not attempted. A member that is quarantined (because its
- * database is corrupted) therefore rejects writes with this error. With any other error, it would
- * fail a third of every client's writes in a three-member cluster, although the cluster has a
- * leader.
+ * database is corrupted) therefore rejects writes with this error. With any other error, a third of
+ * every client's writes would fail in a three-member cluster, although the cluster has a leader.
  */
 export const retryElsewhere: RpcError = new RpcError(
   Code.Unavailable,
@@ -143,6 +142,7 @@ export class Admission {
     // unauthorized users from filling the Raft log.
     const authInfo = this.#deps.auth.authInfoOf(call);
     const denial = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
+    // A LeaseCheckJob is not a denial. It means that the lease has too many keys to check now.
     if (denial !== null && !(denial instanceof LeaseCheckJob)) {
       if (hasCaughtUp || !this.#deps.reads.mayBeStale) waiter.fail(denial);
       else this.#writeAfterCatchUp(call, field, bytes.slice(start, end), waiter);

@@ -6,7 +6,7 @@
 //   on a follower  sends POST <leader>/members/promote/<ID in decimal>
 //
 // Retrying is safe even if the previous attempt succeeded, because every member rejects the
-// promotion of a voter. After a lost response, that rejection therefore means success.
+// promotion of a voter. If an earlier response was lost, that rejection counts as success.
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
@@ -149,6 +149,7 @@ export class LearnerPromotion {
     const headers = forwarded.token === undefined ? {} : { authorization: forwarded.token };
     network.request(url, { method: "POST", path, headers, timeoutMs }, (response) => {
       const result = response instanceof Error ? response : resultOf(response);
+      // RpcError does not extend Error, so a final rejection takes the else branch.
       if (result instanceof Error) {
         log.debug("failed to forward the promotion of a learner", {
           "remote-peer-url": url,

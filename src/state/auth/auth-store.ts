@@ -315,6 +315,7 @@ export class AuthStore {
     this.#saveRole(name, new Role(role.name, grantPermission(role.permissions, permission)));
     this.#incrementRevision();
     this.listener?.permissionsReduced();
+    // etcd's message says "user", although `name` is a role.
     this.#log.info("granted/updated a permission to a user", {
       "user-name": name,
       "permission-name": PERMISSION_NAMES[permission.permType],

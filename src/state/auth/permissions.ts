@@ -151,7 +151,10 @@ const MAX_CACHED_USERS = 100;
 
 /** The cached result of checking one user against one lease. */
 interface LeaseCheckResult {
-  /** The lease's `attachedCount` when the user was last found to have access to all its keys. */
+  /**
+   * The lease's `attachedCount` (the number of attachments so far) when the user was last found to
+   * have access to all its keys.
+   */
   attachedCount: number;
   /** The slot (ID in the key index) of a key that the user may not write, or -1. */
   deniedSlot: number;

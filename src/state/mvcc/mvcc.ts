@@ -104,6 +104,7 @@ export class Mvcc {
     index: KeyIndex;
     onChanges: ChangesHook;
     onCorruption?: ((error: CorruptionError) => void) | undefined;
+    /** Key prefixes whose space usage is always tracked separately. Unrelated to `pins`. */
     pinnedPrefixes?: readonly string[];
     sliceKeys?: number;
   }) {
@@ -227,6 +228,7 @@ export class Mvcc {
     const checksum = recordChecksum(main, sub, false, target, start, end);
     this.checksums.set(slot, checksum);
     this.records.setRecordChecksum?.(checksum);
+    // A put without a lease detaches the key from its previous lease, if it had one.
     if (lease !== 0n || (existed && this.#leases.isAnyAttached)) {
       this.#leases.attach(slot, lease, size);
     }

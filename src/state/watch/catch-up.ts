@@ -9,10 +9,10 @@
 //                  └─ slice 1 ──┘ └slice 2─┘ └slice 3┘
 //
 // A slice ends at the first revision boundary after 1000 records or 1 MiB of events. Its records
-// are passed to a `FanOut`, which matches them to watchers and sends the events. A slice serves
-// only as many watchers as one call to `step` can send to (`stepCost`), so it is usually read and
-// sent before any new revision is applied. A watcher that reaches the current revision becomes
-// synced. A watcher whose next revision has been compacted is canceled.
+// are passed to a `FanOut`, which matches them to watchers and sends the events. The number of
+// watchers per slice is limited by the work budget of one `step` (`stepCost`), so a slice is
+// usually read and sent before any new revision is applied. A watcher that reaches the current
+// revision becomes synced. A watcher whose next revision has been compacted is canceled.
 //
 // As in etcd, a catch-up response's header carries the store's current revision, which shows
 // clients how far behind they are. Only a progress notification guarantees that all events up to
@@ -74,6 +74,7 @@ export class CatchUp implements DeliveryGate {
   /** True if the last slice stopped because the next revision is large. */
   #isBeforeLargeRevision = false;
   #largeRevisions: LargeRevision[] = [];
+  /** True if the current step serves a large revision. Such steps alternate with slices. */
   #isLargeNext = false;
 
   constructor(deps: {

@@ -98,7 +98,7 @@ interrupted. With -l, only prints the leader as it changes.`,
 interface Ownership {
   readonly candidate: Candidate;
   readonly lease: LeaseSession;
-  /** Resolves when an OS signal interrupts the process. All code that waits for that shares it. */
+  /** Resolves when an OS signal interrupts the process. */
   readonly interrupted: Promise<void>;
 }
 

@@ -132,6 +132,7 @@ class Mirror {
       }
       const last = page.kvs.at(-1);
       if (!page.more || last === undefined) return revision;
+      // EVERYTHING_AFTER is a zero byte. Appending it gives the smallest key after `last.key`.
       key = Buffer.concat([last.key, EVERYTHING_AFTER]);
     }
   }
