@@ -278,7 +278,7 @@ export function* defragmentNow(options: DefragmentNowOptions): Generator<undefin
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };
   const inUseBytes = before.sizeBytes - before.freeBytes;
   log.info("defragmenting", { path, ...sizeFields(before.sizeBytes, inUseBytes) });
-  checkDiskSpace(disk, dirname(path), "a copy of the database", inUseBytes, 0);
+  checkDiskSpace(disk, dirname(path), "a copy of the database", inUseBytes, /* reservedBytes */ 0);
   const copyPath = `${path}.tmp.${store.db.view.meta.txid}`;
   disk.remove(copyPath);
   let copy: Store | undefined;

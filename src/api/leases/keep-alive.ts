@@ -282,7 +282,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   ready(): void {
     const { member } = this.#stream;
     if (!member.leaseClock.isPrimary) {
-      this.#forward(true);
+      this.#forward(/* isRejectionFinal */ true);
     } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs)) {
       // Infinity disables the check above, so leadership is confirmed only once more.
       this.#confirmationRequestedAtMs = Number.POSITIVE_INFINITY;

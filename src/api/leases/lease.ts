@@ -67,7 +67,15 @@ export function leaseMethods(member: Lessor): [string, Method][] {
         const response = new ProposalWaiter(call, ({ revision }) => {
           send(call, revokeResponse, { header: member.headers.at(revision) });
         });
-        member.admission.write(call, RequestField.LeaseRevoke, bytes, start, end, 0, response);
+        member.admission.write(
+          call,
+          RequestField.LeaseRevoke,
+          bytes,
+          start,
+          end,
+          /* costBytes */ 0,
+          response,
+        );
       }),
     ],
     unaryRpc(Paths.Lease.LeaseTimeToLive, (call, request) => timeToLive(member, call, request)),
@@ -183,7 +191,7 @@ function sendTimeToLive(
     send(call, timeToLiveResponse, response);
     return;
   }
-  const keys = new LeaseKeysEncoder(member.mvcc.index, lease, 0);
+  const keys = new LeaseKeysEncoder(member.mvcc.index, lease, /* headBytes */ 0);
   const job = { step: () => keys.step() };
   runForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
     sendHeadAndRest(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
@@ -245,7 +253,7 @@ function checkReadable(
     for (let count = 0; count < KEYS_PER_STEP; count++) {
       const { value: key, done } = keys.next();
       if (done === true) return true;
-      rejection = key === null ? null : auth.checkKeys(call, "read", key, "");
+      rejection = key === null ? null : auth.checkKeys(call, "read", key, /* rangeEnd */ "");
       if (rejection !== null) return true;
     }
     return false;

@@ -227,7 +227,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   send(message: Uint8Array): void {
     if (this.#isSettled) return;
     const error = sendLimitError(message, this.#limits);
-    if (error === undefined) this.#session.send(this.#stream, message, false);
+    if (error === undefined) this.#session.send(this.#stream, message, /* isLast */ false);
     else this.abort(error);
   }
 
@@ -239,7 +239,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   async exchange(message: Uint8Array): Promise<Uint8Array> {
     this.#isUnary = true;
     if (!this.#isSettled) {
-      this.#session.send(this.#stream, message, true);
+      this.#session.send(this.#stream, message, /* isLast */ true);
       await this.#wait();
     }
     if (this.#failure !== undefined) throw this.#failure;
@@ -259,7 +259,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       const message = this.#queue.shift();
       if (message !== undefined) {
         if (this.#stream.isPaused && this.#queue.length < MAX_QUEUED_MESSAGES) {
-          this.#session.pause(this.#stream, false);
+          this.#session.pause(this.#stream, /* isPaused */ false);
         }
         return message;
       }
@@ -305,7 +305,8 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       if (this.#queue.length > 1) this.abort(TOO_MANY_RESPONSES);
       return;
     }
-    if (this.#queue.length >= MAX_QUEUED_MESSAGES) this.#session.pause(this.#stream, true);
+    if (this.#queue.length >= MAX_QUEUED_MESSAGES)
+      this.#session.pause(this.#stream, /* isPaused */ true);
     if (this.#queue.length > 0) this.#wake();
   }
 

@@ -79,7 +79,7 @@ export class HttpClient implements DialOptions {
         attempt.on("response", (response) => readResponse(response, finish));
         attempt.on("error", (error: Error & { code?: string }) => {
           const wasIdle = attempt.reusedSocket && error.code === "ECONNRESET";
-          if (wasIdle && canRetry && !isDone) send(false);
+          if (wasIdle && canRetry && !isDone) send(/* canRetry */ false);
           else finish(new Error(networkErrorText(error, peerAddress(url).text)));
         });
         attempt.end(body);

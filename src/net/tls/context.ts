@@ -28,7 +28,7 @@ export function checkTlsFiles(tls: TlsOptions): void {
   checkPair(contextOptions(tls, requiresClientCertificate(tls)), certFile, keyFile);
   if (clientCertFile !== "") {
     const pair = { certFile: clientCertFile, keyFile: clientKeyFile };
-    checkPair(contextOptions(pair, false), clientCertFile, clientKeyFile);
+    checkPair(contextOptions(pair, /* verifiesRemote */ false), clientCertFile, clientKeyFile);
   }
   // The constructor throws if the file cannot be parsed.
   if (crlFile !== "") new RevocationList(readCredentials(crlFile));

@@ -117,7 +117,7 @@ export class Admission {
     return (
       this.#checkCallerLimits(call, permit) ??
       this.#checkAvailability(method, call) ??
-      this.#checkPermission(method, call, false) ??
+      this.#checkPermission(method, call, /* hasCaughtUp */ false) ??
       (method.isThrottled ? this.checkThrottles(call) : null)
     );
   }
@@ -217,7 +217,7 @@ export class Admission {
   /** Resumes stage 1 after `CATCH_UP_FIRST`. */
   recheckCall(method: MethodPolicy, call: Caller): RpcError | null {
     return (
-      this.#checkPermission(method, call, true) ??
+      this.#checkPermission(method, call, /* hasCaughtUp */ true) ??
       (method.isThrottled ? this.checkThrottles(call) : null)
     );
   }
@@ -256,7 +256,8 @@ export class Admission {
   #writeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
     this.#deps.reads.wait({
       // The cost is 0 because the request has already passed the quota check.
-      ready: () => this.write(call, field, request, 0, request.length, 0, waiter, true),
+      ready: () =>
+        this.write(call, field, request, 0, request.length, 0, waiter, /* hasCaughtUp */ true),
       fail: (error) => waiter.fail(error),
     });
   }

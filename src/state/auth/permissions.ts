@@ -38,7 +38,7 @@ export class PermissionChecker {
   constructor(authStore: AuthStore, keyOf: (slot: number) => string) {
     this.#authStore = authStore;
     this.#leasePermissions = new LeasePermissions(authStore, (user, slot) =>
-      this.checkKeys(user, "write", keyOf(slot), ""),
+      this.checkKeys(user, "write", keyOf(slot), /* rangeEnd */ ""),
     );
   }
 

@@ -215,17 +215,17 @@ export class Mvcc {
     const keyLength = keyEnd - keyStart;
     const valueLength = valueEnd - valueStart;
     const size = sizeKeyValueOf(keyLength, created, main, version, valueLength, lease);
-    const start = this.records.reserveRecord(main, sub, false, size);
+    const start = this.records.reserveRecord(main, sub, /* tombstone */ false, size);
     const target = this.records.recordBuffer;
     // biome-ignore format: twelve arguments are easier to read on two lines
     const end = writeKeyValueOf(
       target, start, keyBytes, keyStart, keyEnd, created, main, version,
       valueBytes, valueStart, valueEnd, lease,
     );
-    changes.push(target, start, end, slot, false);
+    changes.push(target, start, end, slot, /* tombstone */ false);
     if (existed) changes.setPrevious(previousMain, previousSub);
     this.space.countPut(slot, size, lease, index);
-    const checksum = recordChecksum(main, sub, false, target, start, end);
+    const checksum = recordChecksum(main, sub, /* tombstone */ false, target, start, end);
     this.checksums.set(slot, checksum);
     this.records.setRecordChecksum?.(checksum);
     // A put without a lease detaches the key from its previous lease, if it had one.
@@ -249,13 +249,13 @@ export class Mvcc {
     this.index.tombstone(slot, main, sub);
     const key = this.index.keyOf(slot);
     const size = key.length === 0 ? 0 : 1 + sizeUint32(key.length) + key.length;
-    const start = this.records.reserveRecord(main, sub, true, size);
+    const start = this.records.reserveRecord(main, sub, /* tombstone */ true, size);
     const target = this.records.recordBuffer;
     if (size > 0) {
       target[start] = KEY_TAG;
       writeLatin1(key, target, writeUint32(target, start + 1, key.length));
     }
-    changes.push(target, start, start + size, slot, true);
+    changes.push(target, start, start + size, slot, /* tombstone */ true);
     changes.setPrevious(previousMain, previousSub);
     this.space.countDelete(slot, size);
     this.checksums.set(slot, 0);
