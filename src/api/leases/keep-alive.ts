@@ -144,7 +144,7 @@ export class KeepAliveCall implements StreamHandler {
         this.#isWaitingForDrain = false;
         this.#pump();
       });
-      // `whenDrained` may have run the callback synchronously, in which case we can continue.
+      // Continue only if the transport ran the callback synchronously.
       return !this.#isWaitingForDrain;
     }
     const renewal = this.#queued.shift();

@@ -204,6 +204,7 @@ export class Admission {
   #checkPermission(method: MethodPolicy, call: Caller, hasCaughtUp: boolean): RpcError | null {
     const { auth, availability, reads } = this.#deps;
     const { permission } = method;
+    // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
     if (method.isStatus && !availability.hasLeader) return null;
     const authInfo = auth.identify(call);
