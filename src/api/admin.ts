@@ -62,7 +62,7 @@ interface AdminBackend extends ServiceContext {
 
 const DEFAULT_WRITER_LIMIT = 20;
 /** The number of busiest leases that the Writers RPC reports. */
-const MAX_LEASES = 20;
+const MAX_REPORTED_LEASES = 20;
 const HOUR_MS = 3600_000;
 
 export function adminMethods(member: AdminBackend): [string, Method][] {
@@ -75,7 +75,7 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
       });
     }),
     unaryRpc(Paths.Admin.Writers, (call, { limit }, respond) => {
-      const busiest = new BusiestLeases(member.state.leases.all(), MAX_LEASES);
+      const busiest = new BusiestLeases(member.state.leases.all(), MAX_REPORTED_LEASES);
       runForCall(member, call, Paths.Admin.Writers, busiest, () => {
         respond(writersResponse(member, limit, busiest.leases));
       });
@@ -236,8 +236,8 @@ function revisionAt(
 
 function forecast(member: AdminBackend): ForecastResponseInit {
   const { usage, state } = member;
-  const now = usage.currentSizes();
-  const rates = usage.timeSeries.rates(now);
+  const sizes = usage.currentSizes();
+  const rates = usage.timeSeries.rates(sizes);
   const { quotaBytes } = state.quota;
   const inputs = member.autoMaintenance.inputs();
   const liveFileBytes = estimateDefragmentedBytes({
@@ -251,16 +251,16 @@ function forecast(member: AdminBackend): ForecastResponseInit {
   return {
     header: member.headers.at(),
     windowMs: Math.round(rates.windowMs),
-    dbSize: now.fileBytes,
-    dbSizeInUse: now.inUseBytes,
+    dbSize: sizes.fileBytes,
+    dbSizeInUse: sizes.inUseBytes,
     dbSizeQuota: member.state.quota.reportedBytes,
-    liveBytes: now.liveBytes,
-    historyBytes: now.historyBytes,
+    liveBytes: sizes.liveBytes,
+    historyBytes: sizes.historyBytes,
     inUseBytesPerHour: perHour(rates.inUseBytesPerMs),
     liveBytesPerHour: perHour(rates.liveBytesPerMs),
     historyBytesPerHour: perHour(rates.historyBytesPerMs),
     revisionsPerHour: perHour(rates.revisionsPerMs),
-    exhaustedInMs: timeToLimitMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
+    exhaustedInMs: timeToLimitMs(sizes.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
     liveExhaustedInMs: timeToLimitMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
     autoMaintenance: member.autoMaintenance.mode,
     nextAction: nextText,

@@ -34,7 +34,7 @@ import { bindAll, type Listener } from "../net/server/listener.ts";
 import { ClientServer, type ClientServerOptions } from "../net/server/server.ts";
 import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
-import { notJoined } from "../server/admission/admission.ts";
+import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
@@ -90,7 +90,11 @@ const STATUS_REQUEST_PATTERN = RegExp(
   `^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`,
   "i",
 );
-const NOT_JOINED: HttpResponse = { status: 503, headers: [], body: `${notJoined.message}\n` };
+const NOT_JOINED: HttpResponse = {
+  status: 503,
+  headers: [],
+  body: `${NOT_JOINED_ERROR.message}\n`,
+};
 
 /** TLS state shared by all ports of the member. */
 export interface TlsState {

@@ -116,7 +116,7 @@ export class IdleCollection {
 
 /** Decides how much the heap may grow. */
 export class HeapGrowth {
-  #minBytes = MAX_GROWTH_FLOOR_BYTES;
+  #floorBytes = MAX_GROWTH_FLOOR_BYTES;
   /** Periods since the last full collection. */
   #periodsSinceCollection = 0;
 
@@ -124,16 +124,16 @@ export class HeapGrowth {
   observe(hasCollected: boolean): void {
     this.#periodsSinceCollection++;
     if (hasCollected && this.#periodsSinceCollection <= FREQUENT_COLLECTION_PERIODS) {
-      this.#minBytes = Math.min(MAX_GROWTH_FLOOR_BYTES, 2 * this.#minBytes);
+      this.#floorBytes = Math.min(MAX_GROWTH_FLOOR_BYTES, 2 * this.#floorBytes);
     } else if (this.#periodsSinceCollection % RARE_COLLECTION_PERIODS === 0) {
-      this.#minBytes = Math.max(MIN_GROWTH_FLOOR_BYTES, this.#minBytes / 2);
+      this.#floorBytes = Math.max(MIN_GROWTH_FLOOR_BYTES, this.#floorBytes / 2);
     }
     if (hasCollected) this.#periodsSinceCollection = 0;
   }
 
   /** Returns the allowed growth as a percentage of the used heap. */
   percent(usedBytes: number, freeBytes: number): number {
-    const growthBytes = Math.min(Math.max(usedBytes, this.#minBytes), freeBytes / 2);
+    const growthBytes = Math.min(Math.max(usedBytes, this.#floorBytes), freeBytes / 2);
     return Math.max(MIN_GROWTH_PERCENT, Math.ceil((100 * growthBytes) / usedBytes));
   }
 }
@@ -196,20 +196,20 @@ function flagSetter(name: string): (value: number) => void {
  */
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */
-  #minBytes = Number.POSITIVE_INFINITY;
+  #minUnaccountedBytes = Number.POSITIVE_INFINITY;
 
   /** Forces a trim in the next low-load period, regardless of the amount. */
   forceTrim(): void {
-    this.#minBytes = Number.NEGATIVE_INFINITY;
+    this.#minUnaccountedBytes = Number.NEGATIVE_INFINITY;
   }
 
   /** Call once per period with the process's memory usage. */
   check(usedBytes: number, isLowLoad: boolean): void {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
-    const otherBytes = usedBytes - heapBytes - bufferBytes;
-    this.#minBytes = Math.min(this.#minBytes, otherBytes);
-    if (!isLowLoad || otherBytes - this.#minBytes < MIN_TRIM_BYTES) return;
+    const unaccountedBytes = usedBytes - heapBytes - bufferBytes;
+    this.#minUnaccountedBytes = Math.min(this.#minUnaccountedBytes, unaccountedBytes);
+    if (!isLowLoad || unaccountedBytes - this.#minUnaccountedBytes < MIN_TRIM_BYTES) return;
     trimMemory();
-    this.#minBytes = Number.POSITIVE_INFINITY;
+    this.#minUnaccountedBytes = Number.POSITIVE_INFINITY;
   }
 }

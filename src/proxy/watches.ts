@@ -68,15 +68,15 @@ export class WatchCoalescer {
   }
 
   /**
-   * Serves a client's stream. `request` adds the namespace prefix to the keys in each encoded
-   * request.
+   * Serves a client's stream. `translateRequest` adds the namespace prefix to the keys in each
+   * encoded request.
    */
   open(
     call: StreamCall,
     options: CallOptions,
-    request: (bytes: Uint8Array) => Uint8Array,
+    translateRequest: (bytes: Uint8Array) => Uint8Array,
   ): StreamHandler {
-    return new ClientStream(this, call, options, request);
+    return new ClientStream(this, call, options, translateRequest);
   }
 
   /** Starts a dedicated upstream watch from the client's next revision. */
@@ -91,15 +91,15 @@ export class WatchCoalescer {
    * events. The other watch is closed.
    */
   coalesce(watch: UpstreamWatch): void {
-    const other = this.#coalesced.get(watch.key);
+    const other = this.#coalesced.get(watch.coalescingKey);
     if (other === watch) return;
     if (other === undefined) {
-      this.#coalesced.set(watch.key, watch);
+      this.#coalesced.set(watch.coalescingKey, watch);
       return;
     }
     const [survivor, merged] =
       other.nextRevision <= watch.nextRevision ? [other, watch] : [watch, other];
-    this.#coalesced.set(watch.key, survivor);
+    this.#coalesced.set(watch.coalescingKey, survivor);
     for (const client of merged.clients) {
       client.nextRevision = Math.max(client.nextRevision, merged.nextRevision);
       survivor.add(client);
@@ -111,13 +111,14 @@ export class WatchCoalescer {
   }
 
   stopAcceptingMerges(watch: UpstreamWatch): void {
-    if (this.#coalesced.get(watch.key) === watch) this.#coalesced.delete(watch.key);
+    if (this.#coalesced.get(watch.coalescingKey) === watch)
+      this.#coalesced.delete(watch.coalescingKey);
   }
 }
 
 /** One upstream watch, which serves one or more client watchers. */
 class UpstreamWatch {
-  readonly key: string;
+  readonly coalescingKey: string;
   readonly clients: Set<ClientWatcher> = new Set();
   /** All events before this revision have been delivered. */
   nextRevision: number;
@@ -127,7 +128,7 @@ class UpstreamWatch {
 
   constructor(coalescer: WatchCoalescer, client: ClientWatcher) {
     this.#coalescer = coalescer;
-    this.key = client.key;
+    this.coalescingKey = client.coalescingKey;
     this.nextRevision = client.nextRevision;
     const create = { ...client.create, startRevision: client.nextRevision };
     this.#watcher = new Watcher(coalescer.upstream, create, client.stream.options);
@@ -179,7 +180,7 @@ class UpstreamWatch {
     if (this.nextRevision === 0) this.nextRevision = next;
     for (const client of this.clients) {
       client.nextRevision = this.nextRevision;
-      client.created(response);
+      client.onCreated(response);
     }
     if (this.clients.size === 0) return;
     if (hasCaughtUp) this.#coalescer.coalesce(this);
@@ -231,7 +232,7 @@ class UpstreamWatch {
   #end(response: WatchResponse): void {
     for (const client of [...this.clients]) {
       this.remove(client);
-      client.ended(response);
+      client.onEnded(response);
     }
   }
 
@@ -263,7 +264,7 @@ class ClientWatcher {
   readonly stream: ClientStream;
   readonly create: WatchCreate;
   /** Identifies the request and its call options. Watchers with the same value can be coalesced. */
-  readonly key: string;
+  readonly coalescingKey: string;
   /** Resolves when the client has been sent the response to its create request. */
   readonly createResponseSent: Promise<void>;
   onCreateResponseSent: () => void = () => {};
@@ -284,13 +285,13 @@ class ClientWatcher {
     this.create = { ...request, watchId: 0, startRevision: 0, fragment: false };
     const { token = "", requireLeader = false } = stream.options;
     const bytes = encodeWatchCreateRequest(this.create);
-    this.key = `${token} ${requireLeader} ${latin1(bytes)}`;
+    this.coalescingKey = `${token} ${requireLeader} ${latin1(bytes)}`;
     this.createResponseSent = new Promise((resolve) => {
       this.onCreateResponseSent = resolve;
     });
   }
 
-  created({ header }: WatchResponse): void {
+  onCreated({ header }: WatchResponse): void {
     // A slow client that was detached gets a new upstream watch, but must not see a second
     // `created` response.
     if (this.#isCreated) return;
@@ -301,7 +302,7 @@ class ClientWatcher {
     this.onCreateResponseSent();
   }
 
-  ended({ header, compactRevision, cancelReason }: WatchResponse): void {
+  onEnded({ header, compactRevision, cancelReason }: WatchResponse): void {
     // If the member rejected the watcher, this response also answers the create request.
     const created = !this.#isCreated;
     const watchId = created ? NO_WATCHER : this.id;
@@ -357,12 +358,12 @@ class ClientStream implements StreamHandler {
     coalescer: WatchCoalescer,
     call: StreamCall,
     options: CallOptions,
-    request: (bytes: Uint8Array) => Uint8Array,
+    translateRequest: (bytes: Uint8Array) => Uint8Array,
   ) {
     this.#coalescer = coalescer;
     this.call = call;
     this.options = options;
-    this.#translateRequest = request;
+    this.#translateRequest = translateRequest;
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {

@@ -30,7 +30,7 @@ import { hasInvalidMeta } from "./bolt/meta.ts";
 import { ReusedMemory, type ScanMemory, scanBucket } from "./bolt/scan.ts";
 import { expectChecksum } from "./checksum.ts";
 import { CommitQueue } from "./commit-queue.ts";
-import { defragmentNow } from "./defragmentation.ts";
+import { defragmentOffline } from "./defragmentation.ts";
 import {
   type EntryVisitor,
   findRecord,
@@ -148,20 +148,23 @@ export class Backend {
    * Runs `read`, but aborts it and returns false if it needs a page that is not in memory (see
    * `Prefetcher`). The caller can then retry from `afterPrefetch`.
    */
-  attempt(read: () => void): boolean {
-    return this.#queue.store.prefetcher.attempt(read);
+  tryFromCache(read: () => void): boolean {
+    return this.#queue.store.prefetcher.tryFromCache(read);
   }
 
   /**
-   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if there was no
-   * miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed is
-   * fetched first.
+   * Calls `task` once the pages that `tryFromCache` missed are in memory, or immediately if there
+   * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
+   * is fetched first.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);
   }
 
-  /** Copies records in bulk. They must all exist. Like `attempt`, returns false on a cache miss. */
+  /**
+   * Copies records in bulk. They must all exist. Like `tryFromCache`, returns false on a cache
+   * miss.
+   */
   copyRecords(copies: RecordCopies): boolean {
     try {
       return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
@@ -474,14 +477,14 @@ export class Backend {
    * Defragments by copying, with blocking I/O. For use at startup, before any client is served.
    * @throws BoltError or an I/O error, in which case the old file stays in use
    */
-  *defragmentNow(): Generator<undefined, void> {
+  *defragmentOffline(): Generator<undefined, void> {
     const { batches, store } = this.#queue;
     const isUnchanged = batches.every(
       (batch) => batch.changeCount === 0 && batch.records.count === 0,
     );
     assert(isUnchanged && batches.length === 1, "defragmentation of a database that has changes");
     const options = { ...this.#options, metrics: this.metrics, store };
-    this.#queue.useCopy(yield* defragmentNow(options));
+    this.#queue.useCopy(yield* defragmentOffline(options));
   }
 
   /**
@@ -543,7 +546,7 @@ export class HashJob implements Job {
   /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
   step(maxEntries: number = STEP_ENTRIES): boolean {
     let remainingEntries = maxEntries;
-    this.#store.prefetcher.attempt(() => {
+    this.#store.prefetcher.tryFromCache(() => {
       while (remainingEntries > 0 && this.#bucket < this.#names.length)
         remainingEntries = this.#hashBucket(remainingEntries);
     });

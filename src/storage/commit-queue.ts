@@ -333,7 +333,7 @@ export class CommitQueue {
       fillFromBatch(tx, batch, buckets, this.checksums);
     const fillAndMove = function* (tx: Tx): Generator<number, void> {
       yield* fill(tx);
-      yield* defragmentation.fill(tx);
+      yield* defragmentation.relocatePages(tx);
     };
     // Delegating with yield* doubles the cost, so use `fillAndMove` only during defragmentation.
     new CommitJob(options, defragmentation.needsCommit ? fillAndMove : fill).start();
@@ -361,7 +361,7 @@ export class CommitQueue {
     this.#committingCallbacks = [];
     runCallbacks(waiting);
     if (this.#state === "closed") return;
-    this.defragmentation.committed(batch);
+    this.defragmentation.onCommitted(batch);
     this.#truncate();
   }
 
@@ -670,7 +670,7 @@ function* fillFromBatch(
     const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
     for (const key of batch.deletedRecords.keys) {
       let old: Inode | undefined;
-      while (!tx.attempt(() => (old = tree.delete(key, 0, key.length)))) yield 0;
+      while (!tx.tryFromCache(() => (old = tree.delete(key, 0, key.length)))) yield 0;
       yield COST_CHANGE + subtract(Bucket.key, old);
     }
     yield* appendRecords(tree, batch.records, delta);

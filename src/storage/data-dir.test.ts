@@ -165,7 +165,7 @@ test("only offline defragmentation needs free disk space", () => {
     onFatal: (error) => assert.fail(error),
   });
   world.machine(1n).disk.availableBytes = 100;
-  assert.throws(() => Job.finish(backend.defragmentNow()), DiskSpaceError);
+  assert.throws(() => Job.finish(backend.defragmentOffline()), DiskSpaceError);
   assert.deepEqual(disk.list("/data"), ["db"]);
   let result: Error | null | undefined;
   backend.defragment((error) => {

@@ -89,7 +89,7 @@ export class Defragmentation {
    * defragmentation begins at the throttled rate.
    */
   #lastChangeMs = 0;
-  #lastIndex = 0;
+  #lastAppliedIndex = 0;
   #commitStartedMs = 0;
   #pauseTimer: Timer | undefined;
   /** Set while shrinking is postponed. */
@@ -181,7 +181,7 @@ export class Defragmentation {
   }
 
   /** Moves some pages, as the last change of a commit. */
-  *fill(tx: Tx): Generator<number, void> {
+  *relocatePages(tx: Tx): Generator<number, void> {
     if (!this.needsCommit) return;
     const store = this.#deps.store();
     if (this.#store !== store) {
@@ -196,11 +196,11 @@ export class Defragmentation {
   }
 
   /** Called after each commit. Schedules the next commit if the defragmentation needs one. */
-  committed(batch: Batch): void {
+  onCommitted(batch: Batch): void {
     const { clock } = this.#deps.options;
     const nowMs = clock.monotonicMs();
-    if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
-    this.#lastIndex = batch.appliedIndex;
+    if (batch.appliedIndex !== this.#lastAppliedIndex) this.#lastChangeMs = nowMs;
+    this.#lastAppliedIndex = batch.appliedIndex;
     // A commit for client writes may have run while the next defragmentation commit was already
     // scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
@@ -258,7 +258,7 @@ export class Defragmentation {
 /** Bytes copied per transaction. This bounds the branch nodes held in memory. */
 const COPY_TX_BYTES = 3 << 20;
 
-interface DefragmentNowOptions {
+interface DefragmentOfflineOptions {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly log: Logger;
@@ -272,7 +272,7 @@ interface DefragmentNowOptions {
  * store.
  * @throws DiskSpaceError, BoltError or an I/O error, in which case the old store is unchanged
  */
-export function* defragmentNow(options: DefragmentNowOptions): Generator<undefined, Store> {
+export function* defragmentOffline(options: DefragmentOfflineOptions): Generator<undefined, Store> {
   const { disk, clock, log, path, metrics, store } = options;
   const startMs = clock.monotonicMs();
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };

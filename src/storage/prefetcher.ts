@@ -6,8 +6,8 @@
 //                         └ no ─► abort `read`, fetch the page on the thread pool ─► false
 //   afterPrefetch(task) ─► the reader retries its attempt
 //
-// Outside `attempt`, a read of an uncached page blocks until the disk responds. Startup and offline
-// tools read that way.
+// Outside `tryFromCache`, a read of an uncached page blocks until the disk responds. Startup and
+// offline tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";
@@ -86,7 +86,7 @@ export class Prefetcher implements PageSource {
    * Runs `read` and returns true, or aborts it at the first uncached page and returns false. `read`
    * must therefore be safe to abort at any page read. Other exceptions propagate.
    */
-  attempt(read: () => void): boolean {
+  tryFromCache(read: () => void): boolean {
     const wasInAttempt = this.#isInAttempt;
     this.#isInAttempt = true;
     try {
@@ -101,9 +101,9 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if there was no
-   * miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed is
-   * fetched ahead of other readers' pages.
+   * Calls `task` once the pages that `tryFromCache` missed are in memory, or immediately if there
+   * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
+   * is fetched ahead of other readers' pages.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     const miss = this.#lastMiss;

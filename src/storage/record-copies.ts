@@ -89,7 +89,7 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
     firstBufferedRevision = Math.min(firstBufferedRevision, records.firstMain);
   // `cache.attempt` returns false if its callback was aborted because a page is not in memory.
   let count = 0;
-  const foundAllLeaves = view.cache.attempt(() => {
+  const foundAllLeaves = view.cache.tryFromCache(() => {
     const bucket = view.bucket(Bucket.key);
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
     for (let at = 0; at < copies.count; at++) {
@@ -151,7 +151,7 @@ class LeafReader {
       }
     };
     let misses = 0;
-    while (!this.#cache.attempt(copyRest) && ++misses < MAX_MISSES) {
+    while (!this.#cache.tryFromCache(copyRest) && ++misses < MAX_MISSES) {
       // Those pages are now being fetched. Skip them, to start fetching the later ones as well.
       const end = Math.max(this.#firstPageId + this.#pageCount, idAt(at) + 1);
       while (at < count && idAt(at) < end) at++;

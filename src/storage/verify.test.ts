@@ -148,7 +148,7 @@ test("copying the database for a defragmentation does not hide corruption", () =
   database.wait((done) => database.backend.close(done));
   flipBitIn(database.machine.disk, "<record 50>", 20, PATH);
   database.backend = database.open();
-  Job.finish(database.backend.defragmentNow());
+  Job.finish(database.backend.defragmentOffline());
   assert.match(database.backend.problems().join(), /checksum mismatch in keys and values/);
 });
 

@@ -92,7 +92,7 @@ export class MemoryStore implements RecordStore {
     return true;
   }
 
-  attempt(read: () => void): boolean {
+  tryFromCache(read: () => void): boolean {
     read();
     return true;
   }

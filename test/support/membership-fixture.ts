@@ -85,7 +85,7 @@ export class MembershipFixture {
       clock,
       log,
       members,
-      check,
+      reconfigCheck: check,
       options,
       network,
       raft,

@@ -27,7 +27,7 @@ export const tooManyEmptyLeases: RpcError = new RpcError(
   "etcdserver: too many leases without keys: attach keys to this client's leases or revoke them",
 );
 
-export interface Grant {
+export interface AdmittedGrant {
   readonly id: bigint;
   isPending: boolean;
 }
@@ -41,7 +41,7 @@ interface EmptyLeaseDeps {
 export class EmptyLeaseLimit {
   readonly #deps: EmptyLeaseDeps;
   /** Recent grants by user, or by host if authentication is disabled. */
-  readonly #grants = new Map<string, Grant[]>();
+  readonly #grants = new Map<string, AdmittedGrant[]>();
 
   constructor(deps: EmptyLeaseDeps) {
     this.#deps = deps;
@@ -49,10 +49,10 @@ export class EmptyLeaseLimit {
 
   /**
    * Admits the grant of lease `id`. Returns undefined if the client has used up its allowance.
-   * Otherwise returns a `Grant`, whose `isPending` the caller must set to false once the proposal
-   * has succeeded or failed.
+   * Otherwise returns a `AdmittedGrant`, whose `isPending` the caller must set to false once the
+   * proposal has succeeded or failed.
    */
-  admit(call: Caller, id: bigint): Grant | undefined {
+  admit(call: Caller, id: bigint): AdmittedGrant | undefined {
     const { auth, memory, leases } = this.#deps;
     const grant = { id, isPending: true };
     if (leases.emptyCount < memory.maxEmptyLeases) {

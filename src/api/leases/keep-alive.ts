@@ -76,7 +76,7 @@ export class KeepAliveCall implements StreamHandler {
   #isPumping = false;
   #isWaitingForDrain = false;
   #isCheckingKeys = false;
-  #hasEnded = false;
+  #isHalfClosed = false;
 
   constructor(member: Lessor, call: StreamCall, inFlight: RenewalsInFlight) {
     this.member = member;
@@ -93,7 +93,7 @@ export class KeepAliveCall implements StreamHandler {
   }
 
   onEnd(): void {
-    this.#hasEnded = true;
+    this.#isHalfClosed = true;
     this.#pump();
   }
 
@@ -127,7 +127,7 @@ export class KeepAliveCall implements StreamHandler {
       this.#isPumping = false;
     }
     this.#charge();
-    if (!this.#hasEnded || this.isClosed || this.#chargedCount > 0) return;
+    if (!this.#isHalfClosed || this.isClosed || this.#chargedCount > 0) return;
     this.isClosed = true;
     this.call.end();
   }

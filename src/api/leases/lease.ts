@@ -32,7 +32,7 @@ import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runForCall } from "../common/run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendHeadAndRest, unaryRpc } from "../common/send.ts";
-import { type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
+import { type AdmittedGrant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
 
@@ -64,7 +64,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
       unary((call, bytes, start, end) => {
         // Validate first, because every member must be able to decode the log entry.
         decodeLeaseRevokeRequest(bytes, start, end);
-        const response = new ProposalWaiter(call, ({ revision }) => {
+        const waiter = new ProposalWaiter(call, ({ revision }) => {
           send(call, revokeResponse, { header: member.headers.at(revision) });
         });
         member.admission.write(
@@ -74,7 +74,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
           start,
           end,
           /* costBytes */ 0,
-          response,
+          waiter,
         );
       }),
     ],
@@ -88,9 +88,9 @@ export function leaseMethods(member: Lessor): [string, Method][] {
 }
 
 class GrantWaiter extends ProposalWaiter {
-  readonly #grant: Grant;
+  readonly #grant: AdmittedGrant;
 
-  constructor(member: Lessor, call: UnaryCall, grant: Grant) {
+  constructor(member: Lessor, call: UnaryCall, grant: AdmittedGrant) {
     super(call, ({ revision, leaseId, leaseTtl }) => {
       send(call, grantResponse, {
         header: member.headers.at(revision),
@@ -132,12 +132,12 @@ function grant(
     reject(tooManyEmptyLeases);
     return;
   }
-  const response = new GrantWaiter(member, call, admitted);
+  const waiter = new GrantWaiter(member, call, admitted);
   if (id !== 0n) {
-    member.grant(bytes, start, end, response);
+    member.grant(bytes, start, end, waiter);
   } else {
     const body = encodeLeaseGrantRequest({ id: admitted.id, ttl });
-    member.grant(body, 0, body.length, response);
+    member.grant(body, 0, body.length, waiter);
   }
 }
 

@@ -105,7 +105,7 @@ export class LockQueue {
     onGranted: (contender: Contender) => void,
   ): void {
     const { member } = this;
-    const sinceMs = member.clock.monotonicMs();
+    const arrivedAtMs = member.clock.monotonicMs();
     const prefix = queuePrefix(name);
     // The caller can observe the whole queue, so it must be allowed to read it.
     const rejection = authorizeQueueRead(member, call, prefix);
@@ -116,13 +116,13 @@ export class LockQueue {
     this.withLease(lease, call, (lease) => {
       const key = latin1Bytes(prefix + lease.toString(16));
       this.propose(joinQueue({ key, lease, value }), call, (outcome) => {
-        const contender = new Contender(this, call, { prefix, lease, sinceMs }, outcome);
+        const contender = new Contender(this, call, { prefix, lease, arrivedAtMs }, outcome);
         if (call.isCanceled) return contender.leave();
         this.#waiting.add(contender);
         this.reauthorizer.add(contender);
         this.#scheduleDisconnectCheck();
         awaitLock(contender, contender, () => {
-          this.end(contender);
+          this.untrack(contender);
           onGranted(contender);
         });
       });
@@ -164,7 +164,7 @@ export class LockQueue {
   }
 
   /** Stops tracking a call that was granted the lock or has left. Does not delete its key. */
-  end(contender: Contender): void {
+  untrack(contender: Contender): void {
     this.#waiting.delete(contender);
     contender.onCancel();
   }
@@ -303,14 +303,14 @@ class Contender extends QueueCall {
   /** The revision at which the call was found to be at the front of the queue. */
   revision: number;
   /** True if this call created the key. */
-  readonly #createdKey: boolean;
+  readonly #didCreateKey: boolean;
   /** This member has applied everything that was committed before this time. */
-  #caughtUpMs: number;
+  #caughtUpAtMs: number;
 
   constructor(
     queue: LockQueue,
     call: UnaryCall,
-    { prefix, lease, sinceMs }: { prefix: string; lease: bigint; sinceMs: number },
+    { prefix, lease, arrivedAtMs }: { prefix: string; lease: bigint; arrivedAtMs: number },
     joinOutcome: ApplyOutcome,
   ) {
     super(queue, call, prefix);
@@ -319,8 +319,8 @@ class Contender extends QueueCall {
     this.lease = lease;
     this.createRevision = createRevisionOf(queue.member.mvcc, this.key);
     this.revision = this.enteredRevision = joinOutcome.revision;
-    this.#createdKey = joinOutcome.txn!.succeeded;
-    this.#caughtUpMs = sinceMs;
+    this.#didCreateKey = joinOutcome.txn!.succeeded;
+    this.#caughtUpAtMs = arrivedAtMs;
   }
 
   /**
@@ -332,7 +332,7 @@ class Contender extends QueueCall {
       if (this.#failIfExpired()) return;
       then(observation);
       if (observation.kv === undefined) return;
-      this.#caughtUpMs = Number.NEGATIVE_INFINITY;
+      this.#caughtUpAtMs = Number.NEGATIVE_INFINITY;
       this.listen(observation.kv.key, observation.kv.key);
       this.listen(this.key, this.key, () => this.#failIfExpired());
     });
@@ -345,14 +345,14 @@ class Contender extends QueueCall {
    */
   confirm(then: (createRevision: number) => void): void {
     const { member } = this.queue;
-    if (!hasElectionTimeoutElapsed(member, this.#caughtUpMs)) {
+    if (!hasElectionTimeoutElapsed(member, this.#caughtUpAtMs)) {
       then(createRevisionOf(member.mvcc, this.key));
       return;
     }
     const requestedAtMs = member.clock.monotonicMs();
     const ready = (): void => {
       if (this.isClosed) return;
-      this.#caughtUpMs = requestedAtMs;
+      this.#caughtUpAtMs = requestedAtMs;
       this.revision = member.mvcc.currentRevision;
       this.confirm(then);
     };
@@ -374,8 +374,8 @@ class Contender extends QueueCall {
   /** Deletes the key if this call created it, so that the next waiter can proceed. */
   leave(): void {
     const { member } = this.queue;
-    this.queue.end(this);
-    if (!this.#createdKey || !stillExists(member.mvcc, this)) return;
+    this.queue.untrack(this);
+    if (!this.#didCreateKey || !stillExists(member.mvcc, this)) return;
     const body = encodeDeleteRangeRequest({ key: latin1Bytes(this.key) });
     const waiter = { settle: () => {}, fail: () => {} };
     // Delete with the member's own permissions, because the caller's token may have expired.

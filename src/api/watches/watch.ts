@@ -175,7 +175,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
         this.#catchUp(createRequest);
       else this.#create(createRequest, rejection);
     } else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
-    else if (request.progressRequest !== undefined) this.#progress();
+    else if (request.progressRequest !== undefined) this.#handleProgressRequest();
   }
 
   /**
@@ -273,19 +273,19 @@ class WatchCall implements StreamHandler, AuthorizedCall {
    * Reports the stream's progress if all its watchers are synced. A stream with many watchers is
    * checked at most once per event-loop iteration.
    */
-  #progress(): void {
+  #handleProgressRequest(): void {
     if (this.stream.watchers.size <= PROGRESS_COALESCING_THRESHOLD) {
-      this.#reportStream();
+      this.#reportStreamProgress();
     } else if (!this.#isReportDue) {
       this.#isReportDue = true;
       this.#member.clock.setImmediate(() => {
         this.#isReportDue = false;
-        this.#reportStream();
+        this.#reportStreamProgress();
       });
     }
   }
 
-  #reportStream(): void {
+  #reportStreamProgress(): void {
     const { watch } = this.#member;
     watch.flush();
     if (watch.isStreamUpToDate(this.stream)) this.#reportProgress(NO_WATCHER);
@@ -311,7 +311,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     for (let remaining = PROGRESS_BATCH_SIZE; remaining > 0 && !isDone; remaining--) {
       const next = watchers.next();
       if (next.done === true) isDone = true;
-      else this.#notify(next.value);
+      else this.#notifyIfIdle(next.value);
     }
     watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - startMs) / 1000);
     if (!isDone) {
@@ -322,7 +322,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     if (this.#isProgressWanted && !this.stream.isClosed) this.#scheduleProgress();
   }
 
-  #notify(watcher: Watcher): void {
+  #notifyIfIdle(watcher: Watcher): void {
     if (!watcher.wantsProgress) return;
     this.#isProgressWanted = true;
     if (!watcher.hasRecentEvents && this.#member.watch.isUpToDate(watcher))

@@ -9,7 +9,7 @@ import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
 import { requiresClientCertificate } from "../../net/tls/options.ts";
-import { attempt } from "../../server/backup/backup-store.ts";
+import { catchError } from "../../server/backup/backup-store.ts";
 import { parseS3Location } from "../backup/location.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
@@ -78,7 +78,7 @@ function checkBackup({ backup }: EtcdConfig, values: FlagValues): string | undef
     return '--backup-age-recipients expects public keys ("age1…"), as printed by "age-keygen -y"';
   }
   if (!/^\w+:\/\//.test(backup.directory)) return undefined;
-  const error = attempt(() => parseS3Location(backup.directory));
+  const error = catchError(() => parseS3Location(backup.directory));
   return error === null ? undefined : `--backup-dir: ${error.message}`;
 }
 
@@ -95,12 +95,12 @@ function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
   }
   const metricsError = checkBindable(config.listenMetricsUrls);
   if (metricsError !== undefined) return metricsError;
-  const peerError = checkReachable(config.advertisePeerUrls);
+  const peerError = checkHasHost(config.advertisePeerUrls);
   if (peerError !== undefined) {
     const given = quote(config.advertisePeerUrls.map((url) => url.text).join(","));
     return `--initial-advertise-peer-urls ${given} must be "host:port" (${peerError})`;
   }
-  const clientError = checkReachable(config.advertiseClientUrls);
+  const clientError = checkHasHost(config.advertiseClientUrls);
   if (clientError !== undefined) {
     const given = quote(config.advertiseClientUrls.map((url) => url.text).join(","));
     const forms = `"host:port", "unix:/path/to/socket" or "unixs:/path/to/socket"`;
@@ -121,7 +121,7 @@ function isPlainAddress(hostname: string): boolean {
   return isIP(hostname) !== 0 && !hostname.includes("%");
 }
 
-function checkReachable(urls: readonly EtcdUrl[]): string | undefined {
+function checkHasHost(urls: readonly EtcdUrl[]): string | undefined {
   const invalid = urls.find((url) => !isSocketFile(url) && url.hostname === "");
   return invalid && `unexpected empty host (${invalid.text})`;
 }

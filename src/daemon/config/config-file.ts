@@ -80,7 +80,7 @@ const GROUP_TYPES: Readonly<Record<string, string>> = {
  * Flag names that are unknown keys at the top level of the file, either because only the command
  * line accepts them or because the file nests them in a group.
  */
-const COMMAND_LINE_ONLY = new Set([
+const INVALID_TOP_LEVEL_KEYS = new Set([
   "config-file",
   "version",
   "discovery-fallback",
@@ -194,7 +194,7 @@ function applyGroup(group: string, settings: Json, values: FlagValues): string[]
       continue;
     }
     const name = group === "" ? key : GROUPS[group]![key];
-    const isKnown = name !== undefined && (group !== "" || !COMMAND_LINE_ONLY.has(name));
+    const isKnown = name !== undefined && (group !== "" || !INVALID_TOP_LEVEL_KEYS.has(name));
     const flag = isKnown ? findSetting(name) : undefined;
     if (flag !== undefined) applyOption(flag, path, value, values);
     else if (value !== "" && value !== false) ignored.push(path);

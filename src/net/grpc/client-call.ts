@@ -77,7 +77,7 @@ const codeOfReset: Readonly<Record<number, Code>> = {
   [ErrorCode.InadequateSecurity]: Code.PermissionDenied,
 };
 
-function decodeMessage(text: string): string {
+function decodeStatusMessage(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
@@ -94,7 +94,10 @@ function statusOf({ grpcStatus, grpcMessage = "" }: ResponseHead): RpcError | un
   if (grpcStatus === "0") return OK;
   const code = Number(grpcStatus);
   const isKnownCode = Number.isInteger(code) && code >= 0 && code <= Code.Unauthenticated;
-  return new RpcError((isKnownCode ? code : Code.Unknown) as Code, decodeMessage(grpcMessage));
+  return new RpcError(
+    (isKnownCode ? code : Code.Unknown) as Code,
+    decodeStatusMessage(grpcMessage),
+  );
 }
 
 /** grpc-timeout has at most eight digits. A longer timeout is treated as unlimited. */
@@ -182,7 +185,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
   readonly #deframer: Deframer;
   readonly #queue: Uint8Array[] = [];
   #status: RpcError | undefined;
-  #hasResponse = false;
+  #hasResponseHeaders = false;
   #isSettled = false;
   #failure: RpcError | Unprocessed | undefined;
   /**
@@ -273,11 +276,11 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
 
   onHead(head: ResponseHead): void {
     const status = statusOf(head);
-    if (this.#hasResponse) {
+    if (this.#hasResponseHeaders) {
       this.#status ??= status;
       return;
     }
-    this.#hasResponse = true;
+    this.#hasResponseHeaders = true;
     // In a trailers-only response, the first header block carries the status.
     this.#status = status;
     if (status !== undefined) return;
@@ -310,19 +313,19 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (this.#queue.length > 0) this.#wake();
   }
 
-  onClosed(reset: number | undefined): void {
+  onClosed(resetCode: number | undefined): void {
     if (this.#status !== undefined) {
       this.#settle(this.#status === OK ? undefined : this.#status);
       return;
     }
     const isLate = monotonicMs() >= this.#deadlineMs - DEADLINE_MARGIN_MS;
-    if (reset === undefined) {
+    if (resetCode === undefined) {
       const text = `error reading from server: ${this.#lostReason()}`;
       this.#settle(new RpcError(Code.Unavailable, text));
-    } else if (reset === ErrorCode.Cancel && isLate) this.#settle(CONTEXT_DEADLINE_EXCEEDED);
-    else if (reset === ErrorCode.RefusedStream && !this.#hasResponse) {
-      this.#settle(new Unprocessed(resetError(reset)));
-    } else this.#settle(resetError(reset));
+    } else if (resetCode === ErrorCode.Cancel && isLate) this.#settle(CONTEXT_DEADLINE_EXCEEDED);
+    else if (resetCode === ErrorCode.RefusedStream && !this.#hasResponseHeaders) {
+      this.#settle(new Unprocessed(resetError(resetCode)));
+    } else this.#settle(resetError(resetCode));
   }
 
   abort(error: RpcError): void {
@@ -372,9 +375,9 @@ export function sendLimitError(
   );
 }
 
-function resetError(reset: number): RpcError {
+function resetError(resetCode: number): RpcError {
   return new RpcError(
-    codeOfReset[reset] ?? Code.Internal,
-    `stream terminated by RST_STREAM with error code: ${errorName(reset)}`,
+    codeOfReset[resetCode] ?? Code.Internal,
+    `stream terminated by RST_STREAM with error code: ${errorName(resetCode)}`,
   );
 }

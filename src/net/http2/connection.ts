@@ -39,7 +39,7 @@ import {
   MAX_STREAM_ID,
   Setting,
 } from "./frames.ts";
-import { OpenStreams, type StreamsOwner } from "./open-streams.ts";
+import { OpenStreams, type StreamsConnection } from "./open-streams.ts";
 import { OutputBuffer } from "./output-buffer.ts";
 import { type Http2Context, Http2Receiver, type ReceiverOwner } from "./receiver.ts";
 import { Http2Sender, type SenderOwner } from "./sender.ts";
@@ -57,7 +57,7 @@ const MAX_UNCHARGED_BYTES = 1024 * 1024;
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
 
-export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner, Evictable {
+export class Http2Connection implements SenderOwner, StreamsConnection, ReceiverOwner, Evictable {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
@@ -138,7 +138,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   #handle(chunk: Uint8Array, nowMs: number, untilMs: number): void {
     this.#sliceEndMs = untilMs;
-    this.#streams.setTime(nowMs);
+    this.#streams.setCachedTime(nowMs);
     this.#sender.cork();
     let failure: ConnectionError | undefined;
     try {

@@ -11,7 +11,7 @@ import { RequestMemory } from "./request-memory.ts";
 import type { Http2Sender } from "./sender.ts";
 import { Http2Stream, type StreamOwner, StreamTable } from "./stream.ts";
 
-export interface StreamsOwner {
+export interface StreamsConnection {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
@@ -25,7 +25,7 @@ export class OpenStreams implements StreamOwner {
   readonly requestMemory: RequestMemory = new RequestMemory();
   /** The number of streams whose request is complete but whose response is not. */
   pendingResponseCount = 0;
-  readonly #owner: StreamsOwner;
+  readonly #connection: StreamsConnection;
   readonly #clock: Clock;
   readonly #sender: Http2Sender;
   readonly #recentlyReset = new RecentIds();
@@ -35,8 +35,13 @@ export class OpenStreams implements StreamOwner {
   #extraHeaderBytes = 0;
   #nowMs = -1;
 
-  constructor(owner: StreamsOwner, clock: Clock, account: MemoryAccount, sender: Http2Sender) {
-    this.#owner = owner;
+  constructor(
+    connection: StreamsConnection,
+    clock: Clock,
+    account: MemoryAccount,
+    sender: Http2Sender,
+  ) {
+    this.#connection = connection;
     this.#clock = clock;
     this.#sender = sender;
     this.account = account;
@@ -52,15 +57,15 @@ export class OpenStreams implements StreamOwner {
   }
 
   get remoteAddress(): string {
-    return this.#owner.remoteAddress;
+    return this.#connection.remoteAddress;
   }
 
   get origin(): ClientInfo {
-    return this.#owner.origin;
+    return this.#connection.origin;
   }
 
   get isSecure(): boolean {
-    return this.#owner.isSecure;
+    return this.#connection.isSecure;
   }
 
   /**
@@ -72,7 +77,7 @@ export class OpenStreams implements StreamOwner {
     return this.#nowMs;
   }
 
-  setTime(nowMs: number): void {
+  setCachedTime(nowMs: number): void {
     this.#nowMs = nowMs;
   }
 
@@ -173,7 +178,7 @@ export class OpenStreams implements StreamOwner {
     this.#extraHeaderBytes -= stream.extraHeaderBytes;
     if (this.#newest === stream) this.#newest = null;
     stream.sink.onClosed();
-    if (this.table.size === 0) this.#owner.onIdle();
+    if (this.table.size === 0) this.#connection.onIdle();
   }
 
   /** Resets the largest streams until half of the memory is freed or `untilMs` is reached. */

@@ -16,13 +16,17 @@ import type { PeerTls } from "./peer-tls.ts";
  * Limits how long a connection may be idle. etcd's server closes idle connections after 5 s;
  * closing them earlier avoids sending a request to a connection that is being closed.
  */
-const IDLE_MS = 4000;
+const IDLE_TIMEOUT_MS = 4000;
 /**
  * A follower forwards lease renewals to an etcd leader over many connections. This limit is large
  * enough to keep them in the pool.
  */
 const MAX_IDLE_CONNECTIONS = 512;
-const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: MAX_IDLE_CONNECTIONS };
+const AGENT_OPTIONS = {
+  keepAlive: true,
+  timeout: IDLE_TIMEOUT_MS,
+  maxFreeSockets: MAX_IDLE_CONNECTIONS,
+};
 /** Large enough for a member list and similar responses. */
 const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 
@@ -78,8 +82,8 @@ export class HttpClient implements DialOptions {
         request = attempt;
         attempt.on("response", (response) => readResponse(response, finish));
         attempt.on("error", (error: Error & { code?: string }) => {
-          const wasIdle = attempt.reusedSocket && error.code === "ECONNRESET";
-          if (wasIdle && canRetry && !isDone) send(/* canRetry */ false);
+          const isPooledConnectionReset = attempt.reusedSocket && error.code === "ECONNRESET";
+          if (isPooledConnectionReset && canRetry && !isDone) send(/* canRetry */ false);
           else finish(new Error(networkErrorText(error, peerAddress(url).text)));
         });
         attempt.end(body);
@@ -101,15 +105,15 @@ export class HttpClient implements DialOptions {
   open(call: HttpCall, headers: Readonly<Record<string, string>>): ClientRequest {
     const address = peerAddress(call.url);
     if (address.invalidReason !== null) throw new Error(address.invalidReason);
-    const where =
+    const destination =
       address.path === null
         ? { ...tcpOptions(address.host, address.port, this.localAddress), headers: {} }
         : { socketPath: address.path, headers: { Host: address.authority } };
     const options: RequestOptions = {
-      ...where,
+      ...destination,
       method: call.method,
       path: call.path,
-      headers: { ...where.headers, ...headers },
+      headers: { ...destination.headers, ...headers },
     };
     const isDedicated = call.isDedicated === true;
     if (!address.isSecure) {

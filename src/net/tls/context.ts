@@ -64,12 +64,12 @@ export function contextOptions(tls: TlsOptions, verifiesRemote: boolean): Contex
   };
 }
 
-interface Pair {
+interface KeyPair {
   readonly cert: Buffer;
   readonly key: Buffer;
 }
 
-function readPair(certFile: string, keyFile: string): Pair {
+function readPair(certFile: string, keyFile: string): KeyPair {
   const pair = { cert: readPem(certFile), key: readPem(keyFile) };
   withFileNames(certFile, keyFile, () => {
     checkPem(pair.cert, "certificate");
@@ -144,7 +144,7 @@ export function makeContext(options: SecureContextOptions): SecureContext {
 }
 
 /** CA bundle locations by distribution. The first that exists wins, as in Go. */
-const BUNDLES: readonly string[] = [
+const SYSTEM_CA_PATHS: readonly string[] = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
   "/etc/ssl/ca-bundle.pem",
@@ -159,7 +159,7 @@ const BUNDLES: readonly string[] = [
  */
 export function systemCas(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
-  for (const path of chosen === "" ? BUNDLES : [chosen]) {
+  for (const path of chosen === "" ? SYSTEM_CA_PATHS : [chosen]) {
     try {
       return readCredentials(path);
     } catch {
@@ -203,7 +203,7 @@ const openSslNames: Readonly<Record<string, string>> = {
  * The TLS 1.3 suites, which have the same names in Go and OpenSSL. Go always offers all three, even
  * if --cipher-suites lists others.
  */
-const tls13Names = [
+const TLS13_SUITES = [
   "TLS_AES_128_GCM_SHA256",
   "TLS_AES_256_GCM_SHA384",
   "TLS_CHACHA20_POLY1305_SHA256",
@@ -213,7 +213,7 @@ const tls13Names = [
  * Go's default suites, in Go's order. Node's default list includes suites without forward secrecy
  * and prefers the slower AES-256.
  */
-const DEFAULT_NAMES: readonly string[] = [
+const DEFAULT_SUITES: readonly string[] = [
   "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
   "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
   "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -231,12 +231,12 @@ const DEFAULT_NAMES: readonly string[] = [
  * @throws Error with etcd's message for an unknown name
  */
 export function openSslCiphers(goNames: readonly string[]): string {
-  const names = (goNames.length === 0 ? DEFAULT_NAMES : goNames)
-    .filter((name) => !tls13Names.includes(name))
+  const names = (goNames.length === 0 ? DEFAULT_SUITES : goNames)
+    .filter((name) => !TLS13_SUITES.includes(name))
     .map((name) => {
       const openSslName = openSslNames[name];
       if (openSslName !== undefined) return openSslName;
       throw new Error(`unexpected TLS cipher suite ${JSON.stringify(name)}`);
     });
-  return [...tls13Names, ...names].join(":");
+  return [...TLS13_SUITES, ...names].join(":");
 }

@@ -44,7 +44,7 @@ const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
   RequestField.Compaction,
 ]);
 
-export const notJoined: RpcError = new RpcError(
+export const NOT_JOINED_ERROR: RpcError = new RpcError(
   Code.Unavailable,
   "etcdserver: this member has not joined the cluster since startup and serves only status requests",
 );
@@ -55,7 +55,7 @@ export const notJoined: RpcError = new RpcError(
  * database is corrupted) therefore rejects writes with this error. With any other error, a third of
  * every client's writes would fail in a three-member cluster, although the cluster has a leader.
  */
-export const retryElsewhere: RpcError = new RpcError(
+export const RETRY_ELSEWHERE_ERROR: RpcError = new RpcError(
   Code.Unavailable,
   "there is no connection available",
 );
@@ -149,9 +149,9 @@ export class Admission {
       return;
     }
     // This comes after the permission check, because a quota error reveals how full a prefix is.
-    const admitted = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
-    if (admitted !== null)
-      this.#deps.proposals.propose(field, bytes, start, end, admitted, authInfo);
+    const proposalWaiter = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
+    if (proposalWaiter !== null)
+      this.#deps.proposals.propose(field, bytes, start, end, proposalWaiter, authInfo);
   }
 
   /**
@@ -193,9 +193,9 @@ export class Admission {
   #checkAvailability(method: MethodPolicy, call: Caller): RpcError | null {
     const member = this.#deps.availability;
     if (member.isQuarantined && !method.isStatus) {
-      return member.hasLeader && method.isKvWrite ? retryElsewhere : QUARANTINED_ERROR;
+      return member.hasLeader && method.isKvWrite ? RETRY_ELSEWHERE_ERROR : QUARANTINED_ERROR;
     }
-    if (member.isJoining && !method.isStatus) return notJoined;
+    if (member.isJoining && !method.isStatus) return NOT_JOINED_ERROR;
     if (!method.isServedByLearner && member.isLearner) return Errors.NotSupportedForLearner;
     if (!member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
     return null;

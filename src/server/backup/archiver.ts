@@ -32,7 +32,7 @@ import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
 import { findLastSegment, pruneSegments } from "./archive-directory.ts";
 import type { BackupFile } from "./backup-files.ts";
-import { attempt, type BackupStore, fileSuffix } from "./backup-store.ts";
+import { type BackupStore, catchError, fileSuffix } from "./backup-store.ts";
 import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
   type Chain,
@@ -374,7 +374,7 @@ export class Archiver {
     awaitCaughtUp(() => {
       chooseTimeline({ ...this.#deps, requestPeerTimelines }, abandoned, (timeline) => {
         if (this.#isStopped) return;
-        const error = attempt(() => saveTimeline(disk, dataDir, timeline));
+        const error = catchError(() => saveTimeline(disk, dataDir, timeline));
         if (error === null) this.#finishResume(timeline);
         else this.#finish(error);
       });

@@ -57,27 +57,27 @@ export function directoryStore(disk: Disk, root: string): FullBackupStore {
     list(directory, _options, done) {
       let names: string[] = [];
       const path = directory === "" ? root : `${root}/${directory}`;
-      const error = attempt(() => {
+      const error = catchError(() => {
         if (disk.exists(path)) names = disk.list(path);
       });
       done(error ?? names);
     },
     putFile(path, localPath, done) {
-      const error = attempt(() => {
+      const error = catchError(() => {
         disk.rename(localPath, `${root}/${path}`);
         disk.syncDirectory(root);
       });
       done(error);
     },
     remove(paths, done) {
-      const errors = paths.map((path) => attempt(() => disk.remove(`${root}/${path}`)));
+      const errors = paths.map((path) => catchError(() => disk.remove(`${root}/${path}`)));
       done(errors.find((error) => error !== null) ?? null);
     },
   };
 }
 
 /** Returns what `task` throws, or null. */
-export function attempt(task: () => void): Error | null {
+export function catchError(task: () => void): Error | null {
   try {
     task();
     return null;

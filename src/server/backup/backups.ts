@@ -44,7 +44,7 @@ import {
 } from "./backup-files.ts";
 import type { BackupSource } from "./backup-source.ts";
 import {
-  attempt,
+  catchError,
   directoryStore,
   type FullBackupStore,
   fileSuffix,
@@ -195,7 +195,7 @@ export class Backups {
     source.awaitCaughtUp(() => {
       // Do not copy the database unless the destination is accessible.
       this.#list((names) => {
-        const error = names instanceof Error ? names : attempt(() => this.#prepareDirectory());
+        const error = names instanceof Error ? names : catchError(() => this.#prepareDirectory());
         if (error !== null) this.#fail(error);
         else if (archiver === undefined) takeSnapshot();
         else archiver.whenResumed(takeSnapshot);
@@ -399,7 +399,7 @@ export function writeSnapshot(
   const finish = (result: number | Error): void => {
     snapshot.close();
     // A network file system may report that it is full only when the file is closed.
-    const closeError = attempt(() => file.close());
+    const closeError = catchError(() => file.close());
     done(result instanceof Error ? result : (closeError ?? result));
   };
   const hash = createHash("sha256");
@@ -413,7 +413,7 @@ export function writeSnapshot(
   const copyFrom = (at: number): void => {
     snapshot.prefetch(at, CHUNK_BYTES, () => {
       const chunk = new Uint8Array(Math.min(CHUNK_BYTES, snapshot.sizeBytes - at));
-      const readError = attempt(() => snapshot.read(at, chunk));
+      const readError = catchError(() => snapshot.read(at, chunk));
       if (readError !== null) {
         finish(readError);
         return;

@@ -755,7 +755,7 @@ export function* defragmentAtStart(
   const { sizeBytes, sizeInUseBytes } = backend;
   if (sizeBytes - sizeInUseBytes >= thresholdBytes) {
     try {
-      yield* backend.defragmentNow();
+      yield* backend.defragmentOffline();
     } catch (error) {
       if (!(error instanceof DiskSpaceError)) throw error;
       // The member can serve requests without defragmenting, and free the space later.

@@ -333,7 +333,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     members,
     membership,
     applied,
-    check,
+    reconfigCheck: check,
   });
   const { isAutoJoined } = booted;
   const joinService =

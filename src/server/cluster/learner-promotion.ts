@@ -33,7 +33,7 @@ export const NOT_LEARNER_MESSAGE = "membership: can only promote a learner membe
 interface ForwardedPromotion {
   readonly id: bigint;
   readonly token: string | undefined;
-  readonly untilMs: number;
+  readonly deadlineMs: number;
   readonly done: MembersDone;
   /** True if the member was a learner when the client asked for its promotion. */
   readonly wasLearner: boolean;
@@ -52,7 +52,7 @@ interface LearnerPromotionDeps {
   readonly raft: Pick<Raft, "status" | "isLeader" | "lead">;
   readonly network: Pick<Network, "request">;
   readonly applied: AppliedWait;
-  readonly check: ReconfigCheck | undefined;
+  readonly reconfigCheck: ReconfigCheck | undefined;
   readonly options: { readonly electionMs: number };
 }
 
@@ -70,11 +70,11 @@ export class LearnerPromotion {
   promote(id: bigint, done: MembersDone, token?: string): void {
     const { clock, members, options } = this.#deps;
     const wasLearner = members.find(id)?.isLearner === true;
-    const untilMs = clock.monotonicMs() + requestTimeoutMs(options);
+    const deadlineMs = clock.monotonicMs() + requestTimeoutMs(options);
     this.#promoteLocally(id, (result) => {
       if (!(result instanceof RpcError)) this.successes.add();
       else if (result === Errors.NotLeader) {
-        this.#forward({ id, token, untilMs, done, wasLearner, isInDoubt: false });
+        this.#forward({ id, token, deadlineMs, done, wasLearner, isInDoubt: false });
         return;
       } else this.failures.with(result.message).add();
       done(result);
@@ -86,10 +86,10 @@ export class LearnerPromotion {
   }
 
   #promoteLocally(id: bigint, done: MembersDone): void {
-    const { applied, check, membership } = this.#deps;
+    const { applied, reconfigCheck, membership } = this.#deps;
     applied.wait((isApplied) => {
       const rejection = isApplied ? this.#checkReady(id) : Errors.TimeoutWaitAppliedIndex;
-      const error = rejection ?? check?.checkPromotion(id) ?? null;
+      const error = rejection ?? reconfigCheck?.checkPromotion(id) ?? null;
       if (error !== null) done(error);
       else membership.promote(id, done);
     });
@@ -117,7 +117,7 @@ export class LearnerPromotion {
    */
   #forward(forwarded: ForwardedPromotion): void {
     const { clock, raft, members, memberId, options } = this.#deps;
-    const leftMs = forwarded.untilMs - clock.monotonicMs();
+    const leftMs = forwarded.deadlineMs - clock.monotonicMs();
     const leader = members.find(raft.lead);
     if (this.#isStopped || leftMs <= 0) {
       const timeoutError = leader === undefined ? Errors.NoLeader : Errors.Timeout;
@@ -165,9 +165,9 @@ export class LearnerPromotion {
   #complete(forwarded: ForwardedPromotion, result: readonly MemberRecord[] | RpcError): void {
     const { id, done } = forwarded;
     const { members } = this.#deps;
-    const isDone =
+    const wasPromotedEarlier =
       forwarded.wasLearner && forwarded.isInDoubt && result === Errors.MemberNotLearner;
-    if (!isDone) done(result);
+    if (!wasPromotedEarlier) done(result);
     else if (members.find(id)?.isLearner === false) done(members.all());
     // An earlier attempt succeeded, but this member has not applied the promotion yet.
     else this.#retryLater(forwarded);

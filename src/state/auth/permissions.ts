@@ -98,7 +98,7 @@ export class PermissionChecker {
     }
     let permissions = this.#byUser.get(username);
     if (permissions === undefined) {
-      const collected = this.#collect(username);
+      const collected = this.#loadPermissions(username);
       if (collected === undefined) return Errors.PermissionDenied;
       this.#byUser.set(username, collected);
       permissions = collected;
@@ -106,7 +106,7 @@ export class PermissionChecker {
     return permissions.isRoot ? null : permissions;
   }
 
-  #collect(username: string): UserPermissions | undefined {
+  #loadPermissions(username: string): UserPermissions | undefined {
     const authStore = this.#authStore;
     const user = authStore.user(username);
     if (user === undefined) return undefined;

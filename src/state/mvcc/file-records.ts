@@ -53,7 +53,7 @@ export class FileRecords implements RecordStore {
    * Always completes `read`, even if it has to wait for the disk. Blocking is acceptable in offline
    * tools.
    */
-  attempt(read: () => void): boolean {
+  tryFromCache(read: () => void): boolean {
     read();
     return true;
   }

@@ -202,7 +202,7 @@ export class Mvcc {
     const history = index.history;
     let slot = index.find(keyBytes, keyStart, keyEnd);
     const existed = slot >= 0 && history.findNewest(slot);
-    const created = existed ? history.foundCreated : main;
+    const createRevision = existed ? history.foundCreated : main;
     const version = existed ? history.foundVersion + 1 : 1;
     const previousMain = existed ? history.foundMain : 0;
     const previousSub = existed ? history.foundSub : 0;
@@ -214,12 +214,12 @@ export class Mvcc {
 
     const keyLength = keyEnd - keyStart;
     const valueLength = valueEnd - valueStart;
-    const size = sizeKeyValueOf(keyLength, created, main, version, valueLength, lease);
+    const size = sizeKeyValueOf(keyLength, createRevision, main, version, valueLength, lease);
     const start = this.records.reserveRecord(main, sub, /* tombstone */ false, size);
     const target = this.records.recordBuffer;
     // biome-ignore format: twelve arguments are easier to read on two lines
     const end = writeKeyValueOf(
-      target, start, keyBytes, keyStart, keyEnd, created, main, version,
+      target, start, keyBytes, keyStart, keyEnd, createRevision, main, version,
       valueBytes, valueStart, valueEnd, lease,
     );
     changes.push(target, start, end, slot, /* tombstone */ false);

@@ -39,15 +39,15 @@ export interface RecordStore {
    * Runs `read` without blocking on the disk. On the first cache miss it aborts `read` and returns
    * false. The caller should then yield, and retry later (see `afterPrefetch`).
    */
-  attempt(read: () => void): boolean;
+  tryFromCache(read: () => void): boolean;
   /**
    * Calls `task`, possibly synchronously, once the cache contains the records for which recent
-   * `attempt` calls failed.
+   * `tryFromCache` calls failed.
    */
   afterPrefetch(task: () => void): void;
   /**
-   * Copies a batch of existing records, which must not be tombstones. Like `attempt`, it returns
-   * false on a cache miss.
+   * Copies a batch of existing records, which must not be tombstones. Like `tryFromCache`, it
+   * returns false on a cache miss.
    */
   copyRecords(copies: RecordCopies): boolean;
   /**
@@ -103,6 +103,6 @@ export class RecordScan {
       return remaining > 0;
     };
     const read = (): void => records.scanRecords(this.#main, this.#sub, next, this.#memory);
-    return records.attempt(read) && remaining > 0;
+    return records.tryFromCache(read) && remaining > 0;
   }
 }

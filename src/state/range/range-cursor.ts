@@ -271,7 +271,7 @@ export class RecordLoader {
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
     let remainingBudget = 0;
-    this.#mvcc.records.attempt(() => {
+    this.#mvcc.records.tryFromCache(() => {
       remainingBudget = this.#load(budget);
     });
     return remainingBudget;

@@ -103,7 +103,7 @@ export class SizedRange {
       const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
       const count = index.collect(this.#nextKey, this.#endKey, slots, limit);
       let at = 0;
-      records.attempt(() => {
+      records.tryFromCache(() => {
         for (; at < count; at++) this.#measureOne(slots[at]!);
       });
       if (at < count) {
@@ -147,7 +147,7 @@ export class SizedRange {
     const from = this.#nextKey;
     const sentKeys = this.#sentKeys;
     let used = 0;
-    const isPlanned = records.attempt(() => {
+    const isPlanned = records.tryFromCache(() => {
       used = this.#planCopies(maxBytes);
     });
     if (isPlanned && records.copyRecords(copies)) {
@@ -233,8 +233,8 @@ export class SizedRange {
     if (!this.more && passesFilters(this.#view, history.foundMain, history.foundCreated)) {
       this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
       if (!this.more) {
-        // Compute the size before counting the key, because a cache miss aborts `records.attempt`,
-        // and the key is then measured again.
+        // Compute the size before counting the key, because a cache miss aborts
+        // `records.tryFromCache`, and the key is then measured again.
         this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
         this.keyCount++;
       }

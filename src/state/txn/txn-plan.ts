@@ -317,7 +317,7 @@ function evaluateCompare(
   if (slot < 0 || !index.history.find(slot, revision)) return holdsForMissing(compare);
   if (!needsRecord(compare)) return holdsForKey(mvcc, slot, compare, bytes);
   let result: boolean | undefined;
-  mvcc.records.attempt(() => {
+  mvcc.records.tryFromCache(() => {
     result = holdsForKey(mvcc, slot, compare, bytes);
   });
   return result ?? new CompareJob(mvcc, bytes, start, end, revision);
@@ -360,7 +360,7 @@ class CompareJob implements Job {
     const slots = this.#slots;
     const count = index.collect(this.#from, this.#to, slots, slots.length);
     let at = 0;
-    records.attempt(() => {
+    records.tryFromCache(() => {
       for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
         this.#isEmpty = false;

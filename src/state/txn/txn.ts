@@ -269,8 +269,12 @@ export class TxnJob implements Job {
     op.revision = newestRevision;
     if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
       const { range } = op;
-      // `attempt` returns false instead of blocking if the record must be read from disk.
-      if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, newestRevision)))
+      // `tryFromCache` returns false instead of blocking if the record must be read from disk.
+      if (
+        mvcc.records.tryFromCache(() =>
+          rangeOne(mvcc, this.#bytes, rangeView, range, newestRevision),
+        )
+      )
         return true;
     }
     const reader = openRange(mvcc, this.#bytes, rangeView, op.range, newestRevision);
@@ -291,7 +295,7 @@ export function isPreviousUncached(
   const needsPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
   if (!needsPrevious && !(view.prevKv && isAwaited)) return false;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
-  return !mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision));
+  return !mvcc.records.tryFromCache(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
 
 /** Returns the error for a put in the current state, or null if the put is valid. */
@@ -391,7 +395,7 @@ export class DeleteJob implements Job {
       const slot = slots[at]!;
       if (previous !== null) {
         bytes += space.sizeOf(slot);
-        if (!mvcc.records.attempt(() => mvcc.pushRecordOf(slot, previous))) break;
+        if (!mvcc.records.tryFromCache(() => mvcc.pushRecordOf(slot, previous))) break;
       }
       mvcc.deleteSlot(slot);
     }

@@ -42,7 +42,7 @@ const ROUND_WATCHERS = 10_000;
 /** A slice that is being sent. */
 interface Slice {
   /** The watchers that receive this slice. */
-  readonly members: readonly Watcher[];
+  readonly watchers: readonly Watcher[];
   readonly throughRevision: number;
 }
 
@@ -59,15 +59,15 @@ interface CatchUpHooks {
 
 export class CatchUp implements DeliveryGate {
   /** Unblocked streams that have unsynced watchers. */
-  readonly ready: Set<WatchStream> = new Set();
+  readonly readyStreams: Set<WatchStream> = new Set();
   readonly #mvcc: Mvcc;
   readonly #sender: EventSender;
   readonly #hooks: CatchUpHooks;
   readonly #limits: WatchLimits;
   #fanOut: FanOut;
-  #previous = new PreviousRecordCache();
+  #previousCache = new PreviousRecordCache();
   #round: Watcher[] = [];
-  #at = 0;
+  #roundPosition = 0;
   #slice: Slice | null = null;
   /** The unsynced watchers that did not fit in this round. They go first in the next round. */
   #remainingWatchers: Iterator<Watcher> = this.#unsyncedWatchers();
@@ -75,7 +75,7 @@ export class CatchUp implements DeliveryGate {
   #isBeforeLargeRevision = false;
   #largeRevisions: LargeRevision[] = [];
   /** True if the current step serves a large revision. Such steps alternate with slices. */
-  #isLargeNext = false;
+  #isLargeStep = false;
 
   constructor(deps: {
     mvcc: Mvcc;
@@ -91,38 +91,42 @@ export class CatchUp implements DeliveryGate {
   }
 
   get hasWork(): boolean {
-    return this.ready.size > 0 || this.#largeRevisions.length > 0 || this.#slice !== null;
+    return this.readyStreams.size > 0 || this.#largeRevisions.length > 0 || this.#slice !== null;
   }
 
   /** Reads and sends one slice. The store must contain everything up to the current revision. */
   step(): void {
-    this.#isLargeNext =
-      this.#largeRevisions.length > 0 && (!this.#isLargeNext || this.ready.size === 0);
-    if (this.#isLargeNext) this.#stepLarge();
+    this.#isLargeStep =
+      this.#largeRevisions.length > 0 && (!this.#isLargeStep || this.readyStreams.size === 0);
+    if (this.#isLargeStep) this.#stepLarge();
     else this.#stepRound();
   }
 
   #stepRound(): void {
-    const members = this.#slice?.members ?? this.#nextSliceWatchers();
-    if (members.length === 0) return;
+    const watchers = this.#slice?.watchers ?? this.#nextSliceWatchers();
+    if (watchers.length === 0) return;
     let through: number;
     try {
-      this.#slice ??= { members, throughRevision: this.#read(members) };
+      this.#slice ??= { watchers, throughRevision: this.#read(watchers) };
       through = this.#slice.throughRevision;
       this.#fanOut.deliver(this.#sender, this, this.#mvcc.currentRevision, this.#limits.stepCost);
     } catch (error) {
-      this.#abandonSlice(members, error);
+      this.#abandonSlice(watchers, error);
       return;
     }
     if (!this.#fanOut.isEmpty) return;
     this.#slice = null;
-    for (const watcher of members) {
+    for (const watcher of watchers) {
       if (watcher.group !== null) this.#fanOut.index.remove(watcher);
       this.#advance(watcher, through);
     }
-    if (this.#isBeforeLargeRevision) this.#beginLarge(through + 1, members);
+    if (this.#isBeforeLargeRevision) this.#beginLarge(through + 1, watchers);
     // Watchers whose next revision is beyond this slice go first in the next slice.
-    while (this.#at > 0 && this.#round[this.#at - 1]!.nextRevision > through + 1) this.#at--;
+    while (
+      this.#roundPosition > 0 &&
+      this.#round[this.#roundPosition - 1]!.nextRevision > through + 1
+    )
+      this.#roundPosition--;
   }
 
   /**
@@ -130,25 +134,25 @@ export class CatchUp implements DeliveryGate {
    * contains only them.
    */
   #nextSliceWatchers(): readonly Watcher[] {
-    if (this.#at === this.#round.length) this.#beginRound();
-    const members = this.#takeWatchers();
+    if (this.#roundPosition === this.#round.length) this.#beginRound();
+    const watchers = this.#takeWatchers();
     const index = new WatcherIndex();
-    for (const watcher of members) index.add(watcher, watcher.nextRevision);
+    for (const watcher of watchers) index.add(watcher, watcher.nextRevision);
     this.#fanOut.index = index;
-    return members;
+    return watchers;
   }
 
   /** Abandons the slice after an error, so that the other watchers can continue. */
-  #abandonSlice(members: readonly Watcher[], error: unknown): void {
-    for (const watcher of members) if (watcher.group !== null) this.#fanOut.index.remove(watcher);
+  #abandonSlice(watchers: readonly Watcher[], error: unknown): void {
+    for (const watcher of watchers) if (watcher.group !== null) this.#fanOut.index.remove(watcher);
     this.#slice = null;
     this.#fanOut = new FanOut(this.#mvcc, this.#limits);
-    this.#previous = new PreviousRecordCache();
-    this.#hooks.failed(members, error);
+    this.#previousCache = new PreviousRecordCache();
+    this.#hooks.failed(watchers, error);
   }
 
-  #beginLarge(revision: number, members: readonly Watcher[]): void {
-    const next = members.filter(({ state, nextRevision }) => {
+  #beginLarge(revision: number, watchers: readonly Watcher[]): void {
+    const next = watchers.filter(({ state, nextRevision }) => {
       return state === "unsynced" && nextRevision === revision;
     });
     if (next.length === 0) return;
@@ -163,7 +167,7 @@ export class CatchUp implements DeliveryGate {
         large.read();
       } catch (error) {
         large.close();
-        this.#hooks.failed(large.members, error);
+        this.#hooks.failed(large.watchers, error);
         return;
       }
     } else {
@@ -194,7 +198,7 @@ export class CatchUp implements DeliveryGate {
   }
 
   #beginRound(): void {
-    this.#at = 0;
+    this.#roundPosition = 0;
     this.#round = [];
     while (this.#round.length < ROUND_WATCHERS) {
       const { done, value: watcher } = this.#remainingWatchers.next();
@@ -208,7 +212,7 @@ export class CatchUp implements DeliveryGate {
   }
 
   *#unsyncedWatchers(): Iterator<Watcher> {
-    for (const stream of this.ready) {
+    for (const stream of this.readyStreams) {
       for (const watcher of stream.watchers.values()) {
         // A watcher has a `group` while it is in a `WatcherIndex`. For an unsynced watcher, this
         // means that it is waiting for a `LargeRevision`, so skip it.
@@ -222,34 +226,36 @@ export class CatchUp implements DeliveryGate {
    */
   #takeWatchers(): Watcher[] {
     const { sliceRecords, stepCost } = this.#limits;
-    const members: Watcher[] = [];
+    const watchers: Watcher[] = [];
     let cost = 0;
-    while (this.#at < this.#round.length && cost < stepCost) {
-      const watcher = this.#round[this.#at]!;
-      const first = members[0];
+    while (this.#roundPosition < this.#round.length && cost < stepCost) {
+      const watcher = this.#round[this.#roundPosition]!;
+      const first = watchers[0];
       if (first !== undefined && watcher.nextRevision >= first.nextRevision + sliceRecords) break;
-      this.#at++;
+      this.#roundPosition++;
       if (watcher.state !== "unsynced" || watcher.group !== null) continue;
       if (watcher.stream.isBlocked || watcher.stream.isClosed) continue;
       if (watcher.nextRevision < this.#mvcc.compactRevision) {
         this.#hooks.compacted(watcher);
         continue;
       }
-      cost += watcher.stream === members.at(-1)?.stream ? 1 : WRITE_COST;
-      members.push(watcher);
+      cost += watcher.stream === watchers.at(-1)?.stream ? 1 : WRITE_COST;
+      watchers.push(watcher);
     }
-    return members;
+    return watchers;
   }
 
   /**
    * Passes one slice of records to the fan-out, which matches them to watchers. Returns the last
    * revision that was fully read.
    */
-  #read(members: readonly Watcher[]): number {
+  #read(watchers: readonly Watcher[]): number {
     const fanOut = this.#fanOut;
     const { sliceBytes, revisionRecords } = this.#limits;
-    const from = members[0]!.nextRevision;
-    const previousCache = members.some((watcher) => watcher.wantsPrevious) ? this.#previous : null;
+    const from = watchers[0]!.nextRevision;
+    const previousCache = watchers.some((watcher) => watcher.wantsPrevious)
+      ? this.#previousCache
+      : null;
     // An event takes twice as long if it needs its previous value.
     const sliceRecords = this.#limits.sliceRecords / (previousCache === null ? 1 : 2);
     previousCache?.continueAt(from);
@@ -284,7 +290,7 @@ export class CatchUp implements DeliveryGate {
       return true;
     };
     const store = this.#mvcc.records;
-    const isRead = store.attempt(() => store.scanRecords(from, 0, visit));
+    const isRead = store.tryFromCache(() => store.scanRecords(from, 0, visit));
     if (this.#isBeforeLargeRevision || !isRead) {
       // The scan stopped at a large revision or a cache miss, so it may have read only part of the
       // last revision. Discard that revision's events.
@@ -293,7 +299,7 @@ export class CatchUp implements DeliveryGate {
     }
     const through = isPartial ? last : currentRevision;
     if (isPartial) previousCache?.markScanned(through);
-    else this.#previous.clear();
+    else this.#previousCache.clear();
     return through;
   }
 
@@ -316,7 +322,7 @@ export class CatchUp implements DeliveryGate {
 
 class LargeRevision {
   readonly revision: number;
-  readonly members: readonly Watcher[];
+  readonly watchers: readonly Watcher[];
   readonly #mvcc: Mvcc;
   readonly #limits: WatchLimits;
   readonly #fanOut: FanOut;
@@ -327,15 +333,15 @@ class LargeRevision {
   #next = 0;
   #isOpen = true;
 
-  /** `members` are the watchers whose next revision is `revision`. */
-  constructor(mvcc: Mvcc, limits: WatchLimits, revision: number, members: readonly Watcher[]) {
+  /** The next revision of each of the `watchers` must be `revision`. */
+  constructor(mvcc: Mvcc, limits: WatchLimits, revision: number, watchers: readonly Watcher[]) {
     this.revision = revision;
-    this.members = members;
+    this.watchers = watchers;
     this.#mvcc = mvcc;
     this.#limits = limits;
     this.#fanOut = new FanOut(mvcc, limits);
     this.#fanOut.index = this.#index;
-    for (const watcher of members) this.#index.add(watcher, revision);
+    for (const watcher of watchers) this.#index.add(watcher, revision);
     // Protect this revision from compaction, and also the one before it, because events may include
     // the previous KeyValue.
     mvcc.pins.add(revision - 1);
@@ -354,7 +360,7 @@ class LargeRevision {
 
   /** Reads the next records, or closes this reader if none of its watchers is still unsynced. */
   read(): void {
-    if (!this.members.some(({ state }) => state === "unsynced")) {
+    if (!this.watchers.some(({ state }) => state === "unsynced")) {
       this.close();
       return;
     }
@@ -387,7 +393,7 @@ class LargeRevision {
       return true;
     };
     const read = (): void => records.scanRecords(this.revision, this.#fromSub, visit);
-    this.#hasReadAllRecords = records.attempt(read) && !isFull;
+    this.#hasReadAllRecords = records.tryFromCache(read) && !isFull;
   }
 
   /**
@@ -395,7 +401,7 @@ class LargeRevision {
    * or null if `send` returned false, or undefined if no watcher is left.
    */
   takeWatcher(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
-    const watcher = this.members[this.#next++];
+    const watcher = this.watchers[this.#next++];
     if (watcher === undefined) {
       this.close();
       return undefined;
@@ -422,8 +428,8 @@ class LargeRevision {
     pins.revocable.delete(this.close);
     // The watchers before `#next` were already removed from the index, and may have joined another
     // group since.
-    for (; this.#next < this.members.length; this.#next++) {
-      this.#index.remove(this.members[this.#next]!);
+    for (; this.#next < this.watchers.length; this.#next++) {
+      this.#index.remove(this.watchers[this.#next]!);
     }
   };
 }

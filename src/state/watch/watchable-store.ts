@@ -145,7 +145,7 @@ export class WatchableStore {
     if (stream.isClosed) return;
     stream.isClosed = true;
     this.streams.delete(stream);
-    this.#catchUp.ready.delete(stream);
+    this.#catchUp.readyStreams.delete(stream);
     if (stream.watchers.size === 0) return;
     this.#closedStreams.add(stream);
     this.#deps.onWork();
@@ -373,7 +373,7 @@ export class WatchableStore {
     const { stream } = watcher;
     assert(watcher.state === "unsynced", "expected an unsynced watcher: state", watcher.state);
     watcher.state = "inactive";
-    if (--stream.unsyncedCount === 0) this.#catchUp.ready.delete(stream);
+    if (--stream.unsyncedCount === 0) this.#catchUp.readyStreams.delete(stream);
   }
 
   #cancelCompacted(watcher: Watcher): void {
@@ -384,7 +384,7 @@ export class WatchableStore {
   }
 
   #scheduleCatchUp(stream: WatchStream): void {
-    this.#catchUp.ready.add(stream);
+    this.#catchUp.readyStreams.add(stream);
     this.#deps.onWork();
   }
 
@@ -397,7 +397,7 @@ export class WatchableStore {
     const budgetBytes = streamBudgetBytes(this.limits, this.streams.size);
     if (stream.sink.queuedBytes <= budgetBytes) return true;
     stream.isBlocked = true;
-    this.#catchUp.ready.delete(stream);
+    this.#catchUp.readyStreams.delete(stream);
     stream.sink.whenDrained(resumeThresholdBytes(budgetBytes), () => {
       stream.isBlocked = false;
       if (!stream.isClosed && stream.unsyncedCount > 0) this.#scheduleCatchUp(stream);

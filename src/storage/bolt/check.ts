@@ -200,8 +200,8 @@ class StateChecker {
       page = this.#readPage(id, depth);
     };
     try {
-      if (this.#source.attempt === undefined) read();
-      else this.#source.attempt(read);
+      if (this.#source.tryFromCache === undefined) read();
+      else this.#source.tryFromCache(read);
     } catch (error) {
       this.#reportError(id, error);
       return null;

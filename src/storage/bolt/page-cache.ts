@@ -111,8 +111,8 @@ export class PageCache {
    * Runs `read` without blocking on the disk. If `read` needs a page that is not in memory, it is
    * aborted, the page is fetched in the background, and the result is false.
    */
-  attempt(read: () => void): boolean {
-    if (this.source.attempt !== undefined) return this.source.attempt(read);
+  tryFromCache(read: () => void): boolean {
+    if (this.source.tryFromCache !== undefined) return this.source.tryFromCache(read);
     read();
     return true;
   }

@@ -64,7 +64,7 @@ export interface PageSource {
    * Runs the callback without waiting for the disk. If the callback needs a page that is not
    * cached, it is aborted and this method returns false (see `Prefetcher`).
    */
-  attempt?(read: () => void): boolean;
+  tryFromCache?(read: () => void): boolean;
 }
 
 /** A branch or leaf page. Its element bounds must have been validated (see `parsePage`). */

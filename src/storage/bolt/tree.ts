@@ -326,7 +326,7 @@ export class Tree {
             ? loadChild(store, node, i)
             : this.#branchToMove(node, i, levels - 1, relocation);
       };
-      if (store.work >= workEnd || !store.attempt(read)) return bytes.slice(at, at + keySize);
+      if (store.work >= workEnd || !store.tryFromCache(read)) return bytes.slice(at, at + keySize);
       if (levels === 1) {
         // Merging may have shifted the next leaf to this index.
         if (this.#relocateLeaf(node, i, relocation)) i--;
@@ -590,7 +590,7 @@ export interface TreeStore {
   readonly output: PageOutput;
   readPage(id: number): Page;
   /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
-  attempt(read: () => void): boolean;
+  tryFromCache(read: () => void): boolean;
   free(page: number, count: number): void;
   /** Reports whether this transaction wrote the page, in which case it may not be on disk yet. */
   isFresh(page: number): boolean;

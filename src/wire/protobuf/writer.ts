@@ -185,7 +185,7 @@ export function utf8Length(text: string): number {
       length++;
     } else {
       length += 2;
-      if (isPair(text, i)) i++;
+      if (isSurrogatePair(text, i)) i++;
     }
   }
   return length;
@@ -201,7 +201,7 @@ export function writeString(target: Uint8Array, at: number, text: string): numbe
     } else if (unit < 0x800) {
       target[offset++] = 0xc0 | (unit >> 6);
       target[offset++] = 0x80 | (unit & 63);
-    } else if (isPair(text, i)) {
+    } else if (isSurrogatePair(text, i)) {
       offset = writeFourBytes(target, offset, text.codePointAt(i)!);
       i++;
     } else {
@@ -223,7 +223,7 @@ function writeFourBytes(target: Uint8Array, at: number, point: number): number {
 }
 
 /** Reports whether a surrogate pair starts at `index`: two UTF-16 units, four bytes in UTF-8. */
-function isPair(text: string, index: number): boolean {
+function isSurrogatePair(text: string, index: number): boolean {
   const unit = text.charCodeAt(index);
   if (unit < 0xd800 || unit >= 0xdc00) return false;
   const next = text.charCodeAt(index + 1);

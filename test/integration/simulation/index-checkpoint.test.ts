@@ -355,7 +355,7 @@ test("an offline defragmentation does not break the checkpoint", () => {
     batchIntervalMs: 100,
     batchLimit: 1000,
   });
-  Job.finish(backend.defragmentNow());
+  Job.finish(backend.defragmentOffline());
   let isClosed = false;
   backend.close(() => {
     isClosed = true;

@@ -140,17 +140,19 @@ class Mirror {
   /** Replicates all changes starting at `startRevision`. @throws Exit when the watch ends */
   async follow(startRevision: number): Promise<never> {
     const watcher = new Watcher(this.#source, { ...this.#range, startRevision });
-    for await (const next of watcher) {
-      if (next.canceled) {
-        const text = next.compactRevision > 0 ? Errors.Compacted.message : next.cancelReason;
+    for await (const response of watcher) {
+      if (response.canceled) {
+        const text =
+          response.compactRevision > 0 ? Errors.Compacted.message : response.cancelReason;
         throw new Exit(ExitCode.Error, text);
       }
       let at = 0;
-      while (at < next.events.length) {
-        const revision = next.events[at]!.kv?.modRevision;
+      while (at < response.events.length) {
+        const revision = response.events[at]!.kv?.modRevision;
         let end = at + 1;
-        while (next.events[end]?.kv?.modRevision === revision && end < next.events.length) end++;
-        await this.#apply(next.events.slice(at, end));
+        while (response.events[end]?.kv?.modRevision === revision && end < response.events.length)
+          end++;
+        await this.#apply(response.events.slice(at, end));
         at = end;
       }
     }

@@ -13,7 +13,7 @@ import type { Member, MemberListResponse } from "../../../wire/generated/message
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { confirm } from "../session/confirm.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
-import { addedView, parsePeerUrls, promoteWhenReady } from "./member.ts";
+import { memberAddView, parsePeerUrls, promoteWhenReady } from "./member.ts";
 
 export const memberReplace: CommandBody<CtlSession> = {
   long: `Removes a member, adds it again as a learner with a new ID, and promotes it when it has caught up.
@@ -31,13 +31,13 @@ do not need this command.`,
       const { cluster, members, target } = await findMember(session, args[0]!);
       const peerURLs = newUrls ?? target.peerURLs;
       // The server would report this conflict only after the removal, which cannot be undone.
-      const owner = members.find(
+      const conflicting = members.find(
         (member) => member !== target && member.peerURLs.some((url) => peerURLs.includes(url)),
       );
-      if (owner !== undefined) {
+      if (conflicting !== undefined) {
         throw new Exit(
           ExitCode.Error,
-          `--peer-urls conflicts with member ${owner.id.toString(16)} (${owner.peerURLs}); ` +
+          `--peer-urls conflicts with member ${conflicting.id.toString(16)} (${conflicting.peerURLs}); ` +
             "nothing was changed",
         );
       }
@@ -60,7 +60,7 @@ do not need this command.`,
               `with "etcdctl member add ${name} --peer-urls=${peerURLs} --learner --auto-promote"`,
           );
         });
-      session.show(addedView(added, name));
+      session.show(memberAddView(added, name));
       session.console.err("Start the member with these settings and an empty data directory.\n");
       if (autoPromote.value) await promoteWhenReady(session, added.member!.id);
     };

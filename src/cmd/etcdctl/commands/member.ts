@@ -100,7 +100,7 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
 `;
 }
 
-export function addedView(response: MemberAddResponse, name: string): View {
+export function memberAddView(response: MemberAddResponse, name: string): View {
   const text = addedText(response, name);
   return membersView(response, MemberAddResponse_DESCRIPTOR, text);
 }
@@ -171,7 +171,7 @@ export const memberAdd: CommandBody<CtlSession> = {
       const request = { peerURLs: parsePeerUrls(urls.value), isLearner: learner.value };
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberAdd(request, session.callOptions);
-      session.show(addedView(response, name));
+      session.show(memberAddView(response, name));
       if (autoPromote.value) await promoteWhenReady(session, response.member!.id);
     };
   },
