@@ -87,7 +87,7 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
   let firstBufferedRevision = Number.POSITIVE_INFINITY;
   for (const { records } of batches)
     firstBufferedRevision = Math.min(firstBufferedRevision, records.firstMain);
-  // `cache.attempt` returns false if its callback was aborted because a page is not in memory.
+  // `tryFromCache` returns false if its callback was aborted because a page is not in memory.
   let count = 0;
   const foundAllLeaves = view.cache.tryFromCache(() => {
     const bucket = view.bucket(Bucket.key);

@@ -31,13 +31,13 @@ do not need this command.`,
       const { cluster, members, target } = await findMember(session, args[0]!);
       const peerURLs = newUrls ?? target.peerURLs;
       // The server would report this conflict only after the removal, which cannot be undone.
-      const conflicting = members.find(
+      const urlOwner = members.find(
         (member) => member !== target && member.peerURLs.some((url) => peerURLs.includes(url)),
       );
-      if (conflicting !== undefined) {
+      if (urlOwner !== undefined) {
         throw new Exit(
           ExitCode.Error,
-          `--peer-urls conflicts with member ${conflicting.id.toString(16)} (${conflicting.peerURLs}); ` +
+          `--peer-urls conflicts with member ${urlOwner.id.toString(16)} (${urlOwner.peerURLs}); ` +
             "nothing was changed",
         );
       }
