@@ -97,6 +97,9 @@ export class Nemesis {
       case "pause":
         node.machine.pause(random.between(...random.pick(CUT_MS)));
         break;
+      case "pauseIsolated":
+        this.#pauseIsolated(node);
+        break;
       case "skew":
         node.machine.wallSkewMs = random.between(-100_000, 100_000);
         node.machine.clock.skewMs = node.machine.wallSkewMs;
@@ -143,6 +146,24 @@ export class Nemesis {
     // Startup hit an injected disk error. Clear the remaining faults and retry.
     node.machine.disk.clearFaults();
     this.#later(RETRY_START_MS, () => this.#restart(node));
+  }
+
+  /**
+   * Pauses a member and keeps it partitioned for a while after it resumes. A leader then serves
+   * clients without knowing that it has been replaced. A partition alone rarely has that effect,
+   * because the leader steps down at about the time when its successor is elected.
+   */
+  #pauseIsolated({ machine }: SimNode): void {
+    const { nodes, plan, trace, world } = this.#cluster;
+    const electionMs = plan.options.electionMs!;
+    const pauseMs = this.#random.between(2 * electionMs, 4 * electionMs);
+    const others = nodes.map((node) => node.machine.id).filter((id) => id !== machine.id);
+    machine.pause(pauseMs);
+    world.network.partition([machine.id], others);
+    this.#later(pauseMs + electionMs, () => {
+      trace.add("heal");
+      world.network.heal();
+    });
   }
 
   #slowDown(node: SimNode): void {

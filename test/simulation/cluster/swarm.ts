@@ -31,6 +31,7 @@ export const FAULTS = [
   "snapshotCut",
   "laggard",
   "corruption",
+  "pauseIsolated",
 ] as const;
 export type FaultKind = (typeof FAULTS)[number];
 
