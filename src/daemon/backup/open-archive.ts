@@ -31,6 +31,12 @@ export async function withArchive<Result>(
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });
+  // The commands do not handle these signals, so raise the signal again to get its default action.
+  const cleanUpAndExit = (signal: NodeJS.Signals): void => {
+    cleanUp();
+    process.kill(process.pid, signal);
+  };
+  process.once("SIGHUP", cleanUpAndExit).once("SIGQUIT", cleanUpAndExit);
   // These listeners must run first, because the command's own signal handler kills the process.
   process
     .prependListener("SIGINT", cleanUp)
@@ -41,6 +47,7 @@ export async function withArchive<Result>(
     return await use(timelines, { ...options, ...io, source, scratchDir });
   } finally {
     process.off("SIGINT", cleanUp).off("SIGTERM", cleanUp).off("exit", cleanUp);
+    process.off("SIGHUP", cleanUpAndExit).off("SIGQUIT", cleanUpAndExit);
     cleanUp();
   }
 }
