@@ -8,6 +8,12 @@ import type { BackupStore, ListOptions } from "../../server/backup/backup-store.
 import type { DestinationOptions } from "./destination.ts";
 import type { StoreReply, StoreRequest } from "./worker.ts";
 
+/**
+ * Posting a message copies it on the main thread, so a large file is sent in several messages. With
+ * a segment's chunks of 256 KiB, this limit is 5 MiB, which takes about 2.5 ms.
+ */
+const MAX_CHUNKS_PER_MESSAGE = 20;
+
 type OnResult = (result: string[] | Error) => void;
 
 export class WorkerStore implements BackupStore {
@@ -27,7 +33,15 @@ export class WorkerStore implements BackupStore {
   }
 
   put(path: string, chunks: readonly Uint8Array[], done: Done): void {
-    this.#submit({ kind: "put", path, chunks }, errorOnly(done));
+    if (chunks.length <= MAX_CHUNKS_PER_MESSAGE) {
+      this.#submit({ kind: "put", path, chunks }, errorOnly(done));
+      return;
+    }
+    const first = chunks.slice(0, MAX_CHUNKS_PER_MESSAGE);
+    this.#submit({ kind: "stage", path, chunks: first }, (result) => {
+      if (result instanceof Error) done(result);
+      else this.put(path, chunks.slice(MAX_CHUNKS_PER_MESSAGE), done);
+    });
   }
 
   putFile(path: string, localPath: string, done: Done): void {

@@ -5,10 +5,17 @@ import type { ListOptions } from "../../server/backup/backup-store.ts";
 import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
 
-/** A request from the main thread. Each kind corresponds to one method of `BackupStore`. */
+/**
+ * A request from the main thread. "stage" carries leading chunks of a file that a later "put"
+ * completes. Each other kind corresponds to one method of `BackupStore`.
+ */
 export type StoreRequest =
   | { readonly kind: "list"; readonly directory: string; readonly options: ListOptions }
-  | { readonly kind: "put"; readonly path: string; readonly chunks: readonly Uint8Array[] }
+  | {
+      readonly kind: "stage" | "put";
+      readonly path: string;
+      readonly chunks: readonly Uint8Array[];
+    }
   | { readonly kind: "putFile"; readonly path: string; readonly localPath: string }
   | { readonly kind: "remove"; readonly paths: readonly string[] };
 
@@ -25,14 +32,22 @@ const destination = openDestination(workerData as DestinationOptions);
 // error.
 destination.catch(() => {});
 
+/** By path. The archiver uploads one segment at a time, so there is at most one entry. */
+const stagedChunks = new Map<string, Uint8Array[]>();
+
 async function execute(request: StoreRequest): Promise<string[]> {
   const files = await destination;
   switch (request.kind) {
     case "list":
       return files.list(request.directory, request.options);
-    case "put":
-      await files.write(request.path, iterate(request.chunks));
+    case "stage":
+    case "put": {
+      const chunks = [...(stagedChunks.get(request.path) ?? []), ...request.chunks];
+      stagedChunks.delete(request.path);
+      if (request.kind === "stage") stagedChunks.set(request.path, chunks);
+      else await files.write(request.path, iterate(chunks));
       return [];
+    }
     case "putFile":
       await files.write(request.path, readLocalFile(request.localPath));
       return [];

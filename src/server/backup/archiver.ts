@@ -37,7 +37,7 @@ import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
   type Chain,
   type RecorderDeps,
-  recoveredSegment,
+  recoverSegmentSteps,
   type SealedSegment,
   SegmentRecorder,
 } from "./segment-recorder.ts";
@@ -105,8 +105,10 @@ export class Archiver {
   /**
    * The newest uploaded segment whose chain includes a full backup's index, and that has a time
    * window (a period in which this member was confirmed to be up to date).
+   * `endMs` is the end of that window on the monotonic clock, so that a step of the wall clock
+   * cannot hide a failing backup.
    */
-  #recoveryPoint: SegmentInfo | undefined;
+  #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
   #lastError: string | undefined;
   #onResumed: ((timeline: string) => void) | undefined;
   #truncation: { readonly index: number; readonly proceed: () => void; timer: Timer } | undefined;
@@ -195,7 +197,7 @@ export class Archiver {
   health(): ArchiveHealth {
     const { clock, options } = this.#deps;
     const point = this.#recoveryPoint;
-    const ageMs = point === undefined ? -1 : Math.round(Math.max(0, clock.wallMs() - point.toMs));
+    const ageMs = point === undefined ? -1 : Math.round(clock.monotonicMs() - point.endMs);
     const exposedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
     const failing = exposedMs > MAX_RECOVERY_POINT_AGE_MS;
     return {
@@ -305,7 +307,11 @@ export class Archiver {
   #onUploaded(info: SegmentInfo, path: string): void {
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
-    if (info.toMs > 0 && this.#hasFullBackup(info)) this.#recoveryPoint = info;
+    if (info.toMs > 0 && this.#hasFullBackup(info)) {
+      const { clock } = this.#deps;
+      const ageMs = Math.max(0, clock.wallMs() - info.toMs);
+      this.#recoveryPoint = { revision: info.revision, endMs: clock.monotonicMs() - ageMs };
+    }
     const isSuperseded =
       previous !== undefined &&
       previous.info.fromIndex === previous.info.toIndex &&
@@ -354,13 +360,27 @@ export class Archiver {
         if (payloadBytes(missing) <= maxQueueBytes) {
           chain.start = last.chainStart;
           if (missing.length > 0) {
-            this.#queue.unshift(recoveredSegment(chain, missing, startup));
-            this.queuedBytes += this.#queue[0]!.sizeBytes;
+            this.#recover(missing, startup, () => this.#finishResume(timeline));
+            return;
           }
         }
       }
       this.#finishResume(timeline);
     });
+  }
+
+  /** Queues the entries that were applied but not archived before the last shutdown. */
+  #recover(entries: readonly Entry[], startup: StartupState, done: () => void): void {
+    const steps = recoverSegmentSteps(startup.chain, entries, startup);
+    const step = (): boolean => {
+      const { done: isEncoded, value: segment } = steps.next();
+      if (!isEncoded) return this.#isStopped;
+      this.#queue.unshift(segment);
+      this.queuedBytes += segment.sizeBytes;
+      return true;
+    };
+    const label = { operation: "continuous backup", peer: null };
+    this.#deps.clock.jobs.internal.run({ step }, label, done);
   }
 
   #startTimeline(): void {

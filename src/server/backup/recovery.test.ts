@@ -6,6 +6,7 @@ import {
   keysOf,
 } from "../../../test/simulation/archived-cluster.ts";
 import { backupOf, force, restoreMember } from "../../../test/simulation/restoring.ts";
+import { SLICE_STEPS } from "../../io/job-queue.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
@@ -212,6 +213,42 @@ test("a member that is killed just after a WAL snapshot continues its chain", as
   const [timeline] = await readCatalog(cluster.bucket);
   assert.equal(new Set(timeline!.segments.map(({ chainStart }) => chainStart)).size, 1);
   assert.deepEqual(await verify(cluster), []);
+});
+
+test("resuming after an outage and a restart encodes the backlog in short steps", (t) => {
+  const cluster = archived(1);
+  cluster.bucket.status = "down";
+  for (let count = 0; count < 12; count++) {
+    cluster.put(cluster.leader!, "key", "v".repeat(512 << 10));
+    assert.ok(cluster.awaitResponses());
+  }
+  cluster.world.runFor(2000);
+  cluster.kill(1);
+  cluster.bucket.status = "up";
+  const append = t.mock.method(SegmentWriter.prototype, "append");
+  cluster.start(1);
+  let mostPerEvent = 0;
+  let total = 0;
+  const isEncoded = cluster.until(() => {
+    const count = append.mock.calls.filter(
+      ({ arguments: [{ data }] }) => data.length > 1000,
+    ).length;
+    mostPerEvent = Math.max(mostPerEvent, count - total);
+    total = count;
+    return total >= 12;
+  });
+  assert.ok(isEncoded);
+  assert.ok(mostPerEvent <= SLICE_STEPS, `${mostPerEvent} large entries in one iteration`);
+  cluster.awaitArchived();
+});
+
+test("the recovery point keeps aging after the wall clock steps backward", () => {
+  const cluster = archived(1);
+  cluster.bucket.status = "down";
+  cluster.world.machine(1n).clock.skewMs = -3_600_000;
+  cluster.world.runFor(40_000);
+  const { ageMs, failing } = cluster.member(1).archiver!.health();
+  assert.ok(failing && ageMs >= 40_000 && ageMs < 50_000, `the age is ${ageMs} ms`);
 });
 
 test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {

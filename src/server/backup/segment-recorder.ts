@@ -23,6 +23,8 @@ import { type SegmentInfo, SegmentWriter } from "./segment.ts";
 export const MAX_CONFIRMATION_AGE_MS = 10_000;
 /** Handing a segment of this size to the worker thread takes about 2 ms. */
 const MAX_SEGMENT_BYTES = 4 << 20;
+/** Copying and hashing this amount takes less than 1 ms. */
+const RECOVERY_STEP_BYTES = 256 << 10;
 
 /**
  * A sequence of entries that this member recorded without a gap. It can span many segments. `start`
@@ -165,17 +167,22 @@ export class SegmentRecorder {
 
 /**
  * Returns a segment of entries that were applied before the last shutdown, whose times are not
- * known. `end` describes the state after the last entry.
+ * known. `end` describes the state after the last entry. The entries can amount to tens of
+ * megabytes, so the generator yields after every `RECOVERY_STEP_BYTES`.
  */
-export function recoveredSegment(
+export function* recoverSegmentSteps(
   chain: Chain,
   entries: readonly Entry[],
   end: { readonly revision: number; readonly checksum: number },
-): SealedSegment {
+): Generator<undefined, SealedSegment> {
   const writer = new SegmentWriter();
   const last = entries.at(-1)!;
+  let stepEndBytes = RECOVERY_STEP_BYTES;
   for (const entry of entries) {
     writer.append(withoutToken(entry), 0, entry === last ? end.checksum : 0);
+    if (writer.sizeBytes < stepEndBytes) continue;
+    stepEndBytes = writer.sizeBytes + RECOVERY_STEP_BYTES;
+    yield;
   }
   const info = {
     fromIndex: last.index - entries.length,
