@@ -88,7 +88,7 @@ export class Core {
   /** The target of a leadership transfer; 0n means no transfer is in progress. */
   leadTransferee = 0n;
   isLearner = false;
-  /** True if this member has permanently given up being the leader. See `Raft.resign`. */
+  /** True if this member must never lead again. See `Raft.resign`. */
   hasResigned = false;
   /** The leader rejects further conf changes until this index has been applied. */
   pendingConfIndex = 0;

@@ -74,9 +74,9 @@ export interface AutoJoinOptions {
 }
 
 /**
- * The amount of database content that is acceptable to read at startup. Reading them takes less
- * than a second. Larger amounts are avoided by saving a checkpoint of the key index and by
- * rebuilding the freelist in the background.
+ * How many bytes of the database a member may read at startup. Reading this much takes less than a
+ * second. To stay below this limit, the member saves a checkpoint of the key index and rebuilds the
+ * freelist in the background.
  */
 export const READ_AT_START_BYTES: number = 64 << 20;
 

@@ -483,8 +483,10 @@ export class CallEngine {
     return metadata;
   }
 
+  /** Waits before a retry, but only after each full round of the endpoints. */
   async #backOff(attempt: number, deadlineMs: number): Promise<void> {
     if ((attempt + 1) % this.#balancer.size !== 0) return;
+    // A random factor from 0.9 to 1.1.
     const jitter = 0.9 + this.random.below(2001) / 10_000;
     const waitMs = Math.min(BACKOFF_MS * jitter, this.#remainingMs(deadlineMs));
     await new Promise<void>((resolve) => this.clock.after(waitMs, resolve));

@@ -150,6 +150,7 @@ export function parseEndpoint(text: string): Endpoint {
   // Endpoint lists often have a space after each comma.
   const target = text.trim();
   const match = /^(https?|unixs?):(?:\/\/)?(.*)$/s.exec(target);
+  // Without "//", a target such as `http:2379` is a host name and a port.
   if (match === null || (!target.includes("://") && target.startsWith("http"))) {
     return { text, address: tcpAddress(target), authority: target, tls: "configured" };
   }

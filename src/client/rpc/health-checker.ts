@@ -47,10 +47,7 @@ const MAX_RECONNECT_BACKOFF_MS = 60_000;
 const OVERLOAD_WINDOW_MS = 10_000;
 /** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
-/**
- * Replaces `GRACE_MS` when no other member is healthy. The server itself times out writes after 7
- * s.
- */
+/** Replaces `GRACE_MS` when no other member is healthy. The server times out writes after 7 s. */
 const LAST_MEMBER_GRACE_MS = 5_000;
 
 const UNRESPONSIVE = new RpcError(Code.Unavailable, "the member is not responding");
@@ -75,7 +72,7 @@ export class Route {
 
 /** Probe state for one route. */
 class ProbeState {
-  /** The pending probe, if any. */
+  /** Holds at most one probe. It is a set because `Connection.unary` registers calls in a set. */
   readonly probes: Set<OpenCall> = new Set();
   lastProbeSentMs: number = Number.NEGATIVE_INFINITY;
   /** The last value of `Connection.progress`, and when it was first seen. */

@@ -149,8 +149,8 @@ export class Registration<Input = string> {
   }
 
   /**
-   * Resolves when the key has been deleted or the session has ended. The caller races this promise
-   * against `session.lost`, and the constant result `false` tells the caller that this promise won.
+   * Resolves when the key has been deleted or the session has ended. The result is always `false`,
+   * so that the caller can tell this promise from `session.lost` when it races the two.
    */
   async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
@@ -161,6 +161,7 @@ export class Registration<Input = string> {
         this.#changes = new ChangeStream(scope, range, quote(this.#key), options);
         for await (const { type } of this.#changes) if (type === "delete") return false;
       } catch (error) {
+        // The compacted events may have included a delete, so the caller must put the key again.
         if (isEtcdError(error, "Compacted")) return false;
       }
       // Keep retrying, because the credentials or the read permission may become valid again.

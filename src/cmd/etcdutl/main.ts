@@ -14,6 +14,7 @@ export function commandOf(words: readonly string[]): string {
 }
 
 export async function main(): Promise<void> {
+  // From here on, a signal kills the process.
   new Interrupts().markStarted();
   const deps = { console: processConsole(), disk: new NodeDisk(), clock: new NodeClock() };
   process.exit(await runEtcdutl(process.argv.slice(2), deps));

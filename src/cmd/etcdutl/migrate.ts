@@ -74,8 +74,10 @@ function minVersionForWal(session: UtlSession, dataDir: string): StorageVersion 
   if (snapshot === undefined) throw new Exit(1, `no valid snapshot is recorded in ${directory}`);
   let newest = MINIMUM;
   for (const { type, data } of readLog(disk, directory, snapshot).contents.entries) {
+    // Type 0 is a normal entry, as opposed to a conf change.
     if (type !== 0 || data.length === 0) continue;
     if (isLegacyMetadata(data)) continue;
+    // Of all request types, only etcd's DowngradeVersionTest raises the required version.
     const test = decodeInternalRaftRequest(data).downgradeVersionTest;
     if (test === undefined) continue;
     const [major = 0, minor = 0] = test.ver.split(".").map(Number);

@@ -317,6 +317,7 @@ function describeRange(bytes: Uint8Array, start: number, end: number): Attribute
 }
 
 function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes {
+  // The caller skips the operation span on a ProtoError, as it does for a malformed request.
   if (hasTooManyTxnElements(bytes, start, end, MAX_TXN_ELEMENTS))
     throw new ProtoError("not described");
   const { compare, success, failure } = decodeTxnRequest(bytes, start, end);

@@ -30,7 +30,7 @@ export class ReconfigCheck {
     this.#deps = deps;
   }
 
-  /** Returns why a member may not be added now, or null. */
+  /** Returns the error that rejects the addition, or null if it is allowed. */
   checkAddition(added: MemberRecord): RpcError | null {
     const { memberId } = this.#deps;
     const fields = {
@@ -52,7 +52,7 @@ export class ReconfigCheck {
     return this.#reject(message, fields, Errors.Unhealthy);
   }
 
-  /** Returns why a member may not be removed now, or null. */
+  /** Returns the error that rejects the removal, or null if it is allowed. */
   checkRemoval(id: bigint): RpcError | null {
     const { memberId, members, network } = this.#deps;
     if (members.find(id)?.isLearner === true) return null;
@@ -73,12 +73,13 @@ export class ReconfigCheck {
     return this.#reject(message, { ...fields, "active-peers": active }, Errors.Unhealthy);
   }
 
-  /** Returns why a learner may not become a voter now, or null. */
+  /** Returns the error that rejects the promotion, or null if it is allowed. */
   checkPromotion(id: bigint): RpcError | null {
     const voters = this.#voters();
     if (this.#hasQuorum("promote", countStarted(voters) + 1, voters.length + 1)) return null;
     const fields = {
       "local-member-id": idText(this.#deps.memberId),
+      // etcd's log line also says "remove" for a promotion.
       "requested-member-remove-id": idText(id),
     };
     const message = "rejecting member promote request; not enough healthy members";
@@ -107,6 +108,7 @@ export class ReconfigCheck {
     return this.#hasQuorum("add", started, voters.length + 1);
   }
 
+  /** Reports whether the started voters form a quorum. Logs a warning if they do not. */
   #hasQuorum(what: string, started: number, members: number): boolean {
     const { log, clusterId, memberId } = this.#deps;
     const quorum = quorumOf(members);

@@ -82,6 +82,7 @@ export class Authorizer {
   checkPut(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
     readPut(bytes, start, end, put);
     const { keyStart, keyEnd, lease, prevKv } = put;
+    // A put has no `range_end`, so the offsets of that field are passed as 0, 0.
     return (
       this.#permissions.checkBytes(user, "write", bytes, keyStart, keyEnd, 0, 0) ??
       this.checkAttach(user, lease) ??

@@ -58,6 +58,7 @@ export class SegmentFiles {
   #releasedIndex = 0;
   /** The number of segments that `purge` retains. */
   #maxSegments = Number.POSITIVE_INFINITY;
+  /** True until the removal or recycling of a segment is durable. */
   #isPurging = false;
   /** True if a segment has been recycled since the last `purge`. */
   #hasRecycled = false;

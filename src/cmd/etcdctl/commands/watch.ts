@@ -54,6 +54,7 @@ async function runForEvents(
   }
 }
 
+/** Returns why the watch was canceled. Like etcd's client, assumes FutureRev if none is given. */
 function cancelText(response: WatchResponse): string {
   if (response.compactRevision !== 0) return Errors.Compacted.message;
   return response.cancelReason === "" ? Errors.FutureRev.message : response.cancelReason;

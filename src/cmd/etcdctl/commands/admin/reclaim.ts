@@ -106,6 +106,7 @@ class Reclaim {
       try {
         await step.run();
       } catch (error) {
+        // An Exit without text sets only the exit code, and has no message to wrap.
         if (error instanceof Exit && error.text === undefined) throw error;
         throw new Exit(
           ExitCode.Error,
