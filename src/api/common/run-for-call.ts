@@ -81,7 +81,7 @@ export function runForCall(
   const purpose = { operation: method, peer: call.origin };
   // Run the first step synchronously, because it may read the request from the transport's buffer,
   // which is valid only until the handler returns.
-  member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
+  member.clock.jobs.clients.run({ step, whenReady }, purpose, end, /* beginsNow */ true);
 }
 
 function isHolder(job: ClosableJob): job is MemoryHolder & ClosableJob {

@@ -118,7 +118,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
       this.metrics.sent(message.length);
-      this.#finish(true, Code.OK);
+      this.#finish(/* endedByMethod */ true, Code.OK);
       this.#output.respond(toJson(this.#response, message));
     }
   }
@@ -136,7 +136,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       return { abort() {} };
     }
     this.metrics.sent(sizeBytes);
-    this.#finish(true, Code.OK);
+    this.#finish(/* endedByMethod */ true, Code.OK);
     this.#largeResponse = new LargeMessageConverter({
       context: this.#context,
       output: this.#output,
@@ -155,12 +155,12 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   end(): void {
     if (this.#isDone) return;
-    this.#finish(true, Code.OK);
+    this.#finish(/* endedByMethod */ true, Code.OK);
     this.#messages.afterPending(() => this.#output.end());
   }
 
   fail(error: RpcError): void {
-    if (!this.#isDone) this.#fail(error, true);
+    if (!this.#isDone) this.#fail(error, /* endedByMethod */ true);
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
@@ -174,7 +174,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   /** Fails the call from outside the method, for instance after a timeout. */
   abort(error: RpcError): void {
-    if (!this.#isDone) this.#fail(error, false);
+    if (!this.#isDone) this.#fail(error, /* endedByMethod */ false);
   }
 
   /** Ends the call after the client has disconnected. */
@@ -182,7 +182,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#largeResponse?.close();
     this.#messages.close();
     this.account.close();
-    if (!this.#isDone) this.#finish(false, Code.Canceled);
+    if (!this.#isDone) this.#finish(/* endedByMethod */ false, Code.Canceled);
   }
 
   /** Called by `SharedBudget` when it needs to reclaim this call's memory. Aborts the response. */

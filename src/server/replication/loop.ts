@@ -205,7 +205,7 @@ export class Loop {
     const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.begin();
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
-    if (this.#isLeader) this.#commitDeferral.onMessagesTaken(false);
+    if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
     if (readStates.length > 0) this.#hooks.onRaftUpdate({ softState: undefined, readStates });
@@ -307,7 +307,8 @@ export class Loop {
           this.#onSnapshotInstalled(index, replaceError),
         );
       }
-      if (entries.length > 0) this.#wal.append(entries, undefined, true, this.#onWritten);
+      if (entries.length > 0)
+        this.#wal.append(entries, undefined, /* mustSync */ true, this.#onWritten);
       else this.#onWritten(null);
     });
   }

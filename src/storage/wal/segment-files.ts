@@ -114,7 +114,7 @@ export class SegmentFiles {
       // name.
       this.#disk.syncDirectory(this.#directory, (error) => {
         this.#isPurging = false;
-        next.prepare(error === null);
+        next.prepare(/* exists */ error === null);
       });
     } catch (error) {
       this.#isPurging = false;
@@ -425,7 +425,7 @@ class SegmentPreallocator {
     const taker = this.#onTaken;
     this.#onTaken = undefined;
     if (taker !== undefined) {
-      taker(error, undefined, false);
+      taker(error, undefined, /* isFilled */ false);
       return;
     }
     const fields = { path: this.path, error };
