@@ -5,21 +5,21 @@ import type { Clock, Timer } from "./io.ts";
 
 type TimerClock = Pick<Clock, "after">;
 
-const periods = new WeakMap<TimerClock, Map<number, Period>>();
+const timersByClock = new WeakMap<TimerClock, Map<number, SharedTimer>>();
 
 /**
  * Calls `task` every `periodMs` until canceled. The first call may come after less than `periodMs`,
  * because the shared timer may already be running.
  */
 export function every(clock: TimerClock, periodMs: number, task: () => void): Timer {
-  let periodsByLength = periods.get(clock);
-  if (periodsByLength === undefined) periods.set(clock, (periodsByLength = new Map()));
-  let period = periodsByLength.get(periodMs);
-  if (period === undefined) periodsByLength.set(periodMs, (period = new Period(clock, periodMs)));
-  return period.add(task);
+  let timersByPeriod = timersByClock.get(clock);
+  if (timersByPeriod === undefined) timersByClock.set(clock, (timersByPeriod = new Map()));
+  let timer = timersByPeriod.get(periodMs);
+  if (timer === undefined) timersByPeriod.set(periodMs, (timer = new SharedTimer(clock, periodMs)));
+  return timer.add(task);
 }
 
-class Period {
+class SharedTimer {
   readonly #clock: TimerClock;
   readonly #periodMs: number;
   readonly #tasks = new Set<() => void>();

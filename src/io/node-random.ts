@@ -2,7 +2,7 @@ import { assert } from "../base/assert.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Random } from "./io.ts";
 
-const RANGE = 2 ** 48;
+const UINT48_RANGE = 2 ** 48;
 /** How many random bytes to fetch per system call. */
 const POOL_BYTES = 4096;
 
@@ -21,12 +21,12 @@ export class NodeRandom implements Random {
 
   below(bound: number): number {
     assert(
-      Number.isInteger(bound) && bound > 0 && bound <= RANGE,
+      Number.isInteger(bound) && bound > 0 && bound <= UINT48_RANGE,
       "random bound out of range",
       bound,
     );
     // Rejection sampling avoids modulo bias.
-    const limit = RANGE - (RANGE % bound);
+    const limit = UINT48_RANGE - (UINT48_RANGE % bound);
     for (;;) {
       const value = this.#nextUint48();
       if (value < limit) return value % bound;

@@ -89,7 +89,7 @@ export class Core {
   leadTransferee = 0n;
   isLearner = false;
   /** True if this member must never lead again. See `Raft.resign`. */
-  hasResigned = false;
+  mustNotLead = false;
   /** The leader rejects further conf changes until this index has been applied. */
   pendingConfIndex = 0;
   uncommittedBytes = 0;

@@ -118,7 +118,7 @@ function stepLeader(core: Core, message: Message): void {
     return;
   }
   if (type === MessageType.MsgTransferLeader) {
-    if (!core.hasResigned) transferLeadership(core, message.from);
+    if (!core.mustNotLead) transferLeadership(core, message.from);
     return;
   }
   const member = core.tracker.get(message.from);
@@ -271,7 +271,7 @@ export function startCampaign(core: Core, campaign: Campaign): void {
 
 function isPromotable(core: Core): boolean {
   const self = core.tracker.self;
-  if (core.hasResigned) return false;
+  if (core.mustNotLead) return false;
   return self !== undefined && !self.isLearner && core.log.pendingSnapshot === undefined;
 }
 
@@ -456,7 +456,7 @@ export function tickLeader(core: Core): void {
     if (core.options.checkQuorum) checkQuorum(core);
     // Abort a leadership transfer that has timed out, and accept proposals again.
     core.leadTransferee = 0n;
-    if (core.hasResigned && core.role === "leader") becomeFollower(core, core.term, 0n);
+    if (core.mustNotLead && core.role === "leader") becomeFollower(core, core.term, 0n);
   }
   if (core.role === "leader" && core.heartbeatElapsed >= core.options.heartbeatTicks) {
     core.heartbeatElapsed = 0;
@@ -559,7 +559,7 @@ export function transferLeadership(core: Core, transferee: bigint): void {
 
 /** Makes this member permanently ineligible for leadership. See `Raft.resign`. */
 export function resign(core: Core): void {
-  core.hasResigned = true;
+  core.mustNotLead = true;
   if (core.role === "follower") return;
   const others = core.tracker.voters().filter(({ id }) => id !== core.id);
   const successor = others.sort(

@@ -44,7 +44,7 @@ export function compareCreateRevision(
  * keeps its position, and its value is updated if `value` is given. The operations in `then` run
  * either way.
  */
-export function joinQueue(
+export function joinQueueTxn(
   { key, lease, value }: { key: Uint8Array; lease: bigint; value?: Uint8Array | undefined },
   then: readonly RequestOpInit[] = [],
 ): TxnRequestInit {
@@ -72,7 +72,7 @@ export function updateValueTxn(
 }
 
 /** Returns a transaction that deletes the key, unless it has been re-created since `revision`. */
-export function leaveQueue(key: Uint8Array, revision: number): TxnRequestInit {
+export function leaveQueueTxn(key: Uint8Array, revision: number): TxnRequestInit {
   return {
     compare: [compareCreateRevision(key, revision)],
     success: [{ requestDeleteRange: { key } }],
@@ -132,12 +132,13 @@ export function awaitLock<Read extends QueueRead>(
   then: () => void,
 ): void {
   const check = (): void =>
-    reader.search(position.createRevision, (before) => {
-      if (before.kv) follow(before);
+    reader.search(position.createRevision, (predecessor) => {
+      if (predecessor.kv) follow(predecessor);
       // The lease may have expired during the wait, and a later session may hold the lock.
-      else position.confirm((now) => (now === position.createRevision ? then() : expire()));
+      else position.confirm((current) => (current === position.createRevision ? then() : expire()));
     });
-  const follow = (before: Read): void => (before.kv ? reader.awaitChange(before, follow) : check());
+  const follow = (predecessor: Read): void =>
+    predecessor.kv ? reader.awaitChange(predecessor, follow) : check();
   const expire = (): void => reader.fail(SESSION_EXPIRED);
   check();
 }

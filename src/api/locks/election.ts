@@ -14,7 +14,7 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import {
   awaitLeader,
-  leaveQueue,
+  leaveQueueTxn,
   NO_LEADER,
   NOT_LEADER,
   updateValueTxn,
@@ -63,7 +63,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
         call.fail(missingLeader);
         return;
       }
-      queue.propose(leaveQueue(leader.key, leader.rev), call, ({ revision }) => {
+      queue.propose(leaveQueueTxn(leader.key, leader.rev), call, ({ revision }) => {
         respond({ header: member.headers.at(revision) });
       });
     }),

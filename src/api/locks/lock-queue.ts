@@ -37,7 +37,7 @@ import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import {
   awaitLock,
-  joinQueue,
+  joinQueueTxn,
   type QueueReader,
   queueRangeRequest,
   SESSION_EXPIRED,
@@ -115,7 +115,7 @@ export class LockQueue {
     }
     this.withLease(lease, call, (lease) => {
       const key = latin1Bytes(prefix + lease.toString(16));
-      this.propose(joinQueue({ key, lease, value }), call, (outcome) => {
+      this.propose(joinQueueTxn({ key, lease, value }), call, (outcome) => {
         const contender = new Contender(this, call, { prefix, lease, arrivedAtMs }, outcome);
         if (call.isCanceled) return contender.leave();
         this.#waiting.add(contender);

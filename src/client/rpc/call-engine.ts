@@ -112,7 +112,7 @@ interface CallEngineOptions {
 }
 
 /** The part of `CallEngine` that the services need. */
-export type Calls = Pick<CallEngine, "unary" | "stream" | "isTokenError">;
+export type Calls = Pick<CallEngine, "unary" | "stream" | "discardTokenIfRejected">;
 
 /**
  * The maximum number of attempts per call. A call then fails even if its deadline has not passed.
@@ -359,7 +359,7 @@ export class CallEngine {
         if (attempt + 1 >= MAX_ATTEMPTS) throw error;
         // The server rejects a bad token before processing the call, so even a write can be
         // retried.
-        if (this.isTokenError(error, token) && renewals++ < MAX_TOKEN_RENEWALS) continue;
+        if (this.discardTokenIfRejected(error, token) && renewals++ < MAX_TOKEN_RENEWALS) continue;
         if (!(thrown instanceof Unprocessed || this.isRetryableRejection(error))) {
           // If time is left, the per-attempt timeout expired rather than the call's deadline.
           const attemptTimedOut =
@@ -378,7 +378,7 @@ export class CallEngine {
    * also discards the token, unless another call has already replaced it. The next call then
    * fetches a new token.
    */
-  isTokenError(error: unknown, token: string | undefined = this.#token): boolean {
+  discardTokenIfRejected(error: unknown, token: string | undefined = this.#token): boolean {
     if (this.#options.authenticate === undefined) return false;
     if (!TOKEN_ERRORS.some((tokenError) => isError(error, tokenError))) return false;
     if (this.#token === token) this.#token = undefined;
@@ -415,7 +415,7 @@ export class CallEngine {
           stream,
           method,
           deadlineMs,
-          (error) => void this.isTokenError(error, token),
+          (error) => void this.discardTokenIfRejected(error, token),
         );
       } catch (error) {
         if (!(error instanceof Unprocessed)) throw error;

@@ -21,8 +21,8 @@ import {
   awaitLeader,
   awaitLock,
   compareCreateRevision,
-  joinQueue,
-  leaveQueue,
+  joinQueueTxn,
+  leaveQueueTxn,
   NOT_LEADER,
   type QueueReader,
   queueRangeEnd,
@@ -115,7 +115,7 @@ export class Candidate {
     ];
     let createRevision = 0;
     try {
-      const join = joinQueue({ key: this.key, lease, value }, reads);
+      const join = joinQueueTxn({ key: this.key, lease, value }, reads);
       const { header, responses } = await this.#kv.txn(join, waitOptions);
       createRevision = createRevisionOf(responses.at(-2));
       if (createRevisionOf(responses.at(-1)) === createRevision) this.#header = header;
@@ -175,7 +175,7 @@ export class Candidate {
    */
   async leave(options: CallOptions = {}): Promise<void> {
     if (this.#revision === 0) return;
-    const { header } = await this.#kv.txn(leaveQueue(this.key, this.#revision), options);
+    const { header } = await this.#kv.txn(leaveQueueTxn(this.key, this.#revision), options);
     this.#header = header;
     this.#revision = 0;
   }
@@ -196,7 +196,7 @@ export class Candidate {
     try {
       // `createRevision` is 0 if the outcome of joining the queue is unknown. The key may still
       // exist in that case, so delete it unconditionally.
-      const remove = leaveQueue(this.key, createRevision);
+      const remove = leaveQueueTxn(this.key, createRevision);
       const removed = this.#kv.txn(
         createRevision > 0 ? remove : { success: remove.success },
         options,

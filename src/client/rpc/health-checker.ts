@@ -109,7 +109,7 @@ export class HealthChecker {
     for (const route of this.#routes) {
       // Cancel the probes of an idle client, because they would keep the process from exiting.
       if (isIdle) abortAll(this.#probeState(route).probes, CONTEXT_CANCELED);
-      else this.#check(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
+      else this.#probeIfDue(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
       if (!isIdle && route.healthError !== undefined)
         this.#failOver(route, this.#clock.monotonicMs());
     }
@@ -151,7 +151,7 @@ export class HealthChecker {
    * Sends a probe if the previous one was sent at least `intervalMs` ago. If a probe is still
    * pending, checks whether it has timed out instead.
    */
-  #check(route: Route, intervalMs: number): void {
+  #probeIfDue(route: Route, intervalMs: number): void {
     if (!route.isReady) return;
     const state = this.#probeState(route);
     if (state.probes.size === 0) {
@@ -215,12 +215,12 @@ export class HealthChecker {
         healthError === UNRESPONSIVE && nowMs - state.lastReconnectMs > OVERLOAD_WINDOW_MS;
       state.backoffMs = mayBeHalfOpen ? TICK_MS / 2 : RECONNECT_BACKOFF_MS;
     }
-    const isNew = route.healthError !== healthError;
+    const hasChanged = route.healthError !== healthError;
     route.healthError = healthError;
     for (const other of this.#routes) {
       if (other.healthError !== undefined) this.#failOver(other, nowMs);
       // Probe the others now, because failover needs a member that is known to be healthy.
-      else if (healthError !== undefined && isNew) this.#check(other, 0);
+      else if (healthError !== undefined && hasChanged) this.#probeIfDue(other, 0);
     }
   }
 

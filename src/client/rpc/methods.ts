@@ -60,7 +60,8 @@ export async function* serverStream<Request, Response>(
       }
       return;
     } catch (error) {
-      if (hasBegun || renewals === MAX_TOKEN_RENEWALS || !engine.isTokenError(error)) throw error;
+      if (hasBegun || renewals === MAX_TOKEN_RENEWALS || !engine.discardTokenIfRejected(error))
+        throw error;
     } finally {
       stream.cancel();
     }

@@ -219,7 +219,7 @@ class SharedStream {
       if (!canceled) {
         subscription.watchId = watchId;
         this.#byWatchId.set(watchId, subscription);
-      } else if (this.#engine.isTokenError(parseTokenError(cancelReason))) this.#retire();
+      } else if (this.#engine.discardTokenIfRejected(parseTokenError(cancelReason))) this.#retire();
     }
     this.#sendCreates();
   }

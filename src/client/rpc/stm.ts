@@ -204,9 +204,9 @@ class Attempt implements Stm {
   }
 
   delete(key: string | Uint8Array): void {
-    const name = toBytes(key);
-    const op: RequestOpInit = { requestDeleteRange: { key: name } };
-    this.#writes.set(keyString(name), { key: name, value: undefined, op });
+    const keyBytes = toBytes(key);
+    const op: RequestOpInit = { requestDeleteRange: { key: keyBytes } };
+    this.#writes.set(keyString(keyBytes), { key: keyBytes, value: undefined, op });
   }
 
   commit(): Promise<TxnResponse> {

@@ -196,7 +196,9 @@ export class Watcher {
 
   /** Reports whether the token has expired and the next stream can use a new one. */
   #shouldRenewToken(error: unknown): boolean {
-    return this.#engine.isTokenError(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS;
+    return (
+      this.#engine.discardTokenIfRejected(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS
+    );
   }
 
   /** Collects fragments. Returns true once `response` is complete and holds all their events. */

@@ -71,7 +71,7 @@ function rawCalls(engine: CallEngine): Calls {
         throw wrapError(thrown, method.path, "read", options?.signal);
       }
     },
-    isTokenError: (error) => engine.isTokenError((error as EtcdError).cause),
+    discardTokenIfRejected: (error) => engine.discardTokenIfRejected((error as EtcdError).cause),
   };
 }
 

@@ -134,13 +134,13 @@ export class Registration<Input = string> {
     let isRegistered = true;
     while (isRegistered && this.#session !== undefined) {
       const session = this.#session;
-      const isLost = await Promise.race([
+      const isLeaseLost = await Promise.race([
         session.lost.then(() => true),
         this.#waitForDelete(session),
       ]);
       this.#changes?.close();
       if (engine.closed.aborted || this.#closing.signal.aborted) return;
-      if (!isLost && (await this.#recreateKey(session))) continue;
+      if (!isLeaseLost && (await this.#recreateKey(session))) continue;
       session.orphan();
       const key = typeof this.#key === "string" ? this.#key : Buffer.from(this.#key).toString();
       onLeaseLost({ key, lease: formatLeaseId(session.lease) });

@@ -19,7 +19,7 @@ import { isLegacyMetadata } from "../../wire/legacy-request.ts";
 import { badArguments, Exit, parseOrExit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
-const MINIMUM: StorageVersion = { major: 3, minor: 5 };
+const MIN_VERSION: StorageVersion = { major: 3, minor: 5 };
 
 const shortVersion = ({ major, minor }: StorageVersion): string => `${major}.${minor}`;
 
@@ -41,9 +41,12 @@ function parseTarget(text: string): StorageVersion {
     () => parseNumbers(text),
     (reason) => badArguments(`failed to parse target version: ${reason}`),
   );
-  if (target.major < MINIMUM.major || (target.major === 3 && target.minor < MINIMUM.minor)) {
+  if (
+    target.major < MIN_VERSION.major ||
+    (target.major === 3 && target.minor < MIN_VERSION.minor)
+  ) {
     throw badArguments(
-      `target version "${text}" not supported. Minimal "${shortVersion(MINIMUM)}"`,
+      `target version "${text}" not supported. Minimal "${shortVersion(MIN_VERSION)}"`,
     );
   }
   return target;
@@ -60,7 +63,7 @@ function detectStorageVersion(
     if (term === undefined) {
       throw new Exit(1, "cannot detect storage schema version: missing term information");
     }
-    return MINIMUM;
+    return MIN_VERSION;
   }
   const [major, minor] = new TextDecoder().decode(version).split(".").map(Number);
   return { major: major ?? 0, minor: minor ?? 0 };
@@ -72,7 +75,7 @@ function minVersionForWal(session: UtlSession, dataDir: string): StorageVersion 
   const directory = memberPaths({ dataDir, walDir: undefined }).wal;
   const snapshot = validSnapshots(disk, directory).at(-1);
   if (snapshot === undefined) throw new Exit(1, `no valid snapshot is recorded in ${directory}`);
-  let newest = MINIMUM;
+  let required = MIN_VERSION;
   for (const { type, data } of readLog(disk, directory, snapshot).contents.entries) {
     // Type 0 is a normal entry, as opposed to a conf change.
     if (type !== 0 || data.length === 0) continue;
@@ -81,9 +84,9 @@ function minVersionForWal(session: UtlSession, dataDir: string): StorageVersion 
     const test = decodeInternalRaftRequest(data).downgradeVersionTest;
     if (test === undefined) continue;
     const [major = 0, minor = 0] = test.ver.split(".").map(Number);
-    newest = { major, minor: Math.max(newest.minor, minor, FIRST_VERSIONED_MINOR) };
+    required = { major, minor: Math.max(required.minor, minor, FIRST_VERSIONED_MINOR) };
   }
-  return newest;
+  return required;
 }
 
 async function migrate(

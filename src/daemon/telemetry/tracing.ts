@@ -102,7 +102,7 @@ export class Tracing {
       resource: resourceFromAttributes({ "service.name": serviceName, ...instance }),
       spanProcessors: [
         new BatchSpanProcessor({
-          exporter: new Collector(address, log),
+          exporter: new CollectorExporter(address, log),
           maxExportBatchSize: BATCH_SPANS,
         }),
       ],
@@ -140,19 +140,19 @@ export class Tracing {
               return;
             }
             const operation = this.#startOperationSpan(span, path, bytes, start, end);
-            const isProposed = operation !== undefined && isProposal(path, bytes, start, end);
+            const needsProposal = operation !== undefined && isProposal(path, bytes, start, end);
             let hasEnded = false;
-            let wasSent = false;
+            let wasProposed = false;
             const observed = new ObservedUnaryCall(call, (result) => {
               hasEnded = true;
-              if (wasSent) operation?.addEvent("Receive raft result");
+              if (wasProposed) operation?.addEvent("Receive raft result");
               operation?.end();
               endRpcSpan(span, result);
             });
             method.handle(observed, bytes, start, end);
             // If the call has already ended, the handler rejected the request and proposed nothing.
-            if (!isProposed || hasEnded) return;
-            wasSent = true;
+            if (!needsProposal || hasEnded) return;
+            wasProposed = true;
             operation?.addEvent("Send raft proposal");
           },
         };
@@ -426,7 +426,7 @@ const EXPORT: UnaryMethod<Uint8Array, void> = {
 };
 
 /** Sends spans to the collector, over gRPC without TLS, as etcd does. */
-class Collector implements SpanExporter {
+class CollectorExporter implements SpanExporter {
   readonly #address: string;
   readonly #log: Logger;
   readonly #client: CallEngine;

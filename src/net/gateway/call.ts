@@ -49,7 +49,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
   readonly #context: GatewayContext;
-  readonly #response: MessageDescriptor;
+  readonly #responseDescriptor: MessageDescriptor;
   readonly #isUnary: boolean;
   readonly #onDone: (endedByMethod: boolean) => void;
   #buffer: Uint8Array = new Uint8Array(0);
@@ -76,7 +76,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#peer = options.peer;
     this.#output = options.output;
     this.#context = options.context;
-    this.#response = options.response;
+    this.#responseDescriptor = options.response;
     this.#isUnary = options.isUnary;
     this.#onDone = options.onDone;
     this.account = options.context.budget.open(options.peer.network, this);
@@ -119,7 +119,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     } else if (!this.#isDone) {
       this.metrics.sent(message.length);
       this.#finish(/* endedByMethod */ true, Code.OK);
-      this.#output.respond(toJson(this.#response, message));
+      this.#output.respond(toJson(this.#responseDescriptor, message));
     }
   }
 
@@ -140,7 +140,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#largeResponse = new LargeMessageConverter({
       context: this.#context,
       output: this.#output,
-      printer: new JsonMessagePrinter(this.#response, sizeBytes, "spaced"),
+      printer: new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
       source,
       write: (text, isLast) => this.#output.responseChunk(text, isLast),
     });

@@ -30,7 +30,7 @@ export class Prober {
   #urlIndex = 0;
   #probeTimer: Timer | null = null;
   #reportTimer: Timer | null = null;
-  #cancel: (() => void) | null = null;
+  #cancelProbe: (() => void) | null = null;
   #isHealthy = false;
   #error: string | null = null;
   #roundTripMs = 0;
@@ -54,7 +54,7 @@ export class Prober {
   stop(): void {
     this.#probeTimer?.cancel();
     this.#reportTimer?.cancel();
-    this.#cancel?.();
+    this.#cancelProbe?.();
   }
 
   #probeLater(): void {
@@ -73,7 +73,7 @@ export class Prober {
       timeoutMs: timeouts.dialMs + timeouts.readMs,
       isDedicated: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
     } as const;
-    this.#cancel = client.call(call, (response) => {
+    this.#cancelProbe = client.call(call, (response) => {
       this.#record(response, `${call.url}${PATH}`, clock.monotonicMs() - beganMs);
       this.#probeLater();
     });

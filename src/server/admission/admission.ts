@@ -251,7 +251,7 @@ export class Admission {
   // the callers, V8 would allocate a context for the captured variables on every request.
 
   #rejectNoSpace(request: Rejectable): void {
-    this.#deps.spaceAlarm.raiseThen(() => request.fail(Errors.NoSpace));
+    this.#deps.spaceAlarm.raiseAndReject(() => request.fail(Errors.NoSpace));
   }
 
   #writeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {

@@ -54,7 +54,7 @@ export class SpaceAlarm {
    * that disarming one alarm leads to disarming the next. Followers propose this too, because in a
    * mixed cluster the leader may run etcd, which would not propose it.
    */
-  disarmRemoved(): void {
+  disarmForRemovedMember(): void {
     const { log, state, proposals } = this.#deps;
     const { alarms, members } = state;
     if (alarms.count === 0 || this.#isDisarming) return;
@@ -82,7 +82,7 @@ export class SpaceAlarm {
    * Raises the alarm, and calls `fail` once the proposal has been applied or has failed. The caller
    * uses `fail` to reject the request that exceeded the quota.
    */
-  raiseThen(fail: () => void): void {
+  raiseAndReject(fail: () => void): void {
     this.raise();
     this.afterRaising(fail);
   }

@@ -18,7 +18,7 @@ import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } fro
 import type { DataDir } from "../../storage/data-dir.ts";
 
 const ID_BYTES = 6;
-const ID = /^[0-9a-f]{12}$/;
+const ID_PATTERN = /^[0-9a-f]{12}$/;
 const RETRY_MS = 500;
 /**
  * How many times a member polls its peers, waiting for one with a lower member ID to create the
@@ -50,7 +50,7 @@ export function chooseTimeline(
   attempt = 1,
 ): void {
   deps.requestPeerTimelines((timelines) => {
-    const adopted = [...timelines.values()].find((id) => ID.test(id) && id !== abandoned);
+    const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
     const isLowest = [...timelines.keys()].every((id) => id > deps.memberId);
     if (adopted !== undefined) done(adopted);
     else if (isLowest || attempt === MAX_ATTEMPTS) {
@@ -62,7 +62,7 @@ export function chooseTimeline(
 /** Returns the stored ID, or undefined if the file is missing or unreadable. */
 export function loadTimeline(disk: Disk, dataDir: DataDir): string | undefined {
   try {
-    return ID.exec(readSmallFile(disk, pathOf(dataDir)).trim())?.[0];
+    return ID_PATTERN.exec(readSmallFile(disk, pathOf(dataDir)).trim())?.[0];
   } catch {
     return undefined;
   }

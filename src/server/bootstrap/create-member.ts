@@ -133,11 +133,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       check: (field, bytes, start, end, entryBytes, mustWait) =>
         admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
       hasSpace: (bytes, waitedMs) => quotaAdmission.hasSpace(bytes, waitedMs),
-      raiseNoSpace: (then) => spaceAlarm.raiseThen(then),
+      raiseNoSpace: (then) => spaceAlarm.raiseAndReject(then),
     },
   });
   const reads = new Reads({ ...env, raft, state, wake });
-  const applied = new AppliedWait(
+  const appliedWait = new AppliedWait(
     clock,
     () => raft.commit,
     () => state.readableIndex,
@@ -276,7 +276,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     state,
     watch,
     snapshots,
-    replaced: (index) => {
+    onReplaced: (index) => {
       consistency.history.clear();
       scrubber.start();
       checkpointer.onSnapshotInstalled();
@@ -296,7 +296,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     raft,
     installer,
     step: (message) => {
-      if (isForRepair(message)) repair?.received(message.snapshot!.metadata!);
+      if (isForRepair(message)) repair?.onSnapshotReceived(message.snapshot!.metadata!);
       else raft.step(message);
       wake();
     },
@@ -317,7 +317,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   const check = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members })
     : undefined;
-  const timeoutError = (sinceMs: number) => timeouts.reason(sinceMs);
+  const timeoutError = (sinceMs: number) => timeouts.errorFor(sinceMs);
   const membership = new Membership({
     ...env,
     raft,
@@ -332,7 +332,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     raft,
     members,
     membership,
-    applied,
+    applied: appliedWait,
     reconfigCheck: check,
   });
   const { isAutoJoined } = booted;
@@ -466,7 +466,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     state,
     members,
     auth,
-    applied,
+    applied: appliedWait,
     confirmRead,
     leaseClock,
     promotion,
@@ -547,7 +547,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       },
       batchApplied: () => {
         reads.notifyApplied();
-        applied.notifyApplied();
+        appliedWait.notifyApplied();
         try {
           watchScheduler.deliver();
         } catch (error) {
@@ -556,7 +556,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         prefixQuotas.refresh();
         throttles.refresh();
         maintenance.checkAfterApply();
-        spaceAlarm.disarmRemoved();
+        spaceAlarm.disarmForRemovedMember();
         deps.onResponsesSent();
       },
       advanced: () => {
@@ -582,7 +582,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     reads,
     proposals,
     membership,
-    applied,
+    appliedWait,
     promotion,
     leaseClock,
     leaseForwarding,

@@ -59,7 +59,7 @@ export class ReconfigCheck {
     const voters = this.#voters();
     const others = voters.filter((voter) => voter.id !== id);
     const fields = { "local-member-id": idText(memberId), "requested-member-remove": idText(id) };
-    if (!this.#hasQuorum("remove", countStarted(others), others.length)) {
+    if (!this.#hasStartedQuorum("remove", countStarted(others), others.length)) {
       const message = "rejecting member remove request; not enough healthy members";
       return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
     }
@@ -76,7 +76,7 @@ export class ReconfigCheck {
   /** Returns the error that rejects the promotion, or null if it is allowed. */
   checkPromotion(id: bigint): RpcError | null {
     const voters = this.#voters();
-    if (this.#hasQuorum("promote", countStarted(voters) + 1, voters.length + 1)) return null;
+    if (this.#hasStartedQuorum("promote", countStarted(voters) + 1, voters.length + 1)) return null;
     const fields = {
       "local-member-id": idText(this.#deps.memberId),
       // etcd's log line also says "remove" for a promotion.
@@ -105,15 +105,15 @@ export class ReconfigCheck {
     const started = countStarted(voters);
     // Allows a cluster that was restored with one member to grow again.
     if (started === 1 && voters.length === 1) return true;
-    return this.#hasQuorum("add", started, voters.length + 1);
+    return this.#hasStartedQuorum("add", started, voters.length + 1);
   }
 
   /** Reports whether the started voters form a quorum. Logs a warning if they do not. */
-  #hasQuorum(what: string, started: number, members: number): boolean {
+  #hasStartedQuorum(action: string, started: number, voterCount: number): boolean {
     const { log, clusterId, memberId } = this.#deps;
-    const quorum = quorumOf(members);
+    const quorum = quorumOf(voterCount);
     if (started >= quorum) return true;
-    log.warn(`rejecting member ${what}; started member will be less than quorum`, {
+    log.warn(`rejecting member ${action}; started member will be less than quorum`, {
       "number-of-started-member": started,
       quorum,
       "cluster-id": idText(clusterId),

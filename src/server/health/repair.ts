@@ -83,7 +83,7 @@ export class Repair {
    * Called when a peer's database has been verified and stored in a file named after the snapshot's
    * index.
    */
-  received(snapshot: SnapshotMetadata): void {
+  onSnapshotReceived(snapshot: SnapshotMetadata): void {
     if (this.#isStopped) return;
     this.#received = snapshot;
     this.#deps.snapshots.isSuspended = true;

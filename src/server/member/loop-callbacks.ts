@@ -58,7 +58,7 @@ export class LoopCallbacks implements LoopHooks {
     this.#deps = deps;
   }
 
-  begin(): void {
+  beforeReady(): void {
     this.#deps.reads.maybeStartRound();
   }
 

@@ -42,7 +42,7 @@ import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 /** Callbacks of the loop; `LoopCallbacks` implements them. */
 export interface LoopHooks extends ApplyHooks {
   /** Called before the loop takes a Ready, to submit the batched reads to Raft. */
-  begin(): void;
+  beforeReady(): void;
   send(ready: Pick<Ready, "messages">): void;
   /**
    * Resets the WAL to start at the index of the leader's snapshot. Called once the snapshot's
@@ -85,7 +85,7 @@ export class Loop {
   readonly #queue: ApplyQueue;
   #currentReady: Ready | undefined;
   /** The number of entries in `#currentReady.committed` that were passed to the apply queue. */
-  #appliedCount = 0;
+  #enqueuedCount = 0;
   #durableIndex: number;
   #submittedCommit = 0;
   #isLeader = false;
@@ -106,7 +106,7 @@ export class Loop {
   #withheldBytes = 0;
   #isScheduled = false;
   #isStopped = false;
-  #whenIdle: (() => void) | undefined;
+  #onStopped: (() => void) | undefined;
   #whenDrained: (() => void) | undefined;
 
   constructor(deps: {
@@ -155,7 +155,7 @@ export class Loop {
   stop(done: () => void): void {
     this.#isStopped = true;
     this.#queue.stop(() => {
-      this.#whenIdle = done;
+      this.#onStopped = done;
       this.#checkIdle();
     });
   }
@@ -165,8 +165,8 @@ export class Loop {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#currentReady === undefined || this.#whenDrained !== undefined;
     if (!isIdle || this.#isInstallingSnapshot) return;
-    const done = this.#whenIdle;
-    this.#whenIdle = undefined;
+    const done = this.#onStopped;
+    this.#onStopped = undefined;
     done?.();
   }
 
@@ -191,7 +191,7 @@ export class Loop {
   readonly #run = (): void => {
     this.#isScheduled = false;
     if (this.#isStopped) return;
-    if (this.#currentReady === undefined) this.#begin();
+    if (this.#currentReady === undefined) this.#processReadys();
     else this.#runDuringWrite(this.#currentReady);
   };
 
@@ -201,9 +201,9 @@ export class Loop {
    */
   #runDuringWrite(ready: Ready): void {
     if (this.#isLeader && !this.#isWritten) this.#checkDiskStall();
-    const isInOrder = this.#appliedCount === ready.committed.length;
-    const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
-    this.#commitDeferral.begin();
+    const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
+    const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
+    this.#commitDeferral.updateRaft();
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
     if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
     if (early === undefined) return;
@@ -229,10 +229,10 @@ export class Loop {
   }
 
   /** Processes Readys until one has to wait for the disk. */
-  #begin(): void {
-    this.#hooks.begin();
+  #processReadys(): void {
+    this.#hooks.beforeReady();
     while (this.#raft.hasReady() && !this.#isStopped) {
-      this.#commitDeferral.begin();
+      this.#commitDeferral.updateRaft();
       const ready = this.#raft.ready();
       this.#currentReady = ready;
       // Read the role once per cycle, because it decides whether messages are sent before or after
@@ -240,7 +240,7 @@ export class Loop {
       // messages to be sent twice or not at all.
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
-      this.#appliedCount = 0;
+      this.#enqueuedCount = 0;
       if (this.#isLeader) this.#commitDeferral.onMessagesTaken(ready.entries.length > 0);
       if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
       if (ready.softState !== undefined || ready.readStates.length > 0)
@@ -284,7 +284,7 @@ export class Loop {
     if (last !== undefined) this.#durableIndex = last.index;
     this.#isWritten = true;
     if (this.#isInAppend) return;
-    if (this.#finish(ready)) this.#begin();
+    if (this.#finish(ready)) this.#processReadys();
   };
 
   /**
@@ -341,7 +341,7 @@ export class Loop {
     if ((hasConfChange || isFull) && this.#isBehind && !this.#isStopped) {
       this.#whenDrained = () => {
         this.#advance(ready);
-        this.#begin();
+        this.#processReadys();
       };
       return false;
     }
@@ -353,7 +353,7 @@ export class Loop {
     if (ready.messages.length > 0 && !this.#isLeader) this.#hooks.send(ready);
     this.#applyDurable(ready);
     assert(
-      this.#appliedCount === ready.committed.length,
+      this.#enqueuedCount === ready.committed.length,
       "committed entries are not durable on this member (durable index, last committed index)",
       this.#durableIndex,
       ready.committed.at(-1)?.index,
@@ -369,14 +369,14 @@ export class Loop {
    */
   #applyDurable(ready: Ready): void {
     const committed = ready.committed;
-    let at = this.#appliedCount;
+    let at = this.#enqueuedCount;
     if (at === committed.length) return;
     while (at < committed.length && committed[at]!.index <= this.#durableIndex) {
       this.#queue.add(committed[at]!);
       at++;
     }
-    if (at === this.#appliedCount) return;
-    this.#appliedCount = at;
+    if (at === this.#enqueuedCount) return;
+    this.#enqueuedCount = at;
     this.#queue.flush();
   }
 }
@@ -422,7 +422,7 @@ class CommitDeferral {
    * Decides whether Raft may defer commit indexes. Called before the loop takes Raft's outgoing
    * messages.
    */
-  begin(): void {
+  updateRaft(): void {
     this.#raft.defersCommits =
       this.#isUnderLoad &&
       this.#clock.monotonicMs() - this.#lastEntriesSentMs <= MAX_COMMIT_DELAY_MS;

@@ -22,7 +22,7 @@ function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
     memberId: 1n,
     metrics,
     options,
-    timeouts: { reason: () => Errors.Timeout },
+    timeouts: { errorFor: () => Errors.Timeout },
     admission: {
       check: (...proposal) => admission.checkProposal(...proposal),
       hasSpace: () => true,

@@ -151,7 +151,7 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #maxUncommittedBytes: number;
   readonly #timeoutMs: number;
   readonly #electionMs: number;
-  readonly #timeouts: Pick<Timeouts, "reason">;
+  readonly #timeouts: Pick<Timeouts, "errorFor">;
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
   readonly #waiters = new WaiterRing<Waiter>();
@@ -183,7 +183,7 @@ export class Proposals implements Proposer, ProposalLoad {
     memberId: bigint;
     metrics: ServerMetrics;
     options: ProposalSizes & { readonly electionMs: number };
-    timeouts: Pick<Timeouts, "reason">;
+    timeouts: Pick<Timeouts, "errorFor">;
     admission: ProposalAdmission;
     appliedIndex: () => number;
     wake: () => void;
@@ -402,7 +402,9 @@ export class Proposals implements Proposer, ProposalLoad {
       const waiter = this.#waiters.get(low)!;
       if (waiter.proposedAtMs! > cutoffMs) break;
       const isAwaitingLeader = low === this.#awaitingLeader[0]?.low;
-      const error = isAwaitingLeader ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
+      const error = isAwaitingLeader
+        ? neverProposed
+        : this.#timeouts.errorFor(waiter.proposedAtMs!);
       if (isAwaitingLeader) this.#awaitingLeaderBytes -= this.#awaitingLeader.shift()!.data.length;
       this.#removeWaiter(low);
       failures.push({ waiter, error });

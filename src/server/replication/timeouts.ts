@@ -31,7 +31,7 @@ export class Timeouts {
   }
 
   /** Returns the error for a request that began at `sinceMs`. */
-  reason(sinceMs: number): RpcError {
+  errorFor(sinceMs: number): RpcError {
     const { raft, memberId, options } = this.#deps;
     // Assume that the previous leader failed two election timeouts before this member won.
     const previousLeaderFailedAtMs = this.#electedAtMs - 2 * options.electionMs;

@@ -60,7 +60,7 @@ interface SnapshotInstallerDeps {
   /**
    * Called right after the state is replaced, so that other components can refresh their caches.
    */
-  readonly replaced: (index: number) => void;
+  readonly onReplaced: (index: number) => void;
 }
 
 interface PreparedSnapshot {
@@ -267,7 +267,7 @@ export class SnapshotInstaller {
   }
 
   #reopen(index: number, { keys, usedCheckpoint }: PreparedSnapshot): void {
-    const { log, state, watch, replaced, backend, disk, dataDir, options } = this.#deps;
+    const { log, state, watch, onReplaced, backend, disk, dataDir, options } = this.#deps;
     const before = watch.revision;
     state.replace(keys);
     if (!usedCheckpoint) discardCheckpoint(this.#deps);
@@ -278,6 +278,6 @@ export class SnapshotInstaller {
     }
     log.info("restored mvcc store", { "current-rev": state.mvcc.currentRevision });
     watch.onStoreReplaced(before);
-    replaced(index);
+    onReplaced(index);
   }
 }

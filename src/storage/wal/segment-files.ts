@@ -52,7 +52,7 @@ export class SegmentFiles {
   /** True if the active segment was not preallocated, in which case the WAL rotates early. */
   #isSparse = true;
   /** The next segment is prepared when the offset reaches this value. */
-  #prepareAt: number;
+  #prepareAtOffset: number;
   #next: SegmentPreallocator | undefined;
   /** A log index. Segments that contain only earlier entries can be purged. */
   #releasedIndex = 0;
@@ -72,7 +72,7 @@ export class SegmentFiles {
     this.#durable = options.durable ?? true;
     this.#segments = listSegments(options.disk, options.directory);
     this.#offset = tail.offset;
-    this.#prepareAt = Math.min(
+    this.#prepareAtOffset = Math.min(
       this.#segmentBytes * PREALLOCATE_AT_FRACTION,
       tail.offset + MAX_SPARSE_WRITE_BYTES,
     );
@@ -88,7 +88,7 @@ export class SegmentFiles {
   advance(writtenBytes: number): boolean {
     this.#offset += writtenBytes;
     if (this.#offset >= this.#segmentBytes || (this.#isSparse && this.#next?.isFilled)) return true;
-    if (this.#next === undefined && this.#offset >= this.#prepareAt) {
+    if (this.#next === undefined && this.#offset >= this.#prepareAtOffset) {
       if (this.#canPurgeOldest) this.#recycleOldest();
       else {
         this.#next = this.#newSegment();
@@ -96,7 +96,8 @@ export class SegmentFiles {
       }
     }
     if (this.#next !== undefined) {
-      const progress = (this.#offset - this.#prepareAt) / (this.#segmentBytes - this.#prepareAt);
+      const progress =
+        (this.#offset - this.#prepareAtOffset) / (this.#segmentBytes - this.#prepareAtOffset);
       this.#next.targetProgress = PREALLOCATION_SPEED_FACTOR * progress;
     }
     return false;
@@ -241,7 +242,9 @@ export class SegmentFiles {
     const name = segmentName(sequence, firstIndex);
     this.#file = file;
     const prepareAt = this.#segmentBytes * PREALLOCATE_AT_FRACTION;
-    this.#prepareAt = this.#isSparse ? Math.min(prepareAt, MAX_SPARSE_WRITE_BYTES) : prepareAt;
+    this.#prepareAtOffset = this.#isSparse
+      ? Math.min(prepareAt, MAX_SPARSE_WRITE_BYTES)
+      : prepareAt;
     this.#segments.push({ name, sequence, firstIndex });
     const endOffset = this.#offset;
     this.#offset = headerBytes;
@@ -324,7 +327,7 @@ class SegmentPreallocator {
     try {
       if (exists) this.#recycle();
       else this.#create();
-      this.#step();
+      this.#writeZeros();
     } catch (error) {
       this.#fail(error as Error);
     }
@@ -371,7 +374,7 @@ class SegmentPreallocator {
     this.#sizeBytes = Math.max(this.#sizeBytes, this.#file.sizeBytes());
   }
 
-  readonly #step = (): void => {
+  readonly #writeZeros = (): void => {
     const rest = this.#sizeBytes - this.#filledBytes;
     if (rest === 0) return;
     this.#writingBytes = Math.min(rest, this.#isBehind ? CATCH_UP_CHUNK_BYTES : CHUNK_BYTES);
@@ -416,8 +419,8 @@ class SegmentPreallocator {
     }
     this.#filledBytes += writtenBytes;
     if (this.#onTaken !== undefined) this.#handOver();
-    else if (this.#isBehind) this.#step();
-    else this.#pause = this.#clock.after(PAUSE_MS, this.#step);
+    else if (this.#isBehind) this.#writeZeros();
+    else this.#pause = this.#clock.after(PAUSE_MS, this.#writeZeros);
   };
 
   #fail(error: Error): void {

@@ -99,7 +99,7 @@ function parseLine(session: CtlSession, line: string): WatchArguments | "progres
     return reject("command type or key is not provided");
   }
   const flags = new FlagSet();
-  const parse = watchArguments(flags);
+  const parse = defineWatchFlags(flags);
   try {
     flags.parse(words.slice(1));
     return parse(flags, environment);
@@ -144,7 +144,7 @@ With -i, requests such as 'watch foo --prefix' and 'progress' are read from stan
     const interactive = flags.boolean("interactive", false, "read requests from standard input", {
       short: "i",
     });
-    const parse = watchArguments(flags);
+    const parse = defineWatchFlags(flags);
     return async (session) => {
       if (interactive.value) {
         await watchInteractively(session, await session.client());
@@ -198,7 +198,7 @@ function keysAndProgram(
 }
 
 /** Defines the flags of `watch`. The returned function builds the request, or throws Exit. */
-function watchArguments(
+function defineWatchFlags(
   flags: FlagSet,
 ): (words: Words, environment: WatchEnvironment) => WatchArguments {
   const rev = flags.integer("rev", 0n, "revision to start watching at");
