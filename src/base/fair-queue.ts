@@ -1,8 +1,8 @@
 // A queue with per-owner fairness. Owners are served round-robin, so an owner with a thousand items
 // does not starve an owner with one.
 //
-// `next` serves each owner in LIFO order, because under overload the oldest requests are the most
-// likely to have timed out. To shed load, `evict` drops an item from the longest queue.
+// `next` returns an owner's items in LIFO order, because under overload the oldest requests are the
+// most likely to have timed out. To shed load, `evict` drops an item from the longest queue.
 
 export class FairQueue<Item> {
   readonly #queues = new Map<string, Set<Item>>();

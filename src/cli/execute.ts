@@ -158,6 +158,7 @@ function line(candidate: string, description: string): string {
 }
 
 function flagLines(flags: readonly Flag<unknown>[], typed: string): string {
+  // Hidden flags are offered only once the user has typed more than "--".
   return flags
     .filter((flag) => !flag.hidden || typed.length > 2)
     .filter((flag) => `--${flag.name}`.startsWith(typed))

@@ -153,6 +153,7 @@ function writeHeader(
   return offset;
 }
 
+/** Returns the size of the ID as a varint. IDs from 2^56 take 9 bytes, and from 2^63 take 10. */
 function sizeId(idHigh: number, idLow48: number): number {
   if (idHigh >= 0x8000) return 10;
   if (idHigh >= 0x100) return 9;

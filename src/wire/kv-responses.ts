@@ -49,7 +49,10 @@ export class HeaderTemplate {
     this.#ids = ids;
   }
 
-  /** Returns the size of the whole field `header = 1`, at most 44 bytes. */
+  /**
+   * Returns the size of the whole field `header = 1`. It is at most 44 bytes, so the tag and the
+   * length take one byte each.
+   */
   size(revision: number, term: number): number {
     return 2 + this.#bodySize(revision, term);
   }

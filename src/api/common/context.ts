@@ -25,6 +25,7 @@ interface TermAndRevision {
 export class ResponseHeaders {
   /** For hot paths, which write the header directly into the output buffer. */
   readonly template: HeaderTemplate;
+  /** A live view of the member's current term and revision. */
   readonly #position: TermAndRevision;
 
   constructor(template: HeaderTemplate, position: TermAndRevision) {

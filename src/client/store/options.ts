@@ -163,7 +163,7 @@ export const CONNECT_OPTIONS: typeof REQUEST_OPTIONS &
   log: objectWith("warn", "a logger"),
 };
 
-/** Hints for option names that other etcd clients use. */
+/** Hints for the connection options that other etcd clients have, by option name. */
 const HINTS: Readonly<Record<string, string>> = {
   tls: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
   ssl: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
@@ -197,6 +197,7 @@ export function checkOptions<Options extends object>(
 }
 
 function hintFor(name: string, known: readonly string[]): string {
+  // Only `CONNECT_OPTIONS` has "ca".
   if (known.includes("ca") && Object.hasOwn(HINTS, name)) return HINTS[name]!;
   const normalized = name.toLowerCase().replace(/[-_]/g, "");
   const similar = known.find((option) => {

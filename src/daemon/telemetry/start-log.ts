@@ -170,8 +170,8 @@ function logSizeLimits(config: EtcdConfig, log: Logger): void {
 }
 
 /**
- * Returns a function that logs event-loop stalls with the client and the method that took the
- * longest, but never keys or values.
+ * Returns a function that logs an event-loop stall, with the method that took the longest and its
+ * client's address. Keys and values are never logged.
  */
 export function logStall(log: Logger): (stall: Stall) => void {
   return ({ tookMs, operation, partMs, remoteAddress }) => {

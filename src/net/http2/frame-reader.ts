@@ -63,7 +63,7 @@ export class FrameReader {
     return end;
   }
 
-  /** Continues the frame that the last chunk began. Returns where the next one starts. */
+  /** Continues the frame that an earlier chunk began. Returns the number of bytes consumed. */
   #resume(chunk: Uint8Array): number {
     let at = this.#fillHeader(chunk, 0);
     const payload = this.#payload;

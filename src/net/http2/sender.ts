@@ -263,11 +263,14 @@ export class Http2Sender {
   }
 
   /**
-   * Flushes after input has been handled. If the output contains only PING acknowledgments and a
-   * response is being prepared (`isResponseDue`), they are held back so that they share a write
-   * with that response. They are not held back while flow control is blocking data, because the
-   * client uses them to grow its windows. `isPartial` means that more input from the same socket
-   * read may follow, so the flush is deferred.
+   * Flushes after input has been handled.
+   *
+   * If the output contains only PING acknowledgments and a response is being prepared
+   * (`isResponseDue`), the acknowledgments are held back to share a write with that response. They
+   * are not held back while flow control is blocking data, because the client needs them to grow
+   * its windows.
+   *
+   * If more input from the same socket read may follow (`isPartial`), the flush is deferred.
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;

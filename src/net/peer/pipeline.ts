@@ -30,6 +30,7 @@ export class Pipeline {
   readonly #deps: PipelineDeps;
   readonly #id: string;
   readonly #queue: Uint8Array[] = [];
+  /** The cancel function of each request in flight. */
   readonly #cancels = new Set<() => void>();
   #isStopped = false;
 
@@ -102,8 +103,6 @@ export class Pipeline {
     context.log.info(message, { "local-member-id": context.localId, "remote-peer-id": this.#id });
   }
 }
-
-// Interprets the response to a POST of raft traffic.
 
 /**
  * Returns null if the raft message was accepted, or else an error message. Logs version and cluster

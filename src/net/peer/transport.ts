@@ -49,7 +49,7 @@ const MAX_REMOTES = 64;
 /**
  * Limits incoming connections other than streams and snapshots, to leave file descriptors for the
  * WAL and the backend. A seven-member cluster needs about 50. Above the limit, the transport closes
- * the oldest connection of the address that has the most connections. This evicts idle connections
+ * the oldest connection of the host that has the most connections. This evicts idle connections
  * rather than a member that is just connecting.
  */
 const MAX_INCOMING_CONNECTIONS = 64;
@@ -78,7 +78,10 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   readonly #peers = new Map<bigint, Peer>();
   readonly #remotes = new Map<bigint, Remote>();
   readonly #sockets = new Set<Socket>();
-  /** Remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`. */
+  /**
+   * The remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`, grouped
+   * by host (`networkOf`).
+   */
   readonly #incoming = new FairQueue<string>();
   readonly #incomingSockets = new Map<string, Socket>();
   #context: PeerContext | null = null;
@@ -295,7 +298,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     else this.#tls.accept(socket);
   }
 
-  /** Logs a warning for each invalid peer URL in the membership. */
+  /** Logs a warning for each invalid URL of a peer. An empty list counts as one invalid URL. */
   #warnOfInvalidUrls(id: bigint, urls: readonly string[]): void {
     for (const url of urls.length === 0 ? [""] : urls) {
       const { invalidReason: error } = peerAddress(url);

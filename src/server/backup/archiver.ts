@@ -44,8 +44,8 @@ import {
 import { chooseTimeline, loadTimeline, saveTimeline, type TimelineDeps } from "./timeline.ts";
 
 /**
- * How often a segment is sealed and uploaded. Without a quorum, entries wait for two intervals,
- * which still meets the recovery point objective of 10 s.
+ * How often a segment is sealed and uploaded. Without a quorum, `#tick` waits one more interval for
+ * its ReadIndex request. Two intervals still meet the recovery point objective of 10 s.
  */
 const SEGMENT_INTERVAL_MS = 4000;
 /**
@@ -103,14 +103,16 @@ export class Archiver {
   #confirmation: "done" | "pending" | "overdue" = "done";
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
   /**
-   * The newest uploaded segment whose chain includes a full backup's index, and that has a time
-   * window (a period in which this member was confirmed to be up to date).
+   * The newest uploaded segment that a restore can reach, because its chain includes the index of a
+   * full backup. Segments without a time window (a period in which this member was confirmed to be
+   * up to date) do not count.
    * `endMs` is the end of that window on the monotonic clock, so that a step of the wall clock
    * cannot hide a failing backup.
    */
   #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
   #lastError: string | undefined;
   #onResumed: ((timeline: string) => void) | undefined;
+  /** The WAL truncation that is waiting in `whenArchived`. */
   #truncation: { readonly index: number; readonly proceed: () => void; timer: Timer } | undefined;
   #startedMs = 0;
   #timer: Timer | undefined;

@@ -5,7 +5,8 @@
 //     <timeline>-<to index>-<from index>-s<chain start>-t<term>-r<revision>-<from ms>-<to ms>.seg
 //
 //   file     magic, entries, SHA-256(SHA-256(magic, entries), name)
-//   entry    type (1 byte), term (8), Unix ms (8), checksum (4), length (4), data; big-endian
+//   entry    type (uint8), term (float64), Unix ms (float64), checksum (uint32), length (uint32),
+//            data; all numbers are big-endian
 //
 // `SegmentInfo` describes the parts of the name. All metadata is in the name, so that a directory
 // listing is enough to plan a restore, even without the decryption key of an encrypted archive. The
@@ -57,7 +58,7 @@ export interface ArchivedEntry extends Entry {
 
 const NAME = /^([0-9a-f]+)-(\d+)-(\d+)-s(\d+)-t(\d+)-r(\d+)-(\d+)-(\d+)\.seg(?:\.age)?$/;
 
-/** Returns a string that sorts directly before the names of the segments that end at `toIndex`. */
+/** Returns the common prefix of the names of the segments that end at `toIndex`. */
 export function segmentPrefix(timeline: string, toIndex: number): string {
   return `${timeline}-${String(toIndex).padStart(INDEX_DIGITS, "0")}`;
 }

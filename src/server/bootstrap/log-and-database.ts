@@ -169,7 +169,11 @@ export type BackendOptionName =
   | "memoryBytes"
   | "readAtStartBytes";
 
-/** @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error */
+/**
+ * Returns a generator that opens the backend in short steps.
+ *
+ * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
+ */
 export function openBackendSteps(deps: {
   readonly clock: Clock;
   readonly disk: Disk;

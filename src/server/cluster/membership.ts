@@ -3,7 +3,8 @@
 // its response only after Raft has been told that the change is applied (Advance, in etcd/raft),
 // because the leader would reject a subsequent change until then.
 //
-//   add, remove, update ─► strict reconfig check ─► raft.proposeConfChange ─► settle ─► advanced
+//   add, remove, update ─► strict reconfig check ─► raft.proposeConfChange
+//                       ─► prepareResponse (at apply) ─► sendResponses (after Advance)
 //   promote ─► learner-promotion.ts, because only the leader can check readiness
 //
 // Raft silently drops a change while another is pending or no leader is known. If no leader is

@@ -85,6 +85,7 @@ export function handleRenewalBatch(
     const ttls = ids.map(() => RETRY_TTL);
     let pendingCount = ids.length;
     const finish = (): void => {
+      // A renewal that completes later makes the count negative, so it cannot respond again.
       pendingCount = 0;
       timer.cancel();
       const headers = { "content-type": "application/octet-stream" };

@@ -237,6 +237,7 @@ export class SnapshotInstaller {
       } catch (error) {
         if (incoming !== undefined && incoming.savedIndex !== 0 && !this.#isStopped) {
           log.warn("failed to load the leader's index checkpoint", { error });
+          // Start again without the checkpoint, and build the index from the database.
           incoming.close();
           incoming = new IncomingIndex(state, 0, undefined);
           return false;

@@ -129,7 +129,7 @@ export class LogSnapshots {
   }
 
   /**
-   * Records a snapshot if enough entries have been applied since the last one. All entries up to
+   * Records a snapshot on disk and compacts the in-memory log, each if it is due. All entries up to
    * `index` must be applied, and the WAL must contain a commit index of at least `index`.
    */
   recordIfDue(index: number): void {
@@ -169,6 +169,7 @@ export class LogSnapshots {
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
     const { maxCompactIndex } = raft;
     const catchupIndex = Math.min(index - options.snapshotCatchupEntries, maxCompactIndex);
+    // `maxCompactIndex` is finite while a follower is catching up from a snapshot.
     const limitBytes = Number.isFinite(maxCompactIndex)
       ? Math.min(
           SNAPSHOT_CATCHUP_MEMORY_RATIO * (options.memoryBytes ?? Infinity),

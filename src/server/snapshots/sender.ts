@@ -150,6 +150,7 @@ export class SnapshotSender {
   #fillMetadata(message: Message, database: BackendSnapshot): boolean {
     const { raft, state } = this.#deps;
     const index = database.appliedIndex;
+    // `termAt` returns -1 if the entry has been compacted.
     const term = isForRepair(message) ? database.term : raft.termAt(index);
     // A repair must not supersede a transfer whose result Raft is waiting for.
     const isWanted = isForRepair(message)

@@ -157,9 +157,9 @@ export class PrefixTree {
   }
 
   /**
-   * Protects the nodes of `prefixes` from pruning, and releases the previous call's prefixes. The
-   * prefixes are the ones that have a quota, so without that release, the nodes of deleted quotas
-   * would eventually fill the tree. Calls `prune` whenever the tree is full.
+   * Protects the nodes of `prefixes`, which are the prefixes that have a quota, from pruning. The
+   * previous call's prefixes lose their protection, because the nodes of deleted quotas would
+   * otherwise fill the tree. Calls `prune` whenever the tree is full.
    */
   setProtectedPrefixes(prefixes: readonly string[], prune: () => void): void {
     const protectedNodes = new Set<number>();

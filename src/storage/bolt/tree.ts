@@ -292,6 +292,8 @@ export class Tree {
     const first = node.inodes[0];
     if (first === undefined) return true;
     if (this.#childrenAreLeaves(node)) {
+      // `mergeChildren` clears the flag. Restore it, because `rebalance` must still check whether
+      // this branch itself is underfull.
       const { unbalanced } = node;
       if (unbalanced) this.#merger.mergeChildren(node);
       node.unbalanced = unbalanced;
@@ -345,7 +347,7 @@ export class Tree {
     return null;
   }
 
-  /** Returns false if the leaf could not be moved. */
+  /** Moves a leaf to lower pages. Returns false if no run of free pages is long enough. */
   #relocateLeaf(parent: Node, index: number, relocation: Relocation): boolean {
     const inode = parent.inodes[index]!;
     const { page } = inode;

@@ -33,6 +33,7 @@ import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 
 const HEADERS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
+/** Returns a quota's table row. A negative limit means that there is no limit. */
 function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage): string[] {
   const isEnforced = problem === "";
   return [
