@@ -128,7 +128,7 @@ export class SnapshotInstaller {
         return true;
       }
     };
-    clock.jobs.internal.run({ step }, PURPOSE, () => {}, true);
+    clock.jobs.internal.run({ step }, PURPOSE, () => {}, /* beginsNow */ true);
   }
 
   /** Called when a transfer has completed or failed. Raft may ignore the snapshot either way. */

@@ -75,7 +75,7 @@ export class SnapshotSender {
 
   send(message: Message): void {
     if (this.#inFlight.size >= MAX_IN_FLIGHT) {
-      if (!isForRepair(message)) this.#deps.raft.reportSnapshot(message.to, false);
+      if (!isForRepair(message)) this.#deps.raft.reportSnapshot(message.to, /* ok */ false);
       return;
     }
     this.#inFlight.add(message);
@@ -127,7 +127,7 @@ export class SnapshotSender {
     const { backend, log } = this.#deps;
     const failed = (error: Error): void => {
       log.warn("failed to verify the database for a snapshot", { error });
-      this.#onTransferEnded(message, false);
+      this.#onTransferEnded(message, /* isOk */ false);
     };
     const ready = (database: BackendSnapshot): void => {
       const index = database.appliedIndex;
@@ -138,7 +138,7 @@ export class SnapshotSender {
         this.#pinCommitAndSend(message, attempts - 1);
       } else if (this.#configurationIndex > index || !this.#fillMetadata(message, database)) {
         database.close();
-        this.#onTransferEnded(message, false);
+        this.#onTransferEnded(message, /* isOk */ false);
       } else {
         this.#transfer(message, index, database);
       }
