@@ -16,8 +16,8 @@ export class BackendSnapshot {
    * is not part of the snapshot.
    */
   readonly sizeBytes: number;
-  /** The ID of the saved key index that matches this state, or 0. See `Backend.savedIndex`. */
-  readonly savedIndex: number;
+  /** The ID of the index checkpoint that matches this state, or 0. See `Backend.checkpointId`. */
+  readonly checkpointId: number;
   /** The ID of the transaction that committed this state. It increases with every commit. */
   readonly txid: number;
   /** Index and term of the last log entry that this state contains. */
@@ -38,7 +38,7 @@ export class BackendSnapshot {
     this.#metrics = metrics;
     this.#startedMs = clock.monotonicMs();
     ({
-      savedIndex: this.savedIndex,
+      checkpointId: this.checkpointId,
       appliedIndex: this.appliedIndex,
       term: this.term,
     } = readStoreSummary(store));

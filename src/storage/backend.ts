@@ -280,15 +280,15 @@ export class Backend {
    * database, or 0 if there is none. It is not a Raft index. The checkpoint stays valid as long as
    * only Quorate adds records. Compactions do not invalidate it.
    */
-  get savedIndex(): number {
-    return this.#queue.savedIndex;
+  get checkpointId(): number {
+    return this.#queue.checkpointId;
   }
 
   /**
    * Stores, with the next commit, the ID of a key index checkpoint that covers all earlier changes.
    */
-  setSavedIndex(number: number): void {
-    this.#queue.setSavedIndex(number);
+  setCheckpointId(id: number): void {
+    this.#queue.setCheckpointId(id);
   }
 
   /** Commits all changes; calls `done` when they are durable. */

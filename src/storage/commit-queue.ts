@@ -73,8 +73,8 @@ export class CommitQueue {
   #term = 0;
   #durableAppliedIndex = 0;
   #lastMain = 0;
-  /** The ID of the key index saved on disk (not a raft index), or 0. See `Backend.savedIndex`. */
-  savedIndex = 0;
+  /** The ID of the index checkpoint, or 0. See `Backend.checkpointId`. */
+  checkpointId = 0;
   checksums!: RunningChecksums;
   #isCommitting = false;
   /** Set by `close` in the failed state: called when no more writes are in flight. */
@@ -95,14 +95,14 @@ export class CommitQueue {
 
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
-    const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = readStoreSummary(store);
+    const { missingBuckets, appliedIndex, term, lastMain, checkpointId } = readStoreSummary(store);
     this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
     this.#term = term;
     this.#lastMain = lastMain;
-    this.savedIndex = savedIndex;
+    this.checkpointId = checkpointId;
     this.#open = this.#newBatch();
     this.#open.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#open];
@@ -203,9 +203,9 @@ export class CommitQueue {
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
-  /** Records the ID of the saved key index in the next commit. See `Backend.setSavedIndex`. */
-  setSavedIndex(number: number): void {
-    this.savedIndex = number;
+  /** Records the ID of the index checkpoint in the next commit. See `Backend.setCheckpointId`. */
+  setCheckpointId(id: number): void {
+    this.checkpointId = id;
     // Resetting the ID to 0 does not need its own commit.
     if (number !== 0) this.change().mustCommit = true;
   }
@@ -316,7 +316,7 @@ export class CommitQueue {
     const batch = this.#open;
     const { db } = this.#store;
     const hint = encodeCommitHint({
-      savedIndex: this.savedIndex,
+      checkpointId: this.checkpointId,
       txid: db.view.meta.txid + 1,
       freePageCount: db.freelist.hasCount ? db.freelist.unusedPageCount : 0,
     });

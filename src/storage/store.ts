@@ -354,8 +354,8 @@ interface StoreSummary {
   readonly term: number;
   /** The newest revision in bucket `key`. */
   readonly lastMain: number;
-  /** The ID of the saved key index that matches this database, or 0. See `Backend.savedIndex`. */
-  readonly savedIndex: number;
+  /** The ID of the index checkpoint that matches this database, or 0. See `Backend.checkpointId`. */
+  readonly checkpointId: number;
 }
 
 export function readStoreSummary(store: Store): StoreSummary {
@@ -367,7 +367,7 @@ export function readStoreSummary(store: Store): StoreSummary {
     appliedIndex: numberAt(MetaKey.consistentIndex),
     term: numberAt(MetaKey.term),
     lastMain: readLastMainRevision(store),
-    savedIndex: readCommitHint(store.db)?.savedIndex ?? 0,
+    checkpointId: readCommitHint(store.db)?.checkpointId ?? 0,
   };
 }
 
@@ -397,8 +397,8 @@ function readLastMainRevision(store: Store): number {
 // valid only if their txid matches the meta page's.
 
 interface CommitHint {
-  /** The ID of the saved key index that matches this database, or 0. It is not a Raft index. */
-  readonly savedIndex: number;
+  /** The ID of the index checkpoint that matches this database, or 0. It is not a Raft index. */
+  readonly checkpointId: number;
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
@@ -406,9 +406,9 @@ interface CommitHint {
 
 const HINT_FIELD_BYTES = 8;
 
-export function encodeCommitHint({ savedIndex, txid, freePageCount }: CommitHint): Uint8Array {
+export function encodeCommitHint({ checkpointId, txid, freePageCount }: CommitHint): Uint8Array {
   const hint = new Uint8Array(3 * HINT_FIELD_BYTES);
-  for (const [i, value] of [savedIndex, txid, freePageCount].entries()) {
+  for (const [i, value] of [checkpointId, txid, freePageCount].entries()) {
     hint.set(uint64Bytes(value), i * HINT_FIELD_BYTES);
   }
   return hint;
@@ -418,9 +418,9 @@ export function encodeCommitHint({ savedIndex, txid, freePageCount }: CommitHint
 function readCommitHint({ view }: Db): CommitHint | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.savedIndex);
   if (bytes?.length !== 3 * HINT_FIELD_BYTES) return undefined;
-  const [savedIndex, txid, freePageCount] = [0, 1, 2].map((i) => {
+  const [checkpointId, txid, freePageCount] = [0, 1, 2].map((i) => {
     return readUint64(bytes, i * HINT_FIELD_BYTES);
   });
   if (txid !== view.meta.txid) return undefined;
-  return { savedIndex: savedIndex!, txid, freePageCount: freePageCount! };
+  return { checkpointId: checkpointId!, txid, freePageCount: freePageCount! };
 }

@@ -406,7 +406,7 @@ type LoadedState = Pick<Booted, "state" | "readBytes">;
  */
 function* loadState(deps: LoadStateDeps): Generator<undefined, LoadedState> {
   const { io, log, backend, dataDir } = deps;
-  const checkpoint = openCheckpoint(io.disk, dataDir, backend.savedIndex);
+  const checkpoint = openCheckpoint(io.disk, dataDir, backend.checkpointId);
   if (checkpoint !== undefined) {
     try {
       return yield* loadStateFrom(deps, () => checkpoint.next());

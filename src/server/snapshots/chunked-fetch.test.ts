@@ -82,7 +82,7 @@ test("a stopped transfer sets no timer, which would keep the process alive", () 
   const world = new SimWorld(1);
   const { clock, disk } = world.machine(1n).start();
   const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });
-  const empty = { savedIndex: 0, prefetch() {}, read: () => 0, close() {} };
+  const empty = { checkpointId: 0, prefetch() {}, read: () => 0, close() {} };
   const database = empty as unknown as BackendSnapshot;
   const results: boolean[] = [];
   const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, (isOk) =>
@@ -100,7 +100,7 @@ test("only a caller with the transfer's secret can read the database", () => {
   const { clock, disk } = new SimWorld(1).machine(1n).start();
   const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });
   const prefetch = (_position: number, _length: number, done: () => void): void => done();
-  const fake = { savedIndex: 0, sizeBytes: 10, prefetch, read: () => 10, close() {} };
+  const fake = { checkpointId: 0, sizeBytes: 10, prefetch, read: () => 10, close() {} };
   const database = fake as unknown as BackendSnapshot;
   const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, () => {});
   const statusOf = (headers: Record<string, string>): number => {

@@ -108,7 +108,7 @@ export class OutgoingSnapshot {
     this.#done = done;
     const prefetch = database.prefetch.bind(database);
     const read = database.read.bind(database);
-    const { txid, sizeBytes, savedIndex } = database;
+    const { txid, sizeBytes, checkpointId } = database;
     this.#files = new Map([[DATABASE_PATH, { generation: txid, sizeBytes, read, prefetch }]]);
     this.source = {
       sizeBytes,
@@ -120,10 +120,10 @@ export class OutgoingSnapshot {
       },
     };
     try {
-      const file = disk.open(checkpointPath(dataDir, savedIndex), { mode: "read" });
+      const file = disk.open(checkpointPath(dataDir, checkpointId), { mode: "read" });
       this.#checkpointFile = file;
       this.#files.set(INDEX_PATH, {
-        generation: savedIndex,
+        generation: checkpointId,
         sizeBytes: file.sizeBytes(),
         prefetch: file.prefetch.bind(file),
         read: (position, target) => file.read(target, position),
@@ -331,7 +331,7 @@ class ChunkFetcher {
 export class CheckpointFetcher {
   readonly #deps: FetchDeps;
   readonly #fetcher: ChunkFetcher;
-  readonly #onArrived: (savedIndex: number) => void;
+  readonly #onArrived: (checkpointId: number) => void;
   #file: File | undefined;
   #checkpointId = 0;
   #path = "";
@@ -339,7 +339,7 @@ export class CheckpointFetcher {
   #done: () => void = () => {};
 
   /** `arrived` is called when the file is complete and has been renamed. */
-  constructor(deps: FetchDeps, source: FetchSource, arrived: (savedIndex: number) => void) {
+  constructor(deps: FetchDeps, source: FetchSource, arrived: (checkpointId: number) => void) {
     this.#deps = deps;
     this.#onArrived = arrived;
     const from = { source, path: INDEX_PATH, at: 0 };

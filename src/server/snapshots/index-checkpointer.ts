@@ -5,7 +5,7 @@
 //
 //   write and sync the file ─► commit its ID in the database ─► remove the previous file
 //
-// The database stores the checkpoint's random ID (`backend.savedIndex`, 0 if there is none), so a
+// The database stores the checkpoint's random ID (`backend.checkpointId`, 0 if there is none), so a
 // database copied from elsewhere never matches a local file. Every commit stores the ID together
 // with its bbolt transaction ID (storage/commit-queue.ts), so startup also detects if another
 // program has written to the database since. On any error, startup falls back to reading the
@@ -145,8 +145,8 @@ export class IndexCheckpointer {
    * a long time.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
-    const { savedIndex, sizeInUseBytes } = this.#deps.backend;
-    const isUseful = savedIndex === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
+    const { checkpointId, sizeInUseBytes } = this.#deps.backend;
+    const isUseful = checkpointId === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
     if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();
     this.#begunRevision = revision;
     return isUrgent || !this.#isSaving;
@@ -161,7 +161,7 @@ export class IndexCheckpointer {
     const { backend } = this.#deps;
     const progress = this.#compactionProgress;
     if (this.#isSaving && !isUrgent) return false;
-    if (backend.savedIndex === 0 || hasScanned(progress, revision)) return true;
+    if (backend.checkpointId === 0 || hasScanned(progress, revision)) return true;
     if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
     const hasPaused =
@@ -217,8 +217,8 @@ export class IndexCheckpointer {
 
   /** The size of the records that startup would have to read now. */
   get #uncheckpointedBytes(): number {
-    const { savedIndex, sizeInUseBytes, writtenBytes } = this.#deps.backend;
-    return savedIndex === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
+    const { checkpointId, sizeInUseBytes, writtenBytes } = this.#deps.backend;
+    return checkpointId === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
   }
 
   get #thresholdBytes(): number {
@@ -285,8 +285,8 @@ export class IndexCheckpointer {
 
   #adoptCheckpoint(id: number, writtenBytes: number, progress: CompactionProgress): void {
     const { backend, disk, dataDir } = this.#deps;
-    const before = backend.savedIndex;
-    backend.setSavedIndex(id);
+    const before = backend.checkpointId;
+    backend.setCheckpointId(id);
     this.#savedBytes = writtenBytes;
     this.#compactionProgress = progress;
     if (before === 0) return;
@@ -308,8 +308,8 @@ export function discardCheckpoint({
   disk,
   dataDir,
 }: Pick<IndexCheckpointerDeps, "backend" | "disk" | "dataDir">): void {
-  if (backend.savedIndex !== 0) removeQuietly(disk, checkpointPath(dataDir, backend.savedIndex));
-  backend.setSavedIndex(0);
+  if (backend.checkpointId !== 0) removeQuietly(disk, checkpointPath(dataDir, backend.checkpointId));
+  backend.setCheckpointId(0);
 }
 
 /**
@@ -330,8 +330,8 @@ export function* writePartialCheckpoint(
     const { writeNow } = writer;
     yield* loader.writeCheckpoint(writeNow.bind(writer));
     writer.finishNow();
-    const before = backend.savedIndex;
-    backend.setSavedIndex(id);
+    const before = backend.checkpointId;
+    backend.setCheckpointId(id);
     backend.commit(() => {
       if (before !== 0) removeQuietly(disk, checkpointPath(dataDir, before));
     });
@@ -339,7 +339,7 @@ export function* writePartialCheckpoint(
     log.warn("failed to write a partial index checkpoint", { error });
   } finally {
     writer?.close();
-    if (backend.savedIndex !== id) removeQuietly(disk, path);
+    if (backend.checkpointId !== id) removeQuietly(disk, path);
   }
 }
 
@@ -347,13 +347,13 @@ export function* writePartialCheckpoint(
 export function openCheckpoint(
   disk: Disk,
   dataDir: DataDir,
-  savedIndex: number,
+  checkpointId: number,
 ): PartsReader | undefined {
-  const path = checkpointPath(dataDir, savedIndex);
+  const path = checkpointPath(dataDir, checkpointId);
   const directory = dirname(path);
   for (const name of disk.list(directory)) {
     const isOther = name.startsWith(PREFIX) && `${directory}/${name}` !== path;
     if (isOther) removeQuietly(disk, `${directory}/${name}`);
   }
-  return savedIndex !== 0 && disk.exists(path) ? new PartsReader(disk, path) : undefined;
+  return checkpointId !== 0 && disk.exists(path) ? new PartsReader(disk, path) : undefined;
 }

@@ -76,13 +76,13 @@ interface PreparedSnapshot {
 class IncomingIndex {
   readonly keys: KeySpaceLoader;
   /** The ID of the index checkpoint that is being loaded, or 0 if there is none. */
-  readonly savedIndex: number;
+  readonly checkpointId: number;
   /** Set once the database has arrived. */
   store: Store | undefined;
   readonly #checkpoint: PartsReader | undefined;
 
-  constructor(state: State, savedIndex: number, checkpoint: PartsReader | undefined) {
-    this.savedIndex = checkpoint === undefined ? 0 : savedIndex;
+  constructor(state: State, checkpointId: number, checkpoint: PartsReader | undefined) {
+    this.checkpointId = checkpoint === undefined ? 0 : checkpointId;
     this.#checkpoint = checkpoint;
     this.keys = state.prepareReplacement(
       new FileRecords(this),
@@ -111,7 +111,7 @@ export class SnapshotInstaller {
   }
 
   /** Starts loading the checkpoint of a database that is still being received. */
-  checkpointArrived(savedIndex: number): void {
+  checkpointArrived(checkpointId: number): void {
     const { state, disk, dataDir, clock } = this.#deps;
     this.#discardPreloaded();
     let preloaded: IncomingIndex | undefined;
@@ -119,8 +119,8 @@ export class SnapshotInstaller {
       if (this.#isStopped || this.#preloaded !== preloaded) return true;
       try {
         if (preloaded !== undefined) return preloaded.keys.preloadCheckpoint();
-        const checkpoint = new PartsReader(disk, checkpointPath(dataDir, savedIndex));
-        this.#preloaded = preloaded = new IncomingIndex(state, savedIndex, checkpoint);
+        const checkpoint = new PartsReader(disk, checkpointPath(dataDir, checkpointId));
+        this.#preloaded = preloaded = new IncomingIndex(state, checkpointId, checkpoint);
         return false;
       } catch {
         // `replace` loads the checkpoint again and logs the error.
@@ -144,8 +144,8 @@ export class SnapshotInstaller {
     const { backend, disk, dataDir } = this.#deps;
     const preloaded = this.#takePreloaded();
     preloaded?.close();
-    if (preloaded === undefined || preloaded.savedIndex === backend.savedIndex) return;
-    removeQuietly(disk, checkpointPath(dataDir, preloaded.savedIndex));
+    if (preloaded === undefined || preloaded.checkpointId === backend.checkpointId) return;
+    removeQuietly(disk, checkpointPath(dataDir, preloaded.checkpointId));
   }
 
   #takePreloaded(): IncomingIndex | undefined {
@@ -235,7 +235,7 @@ export class SnapshotInstaller {
         incoming.store = store;
         return incoming.keys.step(options.sliceKeys ?? RECORDS_PER_STEP);
       } catch (error) {
-        if (incoming !== undefined && incoming.savedIndex !== 0 && !this.#isStopped) {
+        if (incoming !== undefined && incoming.checkpointId !== 0 && !this.#isStopped) {
           log.warn("failed to load the leader's index checkpoint", { error });
           // Start again without the checkpoint, and build the index from the database.
           incoming.close();
@@ -249,7 +249,7 @@ export class SnapshotInstaller {
     clock.jobs.internal.run({ step }, PURPOSE, () => {
       incoming?.close();
       if (failure === undefined) {
-        done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.savedIndex !== 0 });
+        done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.checkpointId !== 0 });
         return;
       }
       store?.closeWhenUnused();
@@ -259,10 +259,10 @@ export class SnapshotInstaller {
 
   #incomingIndexOf(store: Store): IncomingIndex {
     const { state, disk, dataDir } = this.#deps;
-    const { savedIndex } = readStoreSummary(store);
-    const checkpoint = openCheckpoint(disk, dataDir, savedIndex);
-    const isLoaded = checkpoint !== undefined && this.#preloaded?.savedIndex === savedIndex;
-    if (!isLoaded) return new IncomingIndex(state, savedIndex, checkpoint);
+    const { checkpointId } = readStoreSummary(store);
+    const checkpoint = openCheckpoint(disk, dataDir, checkpointId);
+    const isLoaded = checkpoint !== undefined && this.#preloaded?.checkpointId === checkpointId;
+    if (!isLoaded) return new IncomingIndex(state, checkpointId, checkpoint);
     checkpoint.close();
     return this.#takePreloaded()!;
   }

@@ -188,7 +188,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
     });
   }
   backend.setApplied(members.length, TERM);
-  backend.setSavedIndex(0);
+  backend.setCheckpointId(0);
   backend.close(() => done(null));
 }
 

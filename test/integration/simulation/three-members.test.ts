@@ -205,21 +205,21 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
   const { backend } = cluster.leader!;
-  assert.ok(cluster.until(() => backend.savedIndex !== 0));
+  assert.ok(cluster.until(() => backend.checkpointId !== 0));
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
-  const older = backend.savedIndex;
+  const older = backend.checkpointId;
   cluster.world.network.heal();
   assert.ok(cluster.awaitEqual());
   assert.ok(cluster.snapshotsOf(member).length > 0);
-  const { savedIndex } = backend;
-  assert.notEqual(savedIndex, older);
-  assert.equal(member.backend.savedIndex, savedIndex);
+  const { checkpointId } = backend;
+  assert.notEqual(checkpointId, older);
+  assert.equal(member.backend.checkpointId, checkpointId);
   assert.equal(cluster.read(member, "key399"), "value 399");
   cluster.putMany(member, 20, "even later");
   assert.ok(cluster.awaitResponses());
   cluster.crash(node);
-  assert.equal(cluster.start(node).backend.savedIndex, savedIndex);
+  assert.equal(cluster.start(node).backend.checkpointId, checkpointId);
   assert.ok(cluster.awaitEqual());
   assert.deepEqual(cluster.failures, []);
 });
@@ -260,7 +260,7 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
   network.heal();
   assert.ok(cluster.awaitEqual());
   assert.ok(reads.before > 0 && reads.after === 0, JSON.stringify(reads));
-  assert.equal(member.backend.savedIndex, cluster.leader!.backend.savedIndex);
+  assert.equal(member.backend.checkpointId, cluster.leader!.backend.checkpointId);
   assert.equal(cluster.read(member, "key399"), "value 399");
 });
 

@@ -227,7 +227,7 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
       ? disk.list(path).flatMap((name) => filesUnder(`${path}/${name}`))
       : [path];
   const files = filesUnder("/data").map((path) => path.slice("/data/".length));
-  const savedIndex = `member/quorate-index-${member!.backend.savedIndex.toString(16).padStart(12, "0")}`;
+  const checkpointFile = `member/quorate-index-${member!.backend.checkpointId.toString(16).padStart(12, "0")}`;
   const nextSegment = files.find((file) => NEXT_SEGMENT.test(file));
   // As in etcd, a received snapshot that raft ignored is retained until the next snapshot.
   const mayBeNeeded = (file: string): boolean => {
@@ -238,7 +238,7 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
     );
   };
   return files
-    .filter((file) => file !== savedIndex && file !== nextSegment && !mayBeNeeded(file))
+    .filter((file) => file !== checkpointFile && file !== nextSegment && !mayBeNeeded(file))
     .filter((file) => !EXPECTED_FILES.some((pattern) => pattern.test(file)))
     .map((file) => `m${number}: ${file}`);
 }
