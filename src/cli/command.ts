@@ -30,7 +30,7 @@ export interface CommandBody<Context> {
    */
   readonly usageExitCode?: number;
   /** Shell completion candidates for the arguments. By default, file names are completed. */
-  readonly values?: readonly string[];
+  readonly completions?: readonly string[];
   /** Defines the flags. Returns the function that runs the command. */
   prepare(flags: FlagSet): (context: Context, args: string[]) => Promise<void>;
 }

@@ -145,7 +145,7 @@ fish:        ${program} completion fish | source
 PowerShell:  ${program} completion powershell | Out-String | Invoke-Expression
 
 To load it in every session, add that line to your shell's startup file.`,
-    values: shells,
+    completions: shells,
     validate: (args) => validate(program, args),
     prepare: () => async (context, args) => {
       print(context, completionScript(args[0] as Shell, program));

@@ -31,14 +31,14 @@ const COMPLETE = "__complete";
 
 /**
  * Runs the command selected by `words`. Returns 0, or the exit code of a usage error. Errors thrown
- * by the command propagate to the caller. `context` creates the value that is passed to the
+ * by the command propagate to the caller. `createContext` creates the value that is passed to the
  * command, and is called after the flags are parsed.
  */
 export async function execute<Context>(
   root: Command<Context>,
   words: readonly string[],
   streams: Streams,
-  context: (path: CommandPath<Context>, flags: FlagSet) => Context,
+  createContext: (path: CommandPath<Context>, flags: FlagSet) => Context,
 ): Promise<number> {
   const { path, rest } = findCommand(root, words);
   if (path.length === 1) {
@@ -47,14 +47,14 @@ export async function execute<Context>(
     const at = firstPositional(rest, flags);
     if (at >= 0) return runBuiltin(root, rest, at, streams);
   }
-  return run(path, rest, streams, context);
+  return run(path, rest, streams, createContext);
 }
 
 async function run<Context>(
   path: CommandPath<Context>,
   rest: readonly string[],
   streams: Streams,
-  context: (path: CommandPath<Context>, flags: FlagSet) => Context,
+  createContext: (path: CommandPath<Context>, flags: FlagSet) => Context,
 ): Promise<number> {
   const prepared = await prepare(path);
   const { body, allFlags } = prepared;
@@ -75,7 +75,7 @@ async function run<Context>(
     streams.err(`Error: ${problem}\n${usageText(path, prepared)}\n`);
     return body.usageExitCode ?? 1;
   }
-  await prepared.run(context(path, allFlags), allFlags.args);
+  await prepared.run(createContext(path, allFlags), allFlags.args);
   return 0;
 }
 
@@ -186,8 +186,8 @@ export async function complete<Context>(
   if (typed.startsWith("-")) return flagLines(flags, typed) + NO_FILES_DIRECTIVE;
   const last = path[path.length - 1]!;
   if (last.commands !== undefined) return commandLines(path, typed) + NO_FILES_DIRECTIVE;
-  if (body.values === undefined) return FILES_DIRECTIVE;
-  return `${body.values.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES_DIRECTIVE}`;
+  if (body.completions === undefined) return FILES_DIRECTIVE;
+  return `${body.completions.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES_DIRECTIVE}`;
 }
 
 function commandLines<Context>(path: CommandPath<Context>, typed: string): string {
@@ -203,7 +203,7 @@ function commandLines<Context>(path: CommandPath<Context>, typed: string): strin
 const MIN_NAME_WIDTH = 11;
 
 /** Returns the placeholder for a flag's value: a backquoted word in its usage, or else its type. */
-function valueName(flag: Flag<unknown>): { name: string; usage: string } {
+function unquoteUsage(flag: Flag<unknown>): { name: string; usage: string } {
   const match = /`([^`]*)`/.exec(flag.usage);
   if (match === null) return { name: flag.typeName, usage: flag.usage };
   return { name: match[1]!, usage: flag.usage.replace(match[0], match[1]!) };
@@ -212,7 +212,7 @@ function valueName(flag: Flag<unknown>): { name: string; usage: string } {
 /** Formats one line per flag, with the descriptions aligned. */
 export function flagTable(flags: readonly Flag<unknown>[]): string {
   const rows = flags.map((flag) => {
-    const { name, usage } = valueName(flag);
+    const { name, usage } = unquoteUsage(flag);
     const start = flag.short === "" ? "      " : `  -${flag.short}, `;
     const end = flag.defaultText === "" ? "" : ` (default ${flag.defaultText})`;
     return { left: `${start}--${flag.name}${name === "" ? "" : ` ${name}`}`, right: usage + end };

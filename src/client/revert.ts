@@ -181,7 +181,10 @@ export class Revert {
   }
 
   async *#changes(): AsyncGenerator<Change> {
-    for await (const [old, current] of join(this.#store.readTarget(), this.#store.readBase())) {
+    for await (const [old, current] of mergeJoin(
+      this.#store.readTarget(),
+      this.#store.readBase(),
+    )) {
       const change = await this.#planChange(old, current);
       if (change !== undefined) yield change;
     }
@@ -222,7 +225,7 @@ export class Revert {
 }
 
 /** Pairs the versions of each key in two sorted streams. At least one of a pair is defined. */
-async function* join(
+async function* mergeJoin(
   left: AsyncIterable<KeyVersion>,
   right: AsyncIterable<KeyVersion>,
 ): AsyncGenerator<[KeyVersion | undefined, KeyVersion | undefined]> {

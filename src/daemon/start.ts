@@ -36,7 +36,7 @@ import type { Host } from "./process.ts";
 import { AuditFile } from "./telemetry/audit-file.ts";
 import { fatalErrorText, isFileError } from "./telemetry/fatal-error.ts";
 import { processInfo, processMemory } from "./telemetry/process-info.ts";
-import { logListening, logStall, logStart } from "./telemetry/start-log.ts";
+import { logListening, logStart, stallLogger } from "./telemetry/start-log.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 import { testRestore } from "./test-restore.ts";
 
@@ -132,7 +132,7 @@ export class RunningMember {
     const { network, clock, disk, prepared, host, security } = resources;
     const { log, config } = loaded;
     const { auditLog, backup } = config;
-    stallMeter.onStall = logStall(log);
+    stallMeter.onStall = stallLogger(log);
     this.#startupDone = new Promise((resolve, reject) => {
       this.#settleStartup = (failure) => (failure === undefined ? resolve() : reject(failure));
     });

@@ -27,7 +27,7 @@ class Harness {
 test("a long step is reported with its longest part", () => {
   const harness = new Harness();
   harness.step(["put", 2, ONE], ["range", 60, OTHER], ["put", 3, ONE]);
-  const stall = { tookMs: 65, operation: "range", partMs: 60, remoteAddress: "10.0.0.2:2" };
+  const stall = { tookMs: 65, operation: "range", operationMs: 60, remoteAddress: "10.0.0.2:2" };
   assert.deepEqual(harness.stalls, [stall]);
   assert.deepEqual(harness.meter.takeLongest(), stall);
   assert.equal(harness.meter.takeLongest().tookMs, 0, "takeLongest resets the value");

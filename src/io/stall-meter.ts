@@ -36,12 +36,12 @@ export interface Stall {
   /** The label of the step's longest part: an RPC method or a job name, or "" if unlabeled. */
   readonly operation: string;
   /** Duration of the step's longest part. */
-  readonly partMs: number;
+  readonly operationMs: number;
   /** The client or peer that the longest part ran for, or "" for internal work of the member. */
   readonly remoteAddress: string;
 }
 
-const NO_STALL: Stall = { tookMs: 0, operation: "", partMs: 0, remoteAddress: "" };
+const NO_STALL: Stall = { tookMs: 0, operation: "", operationMs: 0, remoteAddress: "" };
 
 export class StallMeter {
   readonly seconds: Histogram = new Histogram([
@@ -137,7 +137,7 @@ export class StallMeter {
     return {
       tookMs,
       operation: this.#longestOperation,
-      partMs: this.#longestPartMs,
+      operationMs: this.#longestPartMs,
       remoteAddress,
     };
   }

@@ -277,7 +277,7 @@ export class Backend {
 
   /**
    * The ID of the checkpoint file (a saved copy of the in-memory key index) that is valid for this
-   * database, or 0 if there is none. It is not a Raft index. The checkpoint stays valid as long as
+   * database, or 0 if there is none. The checkpoint stays valid as long as
    * only Quorate adds records. Compactions do not invalidate it.
    */
   get checkpointId(): number {

@@ -207,7 +207,7 @@ export class CommitQueue {
   setCheckpointId(id: number): void {
     this.checkpointId = id;
     // Resetting the ID to 0 does not need its own commit.
-    if (number !== 0) this.change().mustCommit = true;
+    if (id !== 0) this.change().mustCommit = true;
   }
 
   /** Commits all changes; calls `done` when they are durable. */

@@ -21,7 +21,7 @@ import {
   removeDatabasesBefore,
   writeSnapshot,
 } from "./snapshot/snapshots.ts";
-import type { DumpedMembership } from "./snapshot/v2-store.ts";
+import type { V2Membership } from "./snapshot/v2-store.ts";
 import { checkUnlocked } from "./store.ts";
 import { hasWal } from "./wal/segment.ts";
 
@@ -99,7 +99,7 @@ export class DataDir {
     this.#disk.syncDirectory(this.snapDirectory);
   }
 
-  saveSnapshot(snapshot: LogSnapshot, membership: DumpedMembership | Uint8Array, done: Done): void {
+  saveSnapshot(snapshot: LogSnapshot, membership: V2Membership | Uint8Array, done: Done): void {
     writeSnapshot(this.#disk, this.snapDirectory, snapshot, membership, done);
   }
 

@@ -354,7 +354,9 @@ interface StoreSummary {
   readonly term: number;
   /** The newest revision in bucket `key`. */
   readonly lastMain: number;
-  /** The ID of the index checkpoint that matches this database, or 0. See `Backend.checkpointId`. */
+  /**
+   * The ID of the index checkpoint that matches this database, or 0. See `Backend.checkpointId`.
+   */
   readonly checkpointId: number;
 }
 

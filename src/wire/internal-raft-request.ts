@@ -22,7 +22,7 @@ import {
   writeNumber,
   writeString,
   writeUint32,
-  writeWords,
+  writeUint64Halves,
 } from "./protobuf/writer.ts";
 
 /** Field numbers of the requests in InternalRaftRequest. */
@@ -141,7 +141,7 @@ function writeHeader(
   offset = writeUint32(target, offset, sizeHeader(idHigh, idLow48, user, authRevision));
   target[offset++] = HEADER_ID_TAG;
   const high = idHigh * TWO_TO_16 + Math.floor(idLow48 / TWO_TO_32);
-  offset = writeWords(target, offset, idLow48 >>> 0, high);
+  offset = writeUint64Halves(target, offset, idLow48 >>> 0, high);
   if (user !== "") {
     target[offset++] = USERNAME_TAG;
     offset = writeString(target, offset, user);

@@ -126,13 +126,13 @@ export class MembershipFixture {
       autoLeave: false,
     };
     const outcome = state.applyConfChange(state.appliedIndex + 1, 1, change, () => confState);
-    this.membership.settle(outcome);
+    this.membership.prepareResponse(outcome);
   }
 
   /** Applies all proposed changes, then lets raft advance. */
   settle(): void {
     for (const change of this.proposed.splice(0)) this.apply(change);
-    this.membership.advanced();
+    this.membership.sendResponses();
     this.appliedWait.notifyApplied();
   }
 

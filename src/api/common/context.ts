@@ -26,19 +26,19 @@ export class ResponseHeaders {
   /** For hot paths, which write the header directly into the output buffer. */
   readonly template: HeaderTemplate;
   /** A live view of the member's current term and revision. */
-  readonly #position: TermAndRevision;
+  readonly #current: TermAndRevision;
 
   constructor(template: HeaderTemplate, position: TermAndRevision) {
     this.template = template;
-    this.#position = position;
+    this.#current = position;
   }
 
   get term(): number {
-    return this.#position.term;
+    return this.#current.term;
   }
 
   /** Returns the encoded header with the given revision, by default the current one. */
-  at(revision: number = this.#position.revision): Uint8Array {
+  at(revision: number = this.#current.revision): Uint8Array {
     return this.template.encode(revision, this.term);
   }
 }

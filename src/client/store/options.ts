@@ -59,77 +59,83 @@ const onInvalid: OptionType = {
   accepts: (value) => value === "throw" || value === "skip" || typeof value === "function",
 };
 
-type Names<Name extends string> = Readonly<Record<Name, OptionType>>;
+type OptionTypesFor<Name extends string> = Readonly<Record<Name, OptionType>>;
 
-export const REQUEST_OPTIONS: Names<"timeoutMs" | "signal"> = { timeoutMs: NON_NEGATIVE, signal };
-export const READ_OPTIONS: typeof REQUEST_OPTIONS & Names<"revision" | "serializable"> = {
+export const REQUEST_OPTIONS: OptionTypesFor<"timeoutMs" | "signal"> = {
+  timeoutMs: NON_NEGATIVE,
+  signal,
+};
+export const READ_OPTIONS: typeof REQUEST_OPTIONS & OptionTypesFor<"revision" | "serializable"> = {
   ...REQUEST_OPTIONS,
   revision: NON_NEGATIVE,
   serializable: BOOLEAN,
 };
-export const GET_MANY_OPTIONS: typeof READ_OPTIONS & Names<"onInvalid"> = {
+export const GET_MANY_OPTIONS: typeof READ_OPTIONS & OptionTypesFor<"onInvalid"> = {
   ...READ_OPTIONS,
   onInvalid,
 };
 export const LIST_OPTIONS: typeof GET_MANY_OPTIONS &
-  Names<"limit" | "after" | "order" | "keysOnly"> = {
+  OptionTypesFor<"limit" | "after" | "order" | "keysOnly"> = {
   ...GET_MANY_OPTIONS,
   limit: NON_NEGATIVE,
   after: KEY,
   order: oneOf("ascending", "descending"),
   keysOnly: BOOLEAN,
 };
-export const WRITE_OPTIONS: typeof REQUEST_OPTIONS & Names<"retry"> = {
+export const WRITE_OPTIONS: typeof REQUEST_OPTIONS & OptionTypesFor<"retry"> = {
   ...REQUEST_OPTIONS,
   retry: oneOf("idempotent"),
 };
-export const STORE_OPTIONS: typeof WRITE_OPTIONS & Names<"onInvalid"> = {
+export const STORE_OPTIONS: typeof WRITE_OPTIONS & OptionTypesFor<"onInvalid"> = {
   ...WRITE_OPTIONS,
   onInvalid,
 };
-export const PUT_OPTIONS: typeof WRITE_OPTIONS & Names<"ttlSeconds" | "lease"> = {
+export const PUT_OPTIONS: typeof WRITE_OPTIONS & OptionTypesFor<"ttlSeconds" | "lease"> = {
   ...WRITE_OPTIONS,
   ttlSeconds,
   lease,
 };
-export const UPDATE_OPTIONS: typeof REQUEST_OPTIONS & Names<"initial"> = {
+export const UPDATE_OPTIONS: typeof REQUEST_OPTIONS & OptionTypesFor<"initial"> = {
   ...REQUEST_OPTIONS,
   initial: { expected: "a value", accepts: () => true },
 };
-export const CHANGES_OPTIONS: Names<"put" | "delete"> = {
+export const CHANGES_OPTIONS: OptionTypesFor<"put" | "delete"> = {
   put: {
     expected: "an object or an iterable of pairs",
     accepts: (value) => typeof value === "object",
   },
   delete: { expected: "an array of keys", accepts: Array.isArray },
 };
-export const BULK_OPTIONS: typeof WRITE_OPTIONS & Names<"concurrency" | "onProgress"> = {
+export const BULK_OPTIONS: typeof WRITE_OPTIONS & OptionTypesFor<"concurrency" | "onProgress"> = {
   ...WRITE_OPTIONS,
   concurrency: NON_NEGATIVE,
   onProgress: typeOf("function"),
 };
-export const TRANSACTION_OPTIONS: typeof WRITE_OPTIONS & Names<"isolation" | "attempts"> = {
-  ...WRITE_OPTIONS,
-  isolation: oneOf("serializable snapshot", "serializable", "repeatable reads", "read committed"),
-  attempts: NON_NEGATIVE,
-};
-export const TRANSACTION_PUT_OPTIONS: Names<"lease"> = { lease };
-export const LEASE_OPTIONS: typeof REQUEST_OPTIONS & Names<"ttlSeconds"> = {
+export const TRANSACTION_OPTIONS: typeof WRITE_OPTIONS & OptionTypesFor<"isolation" | "attempts"> =
+  {
+    ...WRITE_OPTIONS,
+    isolation: oneOf("serializable snapshot", "serializable", "repeatable reads", "read committed"),
+    attempts: NON_NEGATIVE,
+  };
+export const TRANSACTION_PUT_OPTIONS: OptionTypesFor<"lease"> = { lease };
+export const LEASE_OPTIONS: typeof REQUEST_OPTIONS & OptionTypesFor<"ttlSeconds"> = {
   ...REQUEST_OPTIONS,
   ttlSeconds,
 };
-export const OBSERVE_OPTIONS: typeof REQUEST_OPTIONS & Names<"onInvalid"> = {
+export const OBSERVE_OPTIONS: typeof REQUEST_OPTIONS & OptionTypesFor<"onInvalid"> = {
   ...REQUEST_OPTIONS,
   onInvalid,
 };
-export const MIRROR_OPTIONS: Names<"signal" | "onInvalid"> = { signal, onInvalid };
-export const WATCH_OPTIONS: typeof MIRROR_OPTIONS & Names<"from" | "previous"> = {
+export const MIRROR_OPTIONS: OptionTypesFor<"signal" | "onInvalid"> = { signal, onInvalid };
+export const WATCH_OPTIONS: typeof MIRROR_OPTIONS & OptionTypesFor<"from" | "previous"> = {
   ...MIRROR_OPTIONS,
   from: NON_NEGATIVE,
   previous: BOOLEAN,
 };
 export const RAW_OPTIONS: typeof REQUEST_OPTIONS &
-  Names<"connectTimeoutMs" | "requireLeader" | "token" | "idempotent" | "allowWhileClosing"> = {
+  OptionTypesFor<
+    "connectTimeoutMs" | "requireLeader" | "token" | "idempotent" | "allowWhileClosing"
+  > = {
   ...REQUEST_OPTIONS,
   connectTimeoutMs: NON_NEGATIVE,
   requireLeader: BOOLEAN,
@@ -138,7 +144,7 @@ export const RAW_OPTIONS: typeof REQUEST_OPTIONS &
   allowWhileClosing: BOOLEAN,
 };
 export const CONNECT_OPTIONS: typeof REQUEST_OPTIONS &
-  Names<
+  OptionTypesFor<
     | "connectTimeoutMs"
     | "username"
     | "password"
@@ -164,7 +170,7 @@ export const CONNECT_OPTIONS: typeof REQUEST_OPTIONS &
 };
 
 /** Hints for the connection options that other etcd clients have, by option name. */
-const HINTS: Readonly<Record<string, string>> = {
+const CONNECT_HINTS: Readonly<Record<string, string>> = {
   tls: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
   ssl: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
   credentials: 'Use the options "ca", "cert" and "key"',
@@ -198,7 +204,7 @@ export function checkOptions<Options extends object>(
 
 function hintFor(name: string, known: readonly string[]): string {
   // Only `CONNECT_OPTIONS` has "ca".
-  if (known.includes("ca") && Object.hasOwn(HINTS, name)) return HINTS[name]!;
+  if (known.includes("ca") && Object.hasOwn(CONNECT_HINTS, name)) return CONNECT_HINTS[name]!;
   const normalized = name.toLowerCase().replace(/[-_]/g, "");
   const similar = known.find((option) => {
     const candidate = option.toLowerCase();

@@ -18,7 +18,7 @@ export class ProgressLine {
   #lastDrawMs = Number.NEGATIVE_INFINITY;
   /** The first update, which is the baseline for the rate. */
   #firstUpdate: { readonly atMs: number; readonly done: number } | undefined;
-  #width = 0;
+  #lastLineWidth = 0;
 
   constructor(console: Console, nowMs: () => number) {
     this.#console = console;
@@ -37,8 +37,8 @@ export class ProgressLine {
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
     const eta = this.#etaText(nowMs, done, total);
     const line = `[${bar}] ${(ratio * 100).toFixed(0).padStart(3)}% ${text}${eta}`;
-    this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#width)}`);
-    this.#width = line.length;
+    this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#lastLineWidth)}`);
+    this.#lastLineWidth = line.length;
   }
 
   #etaText(nowMs: number, done: number, total: number): string {
@@ -51,8 +51,8 @@ export class ProgressLine {
 
   /** Erases the line. */
   end(): void {
-    if (this.#width > 0)
-      this.#console.err(CARRIAGE_RETURN + " ".repeat(this.#width) + CARRIAGE_RETURN);
-    this.#width = 0;
+    if (this.#lastLineWidth > 0)
+      this.#console.err(CARRIAGE_RETURN + " ".repeat(this.#lastLineWidth) + CARRIAGE_RETURN);
+    this.#lastLineWidth = 0;
   }
 }

@@ -25,14 +25,14 @@ export interface UtlGlobals {
 }
 
 /** The polling interval for a locked file. Each attempt to take the lock may spawn a process. */
-const RETRY_MS = 100;
+const LOCK_RETRY_MS = 100;
 /**
  * The exit code if a database cannot be opened. etcd's etcdutl panics in that case, and a Go panic
  * exits with 2.
  */
 export const PANIC_EXIT_CODE = 2;
 /** Batch limits high enough that all of a command's changes go into one commit. */
-const BATCH = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
+const BATCH_LIMITS = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
 
 export class UtlSession {
   readonly deps: UtlDeps;
@@ -100,7 +100,7 @@ export class UtlSession {
     try {
       await this.#waitForLock(path, () => {
         try {
-          backend = Backend.open({ ...common, ...BATCH, onFatal: fail });
+          backend = Backend.open({ ...common, ...BATCH_LIMITS, onFatal: fail });
           return true;
         } catch (error) {
           if (error instanceof DatabaseLockedError) return false;
@@ -123,7 +123,7 @@ export class UtlSession {
         const what = `cannot lock ${path}: another process has it open`;
         throw new Exit(PANIC_EXIT_CODE, `failed to open database: timeout: ${what}`);
       }
-      await new Promise<void>((resolve) => void clock.after(RETRY_MS, resolve));
+      await new Promise<void>((resolve) => void clock.after(LOCK_RETRY_MS, resolve));
     }
   }
 

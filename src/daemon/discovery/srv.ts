@@ -42,7 +42,7 @@ export async function clusterFromDns(
     ["http", "etcd-server"],
   ] as const) {
     const suffix = config.discoverySrvName === "" ? "" : `-${config.discoverySrvName}`;
-    const result = await lookUp(config, scheme, service + suffix, dns);
+    const result = await lookupService(config, scheme, service + suffix, dns);
     if (result instanceof Error) errors.push(result.message);
     else pushAll(found, result);
     log.info(`get cluster for ${service} SRV`, {
@@ -66,7 +66,7 @@ export async function clusterFromDns(
 }
 
 /** Returns the `name=url` pairs of one service, or an Error when it has no records. */
-async function lookUp(
+async function lookupService(
   config: Settings,
   scheme: "http" | "https",
   service: string,
@@ -76,21 +76,21 @@ async function lookUp(
     const localAddresses = await resolveLocalAddresses(config.advertisePeerUrls, dns);
     const pairs: string[] = [];
     let failure: Error | undefined;
-    let number = 0;
+    let nextName = 0;
     for (const record of await dns.srv(`_${service}._tcp.${config.discoverySrv}`)) {
       const host = record.name.replace(/\.$/, "");
       try {
-        const self = (await dns.addresses(host))
+        const localUrl = (await dns.addresses(host))
           .map((address) => localAddresses.get(joinHostPort(address, record.port)))
           .find((url) => url !== undefined);
         const url = `${scheme}://${joinHostPort(host, record.port)}`;
-        if (self !== undefined && self.scheme !== scheme) {
+        if (localUrl !== undefined && localUrl.scheme !== scheme) {
           failure = new Error(
             `bootstrap at ${url} from DNS for ${service} has scheme mismatch with expected ` +
-              `peer ${self.text}`,
+              `peer ${localUrl.text}`,
           );
         } else {
-          pairs.push(`${self === undefined ? number++ : config.name}=${url}`);
+          pairs.push(`${localUrl === undefined ? nextName++ : config.name}=${url}`);
         }
       } catch (error) {
         failure = error as Error;

@@ -173,12 +173,12 @@ function logSizeLimits(config: EtcdConfig, log: Logger): void {
  * Returns a function that logs an event-loop stall, with the method that took the longest and its
  * client's address. Keys and values are never logged.
  */
-export function logStall(log: Logger): (stall: Stall) => void {
-  return ({ tookMs, operation, partMs, remoteAddress }) => {
+export function stallLogger(log: Logger): (stall: Stall) => void {
+  return ({ tookMs, operation, operationMs, remoteAddress }) => {
     log.warn("event loop stalled", {
       took: `${tookMs.toFixed(3)}ms`,
       method: operation === "" ? "unknown" : operation,
-      "method-took": `${partMs.toFixed(3)}ms`,
+      "method-took": `${operationMs.toFixed(3)}ms`,
       "remote-addr": remoteAddress,
     });
   };

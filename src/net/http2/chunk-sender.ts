@@ -6,7 +6,7 @@
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import type { FrameWriter } from "./frame-writer.ts";
-import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import { DEFAULT_MAX_FRAME_BYTES } from "./frames.ts";
 import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
 import type { SendQueue } from "./send-queue.ts";
 import type { Http2Stream } from "./stream.ts";
@@ -72,7 +72,7 @@ export class ChunkSender implements ResponseFeeder {
       return -1;
     }
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
-    const wanted = Math.min(maxBytes, Math.max(windowBytes, FRAME_PAYLOAD_BYTES));
+    const wanted = Math.min(maxBytes, Math.max(windowBytes, DEFAULT_MAX_FRAME_BYTES));
     const chunk = response.source.next(wanted);
     // `next` may have failed and reset the stream, which clears `unsentResponse`.
     if (stream.unsentResponse === null) return -1;

@@ -3,7 +3,12 @@
 // copied into a buffer of exactly its size, because repeated concatenation would take quadratic
 // time.
 
-import { ConnectionError, ErrorCode, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import {
+  ConnectionError,
+  DEFAULT_MAX_FRAME_BYTES,
+  ErrorCode,
+  FRAME_HEADER_BYTES,
+} from "./frames.ts";
 
 /**
  * Input bytes between two `shouldPause` checks. That much input holds up to 20 requests. At least
@@ -26,9 +31,9 @@ interface FrameHandler {
 export class FrameReader {
   readonly #handler: FrameHandler;
   readonly #header = Buffer.allocUnsafeSlow(FRAME_HEADER_BYTES);
-  #headerBytes = 0;
+  #headerBytesRead = 0;
   #payload: Uint8Array | null = null;
-  #payloadBytes = 0;
+  #payloadBytesRead = 0;
 
   constructor(handler: FrameHandler) {
     this.#handler = handler;
@@ -47,7 +52,7 @@ export class FrameReader {
    */
   push(chunk: Uint8Array, shouldPause: () => boolean = never): number {
     const end = chunk.length;
-    let at = this.#headerBytes > 0 ? this.#resume(chunk) : 0;
+    let at = this.#headerBytesRead > 0 ? this.#resume(chunk) : 0;
     let checkAt = at + PAUSE_CHECK_BYTES;
     while (end - at >= FRAME_HEADER_BYTES) {
       const length = frameLength(chunk, at);
@@ -69,9 +74,9 @@ export class FrameReader {
     const payload = this.#payload;
     if (payload === null) return at;
     at = this.#fillPayload(payload, chunk, at);
-    if (this.#payloadBytes < payload.length) return at;
+    if (this.#payloadBytesRead < payload.length) return at;
     this.#payload = null;
-    this.#headerBytes = 0;
+    this.#headerBytesRead = 0;
     this.#emit(this.#header, 0, payload, 0, payload.length);
     return at;
   }
@@ -84,20 +89,20 @@ export class FrameReader {
 
   #fillHeader(chunk: Uint8Array, start: number): number {
     if (this.#payload !== null) return start;
-    const count = Math.min(FRAME_HEADER_BYTES - this.#headerBytes, chunk.length - start);
-    this.#header.set(chunk.subarray(start, start + count), this.#headerBytes);
-    this.#headerBytes += count;
-    if (this.#headerBytes === FRAME_HEADER_BYTES) {
+    const count = Math.min(FRAME_HEADER_BYTES - this.#headerBytesRead, chunk.length - start);
+    this.#header.set(chunk.subarray(start, start + count), this.#headerBytesRead);
+    this.#headerBytesRead += count;
+    if (this.#headerBytesRead === FRAME_HEADER_BYTES) {
       this.#payload = Buffer.allocUnsafe(frameLength(this.#header, 0));
-      this.#payloadBytes = 0;
+      this.#payloadBytesRead = 0;
     }
     return start + count;
   }
 
   #fillPayload(payload: Uint8Array, chunk: Uint8Array, start: number): number {
-    const count = Math.min(payload.length - this.#payloadBytes, chunk.length - start);
-    payload.set(chunk.subarray(start, start + count), this.#payloadBytes);
-    this.#payloadBytes += count;
+    const count = Math.min(payload.length - this.#payloadBytesRead, chunk.length - start);
+    payload.set(chunk.subarray(start, start + count), this.#payloadBytesRead);
+    this.#payloadBytesRead += count;
     return start + count;
   }
 
@@ -117,7 +122,7 @@ function never(): boolean {
 
 function frameLength(bytes: Uint8Array, at: number): number {
   const length = (bytes[at]! << 16) | (bytes[at + 1]! << 8) | bytes[at + 2]!;
-  if (length > FRAME_PAYLOAD_BYTES) {
+  if (length > DEFAULT_MAX_FRAME_BYTES) {
     throw new ConnectionError(ErrorCode.FrameSizeError, "frame too large");
   }
   return length;

@@ -6,10 +6,10 @@
 import { writeUint32 } from "../../base/big-endian.ts";
 import { BULK_BUFFER_BYTES } from "../output-buffer-pool.ts";
 import {
+  DEFAULT_MAX_FRAME_BYTES,
   DEFAULT_WINDOW_BYTES,
   Flag,
   FRAME_HEADER_BYTES,
-  FRAME_PAYLOAD_BYTES,
   FrameType,
   MAX_WINDOW_BYTES,
   writeControlFrame,
@@ -115,13 +115,13 @@ export class FrameWriter implements Flushable {
       if (sendableBytes <= 0) break;
       if (
         output.freeBytes <
-        FRAME_HEADER_BYTES + Math.min(sendableBytes, FRAME_PAYLOAD_BYTES / 2)
+        FRAME_HEADER_BYTES + Math.min(sendableBytes, DEFAULT_MAX_FRAME_BYTES / 2)
       ) {
         output.ensure(Math.min(FRAME_HEADER_BYTES + sendableBytes, BULK_BUFFER_BYTES));
       }
       const length = Math.min(
         sendableBytes,
-        FRAME_PAYLOAD_BYTES,
+        DEFAULT_MAX_FRAME_BYTES,
         output.freeBytes - FRAME_HEADER_BYTES,
       );
       this.writeData(stream, chunk, sent, length);

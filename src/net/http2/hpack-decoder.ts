@@ -56,20 +56,20 @@ export class HpackDecoder {
       const first = bytes[this.#at]!;
       let field: HeaderField;
       if (first >= 0x80) {
-        const index = first === 0xff ? this.#integer(0x7f) : first & 0x7f;
+        const index = first === 0xff ? this.#readInteger(0x7f) : first & 0x7f;
         if (first !== 0xff) this.#at++;
         field = this.#entry(index);
       } else if (first >= 0x40) {
-        field = this.#literal(0x3f);
+        field = this.#readLiteral(0x3f);
         table.add(field);
       } else if (first >= 0x20) {
         if (!isFirst) throw compressionError("table size update inside a header block");
-        const limitBytes = this.#integer(0x1f);
+        const limitBytes = this.#readInteger(0x1f);
         if (limitBytes > MAX_TABLE_BYTES) throw compressionError("table size above the limit");
         table.setLimit(limitBytes);
         continue;
       } else {
-        field = this.#literal(0x0f);
+        field = this.#readLiteral(0x0f);
       }
       isFirst = false;
       listBytes += field.sizeBytes;
@@ -81,10 +81,10 @@ export class HpackDecoder {
     return listBytes <= this.#maxListBytes;
   }
 
-  #literal(indexMask: number): HeaderField {
-    const index = this.#integer(indexMask);
-    const name = index === 0 ? this.#string() : this.#entry(index).name;
-    return new HeaderField(name, this.#string());
+  #readLiteral(indexMask: number): HeaderField {
+    const index = this.#readInteger(indexMask);
+    const name = index === 0 ? this.#readString() : this.#entry(index).name;
+    return new HeaderField(name, this.#readString());
   }
 
   #entry(index: number): HeaderField {
@@ -94,25 +94,25 @@ export class HpackDecoder {
   }
 
   /** Reads a prefix-coded integer that starts in the current byte (RFC 7541, 5.1). */
-  #integer(mask: number): number {
-    let value = this.#byte() & mask;
+  #readInteger(mask: number): number {
+    let value = this.#readByte() & mask;
     if (value < mask) return value;
     for (let count = 0; count < MAX_INTEGER_BYTES; count++) {
-      const byte = this.#byte();
+      const byte = this.#readByte();
       value += (byte & 0x7f) << (7 * count);
       if (byte < 0x80) return value;
     }
     throw compressionError("integer too large");
   }
 
-  #byte(): number {
+  #readByte(): number {
     if (this.#at >= this.#end) throw compressionError("header block ends inside a field");
     return this.#bytes[this.#at++]!;
   }
 
-  #string(): string {
+  #readString(): string {
     const isHuffman = this.#bytes[this.#at]! >= 0x80;
-    const length = this.#integer(0x7f);
+    const length = this.#readInteger(0x7f);
     const start = this.#at;
     const end = start + length;
     if (end > this.#end) throw compressionError("header block ends inside a string");

@@ -32,9 +32,9 @@ import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import { HeaderBlock } from "./frame-reader.ts";
 import {
   ConnectionError,
+  DEFAULT_MAX_FRAME_BYTES,
   ErrorCode,
   Flag,
-  FRAME_PAYLOAD_BYTES,
   FrameType,
   MAX_FRAME_PAYLOAD_BYTES,
   MAX_WINDOW_BYTES,
@@ -522,7 +522,7 @@ function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, en
     } else if (id === Setting.EnablePush) check(value <= 1, "ENABLE_PUSH");
     else if (id === Setting.MaxFrameSize) {
       // Keep sending 16 KiB frames regardless, so that streams interleave fairly.
-      check(value >= FRAME_PAYLOAD_BYTES && value <= MAX_FRAME_PAYLOAD_BYTES, "MAX_FRAME_SIZE");
+      check(value >= DEFAULT_MAX_FRAME_BYTES && value <= MAX_FRAME_PAYLOAD_BYTES, "MAX_FRAME_SIZE");
     }
   }
 }

@@ -6,7 +6,7 @@
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_LIMIT, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
 import type { FrameWriter } from "./frame-writer.ts";
-import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import { DEFAULT_MAX_FRAME_BYTES } from "./frames.ts";
 import type { Outbox } from "./outbox.ts";
 import type { Http2Stream } from "./stream.ts";
 
@@ -138,7 +138,7 @@ export class SendQueue {
     }
     const length = Math.min(
       data.bytes.length - data.offset,
-      FRAME_PAYLOAD_BYTES,
+      DEFAULT_MAX_FRAME_BYTES,
       this.#frames.windowBytes,
       stream.sendWindowBytes,
     );

@@ -17,7 +17,7 @@ import { BufferPool } from "../../base/buffer-pool.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { ChunkSender } from "./chunk-sender.ts";
 import { FrameWriter } from "./frame-writer.ts";
-import { DEFAULT_WINDOW_BYTES, FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import { DEFAULT_MAX_FRAME_BYTES, DEFAULT_WINDOW_BYTES } from "./frames.ts";
 import type { HpackEncoder } from "./hpack-encoder.ts";
 import type { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, type OutputBuffer } from "./output-buffer.ts";
@@ -92,7 +92,7 @@ export class Http2Sender {
     this.#reservedBytes = payloadBytes;
     const frames = this.#frames;
     const fits = !stream.isQueued && frames.fits(stream, payloadBytes);
-    if (fits && payloadBytes <= FRAME_PAYLOAD_BYTES) {
+    if (fits && payloadBytes <= DEFAULT_MAX_FRAME_BYTES) {
       this.#path = "direct";
       const at = frames.reserveData(stream, payloadBytes);
       this.buffer = frames.output.bytes;
@@ -201,12 +201,12 @@ export class Http2Sender {
 
   /** Called after input has been handled. Ends the streams that `end` has deferred. */
   uncork(): void {
-    const ending = this.#streamsToEnd;
-    for (let i = 0; i < ending.length; i++) {
-      const stream = ending[i]!;
+    const streams = this.#streamsToEnd;
+    for (let i = 0; i < streams.length; i++) {
+      const stream = streams[i]!;
       if (stream.ending !== null) this.#writeEnding(stream, stream.ending);
     }
-    ending.length = 0;
+    streams.length = 0;
     this.#frames.isCorked = false;
   }
 

@@ -118,15 +118,15 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     this.#context = context;
     // etcd counts every member as known to itself.
     this.metrics.knownPeers.with(context.localId, context.localId).set(1);
-    this.#openServer().serveMember(context);
+    this.#ensureServer().serveMember(context);
   }
 
   serveRequests(handle: PeerHandlers["request"]): void {
-    this.#openServer().serveRequests(handle);
+    this.#ensureServer().serveRequests(handle);
   }
 
   /** Returns the server, and starts accepting connections on the first call. */
-  #openServer(): PeerServer {
+  #ensureServer(): PeerServer {
     if (this.#server !== null) return this.#server;
     const { clock, log, listeners } = this.#options;
     const server = new PeerServer(clock, this);
@@ -139,7 +139,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
         onAcceptError: (error) => log.warn("failed to accept a connection", { error }),
       });
     }
-    this.#tick();
+    this.#scheduleTick();
     return server;
   }
 
@@ -308,12 +308,12 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     }
   }
 
-  #tick(): void {
+  #scheduleTick(): void {
     const periodMs = this.#timeouts.readMs / HEARTBEATS_PER_TIMEOUT;
     this.#timer = this.#options.clock.after(periodMs, () => {
       for (const peer of this.#peers.values()) peer.tick();
       this.#server?.sweep(this.#options.clock.monotonicMs());
-      this.#tick();
+      this.#scheduleTick();
     });
   }
 

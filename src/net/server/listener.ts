@@ -92,7 +92,7 @@ export class Listener {
       if (path !== null) {
         removeStaleSocket(path);
         await this.#listen({ path });
-      } else if (WILDCARDS.has(host)) await this.#listenToAll(tcp);
+      } else if (WILDCARDS.has(host)) await this.#listenOnAllInterfaces(tcp);
       else {
         // Like Go, prefer the IPv4 address of a name.
         const addresses = await lookupHost(host);
@@ -108,11 +108,11 @@ export class Listener {
   }
 
   /** Binds a dual-stack socket, as Go does, and falls back to IPv4 if IPv6 is unavailable. */
-  async #listenToAll(tcp: ListenOptions): Promise<void> {
+  async #listenOnAllInterfaces(tcp: ListenOptions): Promise<void> {
     try {
       await this.#listen({ ...tcp, host: "::" });
     } catch (error) {
-      if (!WITHOUT_IPV6.has((error as NodeJS.ErrnoException).code ?? "")) throw error;
+      if (!NO_IPV6_ERRORS.has((error as NodeJS.ErrnoException).code ?? "")) throw error;
       await this.#listen({ ...tcp, host: "0.0.0.0" });
     }
   }
@@ -169,7 +169,7 @@ export class Listener {
 /** Each of these hosts means all interfaces, for both IPv4 and IPv6. */
 const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
 /** Errors from binding an IPv6 address on a kernel without IPv6. */
-const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
+const NO_IPV6_ERRORS: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
 
 /** Removes a socket file left behind by an earlier process, as etcd does. */
 function removeStaleSocket(path: string): void {
@@ -192,11 +192,11 @@ interface ListenUrl {
   readonly port: number;
 }
 
-const pattern = /^(https?|unixs?):\/\/([^/?#]*)(\/[^?#]*)?$/;
+const LISTEN_URL_PATTERN = /^(https?|unixs?):\/\/([^/?#]*)(\/[^?#]*)?$/;
 
 /** @throws Error with etcd's message */
 export function parseListenUrl(text: string): ListenUrl {
-  const match = pattern.exec(text);
+  const match = LISTEN_URL_PATTERN.exec(text);
   if (match === null) throw new Error(`URL scheme must be http, https, unix, or unixs: ${text}`);
   const [, scheme = "", authority = "", path = ""] = match;
   const isSecure = scheme === "https" || scheme === "unixs";

@@ -61,18 +61,18 @@ interface PasswordsDeps {
 
 export class Passwords {
   readonly #deps: PasswordsDeps;
-  readonly #key: Uint8Array;
+  readonly #hmacKey: Uint8Array;
   /** Maps a user name to the `#cacheKey` of the password that was last verified. */
   #verified = new Map<string, string>();
   /** Calls that wait for the same check: same user, password and hash. */
   readonly #inFlight = new Map<string, PasswordDone[]>();
   /** Queued jobs by host. */
-  readonly #waiting = new FairQueue<HashJob>();
+  readonly #queue = new FairQueue<HashJob>();
   #isBusy = false;
 
   constructor(deps: PasswordsDeps) {
     this.#deps = deps;
-    this.#key = deps.random.bytes(32);
+    this.#hmacKey = deps.random.bytes(32);
   }
 
   /** Checks a user's current password. Calls `done(null)` if it is correct. */
@@ -141,7 +141,7 @@ export class Passwords {
    * the user's stored hash changes.
    */
   #cacheKey(username: string, password: string, hash: string): string {
-    const hmac = createHmac("sha256", this.#key);
+    const hmac = createHmac("sha256", this.#hmacKey);
     return hmac.update(JSON.stringify([username, password, hash])).digest("base64");
   }
 
@@ -159,19 +159,19 @@ export class Passwords {
   }
 
   #enqueue(host: string, job: HashJob): void {
-    this.#waiting.add(host, job);
-    if (this.#waiting.size > MAX_QUEUED_JOBS) this.#waiting.evict()!.reject();
-    this.#next();
+    this.#queue.add(host, job);
+    if (this.#queue.size > MAX_QUEUED_JOBS) this.#queue.evict()!.reject();
+    this.#runNextJob();
   }
 
-  #next(): void {
+  #runNextJob(): void {
     if (this.#isBusy) return;
-    const job = this.#waiting.next();
+    const job = this.#queue.next();
     if (job === undefined) return;
     this.#isBusy = true;
     job.run(() => {
       this.#isBusy = false;
-      this.#next();
+      this.#runNextJob();
     });
   }
 }

@@ -107,7 +107,7 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
  * Returns the shortest sequence of segments that extends the log as far as possible beyond `index`.
  * `segments` must be sorted by `fromIndex`.
  */
-export function pathFrom(segments: readonly Segment[], index: number): Segment[] {
+export function segmentsToReplay(segments: readonly Segment[], index: number): Segment[] {
   const path: Segment[] = [];
   for (let at = 0, reached = index; ; ) {
     let best: Segment | undefined;
@@ -124,7 +124,7 @@ export function recoverableRanges({ backups, segments }: Timeline): RecoverableR
   const ranges: RecoverableRange[] = [];
   for (const first of backups) {
     if (first.base !== undefined && first.index <= (ranges.at(-1)?.toIndex ?? -1)) continue;
-    const last = pathFrom(segments, first.index).at(-1);
+    const last = segmentsToReplay(segments, first.index).at(-1);
     const toIndex = last?.toIndex ?? first.index;
     const included = segments.filter((one) => one.toIndex >= first.index && one.toIndex <= toIndex);
     ranges.push({
@@ -199,7 +199,7 @@ function ambiguity(problem: string, candidates: readonly Timeline[]): Error {
  * cloned without the members noticing: two diverging histories then share a timeline ID, and
  * checksums do not reveal it, because each history is valid by itself.
  */
-export function findFork({ id, segments }: Timeline): string | undefined {
+export function forkProblem({ id, segments }: Timeline): string | undefined {
   const sorted = segments
     .filter(({ fromIndex, toIndex }) => toIndex > fromIndex)
     .sort((a, b) => a.toIndex - b.toIndex || b.term - a.term);

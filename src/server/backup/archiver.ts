@@ -92,7 +92,7 @@ export class Archiver {
   readonly #directory: string;
   readonly #recorder: SegmentRecorder;
   #timeline: string | undefined;
-  #startup: StartupState | undefined;
+  #startupState: StartupState | undefined;
   #queue: SealedSegment[] = [];
   /** True while `#resume` or an upload is in progress. */
   #isBusy = false;
@@ -113,7 +113,9 @@ export class Archiver {
   #lastError: string | undefined;
   #onResumed: ((timeline: string) => void) | undefined;
   /** The WAL truncation that is waiting in `whenArchived`. */
-  #truncation: { readonly index: number; readonly proceed: () => void; timer: Timer } | undefined;
+  #pendingTruncation:
+    | { readonly index: number; readonly proceed: () => void; timer: Timer }
+    | undefined;
   #startedMs = 0;
   #timer: Timer | undefined;
   #isStopped = false;
@@ -126,7 +128,7 @@ export class Archiver {
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
     const { firstIndex, lastIndex } = raft;
     const length = lastIndex - firstIndex + 1;
-    this.#startup = {
+    this.#startupState = {
       chain: this.#recorder.chain,
       firstIndex,
       entries: Array.from({ length }, (_, at) => raft.entryAt(firstIndex + at)!),
@@ -146,7 +148,7 @@ export class Archiver {
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
-    this.#truncation?.timer.cancel();
+    this.#pendingTruncation?.timer.cancel();
   }
 
   onApplied(): void {
@@ -159,7 +161,7 @@ export class Archiver {
 
   /** Calls `done` once the timeline is known. Only one caller may wait at a time. */
   whenResumed(done: (timeline: string) => void): void {
-    if (this.#startup === undefined) done(this.#timeline!);
+    if (this.#startupState === undefined) done(this.#timeline!);
     else this.#onResumed = done;
   }
 
@@ -174,7 +176,7 @@ export class Archiver {
       return;
     }
     const timer = this.#deps.clock.after(MAX_TRUNCATION_DELAY_MS, () => this.#allowTruncation());
-    this.#truncation = { index, proceed, timer };
+    this.#pendingTruncation = { index, proceed, timer };
     this.#recorder.seal();
   }
 
@@ -200,8 +202,8 @@ export class Archiver {
     const { clock, options } = this.#deps;
     const point = this.#recoveryPoint;
     const ageMs = point === undefined ? -1 : Math.round(clock.monotonicMs() - point.endMs);
-    const exposedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
-    const failing = exposedMs > MAX_RECOVERY_POINT_AGE_MS;
+    const unprotectedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
+    const failing = unprotectedMs > MAX_RECOVERY_POINT_AGE_MS;
     return {
       location: options.directory,
       timeline: this.#timeline ?? "",
@@ -249,7 +251,7 @@ export class Archiver {
    */
   #flush(): void {
     if (this.#queue.length === 0) this.#recorder.seal();
-    this.#advance();
+    this.#startNextTask();
   }
 
   #enqueue(segment: SealedSegment): void {
@@ -267,17 +269,17 @@ export class Archiver {
     this.#queue.push(segment);
     this.queuedBytes += segment.sizeBytes;
     // After a failure, only the timer retries.
-    if (this.#lastError === undefined) this.#advance();
+    if (this.#lastError === undefined) this.#startNextTask();
   }
 
-  #advance(): void {
+  #startNextTask(): void {
     if (this.#isBusy || this.#isStopped) return;
-    if (this.#startup !== undefined) this.#resume(this.#startup);
+    if (this.#startupState !== undefined) this.#resume(this.#startupState);
     else if (this.#queue.length > 0) this.#upload(this.#queue[0]!);
   }
 
   /** Ends the current upload or `#resume`. If it succeeded, starts the next upload. */
-  #finish(error: Error | null): void {
+  #finishTask(error: Error | null): void {
     const { log, options } = this.#deps;
     this.#isBusy = false;
     if (this.#isStopped) return;
@@ -287,7 +289,7 @@ export class Archiver {
       log.info("continuous backup has recovered");
     }
     this.#lastError = error?.message;
-    if (error === null) this.#advance();
+    if (error === null) this.#startNextTask();
   }
 
   #upload(segment: SealedSegment): void {
@@ -302,7 +304,7 @@ export class Archiver {
         this.uploadedBytes.add(segment.sizeBytes);
         this.#onUploaded(info, path);
       }
-      this.#finish(error);
+      this.#finishTask(error);
     });
   }
 
@@ -322,12 +324,12 @@ export class Archiver {
     // The previous segment has no entries, and the new one covers its time window, so delete it. If
     // that fails, the empty segment is harmless and is pruned later.
     if (isSuperseded) this.#deps.store.remove([previous.path], () => {});
-    if (info.toIndex >= (this.#truncation?.index ?? Infinity)) this.#allowTruncation();
+    if (info.toIndex >= (this.#pendingTruncation?.index ?? Infinity)) this.#allowTruncation();
   }
 
   #allowTruncation(): void {
-    const { timer, proceed } = this.#truncation!;
-    this.#truncation = undefined;
+    const { timer, proceed } = this.#pendingTruncation!;
+    this.#pendingTruncation = undefined;
     timer.cancel();
     proceed();
   }
@@ -344,7 +346,7 @@ export class Archiver {
     }
     findLastSegment(store, this.#directory, { timeline, minIndex: firstIndex - 1 }, (last) => {
       if (last instanceof Error) {
-        this.#finish(last);
+        this.#finishTask(last);
         return;
       }
       if (last !== undefined) {
@@ -398,7 +400,7 @@ export class Archiver {
         if (this.#isStopped) return;
         const error = catchError(() => saveTimeline(disk, dataDir, timeline));
         if (error === null) this.#finishResume(timeline);
-        else this.#finish(error);
+        else this.#finishTask(error);
       });
     });
   }
@@ -406,9 +408,9 @@ export class Archiver {
   #finishResume(timeline: string): void {
     if (this.#isStopped) return;
     this.#timeline = timeline;
-    this.#startup = undefined;
+    this.#startupState = undefined;
     this.#deps.log.info("started continuous backup", { timeline });
     this.#onResumed?.(timeline);
-    this.#finish(null);
+    this.#finishTask(null);
   }
 }

@@ -12,12 +12,12 @@ import { isoTime } from "../../io/system-clock.ts";
 import {
   type ArchiveSource,
   type FullBackup,
-  findFork,
-  pathFrom,
+  forkProblem,
   pointText,
   type RestoreTarget,
   recoverableRanges,
   type Segment,
+  segmentsToReplay,
   type Timeline,
 } from "./archive-catalog.ts";
 import { type ReplayDeps, Replayer } from "./replayer.ts";
@@ -64,7 +64,7 @@ export async function recover(
   timeline: Timeline,
   target: RestoreTarget | undefined,
 ): Promise<Replayer> {
-  const fork = findFork(timeline);
+  const fork = forkProblem(timeline);
   if (fork !== undefined) throw new Error(fork);
   return recoverTo(deps, timeline, await goalOf(deps, timeline, target));
 }
@@ -86,7 +86,7 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
       const segments = timeline.segments.filter(
         ({ memberId, toIndex }) => memberId !== bad.memberId || toIndex <= bad.fromIndex,
       );
-      if (pathFrom(segments, bad.fromIndex).length === 0) throw error;
+      if (segmentsToReplay(segments, bad.fromIndex).length === 0) throw error;
       deps.onBadFile(bad.path, error.cause as Error);
       return recoverTo(deps, { ...timeline, segments }, goal);
     }
@@ -117,8 +117,8 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
     if (entries instanceof Error) deps.onBadFile(segment.path, entries);
     else segments.push(segment);
   }
-  const problems = missingSegments(timeline);
-  const fork = findFork(timeline);
+  const problems = missingSegmentProblems(timeline);
+  const fork = forkProblem(timeline);
   if (fork !== undefined) problems.push(fork);
   const ranges = recoverableRanges({ ...timeline, backups, segments });
   for (const { first, toIndex, toRevision } of ranges) {
@@ -138,19 +138,19 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
 }
 
 /** Finds the places where a member has uploaded segments that no longer exist. */
-function missingSegments({ backups, segments }: Timeline): string[] {
+function missingSegmentProblems({ backups, segments }: Timeline): string[] {
   const problems: string[] = [];
-  const reached = new Map<string, { readonly index: number; readonly revision: number }>();
+  const lastByMember = new Map<string, { readonly index: number; readonly revision: number }>();
   // Segments before a member's oldest full backup are deleted by its retention policy, so look for
   // gaps only after that backup.
-  for (const backup of backups.toReversed()) reached.set(backup.memberId, backup);
+  for (const backup of backups.toReversed()) lastByMember.set(backup.memberId, backup);
   for (const { memberId, fromIndex, toIndex, chainStart, revision, path } of segments) {
-    const previous = reached.get(memberId);
+    const previous = lastByMember.get(memberId);
     if (previous === undefined || toIndex <= previous.index) continue;
     if (fromIndex > Math.max(previous.index, chainStart)) {
       problems.push(`a segment is missing between revision ${previous.revision} and ${path}`);
     }
-    reached.set(memberId, { index: toIndex, revision });
+    lastByMember.set(memberId, { index: toIndex, revision });
   }
   return problems;
 }
@@ -261,13 +261,13 @@ async function replay(
   };
   let segments = allSegments;
   while (!isAtGoal()) {
-    const path = pathFrom(segments, replayer.index);
-    if (path.length === 0) {
+    const remaining = segmentsToReplay(segments, replayer.index);
+    if (remaining.length === 0) {
       const hasMore = allSegments.some(({ toIndex }) => toIndex > replayer.index);
       const reason = hasMore ? "a segment is missing or unusable" : "the archive ends before it";
       throw new Error(failureText(reason));
     }
-    for await (const { segment, entries } of readAhead(deps.source, path)) {
+    for await (const { segment, entries } of readAhead(deps.source, remaining)) {
       if (entries instanceof Error) {
         deps.onBadFile(segment.path, entries);
         segments = segments.filter((other) => other !== segment);

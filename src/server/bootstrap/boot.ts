@@ -74,8 +74,8 @@ import { addRecoveryAdvice } from "./advice.ts";
 import { checkLearners } from "./join.ts";
 import {
   type BackendOptionName,
+  checkDatabaseIsNew,
   checkHasDatabase,
-  checkIsNew,
   checkWalMatches,
   checkWalStart,
   installReceivedDatabase,
@@ -515,7 +515,7 @@ function bootstrap(
   { backend, dataDir, founders: members }: Pick<Booted, "backend" | "dataDir" | "founders">,
 ): BootedRaft {
   const { options, log } = deps;
-  checkIsNew(backend.appliedIndex, dataDir);
+  checkDatabaseIsNew(backend.appliedIndex, dataDir);
   log.info("bootstrapping cluster");
   // Create the buckets now, because etcd's tools cannot read a database without them.
   backend.commit();

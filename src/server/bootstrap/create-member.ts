@@ -513,7 +513,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       membershipChanged: (outcome) => {
         sender.onConfigurationChanged(outcome.index);
         peers.onConfChange(outcome);
-        membership.settle(outcome);
+        membership.prepareResponse(outcome);
         events.membershipChanged(outcome);
       },
     },
@@ -561,7 +561,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       },
       advanced: () => {
         snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.submittedCommit));
-        membership.advanced();
+        membership.sendResponses();
         if (raft.lead === 0n && !status.isQuarantined) leadership.campaignIfAlone();
       },
     },
@@ -609,7 +609,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       proposals.expire();
       peers.tick();
       reads.tick();
-      membership.expire();
+      membership.tick();
       memory.update();
       loop.onTick();
     },

@@ -68,7 +68,10 @@ export function checkHasDatabase(dataDir: DataDir, snapshotRecords: readonly Wal
 }
 
 /** @throws UnusableDataError if the database has applied entries although there is no WAL */
-export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }: DataPaths): void {
+export function checkDatabaseIsNew(
+  appliedIndex: number,
+  { databasePath, walDirectory }: DataPaths,
+): void {
   if (appliedIndex === 0) return;
   throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but there is no ` +

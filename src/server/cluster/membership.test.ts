@@ -37,7 +37,7 @@ test("an added member's ID comes from its URLs and the time; the response waits 
   });
   cluster.apply(cluster.proposed.shift()!);
   assert.deepEqual([response.value], [undefined]);
-  membership.advanced();
+  membership.sendResponses();
   assert.equal(response.value?.length, 4);
 });
 
@@ -66,14 +66,14 @@ test("without a leader a change waits for one until it times out", () => {
   cluster.proposeResult = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
   cluster.clock.pass(100);
-  cluster.membership.expire();
+  cluster.membership.tick();
   assert.equal(cluster.proposed.length, 0);
   cluster.proposeResult = "ok";
-  cluster.membership.expire();
-  cluster.membership.expire();
+  cluster.membership.tick();
+  cluster.membership.tick();
   assert.equal(cluster.proposed.length, 1);
   cluster.clock.pass(7000);
-  cluster.membership.expire();
+  cluster.membership.tick();
   assert.equal(response.value, Errors.Timeout.message);
   cluster.settle();
   assert.equal(response.value, Errors.Timeout.message);

@@ -125,7 +125,7 @@ export class Membership {
   // --- Called by the Ready loop
 
   /** Prepares the response to an applied or rejected change, if this member proposed it. */
-  settle(outcome: ConfChangeOutcome): void {
+  prepareResponse(outcome: ConfChangeOutcome): void {
     const { log, members, memberId } = this.#deps;
     if (outcome.isReplay) return;
     if (outcome.error !== null) {
@@ -151,7 +151,7 @@ export class Membership {
   }
 
   /** Sends the prepared responses. Called once Raft has been told about all applied entries. */
-  advanced(): void {
+  sendResponses(): void {
     if (this.#responses.length === 0) return;
     const responses = this.#responses;
     this.#responses = [];
@@ -162,17 +162,17 @@ export class Membership {
    * Called on every tick. Proposes the changes that Raft has not accepted yet, and fails the
    * requests that have timed out.
    */
-  expire(): void {
-    const before = this.#deps.clock.monotonicMs() - this.#timeoutMs;
+  tick(): void {
+    const cutoffMs = this.#deps.clock.monotonicMs() - this.#timeoutMs;
     for (const [idLow, pending] of this.#pending) {
-      if (pending.proposedAtMs <= before) this.#fail(idLow, this.#timeoutError(pending));
+      if (pending.proposedAtMs <= cutoffMs) this.#fail(idLow, this.#timeoutError(pending));
       else if (!pending.isProposed) this.#proposeToRaft(idLow, pending);
     }
   }
 
   stop(): void {
     this.#isStopped = true;
-    this.advanced();
+    this.sendResponses();
     for (const idLow of [...this.#pending.keys()]) this.#fail(idLow, Errors.Stopped);
   }
 

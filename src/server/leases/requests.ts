@@ -30,7 +30,7 @@ const BATCH_WAIT_MS = 250;
 
 const NOT_FOUND = "lease not found";
 const NOT_PRIMARY = "not a primary lessor";
-const TIMEOUT = "waiting for node to catch up its applied index has timed out";
+const APPLY_TIMEOUT_TEXT = "waiting for node to catch up its applied index has timed out";
 
 /**
  * The tag of the only field of LeaseInternalResponse, and the maximum size of that field's tag and
@@ -53,13 +53,13 @@ export function handleLeaseRenewal(
   const { id } = request;
   deps.applied.wait((isApplied) => {
     if (!isApplied) {
-      respond(textResponse(408, TIMEOUT));
+      respond(textResponse(408, APPLY_TIMEOUT_TEXT));
       return;
     }
     deps.leaseClock.renew(id, {
       renewed: (ttl) => {
         if (ttl === 0) respond(textResponse(404, NOT_FOUND));
-        else respond(protobuf(encodeLeaseKeepAliveResponse({ id, ttl })));
+        else respond(protobufResponse(encodeLeaseKeepAliveResponse({ id, ttl })));
       },
       notPrimary: () => respond(textResponse(400, NOT_PRIMARY)),
     });
@@ -79,7 +79,7 @@ export function handleRenewalBatch(
   }
   deps.applied.wait((isApplied) => {
     if (!isApplied) {
-      respond(textResponse(408, TIMEOUT));
+      respond(textResponse(408, APPLY_TIMEOUT_TEXT));
       return;
     }
     const ttls = ids.map(() => RETRY_TTL);
@@ -121,7 +121,7 @@ export function handleTimeToLive(
   const inner = request.leaseTimeToLiveRequest ?? { id: 0n, keys: false };
   deps.applied.wait((isApplied) => {
     if (isApplied) timeToLive(deps, inner, respond);
-    else respond(textResponse(408, TIMEOUT));
+    else respond(textResponse(408, APPLY_TIMEOUT_TEXT));
   });
 }
 
@@ -143,12 +143,14 @@ function timeToLive(
   const ttl = Math.floor(leaseClock.remainingSeconds(lease));
   const head = encodeLeaseTimeToLiveResponse({ header: {}, id, ttl, grantedTTL: lease.ttl });
   if (!wantsKeys) {
-    respond(protobuf(internalResponse(head, new Uint8Array(MAX_WRAPPER_BYTES + head.length))));
+    respond(
+      protobufResponse(internalResponse(head, new Uint8Array(MAX_WRAPPER_BYTES + head.length))),
+    );
     return;
   }
   const keys = new LeaseKeysEncoder(state.mvcc.index, lease, MAX_WRAPPER_BYTES + head.length);
   clock.jobs.clients.run(keys, { operation: "lease keys for a peer", peer: null }, () => {
-    respond(protobuf(internalResponse(head, keys.bytes)));
+    respond(protobufResponse(internalResponse(head, keys.bytes)));
   });
 }
 
@@ -187,6 +189,6 @@ function decodeOrReject<Request>(
   }
 }
 
-function protobuf(body: Uint8Array): PeerResponse {
+function protobufResponse(body: Uint8Array): PeerResponse {
   return { status: 200, headers: { "content-type": "application/protobuf" }, body };
 }

@@ -308,7 +308,8 @@ export function discardCheckpoint({
   disk,
   dataDir,
 }: Pick<IndexCheckpointerDeps, "backend" | "disk" | "dataDir">): void {
-  if (backend.checkpointId !== 0) removeQuietly(disk, checkpointPath(dataDir, backend.checkpointId));
+  if (backend.checkpointId !== 0)
+    removeQuietly(disk, checkpointPath(dataDir, backend.checkpointId));
   backend.setCheckpointId(0);
 }
 

@@ -43,7 +43,7 @@ import { correctMembers } from "./logged-members.ts";
 const RECORDS_PER_STEP = 250;
 /** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
 const PRELOAD_TTL_MS = 60_000;
-const PURPOSE = { operation: "snapshot installation", peer: null };
+const JOB_LABEL = { operation: "snapshot installation", peer: null };
 
 interface SnapshotInstallerDeps {
   readonly clock: Clock;
@@ -111,7 +111,7 @@ export class SnapshotInstaller {
   }
 
   /** Starts loading the checkpoint of a database that is still being received. */
-  checkpointArrived(checkpointId: number): void {
+  onCheckpointReceived(checkpointId: number): void {
     const { state, disk, dataDir, clock } = this.#deps;
     this.#discardPreloaded();
     let preloaded: IncomingIndex | undefined;
@@ -128,11 +128,11 @@ export class SnapshotInstaller {
         return true;
       }
     };
-    clock.jobs.internal.run({ step }, PURPOSE, () => {}, /* beginsNow */ true);
+    clock.jobs.internal.run({ step }, JOB_LABEL, () => {}, /* beginsNow */ true);
   }
 
   /** Called when a transfer has completed or failed. Raft may ignore the snapshot either way. */
-  transferEnded(): void {
+  onTransferEnded(): void {
     if (this.#preloaded === undefined) return;
     this.#preloadTimer ??= this.#deps.clock.after(PRELOAD_TTL_MS, () => this.#discardPreloaded());
   }
@@ -201,7 +201,7 @@ export class SnapshotInstaller {
       watch.flush();
       state.mvcc.pins.revoke();
       backend.replaceBy(store, hasNoPins, () => {
-        this.#reopen(index, prepared);
+        this.#replaceState(index, prepared);
         metrics.snapshotApplyInProgress.set(0);
         log.info("applied snapshot", { "incoming-leader-snapshot-index": index });
         done(null);
@@ -246,7 +246,7 @@ export class SnapshotInstaller {
         return true;
       }
     };
-    clock.jobs.internal.run({ step }, PURPOSE, () => {
+    clock.jobs.internal.run({ step }, JOB_LABEL, () => {
       incoming?.close();
       if (failure === undefined) {
         done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.checkpointId !== 0 });
@@ -267,18 +267,18 @@ export class SnapshotInstaller {
     return this.#takePreloaded()!;
   }
 
-  #reopen(index: number, { keys, usedCheckpoint }: PreparedSnapshot): void {
+  #replaceState(index: number, { keys, usedCheckpoint }: PreparedSnapshot): void {
     const { log, state, watch, onReplaced, backend, disk, dataDir, options } = this.#deps;
-    const before = watch.revision;
+    const previousRevision = watch.revision;
     state.replace(keys);
     if (!usedCheckpoint) discardCheckpoint(this.#deps);
     if (!wasLastAppliedByQuorate(backend)) {
-      const members = { snapshot: { index }, entries: [], appliedIndex: index };
+      const position = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;
-      correctMembers({ ...members, maxLearners, disk, log, state, dataDir });
+      correctMembers({ ...position, maxLearners, disk, log, state, dataDir });
     }
     log.info("restored mvcc store", { "current-rev": state.mvcc.currentRevision });
-    watch.onStoreReplaced(before);
+    watch.onStoreReplaced(previousRevision);
     onReplaced(index);
   }
 }

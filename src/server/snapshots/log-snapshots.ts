@@ -20,7 +20,7 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { LogSnapshot } from "../../storage/snapshot/snapshots.ts";
-import type { DumpedMembership } from "../../storage/snapshot/v2-store.ts";
+import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import { scaleToMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -83,13 +83,13 @@ export class LogSnapshots {
   isSuspended = false;
   readonly #deps: LogSnapshotDeps;
   /** The applied index at the last in-memory compaction. */
-  #lastInMemory: number;
+  #memorySnapshotIndex: number;
   /** The size of the WAL at the last in-memory compaction. */
-  #compactedAtBytes = 0;
+  #walBytesAtCompaction = 0;
   /** The index of the newest snapshot that is recorded on disk or being recorded. */
-  #lastOnDisk: number;
+  #diskSnapshotIndex: number;
   /** The size of the WAL at the last on-disk snapshot. */
-  #lastSizeBytes = 0;
+  #walBytesAtSnapshot = 0;
   #isSaving = false;
   /** True while a snapshot from the leader is being installed. */
   #isInstallingSnapshot = false;
@@ -98,8 +98,8 @@ export class LogSnapshots {
 
   constructor(deps: LogSnapshotDeps) {
     this.#deps = deps;
-    this.#lastInMemory = deps.snapshotIndex;
-    this.#lastOnDisk = deps.snapshotIndex;
+    this.#memorySnapshotIndex = deps.snapshotIndex;
+    this.#diskSnapshotIndex = deps.snapshotIndex;
     // This also tells the WAL how many segments to keep before it may recycle old ones.
     if (deps.options.maxWals > 0) deps.wal.purge(deps.options.maxWals);
     this.#schedulePurge();
@@ -107,15 +107,15 @@ export class LogSnapshots {
 
   /** The index of the newest snapshot that is recorded or being recorded. */
   get lastIndex(): number {
-    return this.#lastOnDisk;
+    return this.#diskSnapshotIndex;
   }
 
   /** Called when the WAL has been reset to the leader's snapshot at `index`. */
   onLeaderSnapshotRecorded(index: number): void {
     this.#isInstallingSnapshot = true;
     const { wal } = this.#deps;
-    this.#lastInMemory = this.#lastOnDisk = index;
-    this.#lastSizeBytes = wal.sizeBytes;
+    this.#memorySnapshotIndex = this.#diskSnapshotIndex = index;
+    this.#walBytesAtSnapshot = wal.sizeBytes;
     wal.release(index);
   }
 
@@ -140,16 +140,16 @@ export class LogSnapshots {
     if (this.#isInstallingSnapshot || term < 0) return;
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, term);
-    const count = index - this.#lastInMemory;
-    const isLarge = count > 0 && wal.sizeBytes - this.#compactedAtBytes > MEMORY_SNAPSHOT_BYTES;
+    const count = index - this.#memorySnapshotIndex;
+    const isLarge = count > 0 && wal.sizeBytes - this.#walBytesAtCompaction > MEMORY_SNAPSHOT_BYTES;
     if (isDue || isLarge || count > MEMORY_SNAPSHOT_ENTRIES) this.#compactMemory(index);
   }
 
   #isDue(index: number): boolean {
     const { options, wal } = this.#deps;
-    const count = index - this.#lastOnDisk;
+    const count = index - this.#diskSnapshotIndex;
     if (count > options.snapshotCount) return true;
-    const sizeBytes = wal.sizeBytes - this.#lastSizeBytes;
+    const sizeBytes = wal.sizeBytes - this.#walBytesAtSnapshot;
     return count > 0 && sizeBytes > (options.snapshotBytes ?? SNAPSHOT_BYTES);
   }
 
@@ -160,8 +160,8 @@ export class LogSnapshots {
 
   #compactMemory(index: number): void {
     const { raft, wal, options } = this.#deps;
-    this.#lastInMemory = index;
-    this.#compactedAtBytes = wal.sizeBytes;
+    this.#memorySnapshotIndex = index;
+    this.#walBytesAtCompaction = wal.sizeBytes;
     const { confState } = raft.status();
     raft.createSnapshot(index, confState);
     // A single member has no followers that must catch up; a member that joins later starts with a
@@ -194,11 +194,11 @@ export class LogSnapshots {
     const { confState } = raft.status();
     log.info("triggering snapshot", {
       "local-member-applied-index": index,
-      "local-member-snapshot-index": this.#lastOnDisk,
+      "local-member-snapshot-index": this.#diskSnapshotIndex,
       "local-member-snapshot-count": this.#deps.options.snapshotCount,
     });
-    this.#lastOnDisk = index;
-    this.#lastSizeBytes = this.#deps.wal.sizeBytes;
+    this.#diskSnapshotIndex = index;
+    this.#walBytesAtSnapshot = this.#deps.wal.sizeBytes;
     const snapshot = { index, term, confState };
     const members = this.#deps.state.members;
     const membership = {
@@ -210,15 +210,15 @@ export class LogSnapshots {
     backend.commit(() => beforeTruncation(index, () => this.#save(snapshot, membership)));
   }
 
-  #save(snapshot: LogSnapshot, membership: DumpedMembership): void {
+  #save(snapshot: LogSnapshot, membership: V2Membership): void {
     const { dataDir, wal, log, metrics, clock, fatal } = this.#deps;
     // Never record an older snapshot after a newer one, because startup uses the last record.
-    const isOutdated = (): boolean => {
-      if (snapshot.index >= this.#lastOnDisk) return false;
+    const abortIfOutdated = (): boolean => {
+      if (snapshot.index >= this.#diskSnapshotIndex) return false;
       this.#isSaving = false;
       return true;
     };
-    if (isOutdated()) return;
+    if (abortIfOutdated()) return;
     const beganMs = clock.monotonicMs();
     dataDir.saveSnapshot(snapshot, membership, (error) => {
       // Ignore the result if the member has stopped. If it was then restarted in the same process,
@@ -231,7 +231,7 @@ export class LogSnapshots {
       const tookSeconds = (clock.monotonicMs() - beganMs) / 1000;
       metrics.snapSaveTotalSeconds.observe(tookSeconds);
       metrics.snapFsyncSeconds.observe(tookSeconds);
-      if (isOutdated()) return;
+      if (abortIfOutdated()) return;
       wal.saveSnapshot(snapshot, (walError) => {
         this.#isSaving = false;
         if (walError !== null) {
@@ -250,7 +250,7 @@ export class LogSnapshots {
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Delete databases that were received from the leader but never installed. Raft ignores a
       // snapshot that arrives too late, which leaves its database file on disk.
-      dataDir.removeDatabasesBefore(Math.min(this.#lastOnDisk, backend.durableAppliedIndex));
+      dataDir.removeDatabasesBefore(Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex));
       if (options.maxSnapshots <= 0) {
         this.#schedulePurge();
         return;

@@ -21,13 +21,13 @@ import type { State } from "../../state/state.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
-import { type DumpedMembership, decodeV2Store } from "../../storage/snapshot/v2-store.ts";
+import { decodeV2Store, type V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { confChangeOf } from "../conf-change.ts";
 
-const NO_MEMBERS: DumpedMembership = { members: [], removed: [], version: undefined };
+const NO_MEMBERS: V2Membership = { members: [], removed: [], version: undefined };
 /** The path of a member's name and client URLs in the v2 store. */
 const ATTRIBUTES = /^\/0\/members\/([0-9a-f]+)\/attributes$/;
 
@@ -108,7 +108,7 @@ export function dumpedMembers({
   disk,
   snapDirectory,
   snapshot,
-}: Pick<LoggedMembersDeps, "disk" | "snapDirectory" | "snapshot">): DumpedMembership | undefined {
+}: Pick<LoggedMembersDeps, "disk" | "snapDirectory" | "snapshot">): V2Membership | undefined {
   if (snapshot.index === 0) return NO_MEMBERS;
   const dump = readV2Dump(disk, snapDirectory, snapshot.index);
   try {

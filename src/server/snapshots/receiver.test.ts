@@ -31,7 +31,7 @@ function transfer() {
     memberId: 1n,
     raft: { commit: 0 },
     metrics: new ServerMetrics(),
-    installer: { checkpointArrived: () => {}, transferEnded: () => {} },
+    installer: { onCheckpointReceived: () => {}, onTransferEnded: () => {} },
     step: () => assert.fail("raft got the snapshot"),
   });
   const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;

@@ -39,7 +39,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
-  readonly installer: Pick<SnapshotInstaller, "checkpointArrived" | "transferEnded">;
+  readonly installer: Pick<SnapshotInstaller, "onCheckpointReceived" | "onTransferEnded">;
   /**
    * Passes the MsgSnap to Raft. If this member requested the snapshot to replace its corrupted
    * database, passes it to that repair instead.
@@ -144,7 +144,7 @@ class FileSink implements SnapshotSink {
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
     this.#checkpointFetcher = new CheckpointFetcher(deps, this.#source, (checkpointId) =>
-      deps.installer.checkpointArrived(checkpointId),
+      deps.installer.onCheckpointReceived(checkpointId),
     );
   }
 
@@ -338,7 +338,7 @@ class FileSink implements SnapshotSink {
   #commitFile(done: Done, reject: (error: Error) => void): void {
     const { disk, dataDir, log, step } = this.#deps;
     const path = dataDir.receivedDatabasePath(this.#index);
-    this.#deps.installer.transferEnded();
+    this.#deps.installer.onTransferEnded();
     try {
       disk.rename(this.#path, path);
       disk.syncDirectory(dataDir.snapDirectory, (error) => {
@@ -357,7 +357,7 @@ class FileSink implements SnapshotSink {
 
   #discard(): void {
     this.#checkpointFetcher.stop();
-    this.#deps.installer.transferEnded();
+    this.#deps.installer.onTransferEnded();
     this.#whenSynced(() => {
       try {
         this.#file.close();

@@ -35,7 +35,7 @@ const MAX_IN_FLIGHT = 16;
  * Maximum attempts to pin a backend commit that includes the latest conf change. The first retry
  * usually succeeds.
  */
-const MAX_ATTEMPTS = 10;
+const MAX_PIN_ATTEMPTS = 10;
 
 interface SnapshotSenderDeps {
   readonly log: Logger;
@@ -61,7 +61,7 @@ export class SnapshotSender {
   /** The transfers in progress, including those that are still being prepared. */
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
-  #configurationIndex = 0;
+  #lastConfChangeIndex = 0;
   #isStopped = false;
 
   constructor(deps: SnapshotSenderDeps) {
@@ -70,7 +70,7 @@ export class SnapshotSender {
   }
 
   onConfigurationChanged(index: number): void {
-    this.#configurationIndex = index;
+    this.#lastConfChangeIndex = index;
   }
 
   send(message: Message): void {
@@ -80,7 +80,7 @@ export class SnapshotSender {
     }
     this.#inFlight.add(message);
     this.#deps.checkpointer.saveForFollower(() => {
-      if (!this.#isStopped) this.#pinCommitAndSend(message, MAX_ATTEMPTS);
+      if (!this.#isStopped) this.#pinCommitAndSend(message, MAX_PIN_ATTEMPTS);
     });
   }
 
@@ -123,7 +123,7 @@ export class SnapshotSender {
     wake();
   }
 
-  #pinCommitAndSend(message: Message, attempts: number): void {
+  #pinCommitAndSend(message: Message, attemptsLeft: number): void {
     const { backend, log } = this.#deps;
     const failed = (error: Error): void => {
       log.warn("failed to verify the database for a snapshot", { error });
@@ -131,12 +131,12 @@ export class SnapshotSender {
     };
     const ready = (database: BackendSnapshot): void => {
       const index = database.appliedIndex;
-      if (this.#configurationIndex > index && attempts > 1) {
+      if (this.#lastConfChangeIndex > index && attemptsLeft > 1) {
         // A configuration change came after this commit, and the configuration as of the commit is
         // no longer known. Retry with a newer commit.
         database.close();
-        this.#pinCommitAndSend(message, attempts - 1);
-      } else if (this.#configurationIndex > index || !this.#fillMetadata(message, database)) {
+        this.#pinCommitAndSend(message, attemptsLeft - 1);
+      } else if (this.#lastConfChangeIndex > index || !this.#fillMetadata(message, database)) {
         database.close();
         this.#onTransferEnded(message, /* isOk */ false);
       } else {

@@ -215,7 +215,7 @@ export class PrefixTree {
    */
   prune(): Uint16Array {
     this.pruneCount++;
-    const moved = Uint16Array.from({ length: this.#maxNodes }, (_, id) => id);
+    const newIds = Uint16Array.from({ length: this.#maxNodes }, (_, id) => id);
     const target = Math.floor(this.#maxNodes * PRUNE_TARGET_FRACTION);
     while (this.#count > target) {
       const leaves = this.#leaves();
@@ -224,17 +224,17 @@ export class PrefixTree {
       const weights = new Map(leaves.map((id) => [id, this.#weight(id)]));
       leaves.sort((a, b) => weights.get(a)! - weights.get(b)! || a - b);
       for (const leaf of leaves.slice(0, this.#count - target)) {
-        moved[leaf] = this.#parents[leaf]!;
+        newIds[leaf] = this.#parents[leaf]!;
         this.#fold(leaf);
       }
     }
     // A parent may have been folded after its child.
-    for (let id = 0; id < moved.length; id++) {
-      let at = moved[id]!;
-      while (moved[at] !== at) at = moved[at]!;
-      moved[id] = at;
+    for (let id = 0; id < newIds.length; id++) {
+      let at = newIds[id]!;
+      while (newIds[at] !== at) at = newIds[at]!;
+      newIds[id] = at;
     }
-    return moved;
+    return newIds;
   }
 
   #add(parent: number, name: string): number | undefined {

@@ -18,7 +18,7 @@ import { Backend } from "../backend.ts";
 import { makeDirectoryDurably, memberPaths } from "../data-dir.ts";
 import { Bucket, MetaKey, revisionBytes } from "../schema.ts";
 import { RESTORED_PERMISSIONS, writeSnapshot } from "../snapshot/snapshots.ts";
-import type { DumpedMembership } from "../snapshot/v2-store.ts";
+import type { V2Membership } from "../snapshot/v2-store.ts";
 import type { WalEntry } from "../wal/record.ts";
 import { Wal } from "../wal/wal.ts";
 import { BackupError, copyBackup } from "./backup.ts";
@@ -227,7 +227,7 @@ function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string)
   const index = members.length;
   const hardState = { term: TERM, vote: members[0]!.id, commit: index };
   const snapshot = { index, term: TERM, confState: { voters: members.map(({ id }) => id) } };
-  const membership: DumpedMembership = {
+  const membership: V2Membership = {
     members: members.map(({ id, name, peerUrls }) => {
       return { id, name, peerUrls, isLearner: false, clientUrls: [] };
     }),

@@ -93,8 +93,8 @@ class ExtentReader {
   readonly #maxPages: number;
   #bytes: Uint8Array = new Uint8Array(0);
   #view: DataView = viewOf(this.#bytes);
-  #first = 0;
-  #count = 0;
+  #firstPageId = 0;
+  #pageCount = 0;
   #readAheadPages = 1;
 
   constructor(cache: PageCache, memory: ScanMemory) {
@@ -106,12 +106,12 @@ class ExtentReader {
 
   child(parent: Page, index: number): Page {
     const id = parent.child(index);
-    if (id < this.#first || id >= this.#first + this.#count) {
+    if (id < this.#firstPageId || id >= this.#firstPageId + this.#pageCount) {
       const cached = this.#cache.cached(id);
       if (cached !== undefined) return cached;
-      this.#fill(id, this.#runLength(parent, index, id));
+      this.#readExtent(id, this.#runLength(parent, index, id));
     }
-    const at = (id - this.#first) * this.#pageSize;
+    const at = (id - this.#firstPageId) * this.#pageSize;
     const header = readHeader(this.#view, at);
     const problem = headerProblem(header, id);
     if (problem !== null) throw pageError(id, this.#pageSize, problem);
@@ -132,9 +132,9 @@ class ExtentReader {
     return last - id + 1;
   }
 
-  #fill(id: number, pageCount: number): void {
-    this.#first = id;
-    this.#count = pageCount;
+  #readExtent(id: number, pageCount: number): void {
+    this.#firstPageId = id;
+    this.#pageCount = pageCount;
     this.#bytes = this.#memory.take(pageCount * this.#pageSize);
     this.#view = viewOf(this.#bytes);
     const read = this.#cache.source.read(this.#bytes, id * this.#pageSize);
@@ -143,8 +143,8 @@ class ExtentReader {
 
   #leaf(at: number, header: PageHeader): Page {
     const { id, overflow } = header;
-    const isRead = id + overflow < this.#first + this.#count;
-    if (!isRead) {
+    const isInExtent = id + overflow < this.#firstPageId + this.#pageCount;
+    if (!isInExtent) {
       const end = (id + 1 + overflow) * this.#pageSize;
       if (end > this.#cache.source.sizeBytes()) {
         throw pageError(
@@ -153,9 +153,9 @@ class ExtentReader {
           `${overflow} overflow pages extend past the end of the file`,
         );
       }
-      this.#fill(id, 1 + overflow);
+      this.#readExtent(id, 1 + overflow);
     }
-    const start = isRead ? at : 0;
+    const start = isInExtent ? at : 0;
     const length = (1 + overflow) * this.#pageSize;
     const problem = elementsProblem(this.#view, start, length, header);
     if (problem !== null) throw pageError(id, this.#pageSize, problem);

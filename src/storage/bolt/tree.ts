@@ -193,7 +193,7 @@ export class Tree {
     for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = nextDepth(depth)) {
       freePage(this.#store, top);
       const onlyChild = top.inodes[0]!;
-      if (onlyChild.child === undefined && this.#store.isFresh(onlyChild.page)) {
+      if (onlyChild.child === undefined && this.#store.wasWritten(onlyChild.page)) {
         this.#rootPage = onlyChild.page;
         this.root = undefined;
         return;
@@ -319,11 +319,14 @@ export class Tree {
     for (let i = first; i < node.inodes.length; i++) {
       const { bytes, at, keySize, child, page } = node.inodes[i]!;
       const store = this.#store;
-      if (levels === 1 && (page < relocation.from || page >= relocation.to || store.isFresh(page)))
+      if (
+        levels === 1 &&
+        (page < relocation.from || page >= relocation.to || store.wasWritten(page))
+      )
         continue;
-      let below = child;
+      let childNode = child;
       const read = (): void => {
-        below ??=
+        childNode ??=
           levels === 1
             ? loadChild(store, node, i)
             : this.#branchToMove(node, i, levels - 1, relocation);
@@ -334,9 +337,9 @@ export class Tree {
         if (this.#relocateLeaf(node, i, relocation)) i--;
         continue;
       }
-      if (below === undefined) continue;
+      if (childNode === undefined) continue;
       const next = this.#relocateUnder(
-        below,
+        childNode,
         levels - 1,
         relocation,
         i === first ? start : null,
@@ -393,7 +396,7 @@ export class Tree {
   #levelsFrom(id: number, depth = 0): number {
     // A page that this transaction has already written is a leaf, because branches are written only
     // at commit.
-    const page = this.#store.isFresh(id) ? undefined : this.#store.readPage(id);
+    const page = this.#store.wasWritten(id) ? undefined : this.#store.readPage(id);
     return page === undefined || page.isLeaf
       ? depth + 1
       : this.#levelsFrom(page.child(0), nextDepth(depth));
@@ -483,7 +486,7 @@ class Merger {
       if (left < 0 || left + 1 >= parent.inodes.length) continue;
       const a = this.#mergeCandidate(parent, left);
       const b = this.#mergeCandidate(parent, left + 1);
-      if (a === undefined || b === undefined || !this.#mayMerge(a, b)) continue;
+      if (a === undefined || b === undefined || !this.#canMerge(a, b)) continue;
       this.#join(parent, left);
       return left;
     }
@@ -497,11 +500,11 @@ class Merger {
   #mergeCandidate(parent: Node, index: number): Node | undefined {
     const { child, page } = parent.inodes[index]!;
     if (child !== undefined) return child;
-    if (this.#store.isFresh(page) || this.#store.readPage(page).overflow > 0) return undefined;
+    if (this.#store.wasWritten(page) || this.#store.readPage(page).overflow > 0) return undefined;
     return loadChild(this.#store, parent, index);
   }
 
-  #mayMerge(a: Node, b: Node): boolean {
+  #canMerge(a: Node, b: Node): boolean {
     if (!a.isLeaf && (a.inodes.length < 2 || b.inodes.length < 2)) return true;
     return sizeOf(a.inodes) + sizeOf(b.inodes) - PAGE_HEADER_BYTES <= this.#store.pageSize;
   }
@@ -574,8 +577,10 @@ class NodeWriter {
     const { pageSize, output } = this.#store;
     const size = sizeOf(node.inodes, from, to);
     const pageCount = Math.ceil(size / pageSize);
-    const rest = Math.ceil(((node.inodes.length - from) * (size / (to - from || 1))) / pageSize);
-    const expected = Math.min(Math.max(rest, 1), MAX_EXPECTED_PAGES);
+    const remainingPages = Math.ceil(
+      ((node.inodes.length - from) * (size / (to - from || 1))) / pageSize,
+    );
+    const expected = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
     const slot = output.next(pageCount, expected);
     writeNode(node, from, to, slot, pageCount - 1);
     this.#store.work += Math.ceil(size / BYTES_PER_WORK);
@@ -595,7 +600,7 @@ export interface TreeStore {
   tryFromCache(read: () => void): boolean;
   free(page: number, count: number): void;
   /** Reports whether this transaction wrote the page, in which case it may not be on disk yet. */
-  isFresh(page: number): boolean;
+  wasWritten(page: number): boolean;
   /**
    * The work done so far, in nodes read or written, where a large node counts as several
    * (`BYTES_PER_WORK`). Used to limit how long one call blocks the event loop.

@@ -83,7 +83,7 @@ export class Tx implements TreeStore {
 
   /** Reads a page of the previous committed state. */
   readPage(id: number): Page {
-    assert(!this.isFresh(id), "transaction read a page that it has written", id);
+    assert(!this.wasWritten(id), "transaction read a page that it has written", id);
     const { cache } = this.#db;
     return cache.cached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }
@@ -93,7 +93,7 @@ export class Tx implements TreeStore {
     return this.#db.cache.tryFromCache(read);
   }
 
-  isFresh(page: number): boolean {
+  wasWritten(page: number): boolean {
     return this.output.fresh.has(page);
   }
 

@@ -15,9 +15,9 @@ import {
   SnapError,
   writeSnapshot,
 } from "./snapshots.ts";
-import { type DumpedMembership, encodeV2Store } from "./v2-store.ts";
+import { encodeV2Store, type V2Membership } from "./v2-store.ts";
 
-const membership: DumpedMembership = {
+const membership: V2Membership = {
   members: [
     {
       id: 0x9174365267f7af9n,
@@ -170,7 +170,7 @@ describe(".snap files", () => {
   });
 
   it("are rejected after any bit flip", () => {
-    const small: DumpedMembership = { members: [], removed: [], version: undefined };
+    const small: V2Membership = { members: [], removed: [], version: undefined };
     const intact = encodeSnapFile({ index: 5, term: 2, confState }, small);
     const path = "/s/x.snap";
     for (let bit = 0; bit < intact.length * 8; bit += 1) {

@@ -20,7 +20,7 @@ import {
   encodeSnapshot as encodeEnvelope,
 } from "../../wire/generated/messages/snap.ts";
 import { hex16 } from "../wal/segment.ts";
-import { type DumpedMembership, encodeV2Store } from "./v2-store.ts";
+import { encodeV2Store, type V2Membership } from "./v2-store.ts";
 
 const DATABASE_NAME = /^([0-9a-f]{16})\.snap\.db$/;
 /**
@@ -40,7 +40,7 @@ export function writeSnapshot(
   disk: Disk,
   directory: string,
   snapshot: LogSnapshot,
-  membership: DumpedMembership | Uint8Array,
+  membership: V2Membership | Uint8Array,
   done: Done,
   permissions?: number,
 ): void {
@@ -225,7 +225,7 @@ function parseSnapName(name: string): { term: number; index: number } | undefine
 /** `membership` may be an already encoded v2 store, as received from another member. */
 export function encodeSnapFile(
   snapshot: LogSnapshot,
-  membership: DumpedMembership | Uint8Array,
+  membership: V2Membership | Uint8Array,
 ): Uint8Array {
   const { index, term, confState } = snapshot;
   const data = encodeSnapshot({

@@ -10,7 +10,7 @@
 import { goJson } from "../../base/go-strings.ts";
 
 /** The membership that a dump contains. */
-export interface DumpedMembership {
+export interface V2Membership {
   readonly members: readonly {
     readonly id: bigint;
     readonly peerUrls: readonly string[];
@@ -53,7 +53,7 @@ interface Node {
   readonly children: Map<string, Node> | undefined;
 }
 
-export function encodeV2Store(membership: DumpedMembership): Uint8Array {
+export function encodeV2Store(membership: V2Membership): Uint8Array {
   const store = new V2Store();
   for (const member of membership.members) {
     const path = `/0/members/${member.id.toString(16)}`;
@@ -79,7 +79,7 @@ interface DumpedNode {
 }
 
 /** @throws SyntaxError if the bytes are not a valid dump */
-export function decodeV2Store(bytes: Uint8Array): DumpedMembership {
+export function decodeV2Store(bytes: Uint8Array): V2Membership {
   const dump = JSON.parse(new TextDecoder().decode(bytes)) as { readonly Root?: DumpedNode };
   const childrenOf = (node: DumpedNode | undefined, name: string): Record<string, DumpedNode> => ({
     ...node?.Children?.[name]?.Children,

@@ -55,16 +55,21 @@ export function writeUint32(target: Uint8Array, at: number, value: number): numb
 
 export function writeNumber(target: Uint8Array, at: number, value: number): number {
   if (value >= 0 && value < TWO_TO_32) return writeUint32(target, at, value);
-  return writeWords(target, at, value >>> 0, Math.floor(value / TWO_TO_32) >>> 0);
+  return writeUint64Halves(target, at, value >>> 0, Math.floor(value / TWO_TO_32) >>> 0);
 }
 
 export function writeBig(target: Uint8Array, at: number, value: bigint): number {
   bigScratch[0] = value;
-  return writeWords(target, at, wordScratch[LOW_WORD]!, wordScratch[HIGH_WORD]!);
+  return writeUint64Halves(target, at, wordScratch[LOW_WORD]!, wordScratch[HIGH_WORD]!);
 }
 
 /** Writes `high` · 2^32 + `low`; both are unsigned. */
-export function writeWords(target: Uint8Array, at: number, low: number, high: number): number {
+export function writeUint64Halves(
+  target: Uint8Array,
+  at: number,
+  low: number,
+  high: number,
+): number {
   let offset = at;
   let lowRest = low;
   let highRest = high;

@@ -9,7 +9,12 @@ import { silentLogger } from "../../../src/base/log.ts";
 import { SharedBudget } from "../../../src/io/shared-budget.ts";
 import { JsonGateway } from "../../../src/net/gateway/gateway.ts";
 import { GrpcMetrics } from "../../../src/net/grpc/metrics.ts";
-import { Flag, FRAME_PAYLOAD_BYTES, FrameType, PREFACE } from "../../../src/net/http2/frames.ts";
+import {
+  DEFAULT_MAX_FRAME_BYTES,
+  Flag,
+  FrameType,
+  PREFACE,
+} from "../../../src/net/http2/frames.ts";
 import { defaultLimits, TICK_MS, TICKS_PER_SWEEP } from "../../../src/net/limits.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { Method } from "../../../src/wire/rpc.ts";
@@ -41,8 +46,8 @@ function jsonHeaders(path: string): Fields {
 function streams(count: number, block: Buffer): Buffer {
   const frames: Buffer[] = [HELLO];
   for (let id = 1; id < 2 * count; id += 2) {
-    for (let at = 0; at < block.length; at += FRAME_PAYLOAD_BYTES) {
-      const end = at + FRAME_PAYLOAD_BYTES;
+    for (let at = 0; at < block.length; at += DEFAULT_MAX_FRAME_BYTES) {
+      const end = at + DEFAULT_MAX_FRAME_BYTES;
       const type = at === 0 ? FrameType.Headers : FrameType.Continuation;
       const flags = end >= block.length ? Flag.EndHeaders : 0;
       frames.push(frame(type, flags, id, block.subarray(at, end)));
@@ -71,8 +76,8 @@ const UPGRADE: Fields = [
 /** A header block that never ends. */
 const OPEN_BLOCK = Buffer.concat([
   HELLO,
-  frame(FrameType.Headers, 0, 1, Buffer.alloc(FRAME_PAYLOAD_BYTES)),
-  frame(FrameType.Continuation, 0, 1, Buffer.alloc(FRAME_PAYLOAD_BYTES)),
+  frame(FrameType.Headers, 0, 1, Buffer.alloc(DEFAULT_MAX_FRAME_BYTES)),
+  frame(FrameType.Continuation, 0, 1, Buffer.alloc(DEFAULT_MAX_FRAME_BYTES)),
 ]);
 
 const CASES: readonly (readonly [name: string, connections: number, input: () => Buffer])[] = [

@@ -13,7 +13,7 @@ const PID_1_EXIT_CODE = 2;
 export class Interrupts {
   readonly #firstSignal: Promise<void>;
   #receivedSignal: NodeJS.Signals | undefined;
-  #isAwaited = false;
+  #wasWaitCalled = false;
   #hasStarted = false;
 
   constructor() {
@@ -26,7 +26,7 @@ export class Interrupts {
           const isSecond = this.#receivedSignal !== undefined;
           this.#receivedSignal = signal;
           // A second signal skips the cleanup.
-          if (isSecond || (this.#hasStarted && !this.#isAwaited)) exitWithSignal(signal);
+          if (isSecond || (this.#hasStarted && !this.#wasWaitCalled)) exitWithSignal(signal);
           else resolve();
         });
         for (const listener of previousListeners) process.removeListener(signal, listener);
@@ -36,14 +36,14 @@ export class Interrupts {
 
   /** Resolves at the first signal, even if it arrived before this call. */
   readonly wait = (): Promise<void> => {
-    this.#isAwaited = true;
+    this.#wasWaitCalled = true;
     return this.#firstSignal;
   };
 
   /** Marks the command as started. Unless it has called `wait`, signals now kill the process. */
   readonly markStarted = (): void => {
     this.#hasStarted = true;
-    if (this.#receivedSignal !== undefined && !this.#isAwaited)
+    if (this.#receivedSignal !== undefined && !this.#wasWaitCalled)
       exitWithSignal(this.#receivedSignal);
   };
 }

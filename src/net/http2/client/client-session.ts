@@ -14,11 +14,11 @@ import { OutputBufferPool } from "../../output-buffer-pool.ts";
 import { FrameReader, HeaderBlock } from "../frame-reader.ts";
 import {
   ConnectionError,
+  DEFAULT_MAX_FRAME_BYTES,
   DEFAULT_WINDOW_BYTES,
   ErrorCode,
   Flag,
   FRAME_HEADER_BYTES,
-  FRAME_PAYLOAD_BYTES,
   FrameType,
   MAX_STREAM_ID,
   MESSAGE_PREFIX_BYTES,
@@ -153,7 +153,7 @@ export class ClientSession {
    * count, because it delays nothing.
    */
   get progress(): number {
-    const frames = Math.floor(this.#receivedBytes / FRAME_PAYLOAD_BYTES);
+    const frames = Math.floor(this.#receivedBytes / DEFAULT_MAX_FRAME_BYTES);
     return this.#headerBlockCount + this.#settingsAckCount + frames;
   }
 
@@ -516,7 +516,7 @@ export class ClientSession {
     const { bytes } = output;
     const end = this.#encoder.write(bytes, at + FRAME_HEADER_BYTES, stream.head);
     const length = end - at - FRAME_HEADER_BYTES;
-    if (length <= FRAME_PAYLOAD_BYTES) {
+    if (length <= DEFAULT_MAX_FRAME_BYTES) {
       writeFrameHeader(bytes, at, length, FrameType.Headers, Flag.EndHeaders, stream.id);
       output.length = end;
       this.#scheduleFlush();
@@ -525,8 +525,8 @@ export class ClientSession {
     // Split the block into CONTINUATION frames (RFC 9113, 6.10). Copy it first, because the frames
     // overwrite it.
     const block = Uint8Array.from(bytes.subarray(end - length, end));
-    for (let from = 0; from < length; from += FRAME_PAYLOAD_BYTES) {
-      const to = from + FRAME_PAYLOAD_BYTES;
+    for (let from = 0; from < length; from += DEFAULT_MAX_FRAME_BYTES) {
+      const to = from + DEFAULT_MAX_FRAME_BYTES;
       const type = from === 0 ? FrameType.Headers : FrameType.Continuation;
       const flags = to >= length ? Flag.EndHeaders : 0;
       this.#writeControl(type, flags, stream.id, block.subarray(from, to));
@@ -571,7 +571,7 @@ export class ClientSession {
     const windowBytes = Math.min(
       this.#sendWindowBytes,
       stream.sendWindowBytes,
-      FRAME_PAYLOAD_BYTES,
+      DEFAULT_MAX_FRAME_BYTES,
     );
     const length = Math.min(part.length - stream.sentBytes, windowBytes);
     if (length <= 0 || this.#output.isBacklogged) return false;
@@ -593,7 +593,7 @@ export class ClientSession {
     return (
       bytes <= this.#sendWindowBytes &&
       bytes <= stream.sendWindowBytes &&
-      bytes <= FRAME_PAYLOAD_BYTES &&
+      bytes <= DEFAULT_MAX_FRAME_BYTES &&
       !this.#output.isBacklogged
     );
   }

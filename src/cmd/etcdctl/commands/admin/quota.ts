@@ -34,7 +34,7 @@ import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 const HEADERS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
 /** Returns a quota's table row. A negative limit means that there is no limit. */
-function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage): string[] {
+function quotaRow({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage): string[] {
   const isEnforced = problem === "";
   return [
     keyText(prefix),
@@ -47,7 +47,7 @@ function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage):
 }
 
 function quotasView(response: QuotasResponse): View {
-  const rows = response.quotas.map(cells);
+  const rows = response.quotas.map(quotaRow);
   return {
     ...messageView(response, QuotasResponse_DESCRIPTOR),
     ...tableView((table) => [rows.length === 0 ? "No quotas are set.\n" : table(HEADERS, rows)]),

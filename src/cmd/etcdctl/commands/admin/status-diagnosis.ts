@@ -19,11 +19,11 @@ import {
   newProblem,
   summarize,
 } from "../../../../wire/health-report.ts";
-import type { TlsExplanation } from "./status-tls.ts";
+import type { FailureExplanation } from "./status-tls.ts";
 
 export type EndpointFailure =
   | { readonly kind: "connection" | "auth" | "unsupported"; readonly message: string }
-  | ({ readonly kind: "tls"; readonly message: string } & TlsExplanation);
+  | ({ readonly kind: "tls"; readonly message: string } & FailureExplanation);
 
 export type EndpointResult =
   | { readonly endpoint: string; readonly report: HealthReport; readonly failure?: undefined }
@@ -58,7 +58,7 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   }
   if (!hasQuorum(best))
     merged.problems = best.problems.map((item) => refineNoQuorum(item, reports, failed));
-  for (const other of others) compareWith(merged, other);
+  for (const other of others) mergeReport(merged, other);
   // A member that returned any response, even an error, is running, so the report must not advise
   // replacing it.
   const runningMemberIds = failed
@@ -213,7 +213,7 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
 // Comparing the members of one cluster.
 
 /** Merges another member's observations into `merged`. */
-function compareWith(merged: HealthReport, other: HealthReport): void {
+function mergeReport(merged: HealthReport, other: HealthReport): void {
   const memberId = other.reporterId;
   if (!includesReporter(merged, other)) {
     merged.problems = [...merged.problems, staleMember(merged, other)];
@@ -410,7 +410,7 @@ function endpointProblems(
   return [...problems.values()];
 }
 
-function explain(failure: EndpointFailure): TlsExplanation {
+function explain(failure: EndpointFailure): FailureExplanation {
   switch (failure.kind) {
     case "tls":
       return failure;

@@ -23,7 +23,7 @@ import {
 import { ESCAPE } from "../../../common/console.ts";
 import { alignedTable } from "../../../common/printers.ts";
 
-const WIDTH = 80;
+const WRAP_COLUMNS = 80;
 
 /** ANSI color codes. */
 const COLORS: Readonly<Record<string, number>> = {
@@ -123,11 +123,14 @@ function summaryLines(report: HealthReport): string {
 
 function requestsText({ members }: HealthReport): string {
   const { reads, failedReads, writes, failedWrites } = requestTotals(members);
-  const part = (failed: number, total: number, noun: string): string[] =>
+  const failureText = (failed: number, total: number, noun: string): string[] =>
     failed === 0
       ? []
       : [`${numberText(failed)} of ${countOf(total, noun)} (${percentOf(failed, total)})`];
-  const parts = [...part(failedWrites, writes, "write"), ...part(failedReads, reads, "read")];
+  const parts = [
+    ...failureText(failedWrites, writes, "write"),
+    ...failureText(failedReads, reads, "read"),
+  ];
   return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
 }
 
@@ -158,7 +161,7 @@ function indented(text: string): string {
   const lines: string[] = [];
   for (const word of text.split(" ")) {
     const last = lines.at(-1);
-    if (last === undefined || last.length + 1 + word.length > WIDTH) lines.push(`  ${word}`);
+    if (last === undefined || last.length + 1 + word.length > WRAP_COLUMNS) lines.push(`  ${word}`);
     else lines[lines.length - 1] = `${last} ${word}`;
   }
   return `${lines.join("\n")}\n`;

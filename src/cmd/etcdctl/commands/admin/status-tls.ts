@@ -17,7 +17,7 @@ interface TlsFiles {
   readonly certFile: string;
 }
 
-export interface TlsExplanation {
+export interface FailureExplanation {
   /** A short lowercase phrase, like the summary of a `Problem` in a health report. */
   readonly summary: string;
   readonly advice: string;
@@ -28,7 +28,7 @@ export async function explainTlsFailure(
   endpoint: string,
   error: string,
   { caFile, certFile }: TlsFiles,
-): Promise<TlsExplanation | undefined> {
+): Promise<FailureExplanation | undefined> {
   if (error.includes("does not look like a TLS handshake")) {
     return { summary: "the server is not using TLS", advice: "Use an http:// endpoint." };
   }
@@ -66,7 +66,7 @@ function explainServerCertificate(
   error: string,
   server: X509Certificate | undefined,
   caFile: string,
-): TlsExplanation {
+): FailureExplanation {
   if (server === undefined) {
     const advice = "etcdctl could not retrieve the certificate to find out why.";
     return { summary: "the server certificate failed verification", advice };
