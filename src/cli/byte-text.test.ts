@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { bytesOf, byteText } from "./byte-text.ts";
+import { bytesOf, byteText, recoverNonUtf8Arguments } from "./byte-text.ts";
 
 test("arbitrary bytes survive a round trip through a string", () => {
   fc.assert(
@@ -17,4 +17,12 @@ test("valid UTF-8 decodes normally, even next to invalid bytes", () => {
   assert.deepEqual(Buffer.from(bytesOf(valid)), Buffer.from(valid));
   const mixed = byteText(Buffer.concat([Buffer.from(valid), Buffer.of(0xff), Buffer.from("z")]));
   assert.equal(mixed, `${valid}\udcffz`);
+});
+
+test("an invalid byte in the script's path does not add arguments", (t) => {
+  const { argv } = process;
+  t.after(() => (process.argv = argv));
+  process.argv = ["node", "/opt/\ufffd/etcd"];
+  recoverNonUtf8Arguments();
+  assert.deepEqual(process.argv, ["node", "/opt/\ufffd/etcd"]);
 });

@@ -51,7 +51,7 @@ export function bytesOf(text: string): Uint8Array {
  */
 export function recoverNonUtf8Arguments(): void {
   const { argv } = process;
-  if (!argv.some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
+  if (!argv.slice(2).some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
   try {
     const words = byteText(readFileSync("/proc/self/cmdline")).split("\0").slice(0, -1);
     // Our arguments are the last `argv.length - 2` words, after Node's own flags.
