@@ -123,10 +123,12 @@ function rangesView(timelines: readonly Timeline[]): View {
 }
 
 export const listCommand: CommandBody<UtlSession> = {
-  long: `Lists the revisions and times that can be restored. It reads only file names, so it needs no
-decryption key; "backup verify" checks the content. MEMBERS counts the members whose files are at
-this location. Each row is a range of restorable revisions. If a row shows no end time, restore it
-with --to-revision, because --to-time cannot select it.
+  long: `Lists the revisions and times that can be restored. The command reads only file names, so it needs
+no decryption key. To check the contents of the files, use "backup verify".
+
+Each row is a range of restorable revisions. If a row shows no end time, --to-time cannot select a
+point in that range, so use --to-revision. MEMBERS counts the members whose files are at this
+location.
 
 A timeline is one history of a cluster. Every restore and every --force-new-cluster starts a new
 timeline, because revision numbers may repeat afterwards.
@@ -180,8 +182,8 @@ ${LOCATION_HELP}`,
 };
 
 export const restoreCommand: CommandBody<UtlSession> = {
-  long: `Rebuilds the data as it was at a time or revision, from a full backup and the archived changes. The
-default is the newest recoverable point.
+  long: `Rebuilds the data as it was at a time or revision, from a full backup and the later changes that
+continuous backup (--backup-continuous) has archived. The default is the newest recoverable point.
 
 With --output, the command writes a snapshot file that "snapshot restore" of Quorate or etcd
 accepts. With --data-dir, it creates one member's data directory. To restore several members, write

@@ -54,7 +54,7 @@ export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
     markCompacted: flags.boolean(
       "mark-compacted",
       false,
-      "mark the bumped revision as compacted (must be used with --bump-revision)",
+      "treat all revisions before the new latest revision as compacted (must be used with --bump-revision)",
     ),
     bumpRevision: flags.unsigned(
       "bump-revision",

@@ -103,7 +103,7 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     ),
   },
   {
-    title: "Full in",
+    title: "Time until full",
     class: "number optional",
     render: ({ exhausted_in_ms, severity }) => {
       const ms = int(exhausted_in_ms);

@@ -210,7 +210,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
       summary: `${name} appears to have data from before the last restore`,
       details: [
         `${reporter} rejects peer connections from ${name}, because the old data could overwrite newer writes.`,
-        `${name} can still serve stale serializable reads. Stop it, then replace it.`,
+        `${name} can still serve stale serializable reads. Stop ${name}, then replace it with "etcdctl member replace".`,
       ],
       runbook: "member-down",
     });
@@ -240,7 +240,9 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
     const urls = shellWord(peerUrls.join(","), "<url>");
     const learner = role === "learner" ? " --learner" : "";
-    problem.details.push(`Replace ${name} only if its host or its data is permanently lost.`);
+    problem.details.push(
+      `The fix below replaces ${name}. Use it only if ${name}'s host or data is permanently lost.`,
+    );
     problem.fixes.push(
       `etcdctl member remove ${idText(id)}`,
       `etcdctl member add ${shellWord(member.name, "<name>")} --peer-urls ${urls}${learner}`,
@@ -258,7 +260,7 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
     `Error seen by ${reporter}: ${member.probeError}.`,
     ...expired.map(
       (certificate) =>
-        `${name} last reported the ${certificateName(certificate)} in ${certificate.source}, which expired ${spanText(unixMs - certificate.expiresUnixMs)} ago.`,
+        `According to ${name}'s last report, its ${certificateName(certificate)} in ${certificate.source} expired ${spanText(unixMs - certificate.expiresUnixMs)} ago.`,
     ),
   ];
   if (member.raftConnected) {
@@ -348,7 +350,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
         "The member rejects client requests. It still votes and stores log entries.",
-        "It cannot become the leader, so this status counts it as a failed member.",
+        "It cannot become the leader, so it does not count toward fault tolerance.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",
@@ -531,7 +533,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
       details: [
         kind === "client"
           ? `The client is connected to ${listOf(places)}.`
-          : `The certificate is in ${listOf(places)}. Members reload a replaced file without a restart.`,
+          : `The certificate is in ${listOf(places)}. If you replace the file, it is reloaded without a restart.`,
         "New connections cannot be established with an expired certificate.",
       ],
     });

@@ -295,7 +295,7 @@ export function defineDeleteFlags(
   const range = flags.boolean(
     "range",
     false,
-    "delete a range immediately, instead of printing a warning and waiting 2 seconds",
+    "skip the warning and the 2-second delay before deleting [key, range_end)",
   );
   return async (deps, args) => {
     if (args.length === 0 || args.length > 2) {

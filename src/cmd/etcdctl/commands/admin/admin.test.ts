@@ -180,7 +180,7 @@ LEASE             TTL  KEYS  WRITES  BYTES
   );
   assert.equal(
     (await run(["forecast"], usage)).out,
-    `DATA     SIZE    GROWTH     QUOTA FULL IN
+    `DATA     SIZE    GROWTH     TIME UNTIL FULL
 in use   4.1 kB  +2.0 kB/h  4d 4h
 live     100 B   +0 B/h     -
 history  50 B    +0 B/h     -

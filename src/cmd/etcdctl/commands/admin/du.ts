@@ -126,8 +126,8 @@ all keys.
 
 By default, the command shows two levels of the tree. If all keys under a prefix share a longer
 prefix, only the longer prefix gets a line. JSON and protobuf output include all levels. Sizes
-exclude page overhead. If the member has detected write patterns that make the database grow, they
-are listed after the tree.`,
+exclude page overhead. After the tree, the command lists any causes of database growth that the
+member has detected, such as a key that is rewritten very often.`,
   prepare(flags) {
     const depth = flags.unsigned("depth", DEFAULT_DEPTH, "number of levels to show; 0 shows all");
     return async (session, args) => {

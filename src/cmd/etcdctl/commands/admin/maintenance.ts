@@ -124,7 +124,7 @@ function forecastView(response: ForecastResponse): View {
   return {
     ...messageView(response, ForecastResponse_DESCRIPTOR),
     ...tableView((table) => [
-      table(["data", "size", "growth", "quota full in"], rows),
+      table(["data", "size", "growth", "time until full"], rows),
       `\nDB size ${humanSize(response.dbSize)}, ${quota}. `,
       `${numberText(response.revisionsPerHour)} revisions/h, measured over ${spanText(response.windowMs)}.\n`,
       `This member runs with --auto-maintenance=${autoMaintenance}.${next}\n`,
@@ -135,9 +135,9 @@ function forecastView(response: ForecastResponse): View {
 export const forecastCommand: CommandBody<CtlSession> = {
   long: `Projects when the database will reach its quota, based on its growth over the last hour.
 
-The "in use" row assumes that nothing is compacted. The "live" row assumes that all history is
-compacted, which leaves only the current value of each key.
-Once live data reaches the quota, you must delete keys or raise the quota.`,
+The output has two projections. The "in use" row assumes that nothing is compacted. The "live" row
+assumes that all history is compacted, which leaves only the current value of each key. Once
+live data reaches the quota, you must delete keys or raise the quota.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(

@@ -216,11 +216,12 @@ function reportJson(report: RevertReport): object {
 
 export const revertCommand: CommandBody<CtlSession> = {
   long: `Reverts the keys under a prefix to an earlier time or revision, without downtime. It shows its plan,
-asks for confirmation, and writes the old values back as new revisions. There are three actions:
+asks for confirmation, and writes the old values back as new revisions. The action for each key
+depends on what has happened to the key since the target time or revision:
 
-  restore     recreates a key that has been deleted since then
-  overwrite   puts back the old value of a key that has changed since then
-  delete      deletes a key that has been created since then
+  restore     recreates a key that has been deleted
+  overwrite   puts back the old value of a key that has changed
+  delete      deletes a key that has been created
 
 If another client changes a key after the plan was made, the key keeps that client's value. The
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
@@ -266,7 +267,7 @@ It requires permission to read and write the prefix.`,
     const timeline = flags.string(
       "timeline",
       "",
-      'ID of the timeline to read from --backup-dir, as shown by "etcdutl backup list" (default: the current timeline)',
+      'ID of the timeline to read from --backup-dir; each cluster restore starts a new timeline, see "etcdutl backup list" (default: the current timeline)',
     );
     const identityFiles = flags.strings(
       "age-identity",

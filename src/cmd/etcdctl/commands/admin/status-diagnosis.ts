@@ -325,7 +325,7 @@ function refineNoQuorum(
       summary: "quorum is lost: enough members are running, but they cannot reach each other",
       details: [
         ...problem.details,
-        "Repair the network between the members. Do not force a recovery.",
+        "Repair the network between the members. Do not use --force-new-cluster.",
       ],
       checks: [],
       runbook: "no-leader",
@@ -348,7 +348,7 @@ function refineNoQuorum(
     summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")}`,
     details: [
       ...problem.details,
-      `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you force a recovery.`,
+      `${listOf(names)} may be down, or still serving behind a network partition. Confirm that they are stopped before you use --force-new-cluster.`,
     ],
     checks: [],
   };

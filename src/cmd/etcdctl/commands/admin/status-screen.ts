@@ -107,7 +107,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     usageText(item),
     fullIn(item.exhaustedInMs),
   ]);
-  return alignedTable(["resource", "fullest member", "usage", "full in"], rows);
+  return alignedTable(["resource", "fullest member", "usage", "time until full"], rows);
 }
 
 function summaryLines(report: HealthReport): string {

@@ -99,11 +99,15 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
 const RECHECK_AFTER_MS = 1200;
 
 export const statusCommand: CommandBody<CtlSession> = {
-  long: `Checks the health of the cluster. Queries every endpoint, compares their reports, and lists each
-problem with the evidence, commands to run, and a runbook. It also works without a quorum.
+  long: `Checks the health of the cluster. The command requests a health report from every endpoint and
+compares the reports. For each problem, it prints the evidence, commands to run, and a runbook. It
+works even if the cluster has lost quorum.
 
 A single member's report cannot distinguish a network partition from failed peers, or reveal a split
 brain. Pass all members in --endpoints, or use --cluster.
+
+TIME UNTIL FULL is projected from recent growth. A "-" means that the resource is not projected to
+run out within a year.
 
 Exit codes:
   0  HEALTHY

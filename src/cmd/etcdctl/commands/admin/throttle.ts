@@ -57,11 +57,12 @@ function throttlesView(response: ThrottleResponse): View {
 }
 
 export const throttleAdd: CommandBody<CtlSession> = {
-  long: `Limits the write rate of a client on all members. Writes above the rate fail with "etcdserver: too
-many requests". The rate applies to each member separately. A new throttle replaces an existing
-throttle with the same selector. The command then prints the active throttles.
+  long: `Limits the write rate of the clients that match a selector, and prints the active throttles. Each
+member enforces the rate separately, on the combined writes of all matching clients. Writes above
+the rate fail with "etcdserver: too many requests".
 
 ${SELECTOR_HELP}
+A new throttle replaces an existing throttle with the same selector.
 
 These requests count as writes: puts, deletes, transactions that write, lease grants and revocations,
 locks, elections, compactions, and changes to users and roles. Reads, watches, logins and lease
@@ -75,7 +76,7 @@ renewals are not throttled.`,
     const rate = flags.unsigned(
       "rate",
       0n,
-      "maximum writes per second from the client to each member",
+      "maximum writes per second from all matching clients to each member",
     );
     const block = flags.boolean("block", false, "reject all writes");
     const duration = flags.durationNs(

@@ -124,8 +124,8 @@ export const writersCommand: CommandBody<CtlSession> = {
 most puts.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
-LEASES counts lease grants. REJECTED counts writes rejected by a quota, a limit or a throttle. Each
-member counts the requests that it receives, so the command adds up the counts of all endpoints.
+LEASES counts lease grants. REJECTED counts writes rejected by a quota, a request limit or a throttle.
+Each member counts the requests that it receives, so the command adds up the counts of all endpoints.
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
