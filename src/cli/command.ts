@@ -174,6 +174,7 @@ export interface PreparedCommand<Context> {
   readonly run: (context: Context, args: string[]) => Promise<void>;
 }
 
+/** The body of a command that only groups subcommands. */
 const groupBody: CommandBody<unknown> = {
   prepare: () => () => Promise.resolve(),
 };

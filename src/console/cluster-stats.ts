@@ -45,6 +45,7 @@ export function alignSeries(
   const slots = Array.from({ length }, (_, i) => lastSlot - length + 1 + i);
   const lines = members.map((member) =>
     slots.map((slot) => {
+      // Members report a missing sample as -1.
       const value = int(member.values[member.values.length - 1 - (member.lastSlot - slot)] ?? -1);
       return value < 0 ? null : value;
     }),
@@ -67,6 +68,7 @@ export interface MergedEvent extends ClusterEvent {
  * once, with its earliest timestamp, because a member that is catching up observes it late.
  */
 export function mergeEvents(results: readonly MemberResult<EventsResponse>[]): MergedEvent[] {
+  // Only cluster-wide events have a `sequence`. With `kind`, it identifies an event on all members.
   const seen = new Set<string>();
   return results
     .flatMap(({ member, data }) =>

@@ -1,8 +1,8 @@
 // Serves GET /console, the web console (src/console), as a single self-contained HTML file. The
 // page calls the JSON gateway, so it has no privileges beyond its user's.
 //
-// The file is read at startup, because an upgrade may replace it while this process runs. On the
-// first request, its write mode attribute is filled in and it is compressed off the main thread.
+// The file is read at startup, because an upgrade may replace it while this process runs. The first
+// request fills in `WRITE_MODE_ATTRIBUTE` and compresses the page off the main thread.
 
 import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -17,7 +17,10 @@ const PAGE: URL = new URL(
   import.meta.url,
 );
 
-/** The attribute that tells the page whether to offer writes without authentication. */
+/**
+ * The attribute that tells the page whether to offer writes without authentication. The value
+ * "here" enables them.
+ */
 const WRITE_MODE_ATTRIBUTE = 'data-changes=""';
 
 interface Page {
@@ -57,6 +60,7 @@ function redirect(location: string): HttpResponse {
 /** Reports whether the client is on this host. Requests forwarded by a local proxy do not count. */
 function isLocalRequest({ remoteAddress, header }: HttpRequest): boolean {
   if (header("forwarded") !== undefined || header("x-forwarded-for") !== undefined) return false;
+  // "@" is the address of a client on a Unix socket.
   return /^(?:127\.|\[::1\]:|@)/.test(remoteAddress);
 }
 

@@ -7,8 +7,8 @@
 //   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, WAL ─► 4 ms ─► …
 //
 // Each priority is a separate queue. A member has one queue for internal work and one for client
-// work (`Clock.jobs`), so client load cannot starve internal work. Each port also has its own
-// queues for parsing input.
+// work (`Clock.jobs`), so client load cannot starve internal work. Each listening port also has its
+// own queues for parsing input.
 //
 // New long-running work belongs in one of these queues. The components below are exceptions and
 // schedule themselves, because a round-robin queue that always uses its full slice cannot give them
@@ -113,15 +113,15 @@ export class JobQueue {
   }
 
   /**
-   * Reports whether the caller may do short work immediately ("inline") instead of queuing it. It
-   * may if nothing is queued and inline work has used less than one slice of time in this
-   * event-loop iteration. Otherwise, the caller must `enqueue` the work.
+   * Reports whether the caller is allowed to do short work immediately ("inline"). Returns true if
+   * nothing is queued and inline work has used less than one slice of time in this event-loop
+   * iteration. Otherwise, the caller must `enqueue` the work.
    */
   canRunInline(nowMs: number): boolean {
     if (this.isBusy) return false;
     if (this.#scheduledAtMs >= 0) return nowMs - this.#scheduledAtMs < this.sliceMs;
-    // Scheduling a run of the queue starts the timing of inline work, and the run resets it. Do not
-    // schedule one in every iteration, because that adds 10% to a small request's cost.
+    // Inline work is timed from when a run of the queue is scheduled until that run happens. Do not
+    // schedule a run in every iteration, because that adds 10% to a small request's cost.
     if (nowMs - this.#idleSinceMs >= SLICE_MS) this.#scheduleRun(nowMs);
     return true;
   }
@@ -139,6 +139,7 @@ export class JobQueue {
    */
   run(job: Job, label: JobLabel, done: () => void, beginsNow = false): void {
     if (!this.isBusy) this.#runSlice(job, label, done, this.#clock.monotonicMs() + SLICE_MS);
+    // A deadline in the past ends the slice after one step.
     else if (beginsNow) this.#runSlice(job, label, done, Number.NEGATIVE_INFINITY);
     else this.enqueue((untilMs) => this.#runSlice(job, label, done, untilMs));
   }

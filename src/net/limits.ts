@@ -141,10 +141,10 @@ export const TLS_HANDSHAKE_TIMEOUT_MS = 10_000;
  */
 export const MAX_WAITING_HANDSHAKES = 1024;
 /**
- * Limits handshakes in which the server has responded and is waiting for the client. Each holds 50
- * KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these clients
- * stall the thread for about 50 ms. During a connection flood, the oldest handshakes are dropped to
- * stay within this limit, but a client still has 100 ms to reply.
+ * Limits handshakes in which the server has responded and is waiting for the client. Each holds
+ * 50 KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these
+ * clients stall the thread for about 50 ms. During a connection flood, the oldest handshakes are
+ * dropped to stay within this limit, but a client still has 100 ms to reply.
  */
 export const MAX_ACTIVE_HANDSHAKES = 128;
 /**

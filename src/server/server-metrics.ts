@@ -31,7 +31,7 @@ export class ServerMetrics {
 }
 
 // Apply and request latencies by request type. Each type's histogram is cached, so that recording a
-// request costs only two additions.
+// request needs no lookup by label.
 
 const NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(RequestField).map(([name, field]) => [field, name]),

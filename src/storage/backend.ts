@@ -6,13 +6,13 @@
 //
 // Changes are visible immediately and become durable with the next commit. Until then they can be
 // recovered from the WAL. A batch is cut (closed and handed to a commit) after an interval, at a
-// size limit, or on request, but only between raft entries. It includes the index of its last entry
-// (etcd's consistent index), so each entry is applied exactly once across crashes.
+// size limit, or on request, but only between raft entries. It includes the index of its last raft
+// entry (etcd's consistent index), so each raft entry is applied exactly once across crashes.
 //
 // One commit runs at a time, while the next batch accumulates. If the disk falls behind,
 // `isOverloaded` signals backpressure.
 //
-// A "record" is an entry of the `key` bucket: one revision of one key. As in etcd, a revision has a
+// A "record" is an item in the `key` bucket: one revision of one key. As in etcd, a revision has a
 // `main` part, which identifies the transaction, and a `sub` part, which numbers its changes.
 // Records have a dedicated zero-copy API. All other buckets use `get`, `put`, `delete` and
 // `forEach`.
@@ -229,8 +229,8 @@ export class Backend {
   }
 
   /**
-   * Visits the entries in key order, starting after the key `after` if given. The visitor may
-   * modify the bucket.
+   * Visits a bucket's key-value pairs in key order, starting after the key `after` if given. The
+   * visitor may modify the bucket.
    */
   forEach(bucket: string, visit: EntryVisitor, after?: Uint8Array): void {
     try {
@@ -241,7 +241,7 @@ export class Backend {
   }
 
   /**
-   * Blocks commits until the next `setApplied`. Call it when an entry is applied over several
+   * Blocks commits until the next `setApplied`. Call it when a raft entry is applied over several
    * event-loop iterations, so that a crash cannot leave the entry partially applied.
    */
   holdBatch(): void {
@@ -277,8 +277,8 @@ export class Backend {
 
   /**
    * The ID of the checkpoint file (a saved copy of the in-memory key index) that is valid for this
-   * database, or 0 if there is none. The checkpoint stays valid as long as
-   * only Quorate adds records. Compactions do not invalidate it.
+   * database, or 0 if there is none. The checkpoint stays valid as long as only Quorate adds
+   * records. Compactions do not invalidate it.
    */
   get checkpointId(): number {
     return this.#queue.checkpointId;

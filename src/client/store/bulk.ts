@@ -93,12 +93,14 @@ async function writeAll<Value, Input>(
       if (inFlight.size >= (options.concurrency ?? DEFAULT_CONCURRENCY))
         await Promise.race(inFlight.values());
       const done = send(batch);
+      // Avoid an unhandled rejection. A failed batch stays in `inFlight`, where it is awaited.
       done.catch(() => {});
       inFlight.set(batch, done);
     }
   } finally {
     await Promise.allSettled(inFlight.values());
   }
+  // Only failed batches remain, so this throws the first error, if any.
   await Promise.all(inFlight.values());
   return written;
 }

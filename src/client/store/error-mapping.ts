@@ -11,7 +11,7 @@ const errorNameByMessage = new Map<string, ErrorName>(
   Object.entries(Errors).map(([name, error]) => [error.message, name as ErrorName]),
 );
 
-/** After these errors the server may have processed the request. */
+/** A request that fails with one of these errors may still have been processed by the server. */
 const AMBIGUOUS_CODES: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   "Canceled",
   "DeadlineExceeded",

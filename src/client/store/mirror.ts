@@ -104,7 +104,8 @@ export class Mirror<Value = string>
 
   /**
    * How long the mirror may have been missing changes, in milliseconds, or 0 while it is up to
-   * date. Detecting a partitioned member takes a few seconds.
+   * date. If the mirror's member is partitioned, this stays 0 for the few seconds that it takes to
+   * detect the partition.
    */
   get staleMs(): number {
     if (this.#watcher !== undefined) return this.#watcher.staleMs;
@@ -246,7 +247,8 @@ export class Mirror<Value = string>
       const { key = "", revision = 0 } = error;
       handle({ key, value: new Uint8Array(value), revision }, error);
     }
-    // Defer events from the initial load, because the application can add listeners only after it.
+    // Defer events from the initial load, because the application cannot add listeners until the
+    // load has finished.
     if (this.#isOpen) this.emit("invalid", error);
     else this.#scope.options.engine.clock.after(0, () => this.emit("invalid", error));
   }

@@ -70,6 +70,7 @@ export function HealthOnlyPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
+/** A `fault_tolerance` of -1 means that the reporting member has no quorum. */
 function HealthBanner({ health }: { readonly health: HealthReport }) {
   return (
     <div class={`health ${severityOf(health.status)}`} role="status">

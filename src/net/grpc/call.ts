@@ -108,6 +108,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   get isCanceled(): boolean {
+    // `#isDone` also covers completed calls. Either way, a further response would be dropped.
     return this.#isDone;
   }
 
@@ -365,7 +366,7 @@ function messagePrefix(sizeBytes: number): Uint8Array {
 // by the connection's queue in http2/request-memory.ts.
 
 interface MessageSink {
-  /** The bytes are valid only during the call. */
+  /** The bytes are valid only until this method returns. */
   onMessage(isCompressed: boolean, bytes: Uint8Array, start: number, end: number): void;
   onReadError(error: RpcError): void;
 }

@@ -74,8 +74,8 @@ export interface Connection {
    */
   reconnect?(reason: string, graceMs: number): void;
   /**
-   * Closes the old connection that `renew` replaced, which aborts its calls. Does nothing if that
-   * connection has since acknowledged a ping.
+   * Closes the old connection that `reconnect` replaced, which aborts its calls. Does nothing if
+   * that connection has since acknowledged a ping.
    */
   closeReplaced?(): void;
   unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array>;
@@ -110,7 +110,7 @@ export class Channel implements Connection {
   #session: ClientSession | undefined;
   /** Connections that accept no new calls but still have calls in flight. */
   readonly #draining = new Set<ClientSession>();
-  /** The connection most recently replaced by `renew`, until it acknowledges a ping. */
+  /** The connection most recently replaced by `reconnect`, until it acknowledges a ping. */
   #replacedSession: ClientSession | undefined;
   #socket: Socket | undefined;
   #lastError = "";
@@ -179,6 +179,7 @@ export class Channel implements Connection {
       throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
     }
     this.#scheduleKeepalive();
+    // Tells the call why its connection was lost, or "" if that connection is still current.
     const lostReason = (): string => (this.#session === session ? "" : this.#lastError || "EOF");
     return new Http2Call(session, head, this.#options, options, lostReason);
   }

@@ -14,7 +14,7 @@ import type { RequestMemory } from "./request-memory.ts";
 import type { Backlog } from "./send-queue.ts";
 import type { Http2Sender } from "./sender.ts";
 
-/** Receives a stream's events. `bytes` is valid only during the call. */
+/** Receives a stream's events. `bytes` is valid only until `onData` returns. */
 export interface StreamSink {
   onData(bytes: Uint8Array, start: number, end: number): void;
   /** The client has half-closed the stream. */

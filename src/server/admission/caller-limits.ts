@@ -1,5 +1,5 @@
 // Enforces --connection-limits and --user-limits: the number and size of requests in flight, and
-// requests per second. They keep a single caller from using all of a member's capacity.
+// requests per second. These limits keep a single caller from using all of a member's capacity.
 //
 // A request that exceeds a limit fails with "too many requests", as it would if the whole member
 // were overloaded. Streams (watches, keep-alives) and requests that free up database space are not

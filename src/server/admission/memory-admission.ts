@@ -230,6 +230,10 @@ export class MemoryAdmission {
     this.#nextMeasurementMs = nowMs + Math.min(MAX_MEASUREMENT_INTERVAL_MS, periodMs);
   }
 
+  /**
+   * Reports whether acting on `usage` could change `MemoryStats.pressure`: either the next
+   * watermark is crossed, or memory is exhausted and might have recovered.
+   */
   #mayChangePressure(usage: MemoryUsage): boolean {
     return (
       this.isExhausted ||

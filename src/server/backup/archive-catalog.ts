@@ -53,6 +53,7 @@ interface Period {
 
 /** Consecutive revisions that can all be restored. */
 export interface RecoverableRange {
+  /** The full backup at which the range starts. */
   readonly first: FullBackup;
   readonly toIndex: number;
   readonly toRevision: number;
@@ -123,6 +124,8 @@ export function segmentsToReplay(segments: readonly Segment[], index: number): S
 export function recoverableRanges({ backups, segments }: Timeline): RecoverableRange[] {
   const ranges: RecoverableRange[] = [];
   for (const first of backups) {
+    // Skip a backup that the previous range already covers. A backup without `base` was taken
+    // without continuous backup, so it always forms its own range.
     if (first.base !== undefined && first.index <= (ranges.at(-1)?.toIndex ?? -1)) continue;
     const last = segmentsToReplay(segments, first.index).at(-1);
     const toIndex = last?.toIndex ?? first.index;
@@ -139,6 +142,7 @@ export function recoverableRanges({ backups, segments }: Timeline): RecoverableR
 }
 
 function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
+  // `toMs` is 0 if the member was never known to be up to date during the segment.
   const windows = segments
     .filter(({ toMs }) => toMs > 0)
     .map(({ fromIndex, fromMs, toMs }) => {

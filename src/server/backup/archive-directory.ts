@@ -40,7 +40,7 @@ export function findLastSegment(
 
 /**
  * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
- * the `retained` full backups. This applies even to segments that a crash has left partly written.
+ * the `retained` full backups. Partly written segments (`.part` files) follow the same rule.
  */
 export function pruneSegments(
   store: BackupStore,

@@ -191,6 +191,8 @@ async function isCompatible(
   );
   const isDowngrading = await fetchDowngradeEnabled({ network, log }, members, memberId, timeoutMs);
   const local = clusterVersionOf(ETCD_VERSION)!;
+  // A member that joins during a downgrade runs the target version, so it requires a cluster
+  // version that is exactly one minor version higher.
   const highest = isDowngrading ? nextMinor(local) : local;
   const lowest = isDowngrading ? highest : MIN_CLUSTER_VERSION;
   let hasCompatible = false;

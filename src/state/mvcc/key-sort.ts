@@ -55,6 +55,7 @@ export function* sortSlots(
 
   for (let slot = 0; slot < count; slot++) {
     order[slot] = slot;
+    // Filling the array is much cheaper than sorting, so one step covers more slots.
     if (slot % (64 * STEP_VISITS) === 0) yield;
   }
   /**

@@ -327,7 +327,8 @@ export function executePut(
     const { foundBytes, foundStart, foundEnd } = mvcc.records;
     if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
     // The key existed at check time, but an earlier operation in the transaction may have deleted
-    // it, leaving nothing to preserve. Members reject such requests before proposing them.
+    // it, leaving no value or lease to keep. Members reject a transaction that both deletes and
+    // puts a key before they propose it.
     if (existed && (view.ignoreValue || view.ignoreLease)) {
       viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
       if (view.ignoreValue) {

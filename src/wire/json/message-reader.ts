@@ -260,7 +260,7 @@ export class JsonMessageReader implements JsonEvents {
 
   // ── scalars ──
 
-  /** Reads a scalar: the value of a field, or an element of its list. */
+  /** Encodes a field's value or one list element. `text` is set if the token is a JSON string. */
   #onElement(token: Token, field: FieldDescriptor, text: string | undefined): void {
     const frame = this.#frames.at(-1)!;
     if (field.type === "message") {

@@ -120,6 +120,7 @@ function scalarText(field: FieldDescriptor, r: Reader, style: JsonStyle): string
   }
 }
 
+/** Returns the varint that the reader read last, as an unsigned 64-bit integer. */
 function wordsOf({ low, high }: Reader): bigint {
   return (BigInt(high >>> 0) << 32n) | BigInt(low >>> 0);
 }
@@ -175,9 +176,9 @@ function isWireTypeOf(field: FieldDescriptor, wireType: number): boolean {
   return wireType === 2 && (isDelimited || field.repeated);
 }
 
-// Streaming variant of `toJson` for large messages, because V8 limits a string to about 512 MB.
-// Call `push` with chunks, split at any offset, until `isDone`. The concatenated results equal the
-// output of `toJson`.
+// `JsonMessagePrinter` is the streaming variant of `toJson`. Large messages need it, because V8
+// limits a string to about 512 MB. Call `push` with chunks, split at any offset, until `isDone`.
+// The concatenated results equal the output of `toJson`.
 
 /**
  * The maximum size of an embedded message that is buffered whole. Larger messages are streamed
@@ -204,11 +205,10 @@ export class JsonMessagePrinter {
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
   /** The offset of the reader's first byte within the outermost message. */
   #offset = 0;
-  /**
-   * The input that is not printed yet. `#neededBytes` is the size that it must reach to continue.
-   */
+  /** The input that is not printed yet. */
   #rest: Uint8Array[] = [];
   #restBytes = 0;
+  /** The size that the unprinted input must reach before printing can continue. */
   #neededBytes = 0;
   #text = "";
 
@@ -225,8 +225,8 @@ export class JsonMessagePrinter {
   /** Consumes the next chunk and returns the JSON text that it completes. */
   push(chunk: Uint8Array): string {
     this.#restBytes += chunk.length;
-    // Copy, because the caller may reuse the chunk's memory.
     if (this.#restBytes < this.#neededBytes) {
+      // Copy, because the caller may reuse the chunk's memory.
       this.#rest.push(chunk.slice());
       return "";
     }
@@ -296,7 +296,8 @@ export class JsonMessagePrinter {
   }
 
   /**
-   * Reports whether enough input is buffered after `from`. If not, rewinds the reader to `from`.
+   * Reports whether `sizeBytes` of input are buffered after `from`. If not, rewinds the reader to
+   * `from` and sets `#neededBytes`.
    */
   #has(r: Reader, from: number, sizeBytes: number): boolean {
     if (r.end - from >= sizeBytes) return true;
