@@ -80,7 +80,7 @@ async function writeAll<Value, Input>(
   const inFlight = new Map<Batch, Promise<void>>();
   let written = 0;
   const send = async (batch: Batch): Promise<void> => {
-    await writes.write("putAll from", batch.first, [], batch.operations, options);
+    await writes.write("putAll from", batch.first, /* compare */ [], batch.operations, options);
     written += batch.operations.length;
     inFlight.delete(batch);
     options.onProgress?.(written);

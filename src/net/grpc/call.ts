@@ -178,13 +178,13 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   sendMessageChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     const message = [messagePrefix(sizeBytes), ...chunks];
-    this.#stream.sender.sendChunks(this.#stream, message, null);
+    this.#stream.sender.sendChunks(this.#stream, message, /* ending */ null);
     this.#countMessage(sizeBytes);
   }
 
   sendMessage(): void {
     if (this.#isDone) return;
-    this.#stream.sender.commit(this.#stream, null);
+    this.#stream.sender.commit(this.#stream, /* ending */ null);
     this.#countMessage(this.#reservedBytes);
   }
 

@@ -191,7 +191,7 @@ export class Channel implements Connection {
     session.ping(() => {
       if (this.#replacedSession === session) this.#replacedSession = undefined;
     });
-    this.#onFailure(session, reason, true);
+    this.#onFailure(session, reason, /* isGraceful */ true);
     setTimeout(() => session.destroy(), graceMs).unref();
   }
 
@@ -242,7 +242,7 @@ export class Channel implements Connection {
       {
         onReady: () => this.#onReady(session),
         // Calls that the server has accepted may finish; new ones use a new connection.
-        onGoaway: () => this.#onFailure(session, "the server is going away", true),
+        onGoaway: () => this.#onFailure(session, "the server is going away", /* isGraceful */ true),
         onExhausted: () => this.#replace(session),
         onProtocolError: (reason) =>
           this.#onFailure(

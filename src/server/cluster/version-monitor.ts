@@ -46,9 +46,11 @@ export class VersionMonitor {
 
   constructor(deps: VersionMonitorDeps) {
     this.#deps = deps;
-    this.#repeat(0, INTERVAL_MS, () => this.check());
+    this.#repeat(/* timerIndex */ 0, INTERVAL_MS, () => this.check());
     const { downgradeCheckMs } = deps.options;
-    if (downgradeCheckMs > 0) this.#repeat(1, downgradeCheckMs, () => this.#checkDowngrade());
+    if (downgradeCheckMs > 0) {
+      this.#repeat(/* timerIndex */ 1, downgradeCheckMs, () => this.#checkDowngrade());
+    }
   }
 
   /**

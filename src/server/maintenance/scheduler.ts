@@ -57,8 +57,8 @@ export class MaintenanceScheduler {
   readonly auto: AutoMaintenance;
   readonly #deps: SchedulerDeps;
   readonly #readers = new RecentReaders();
-  readonly #writeRate = new WriteRate(2000);
-  readonly #lastMinuteWrites = new WriteRate(60_000);
+  readonly #writeRate = new WriteRate(/* windowMs */ 2000);
+  readonly #lastMinuteWrites = new WriteRate(/* windowMs */ 60_000);
   readonly #window: HistoryWindow;
   readonly #pressureBytes: number;
   #timer: Timer | undefined;

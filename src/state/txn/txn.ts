@@ -37,7 +37,6 @@ type LeaseExists = (lease: bigint) => boolean;
  */
 const RANGE_KEYS_PER_STEP = 256;
 
-const put = new PutView();
 /**
  * The maximum total size of the results of a transaction's range operations. A transaction that
  * exceeds it skips its remaining range operations, and its response is not sent. Without a limit, a
@@ -45,6 +44,8 @@ const put = new PutView();
  */
 export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
+// Parsed views of encoded messages, reused to avoid an allocation per operation.
+const put = new PutView();
 const rangeView = new RangeView();
 const deletion = new DeleteView();
 const oldKeyValue = new KeyValueView();

@@ -194,7 +194,7 @@ export class JsonMessageReader implements JsonEvents {
     else if (this.#frames.length > MAX_DEPTH) {
       this.#error = new JsonError(`${PROTO}exceeded max recursion depth`);
     } else {
-      this.#writeTag(field, 2);
+      this.#writeTag(field, /* wireType: length-delimited */ 2);
       this.#enter(field.message!(), this.#output.begin());
     }
   }
@@ -233,7 +233,7 @@ export class JsonMessageReader implements JsonEvents {
     frame.isInList = true;
     frame.listOffset = this.#output.length;
     if (isLengthDelimited(field) || frame.descriptor.syntax !== "proto3") return;
-    this.#writeTag(field, 2);
+    this.#writeTag(field, /* wireType: length-delimited */ 2);
     frame.packed = this.#output.begin();
   }
 
