@@ -60,7 +60,7 @@ function serviceMethods(member: Member): [string, Method][] {
       return auth.checkRequest(call, field, bytes, start, end);
     },
     activity,
-    noteRead: (revision) => member.maintenance.recordRead(revision),
+    recordRead: (revision) => member.maintenance.recordRead(revision),
     leaseExists: state.leases.exists,
     isLearner: () => status.isLearner,
     compact: (bytes, start, end, waiter) =>

@@ -6,7 +6,7 @@ import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
-import { minorOf } from "../server/cluster/version-monitor.ts";
+import { majorMinor } from "../server/cluster/version-monitor.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { toInternalError } from "../server/replication/internal-error.ts";
 import type { Proposer } from "../server/replication/proposals.ts";
@@ -71,7 +71,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
   return [
     unaryRpc(Paths.Maintenance.Status, (_call, _request, respond) => respond(status(member))),
     unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
-      member.backend.hashJob((job) => {
+      member.backend.startHash((job) => {
         runForCall(member, call, Paths.Maintenance.Hash, job, () => {
           respond({ header: member.headers.at(), hash: job.value });
         });
@@ -302,7 +302,7 @@ function runDowngrade(
       call,
       encodeDowngradeResponse({
         header: member.headers.at(),
-        version: minorOf(clusterVersion ?? ""),
+        version: majorMinor(clusterVersion ?? ""),
       }),
     );
   if (action === DowngradeAction.CANCEL) {

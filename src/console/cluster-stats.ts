@@ -5,8 +5,8 @@ import {
   type ClientSelector,
   type ClusterEvent,
   type EventsResponse,
-  int,
   type TimeSeriesResponse,
+  toNumber,
 } from "./messages.ts";
 
 /** One member's response. `data` is undefined if the member could not be queried. */
@@ -34,10 +34,10 @@ export function alignSeries(
   results: readonly MemberResult<TimeSeriesResponse>[],
   name: string,
 ): AlignedSeries {
-  const stepMs = int(results.find(({ data }) => data !== undefined)?.data?.step_ms) || 1;
+  const stepMs = toNumber(results.find(({ data }) => data !== undefined)?.data?.step_ms) || 1;
   // A slot is a position on the time axis: the Unix time divided by `stepMs`.
   const members = results.map(({ data }) => ({
-    lastSlot: Math.round(int(data?.end_unix_ms) / stepMs),
+    lastSlot: Math.round(toNumber(data?.end_unix_ms) / stepMs),
     values: data?.series?.find((series) => series.name === name)?.values ?? [],
   }));
   const lastSlot = members.reduce((max, member) => Math.max(max, member.lastSlot), 0);
@@ -46,7 +46,9 @@ export function alignSeries(
   const lines = members.map((member) =>
     slots.map((slot) => {
       // Members report a missing sample as -1.
-      const value = int(member.values[member.values.length - 1 - (member.lastSlot - slot)] ?? -1);
+      const value = toNumber(
+        member.values[member.values.length - 1 - (member.lastSlot - slot)] ?? -1,
+      );
       return value < 0 ? null : value;
     }),
   );
@@ -77,7 +79,7 @@ export function mergeEvents(results: readonly MemberResult<EventsResponse>[]): M
         member: event.sequence === undefined ? member : undefined,
       })),
     )
-    .sort((a, b) => int(a.unix_ms) - int(b.unix_ms))
+    .sort((a, b) => toNumber(a.unix_ms) - toNumber(b.unix_ms))
     .filter(({ kind, sequence }) => {
       const id = `${kind} ${sequence}`;
       const isDuplicate = sequence !== undefined && seen.has(id);
@@ -123,19 +125,19 @@ export function mergeClients(results: readonly MemberResult<ActivityResponse>[])
   for (const { data } of results) {
     for (const { client, reads, bytes } of data?.readers ?? []) {
       const row = rowFor(client);
-      row.reads += int(reads);
-      row.readBytes += int(bytes);
+      row.reads += toNumber(reads);
+      row.readBytes += toNumber(bytes);
     }
     for (const { client, writes, bytes, rejected } of data?.writers ?? []) {
       const row = rowFor(client);
-      row.writes += int(writes);
-      row.writtenBytes += int(bytes);
-      row.rejected += int(rejected);
+      row.writes += toNumber(writes);
+      row.writtenBytes += toNumber(bytes);
+      row.rejected += toNumber(rejected);
     }
     for (const { client, watchers, unsynced_watchers } of data?.watchers ?? []) {
       const row = rowFor(client);
-      row.watchers += int(watchers);
-      row.unsyncedWatchers += int(unsynced_watchers);
+      row.watchers += toNumber(watchers);
+      row.unsyncedWatchers += toNumber(unsynced_watchers);
     }
   }
   return [...rows.values()];

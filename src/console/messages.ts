@@ -4,7 +4,7 @@
 
 export type Int64 = string | undefined;
 
-export function int(value: Int64 | number): number {
+export function toNumber(value: Int64 | number): number {
   return Number(value ?? 0);
 }
 

@@ -26,7 +26,7 @@ const WRITE_MODE_ATTRIBUTE = 'data-changes=""';
 interface Page {
   readonly plain: Uint8Array;
   readonly compressed: Uint8Array;
-  readonly tag: string;
+  readonly etag: string;
   readonly headers: readonly (readonly [string, string])[];
 }
 
@@ -71,7 +71,7 @@ async function buildPage(file: Uint8Array, canWrite: boolean): Promise<Page> {
   return {
     plain,
     compressed: await promisify(gzip)(plain, { level: 9 }),
-    tag: createHash("sha256").update(plain).digest("base64url").slice(0, 20),
+    etag: createHash("sha256").update(plain).digest("base64url").slice(0, 20),
     headers: pageHeaders(text),
   };
 }
@@ -109,10 +109,10 @@ function pageHeaders(text: string): [string, string][] {
 
 function respond(request: HttpRequest, page: Page): HttpResponse {
   const isCompressed = /\bgzip\b/.test(request.header("accept-encoding") ?? "");
-  const tag = `"${page.tag}${isCompressed ? "-gzip" : ""}"`;
-  const headers = [...page.headers, ["ETag", tag] as const];
+  const etag = `"${page.etag}${isCompressed ? "-gzip" : ""}"`;
+  const headers = [...page.headers, ["ETag", etag] as const];
   const cachedTags = request.header("if-none-match")?.split(/,\s*/) ?? [];
-  if (cachedTags.includes(tag)) return { status: 304, headers, body: "" };
+  if (cachedTags.includes(etag)) return { status: 304, headers, body: "" };
   if (isCompressed) headers.push(["Content-Encoding", "gzip"]);
   return { status: 200, headers, body: isCompressed ? page.compressed : page.plain };
 }

@@ -8,7 +8,7 @@ import { createJobQueues, type JobQueues } from "./job-queue.ts";
 const MAX_TIMEOUT_MS = 0x7fff_ffff;
 
 /** Runs the task of a timer. */
-type Run = (task: () => void) => void;
+type TaskRunner = (task: () => void) => void;
 
 /**
  * The OS clock, for clients and command-line tools. Unlike the server's clock, it does not measure
@@ -16,9 +16,9 @@ type Run = (task: () => void) => void;
  */
 export class SystemClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
-  readonly #run: Run;
+  readonly #run: TaskRunner;
 
-  constructor(run: Run = (task) => task()) {
+  constructor(run: TaskRunner = (task) => task()) {
     this.#run = run;
   }
 
@@ -43,7 +43,7 @@ export class SystemClock implements Clock {
 class SystemTimer implements Timer {
   #handle: NodeJS.Timeout;
 
-  constructor(delayMs: number, run: Run, task: () => void) {
+  constructor(delayMs: number, run: TaskRunner, task: () => void) {
     this.#handle = this.#start(delayMs, run, task);
   }
 
@@ -55,7 +55,7 @@ class SystemTimer implements Timer {
     this.#handle.unref();
   }
 
-  #start(delayMs: number, run: Run, task: () => void): NodeJS.Timeout {
+  #start(delayMs: number, run: TaskRunner, task: () => void): NodeJS.Timeout {
     if (delayMs <= MAX_TIMEOUT_MS) return setTimeout(run, delayMs, task);
     return setTimeout(() => {
       this.#handle = this.#start(delayMs - MAX_TIMEOUT_MS, run, task);

@@ -63,9 +63,9 @@ export interface ReadRequest {
  */
 interface ReadQueue {
   /** The sequence number of the newest request that a quorum has confirmed. */
-  confirmed: number;
+  confirmedPosition: number;
   /** The sequence number sent in the most recent heartbeats. */
-  lastSent: number;
+  sentPosition: number;
   readonly waiting: ReadRequest[];
   /** The highest sequence number that each member has acknowledged. */
   readonly acknowledged: Map<bigint, number>;
@@ -161,7 +161,7 @@ export class Core {
 }
 
 export function newReadQueue(): ReadQueue {
-  return { confirmed: 0, lastSent: 0, waiting: [], acknowledged: new Map() };
+  return { confirmedPosition: 0, sentPosition: 0, waiting: [], acknowledged: new Map() };
 }
 
 export function messageTo(to: bigint, type: MessageType): Message {

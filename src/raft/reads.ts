@@ -78,8 +78,8 @@ function enqueue(core: Core, request: ReadRequest): void {
 
 /** Starts a heartbeat round if requests are waiting and no round is in flight. */
 function startRound(core: Core): void {
-  const { waiting, lastSent, confirmed } = core.reads;
-  if (waiting.length > 0 && lastSent <= confirmed) core.heartbeatPending = true;
+  const { waiting, sentPosition, confirmedPosition } = core.reads;
+  if (waiting.length > 0 && sentPosition <= confirmedPosition) core.heartbeatPending = true;
 }
 
 /** Counts a member's response to a heartbeat that carried `context`. */
@@ -90,10 +90,10 @@ export function recordHeartbeatAck(core: Core, from: bigint, context: Uint8Array
   const reads = core.reads;
   if (position <= (reads.acknowledged.get(from) ?? 0)) return;
   reads.acknowledged.set(from, position);
-  const count = core.tracker.quorumPosition(reads.acknowledged) - reads.confirmed;
+  const count = core.tracker.quorumPosition(reads.acknowledged) - reads.confirmedPosition;
   if (count <= 0) return;
   const confirmed = reads.waiting.splice(0, count);
-  reads.confirmed += confirmed.length;
+  reads.confirmedPosition += confirmed.length;
   for (const request of confirmed) respond(core, request);
   startRound(core);
 }
@@ -135,8 +135,9 @@ function hasCommittedInTerm(core: Core): boolean {
  */
 export function flushHeartbeat(core: Core): void {
   core.heartbeatPending = false;
-  core.reads.lastSent = newestPosition(core);
-  const context = core.reads.waiting.length > 0 ? encodePosition(core.reads.lastSent) : undefined;
+  core.reads.sentPosition = newestPosition(core);
+  const context =
+    core.reads.waiting.length > 0 ? encodePosition(core.reads.sentPosition) : undefined;
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     const message: Message = messageTo(member.id, MessageType.MsgHeartbeat);
@@ -149,7 +150,7 @@ export function flushHeartbeat(core: Core): void {
 }
 
 function newestPosition(core: Core): number {
-  return core.reads.confirmed + core.reads.waiting.length;
+  return core.reads.confirmedPosition + core.reads.waiting.length;
 }
 
 function encodePosition(position: number): Uint8Array {

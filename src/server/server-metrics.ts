@@ -33,7 +33,7 @@ export class ServerMetrics {
 // Apply and request latencies by request type. Each type's histogram is cached, so that recording a
 // request needs no lookup by label.
 
-const NAMES: ReadonlyMap<number, string> = new Map(
+const REQUEST_TYPE_NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(RequestField).map(([name, field]) => [field, name]),
 );
 
@@ -61,7 +61,7 @@ class LatencyByType {
   observe(field: number, isOk: boolean, seconds: number): void {
     let pair = this.#pairs.get(field);
     if (pair === undefined) {
-      const name = fieldName(field);
+      const name = requestTypeName(field);
       const histogramFor = (success: string): Histogram =>
         this.family.with(...this.#labels(name, success));
       pair = { ok: histogramFor("true"), failed: () => histogramFor("false") };
@@ -87,6 +87,6 @@ function requestLatency(): LatencyByType {
   );
 }
 
-export function fieldName(field: number): string {
-  return NAMES.get(field) ?? "unknown";
+export function requestTypeName(field: number): string {
+  return REQUEST_TYPE_NAMES.get(field) ?? "unknown";
 }

@@ -122,7 +122,7 @@ class Harness {
   hash(): number {
     let hash = 0;
     this.until((done) =>
-      this.backend.hashJob((job) => {
+      this.backend.startHash((job) => {
         Job.finish(job);
         hash = job.value;
         done();
@@ -588,7 +588,7 @@ test("the hash covers the state at its start and ignores later changes", () => {
   const hash = h.hash();
   let job: HashJob | undefined;
   h.until((done) =>
-    h.backend.hashJob((begun) => {
+    h.backend.startHash((begun) => {
       job = begun;
       done();
     }),
@@ -859,7 +859,7 @@ test("a database written by etcd can be opened before its freelist scan complete
   // The harness reads the commit hint only for large files, so this file appears to be etcd's.
   harness.kill();
   assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
-  harness.backend.estimateSizeInUse(sizeBytes / 4);
+  harness.backend.setSizeInUseEstimate(sizeBytes / 4);
   assert.ok(Math.abs(harness.backend.sizeInUseBytes - sizeBytes / 4) < 4096);
   harness.putRecord(4000, 0, "w");
   harness.commit();

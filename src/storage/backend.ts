@@ -113,7 +113,7 @@ export class Backend {
    */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     this.writtenBytes += valueBytes;
-    return this.#queue.change().records.reserve(main, sub, tombstone, valueBytes);
+    return this.#queue.writableBatch().records.reserve(main, sub, tombstone, valueBytes);
   }
 
   get recordBuffer(): Uint8Array {
@@ -125,7 +125,7 @@ export class Backend {
    * If this method is not called, the commit computes the checksum.
    */
   setRecordChecksum(checksum: number): void {
-    this.#queue.change().records.setLastChecksum(checksum);
+    this.#queue.writableBatch().records.setLastChecksum(checksum);
   }
 
   /**
@@ -199,7 +199,7 @@ export class Backend {
 
   /** Deletes an existing record, for compaction. */
   deleteRecord(main: number, sub: number, tombstone: boolean): void {
-    const batch = this.#queue.change();
+    const batch = this.#queue.writableBatch();
     const index = batch.records.find(main, sub);
     if (index >= 0) batch.records.deleteAt(index);
     else batch.deletedRecords.add(main, sub, tombstone);
@@ -220,12 +220,12 @@ export class Backend {
       "put to the key bucket or with an empty key",
       bucket,
     );
-    this.#queue.change().change(bucket, key, value);
+    this.#queue.writableBatch().change(bucket, key, value);
   }
 
   delete(bucket: string, key: Uint8Array): void {
     assert(bucket !== Bucket.key, "delete from the key bucket must use deleteRecord");
-    this.#queue.change().change(bucket, key, undefined);
+    this.#queue.writableBatch().change(bucket, key, undefined);
   }
 
   /**
@@ -254,7 +254,7 @@ export class Backend {
   }
 
   setConfState(json: Uint8Array): void {
-    this.#queue.change().setConfState(json);
+    this.#queue.writableBatch().setConfState(json);
   }
 
   /** The newest revision ever committed. */
@@ -330,7 +330,7 @@ export class Backend {
    * Supplies an estimate of `sizeInUseBytes` to use until the freelist scan completes. Ignored if
    * the file records its free page count.
    */
-  estimateSizeInUse(bytes: number): void {
+  setSizeInUseEstimate(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
     if (freelist.hasCount) return;
     freelist.setEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
@@ -415,7 +415,7 @@ export class Backend {
       // file has been replaced since the verification began.
       if (result instanceof Error && store === this.#queue.store) this.#reportCorruption(result);
       if (result instanceof Error) return result;
-      if (result !== undefined && !isKnown) checksums.adopt(records, result.records);
+      if (result !== undefined && !isKnown) checksums.calibrate(records, result.records);
       return null;
     };
     return { job, finish };
@@ -429,7 +429,7 @@ export class Backend {
    */
   checkRecordsSum(computed: number): void {
     const { checksums } = this.#queue;
-    checksums.adopt(checksums.records, computed);
+    checksums.calibrate(checksums.records, computed);
     expectChecksum("records", checksums.records, computed);
   }
 
@@ -456,7 +456,7 @@ export class Backend {
   }
 
   /** Commits, then calls `ready` with a job that hashes the committed state. */
-  hashJob(ready: (job: HashJob) => void): void {
+  startHash(ready: (job: HashJob) => void): void {
     this.commit(() => ready(new HashJob(this.#queue.store)));
   }
 
@@ -530,27 +530,27 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
 export class HashJob implements Job {
   readonly #store: Store;
   readonly #view: View;
-  readonly #names: readonly string[];
+  readonly #bucketNames: readonly string[];
   readonly #memory = new ReusedMemory();
-  #bucket = 0;
-  #from: Uint8Array | null = null;
+  #bucketIndex = 0;
+  #resumeKey: Uint8Array | null = null;
   #crc = 0;
   #isOpen = true;
 
   constructor(store: Store) {
     this.#store = store;
     this.#view = store.pin();
-    this.#names = this.#view.bucketNames();
+    this.#bucketNames = this.#view.bucketNames();
   }
 
   /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
   step(maxEntries: number = STEP_ENTRIES): boolean {
     let remainingEntries = maxEntries;
     this.#store.prefetcher.tryFromCache(() => {
-      while (remainingEntries > 0 && this.#bucket < this.#names.length)
+      while (remainingEntries > 0 && this.#bucketIndex < this.#bucketNames.length)
         remainingEntries = this.#hashBucket(remainingEntries);
     });
-    if (this.#bucket < this.#names.length) return false;
+    if (this.#bucketIndex < this.#bucketNames.length) return false;
     this.close();
     return true;
   }
@@ -568,18 +568,18 @@ export class HashJob implements Job {
 
   /** Returns the remaining entry budget, which is positive only if the bucket is finished. */
   #hashBucket(maxEntries: number): number {
-    const name = this.#names[this.#bucket]!;
-    const nameBytes = Buffer.from(this.#from === null ? name : "");
+    const name = this.#bucketNames[this.#bucketIndex]!;
+    const nameBytes = Buffer.from(this.#resumeKey === null ? name : "");
     let crc = crc32c(nameBytes, 0, nameBytes.length, this.#crc);
     const isMeta = name === Bucket.meta;
     let remainingEntries = maxEntries;
     const isComplete = scanBucket(
       this.#view.bucket(name)!,
-      this.#from,
+      this.#resumeKey,
       (bytes, keyStart, keySize, valueSize) => {
         const keyEnd = keyStart + keySize;
         // Save the position at every entry, because a cache miss on the next page aborts the step.
-        this.#from = bytes.slice(keyStart, keyEnd);
+        this.#resumeKey = bytes.slice(keyStart, keyEnd);
         this.#crc = crc;
         if (remainingEntries <= 0) return false;
         remainingEntries -= 1 + Math.floor(valueSize / ENTRY_BYTES);
@@ -591,8 +591,8 @@ export class HashJob implements Job {
     );
     this.#crc = crc;
     if (!isComplete) return 0;
-    this.#bucket++;
-    this.#from = null;
+    this.#bucketIndex++;
+    this.#resumeKey = null;
     return Math.max(remainingEntries, 1);
   }
 }

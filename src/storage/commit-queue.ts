@@ -166,7 +166,7 @@ export class CommitQueue {
   /**
    * Returns the open batch so that the caller can add a change, and schedules the batch's commit.
    */
-  change(): Batch {
+  writableBatch(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
     if (this.#isDeferred && !this.#open.isSmall) this.#stopTimer();
     if (this.#timer === undefined && !this.#isCutPending) {
@@ -197,9 +197,9 @@ export class CommitQueue {
     this.#open.hasApplied = true;
     const isCutDue = this.#hasPartialEntry && this.#isCutPending;
     this.#hasPartialEntry = false;
-    // Recheck whether the batch is still small, because the last call to `change()` checked its
+    // Recheck whether the batch is still small, because the last `writableBatch()` checked its
     // size before the caller added the change.
-    if (this.#isDeferred) this.change();
+    if (this.#isDeferred) this.writableBatch();
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
@@ -207,7 +207,7 @@ export class CommitQueue {
   setCheckpointId(id: number): void {
     this.checkpointId = id;
     // Resetting the ID to 0 does not need its own commit.
-    if (id !== 0) this.change().mustCommit = true;
+    if (id !== 0) this.writableBatch().mustCommit = true;
   }
 
   /** Commits all changes; calls `done` when they are durable. */

@@ -53,7 +53,7 @@ interface StoreOptions {
   /**
    * Called during the freelist scan with the fraction of the file read so far. If it returns false,
    * opening completes early, and the caller must run `Store.scanFreelistInBackground` and should
-   * call `Backend.estimateSizeInUse`.
+   * call `Backend.setSizeInUseEstimate`.
    */
   readonly shouldWaitForScan?: (progress: number) => boolean;
 }

@@ -217,7 +217,7 @@ class Session {
 
   hash(): Promise<number> {
     return new Promise((resolve) => {
-      this.backend.hashJob((job) => {
+      this.backend.startHash((job) => {
         Job.finish(job);
         resolve(job.value);
       });

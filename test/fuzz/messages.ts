@@ -113,7 +113,7 @@ function readJson(descriptor: MessageDescriptor, chunks: Uint8Array[]): Uint8Arr
       reader.push(chunk, 0, chunk.length);
       if (reader.isDone) break;
     }
-    return reader.isDone || reader.finish() ? new Uint8Array(reader.take()) : undefined;
+    return reader.isDone || reader.finish() ? new Uint8Array(reader.takeMessage()) : undefined;
   });
 }
 

@@ -31,7 +31,7 @@ export interface KvBackend extends ServiceContext {
   /**
    * Records that a client has read `revision`, so that automatic compaction keeps it for a while.
    */
-  noteRead(revision: number): void;
+  recordRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
   isLearner(): boolean;
   /** Proposes the CompactionRequest `bytes[start, end)`. */

@@ -128,7 +128,7 @@ export class KvService {
       call.fail(rejection);
       return;
     }
-    if (view.revision > 0) member.noteRead(view.revision);
+    if (view.revision > 0) member.recordRead(view.revision);
     const { metrics, clock, mvcc } = member;
     const result = this.#result;
     const startMs = clock.monotonicMs();

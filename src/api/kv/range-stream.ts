@@ -61,7 +61,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
         call.fail(error);
         return { onCancel() {} };
       }
-      if (view.revision > 0) member.noteRead(view.revision);
+      if (view.revision > 0) member.recordRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
       // If `confirm` returns false, it calls `waiter` once a linearizable read can be served.

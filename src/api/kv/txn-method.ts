@@ -67,7 +67,7 @@ export function handleTxn(
   }
   // As for Range, keep automatic compaction from removing the revisions that are being read.
   if (check.oldestRevision < Number.POSITIVE_INFINITY) {
-    member.noteRead(check.oldestRevision);
+    member.recordRead(check.oldestRevision);
   }
   // Re-encode in canonical form, so that apply never has to merge duplicated fields.
   const body = encodeTxnRequest(request);

@@ -13,7 +13,7 @@
 
 import type { Clock } from "../../io/io.ts";
 import type { Jitter } from "../../io/jitter.ts";
-import type { Connection, Peer } from "../../net/grpc/client.ts";
+import type { Connection, SocketAddresses } from "../../net/grpc/client.ts";
 import type {
   ClientStream,
   CallOptions as ConnectionCallOptions,
@@ -91,7 +91,7 @@ export interface FailedAttempt {
   readonly attempt: number;
   readonly error: RpcError;
   /** Undefined if there was no connection. */
-  readonly peer: Peer | undefined;
+  readonly peer: SocketAddresses | undefined;
 }
 
 interface CallEngineOptions {

@@ -1,7 +1,7 @@
 // Logs failed attempts for etcdctl and the proxy.
 
 import type { Logger } from "../../base/log.ts";
-import type { Peer } from "../../net/grpc/client.ts";
+import type { SocketAddresses } from "../../net/grpc/client.ts";
 import { statusText } from "../../wire/status-text.ts";
 import type { FailedAttempt } from "./call-engine.ts";
 
@@ -22,7 +22,7 @@ export function failureLogger(
 }
 
 /** Formats a peer like grpc-go. */
-function peerText(peer: Peer | undefined): string {
+function peerText(peer: SocketAddresses | undefined): string {
   if (peer?.remoteAddress === undefined) {
     return "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}";
   }

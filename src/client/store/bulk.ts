@@ -42,9 +42,9 @@ class Batch {
     this.first = first;
   }
 
-  canAdd(name: string, bytes: number): boolean {
+  canAdd(keyText: string, bytes: number): boolean {
     const fits = this.bytes + bytes <= MAX_BATCH_BYTES;
-    return fits && this.operations.length < MAX_TXN_OPS && !this.keys.has(name);
+    return fits && this.operations.length < MAX_TXN_OPS && !this.keys.has(keyText);
   }
 
   sharesKeyWith(other: Batch): boolean {
@@ -114,15 +114,15 @@ async function* groupIntoBatches<Value, Input>(
   let batch: Batch | undefined;
   for await (const [key, input] of iteratePairs(pairs)) {
     signal?.throwIfAborted();
-    const request = { key: scope.key(key), value: scope.encode(key, input) };
-    const name = Buffer.from(request.key).toString("latin1");
+    const request = { key: scope.encodeKey(key), value: scope.encode(key, input) };
+    const keyText = Buffer.from(request.key).toString("latin1");
     const bytes = request.key.length + request.value.length;
-    if (batch?.canAdd(name, bytes) === false) {
+    if (batch?.canAdd(keyText, bytes) === false) {
       yield batch;
       batch = undefined;
     }
     batch ??= new Batch(key);
-    batch.keys.add(name);
+    batch.keys.add(keyText);
     batch.operations.push({ requestPut: request });
     batch.bytes += bytes;
   }
@@ -141,7 +141,7 @@ export async function getMany<Value>(
   while (values.length < keys.length) {
     const batch = keys.slice(values.length, values.length + MAX_TXN_OPS);
     const success = batch.map((key) => ({
-      requestRange: { key: scope.key(key), revision, serializable },
+      requestRange: { key: scope.encodeKey(key), revision, serializable },
     }));
     const { header, responses } = await scope.call("getMany", batch[0]!, "read", options, (call) =>
       kv.txn({ success }, call),

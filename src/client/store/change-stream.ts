@@ -253,7 +253,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
 
   #change({ type, kv, prevKv }: Event): Change<Value> {
     const { key, value, modRevision: revision } = kv!;
-    const name = this.#scope.name(key, revision);
+    const name = this.#scope.decodeKey(key, revision);
     const previous = this.#previous(prevKv);
     const isDelete = type === EventType.DELETE;
     return {

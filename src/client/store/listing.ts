@@ -106,7 +106,7 @@ export async function* readPages<Value>(
   let revision = options.revision ?? 0;
   let remaining = options.limit ?? Number.POSITIVE_INFINITY;
   let range = scope.range(prefix);
-  if (after !== undefined) range = rangeAfter(range, scope.key(after), isDescending);
+  if (after !== undefined) range = rangeAfter(range, scope.encodeKey(after), isDescending);
   const read = (limit: number): Promise<RangeResponse> => {
     const request = { ...range, revision, limit, serializable, keysOnly, sortOrder };
     return scope.call("list", prefix, "read", options, (call) => scope.kv.range(request, call));

@@ -70,7 +70,7 @@ export class Mirror<Value = string>
   readonly #onInvalid: OnInvalid | undefined;
   readonly #cache = new Map<string, CachedValue<Value>>();
   #revision = 0;
-  #isOpen = false;
+  #hasLoaded = false;
   #watcher: Watcher | undefined;
   /** When the mirror last had a working watch. */
   #staleSinceMs: number;
@@ -92,7 +92,7 @@ export class Mirror<Value = string>
   ): Promise<Mirror<Value>> {
     const mirror = new Mirror(scope, prefix, options);
     await mirror.#load();
-    mirror.#isOpen = true;
+    mirror.#hasLoaded = true;
     void mirror.#sync();
     return mirror;
   }
@@ -195,9 +195,9 @@ export class Mirror<Value = string>
    * caller reloads all keys instead.
    */
   async #watch(onStart: () => void): Promise<void> {
-    const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
+    const request = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
     const options = { signal: this.#signal, isShared: true };
-    this.#watcher = new Watcher(this.#scope.options.engine, create, options);
+    this.#watcher = new Watcher(this.#scope.options.engine, request, options);
     void this.#watcher.created.then(onStart);
     for await (const response of this.#watcher) {
       if (response.canceled) throw watchCancelError(response, `watch ${quote(this.#prefix)}`);
@@ -220,7 +220,7 @@ export class Mirror<Value = string>
     for (const { type, kv } of rawChanges) {
       const { modRevision: revision } = kv!;
       try {
-        const key = this.#scope.name(kv!.key, revision);
+        const key = this.#scope.decodeKey(kv!.key, revision);
         const previous = this.#cache.get(key)?.value;
         if (type === EventType.DELETE) {
           this.#cache.delete(key);
@@ -242,14 +242,14 @@ export class Mirror<Value = string>
   /** Handles an entry that cannot be decoded. @throws EtcdError */
   #handleInvalid(error: EtcdError, value: Uint8Array): void {
     const handle = this.#onInvalid;
-    if (handle === "throw" && !this.#isOpen) throw error;
+    if (handle === "throw" && !this.#hasLoaded) throw error;
     if (typeof handle === "function") {
       const { key = "", revision = 0 } = error;
       handle({ key, value: new Uint8Array(value), revision }, error);
     }
     // Defer events from the initial load, because the application cannot add listeners until the
     // load has finished.
-    if (this.#isOpen) this.emit("invalid", error);
+    if (this.#hasLoaded) this.emit("invalid", error);
     else this.#scope.options.engine.clock.after(0, () => this.emit("invalid", error));
   }
 
@@ -269,7 +269,7 @@ export class Mirror<Value = string>
     }
     const deletes = [...missing].map((name) => ({
       type: EventType.DELETE,
-      kv: { key: this.#scope.key(name), value: new Uint8Array(), modRevision: revision },
+      kv: { key: this.#scope.encodeKey(name), value: new Uint8Array(), modRevision: revision },
     }));
     this.#apply([...deletes, ...puts], revision);
   }
@@ -279,7 +279,7 @@ export class Mirror<Value = string>
    */
   #tryDecodeKey({ key }: KeyValue): string | undefined {
     try {
-      return this.#scope.name(key);
+      return this.#scope.decodeKey(key);
     } catch {
       return undefined;
     }

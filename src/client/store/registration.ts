@@ -43,7 +43,7 @@ const UPDATE_POLL_MS = 50;
 
 /** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
 class UndecodedKeyScope extends Scope<undefined, never> {
-  override name(): string {
+  override decodeKey(): string {
     return "";
   }
 }
@@ -153,7 +153,7 @@ export class Registration<Input = string> {
    * so that the caller can tell this promise from `session.lost` when it races the two.
    */
   async #waitForDelete(session: Session): Promise<false> {
-    const range = { key: this.#scope.key(this.#key) };
+    const range = { key: this.#scope.encodeKey(this.#key) };
     const scope = new UndecodedKeyScope({ ...this.#scope.options, codec: nothing });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
     while (!session.signal.aborted) {

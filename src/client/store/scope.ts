@@ -134,7 +134,7 @@ export class Scope<Value, Input> {
   /**
    * Returns the key with the store's prefix. @throws TypeError | EtcdError if the key is invalid
    */
-  key(key: Key): Uint8Array {
+  encodeKey(key: Key): Uint8Array {
     const bytes = toBytes(key, "a key");
     if (this.#prefixBytes.length > 0) return concatBytes([this.#prefixBytes, bytes]);
     if (bytes.length === 0) throw new EtcdError("EmptyKey", "a key must not be empty");
@@ -151,7 +151,7 @@ export class Scope<Value, Input> {
    * Returns the key as a string, without the prefix. `revision` is used only in the error.
    * @throws EtcdError `InvalidValue` if the key is not valid UTF-8
    */
-  name(key: Uint8Array, revision?: number): string {
+  decodeKey(key: Uint8Array, revision?: number): string {
     const relative = this.#stripPrefix(key);
     try {
       return decodeText(relative);
@@ -185,7 +185,7 @@ export class Scope<Value, Input> {
     try {
       return this.options.codec.decode(value);
     } catch (cause) {
-      const name = this.name(key, revision);
+      const name = this.decodeKey(key, revision);
       const message = `failed to decode the value of ${quote(name)}: ${text(cause)}`;
       throw new EtcdError("InvalidValue", message, errorDetails(cause, name, revision));
     }
@@ -206,7 +206,7 @@ export class Scope<Value, Input> {
 
   entry(kv: KeyValue): Entry<Value> {
     return {
-      key: this.name(kv.key, kv.modRevision),
+      key: this.decodeKey(kv.key, kv.modRevision),
       value: this.decode(kv.key, kv.value, kv.modRevision),
       revision: kv.modRevision,
       createRevision: kv.createRevision,

@@ -255,7 +255,9 @@ export class Store<Value = string, Input = Value> {
    */
   async delete(key: Key, options?: WriteOptions): Promise<boolean> {
     checkOptions("delete", options, WRITE_OPTIONS);
-    return (await this.#writes.delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
+    return (
+      (await this.#writes.delete("delete", key, { key: this.#scope.encodeKey(key) }, options)) > 0
+    );
   }
 
   /**
@@ -319,7 +321,7 @@ export class Store<Value = string, Input = Value> {
   /** Watches one key. */
   watchKey(key: Key, options?: WatchOptions): ChangeStream<Value> {
     checkOptions("watchKey", options, WATCH_OPTIONS);
-    return new ChangeStream(this.#scope, { key: this.#scope.key(key) }, quote(key), options);
+    return new ChangeStream(this.#scope, { key: this.#scope.encodeKey(key) }, quote(key), options);
   }
 
   /**
@@ -426,7 +428,7 @@ export class Store<Value = string, Input = Value> {
 
   /** Returns a key's raw `KeyValue`, without decoding its value, or undefined if it is missing. */
   async #readKey(key: Key, options: ReadOptions | undefined): Promise<KeyValue | undefined> {
-    return (await this.#readRange("get", key, { key: this.#scope.key(key) }, options)).kvs[0];
+    return (await this.#readRange("get", key, { key: this.#scope.encodeKey(key) }, options)).kvs[0];
   }
 
   #readRange(

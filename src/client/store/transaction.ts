@@ -131,7 +131,7 @@ export class Transaction<Value = string, Input = Value> {
    * @throws EtcdError
    */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
-    const fullKeys = keys.map((key) => this.#scope.key(key));
+    const fullKeys = keys.map((key) => this.#scope.encodeKey(key));
     const values = await this.#invocation.read(fullKeys).catch((error) => {
       // `transact` catches this error and restarts the transaction.
       if (isError(error, Errors.Compacted)) throw error;
@@ -152,7 +152,7 @@ export class Transaction<Value = string, Input = Value> {
   put(key: Key, value: Input, options?: { readonly lease?: LeaseId | undefined }): void {
     checkOptions("put", options, TRANSACTION_PUT_OPTIONS);
     this.#invocation.stm.put(
-      this.#scope.key(key),
+      this.#scope.encodeKey(key),
       this.#scope.encode(key, value),
       parseLeaseId(options?.lease),
     );
@@ -160,7 +160,7 @@ export class Transaction<Value = string, Input = Value> {
 
   /** Deletes a key when the transaction commits. */
   delete(key: Key): void {
-    this.#invocation.stm.delete(this.#scope.key(key));
+    this.#invocation.stm.delete(this.#scope.encodeKey(key));
   }
 }
 

@@ -117,7 +117,7 @@ export class Writes<Value, Input> {
     revision: number,
     options: RequestOptions | undefined,
   ): Promise<boolean> {
-    const name = this.#scope.key(key);
+    const name = this.#scope.encodeKey(key);
     const operations = [{ requestDeleteRange: { key: name } }];
     const compare = [unchangedSince(name, revision)];
     return (await this.write("deleteIf", key, compare, operations, options)).succeeded;
@@ -131,14 +131,14 @@ export class Writes<Value, Input> {
   ): Promise<boolean> {
     const compare: CompareInit[] = [];
     for await (const [key, revision] of iteratePairs(revisions)) {
-      compare.push(unchangedSince(this.#scope.key(key), revision));
+      compare.push(unchangedSince(this.#scope.encodeKey(key), revision));
     }
     const puts: PutRequest[] = [];
     for await (const [key, value] of iteratePairs(changes.put ?? {})) {
       puts.push(this.#putRequest(key, value));
     }
     const deletes = (changes.delete ?? []).map((key) => ({
-      requestDeleteRange: { key: this.#scope.key(key) },
+      requestDeleteRange: { key: this.#scope.encodeKey(key) },
     }));
     const { prefix } = this.#scope.options;
     return this.#withLease(prefix, puts, compare, options, async (lease, options) => {
@@ -148,7 +148,7 @@ export class Writes<Value, Input> {
   }
 
   #putRequest(key: Key, value: Input): PutRequest {
-    return { key: this.#scope.key(key), value: this.#scope.encode(key, value) };
+    return { key: this.#scope.encodeKey(key), value: this.#scope.encode(key, value) };
   }
 
   /**
@@ -202,7 +202,7 @@ export class Writes<Value, Input> {
     read: (options: RequestOptions) => Promise<Entry<Value> | undefined>,
     options: UpdateOptions<Value> | undefined,
   ): Promise<Value> {
-    const name = this.#scope.key(key);
+    const name = this.#scope.encodeKey(key);
     const { engine, defaults } = this.#scope.options;
     const deadline = new Deadline(this.#scope, `update ${quote(key)}`, options);
     const signal = options?.signal ?? defaults.signal;

@@ -211,33 +211,33 @@ ${LOCATION_HELP}`,
       let target: RestoreTarget | undefined;
       if (toTime.changed) target = { unixMs: parsePastTime(toTime.value, clock.wallMs()) };
       if (toRevision.changed) target = { revision: Number(toRevision.value) };
-      const isFile = output.value !== "";
-      if (!isFile && dataDirFlags.dataDir.value === "")
+      const hasOutput = output.value !== "";
+      if (!hasOutput && dataDirFlags.dataDir.value === "")
         throw badArguments("set --output or --data-dir");
-      const conflict = isFile && Object.values(dataDirFlags).find(({ changed }) => changed);
+      const conflict = hasOutput && Object.values(dataDirFlags).find(({ changed }) => changed);
       if (conflict) throw badArguments(`--${conflict.name} cannot be used with --output`);
-      if (isFile && disk.exists(output.value)) throw new Error(`${output.value} already exists`);
+      if (hasOutput && disk.exists(output.value)) throw new Error(`${output.value} already exists`);
       // Fail before the replay, which can take a long time.
-      if (!isFile && !isAbsentOrEmpty(disk, dataDirFlags.dataDir.value)) {
+      if (!hasOutput && !isAbsentOrEmpty(disk, dataDirFlags.dataDir.value)) {
         throw new Error(`data-dir "${dataDirFlags.dataDir.value}" not empty or could not be read`);
       }
-      const createDataDir = isFile ? undefined : await prepareRestore(session, dataDirFlags);
+      const createDataDir = hasOutput ? undefined : await prepareRestore(session, dataDirFlags);
 
       const summary = await archive.open(session, location, async (timelines, deps) => {
         const timeline = selectTimeline(timelines, archive.timelineId(), target);
         const replayer = await recover(deps, timeline, target);
         const point = pointText(replayer.revision, replayer.unixMs);
-        const partial = isFile ? `${output.value}.part` : `${deps.scratchDir}/snapshot.db`;
+        const tempPath = hasOutput ? `${output.value}.part` : `${deps.scratchDir}/snapshot.db`;
         try {
-          disk.remove(partial);
-          await replayer.save(partial).finally(() => replayer.close());
-          if (createDataDir !== undefined) await createDataDir(partial);
+          disk.remove(tempPath);
+          await replayer.save(tempPath).finally(() => replayer.close());
+          if (createDataDir !== undefined) await createDataDir(tempPath);
           else {
-            disk.rename(partial, output.value);
+            disk.rename(tempPath, output.value);
             disk.syncDirectory(dirname(output.value));
           }
         } finally {
-          removeQuietly(disk, partial);
+          removeQuietly(disk, tempPath);
         }
         return `Restored ${point} of timeline ${timeline.id}`;
       });

@@ -11,7 +11,7 @@ import {
   type HealthReport,
   hexId,
   type Int64,
-  int,
+  toNumber,
 } from "../messages.ts";
 import { call, canWrite } from "./api.ts";
 import {
@@ -151,13 +151,14 @@ const THROTTLE_COLUMNS: readonly Column<Throttle>[] = [
   {
     title: "Limit",
     render: ({ writes_per_second: rate }) =>
-      int(rate) === 0 ? "Blocked" : `${countOf(int(rate), "write")} per second`,
+      toNumber(rate) === 0 ? "Blocked" : `${countOf(toNumber(rate), "write")} per second`,
   },
   {
     title: "Expires",
-    render: ({ expires_in_ms: ms }) => (int(ms) < 0 ? "never" : `in ${spanText(int(ms))}`),
+    render: ({ expires_in_ms: ms }) =>
+      toNumber(ms) < 0 ? "never" : `in ${spanText(toNumber(ms))}`,
   },
-  numberColumn("Rejected by this member", (row) => int(row.rejected), { isOptional: true }),
+  numberColumn("Rejected by this member", (row) => toNumber(row.rejected), { isOptional: true }),
 ];
 
 function Throttles(props: {
@@ -191,18 +192,18 @@ function Throttles(props: {
 
 const LEASE_COLUMNS: readonly Column<LeaseUsage>[] = [
   { title: "Lease", class: "code", render: ({ lease }) => hexId(lease) },
-  numberColumn("TTL", (row) => int(row.ttl), { format: (seconds) => `${seconds}s` }),
-  numberColumn("Keys", (row) => int(row.keys)),
-  numberColumn("Writes", (row) => int(row.writes)),
-  numberColumn("Data written", (row) => int(row.bytes), SIZE_COLUMN_OPTIONS),
+  numberColumn("TTL", (row) => toNumber(row.ttl), { format: (seconds) => `${seconds}s` }),
+  numberColumn("Keys", (row) => toNumber(row.keys)),
+  numberColumn("Writes", (row) => toNumber(row.writes)),
+  numberColumn("Data written", (row) => toNumber(row.bytes), SIZE_COLUMN_OPTIONS),
 ];
 
 function Leases() {
   // `limit` applies to the list of clients, which this card does not show.
   const { data } = useQuery<WritersResponse>("admin/writers", { limit: 1 }, POLL_MS);
   if (data === undefined) return null;
-  const total = countOf(int(data.lease_count), "lease");
-  const aside = `${total}, ${formatCount(int(data.empty_lease_count))} without keys`;
+  const total = countOf(toNumber(data.lease_count), "lease");
+  const aside = `${total}, ${formatCount(toNumber(data.empty_lease_count))} without keys`;
   return (
     <Card title="Busiest leases" aside={aside}>
       {data.leases === undefined ? (

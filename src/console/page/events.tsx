@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { type MergedEvent, mergeEvents } from "../cluster-stats.ts";
 import { formatTimestamp } from "../format.ts";
-import { type EventsResponse, type HealthReport, int } from "../messages.ts";
+import { type EventsResponse, type HealthReport, toNumber } from "../messages.ts";
 import { now } from "./api.ts";
 import {
   Badge,
@@ -73,7 +73,7 @@ const COLUMNS: readonly Column<MergedEvent>[] = [
   {
     title: "Time",
     class: "narrow",
-    render: ({ unix_ms }) => formatTimestamp(int(unix_ms), now.peek()),
+    render: ({ unix_ms }) => formatTimestamp(toNumber(unix_ms), now.peek()),
   },
   {
     title: "Type",

@@ -8,7 +8,7 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { diffWithContext } from "../diff.ts";
-import { decodeBytes, int, type KeyValue } from "../messages.ts";
+import { decodeBytes, type KeyValue, toNumber } from "../messages.ts";
 import { availableFormats, formatValue } from "../value-text.ts";
 import { canWrite } from "./api.ts";
 import { ConfirmButton, Placeholder, Size } from "./components.tsx";
@@ -42,7 +42,7 @@ async function readHistoryPage(key: string, from: number): Promise<HistoryPage> 
     if (kv === undefined) return { versions, next, isAbsentAtNext: true };
     versions.push(kv);
     bytes += kv.value?.length ?? 0;
-    next = int(kv.mod_revision) - 1;
+    next = toNumber(kv.mod_revision) - 1;
   }
   return { versions, next, isAbsentAtNext: false };
 }

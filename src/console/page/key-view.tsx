@@ -2,7 +2,7 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { formatCount } from "../format.ts";
-import { decodeBytes, hexId, int, type KeyValue, type RangeResponse } from "../messages.ts";
+import { decodeBytes, hexId, type KeyValue, type RangeResponse, toNumber } from "../messages.ts";
 import {
   availableFormats,
   editableText,
@@ -53,7 +53,7 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
     query.refresh();
     props.onWrite();
   };
-  const content = (revision: number) => {
+  const renderContent = (revision: number) => {
     if (editedKv !== undefined) {
       const cancel = (): void => setEditedKv(undefined);
       return <KeyEditor name={name} base={editedKv} onSaved={onWrite} onCancel={cancel} />;
@@ -100,7 +100,9 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
         <h2 class="code">{formatKey(name)}</h2>
         <CopyButton text={formatKey(name)} />
       </div>
-      <QueryResult query={query}>{({ header }) => content(int(header.revision))}</QueryResult>
+      <QueryResult query={query}>
+        {({ header }) => renderContent(toNumber(header.revision))}
+      </QueryResult>
     </>
   );
 }

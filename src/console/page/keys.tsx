@@ -14,7 +14,7 @@ import {
   planSearch,
   searchKeys,
 } from "../key-tree.ts";
-import { decodeKey, int } from "../messages.ts";
+import { decodeKey, toNumber } from "../messages.ts";
 import { formatKey, parseKey } from "../value-text.ts";
 import { type ApiError, call, canWrite, PERMISSION_DENIED, user } from "./api.ts";
 import { Breadcrumbs, Choice, PageHeader, Placeholder, pageUrl, Size } from "./components.tsx";
@@ -375,7 +375,10 @@ function useDirectorySizes(prefix: string): DirectorySizes | undefined {
       .then(({ prefixes = [] }) => {
         const entries = prefixes.map(
           (row) =>
-            [decodeKey(row.prefix), { keys: int(row.keys), bytes: int(row.live_bytes) }] as const,
+            [
+              decodeKey(row.prefix),
+              { keys: toNumber(row.keys), bytes: toNumber(row.live_bytes) },
+            ] as const,
         );
         setSizes(new Map(entries));
       })

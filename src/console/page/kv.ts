@@ -6,7 +6,7 @@
 
 import type { GuardedWrite, KeyVersion, RevertStore } from "../../client/revert.ts";
 import { prefixEnd } from "../key-tree.ts";
-import { decodeKey, type Int64, int, type KeyValue, type RangeResponse } from "../messages.ts";
+import { decodeKey, type Int64, type KeyValue, type RangeResponse, toNumber } from "../messages.ts";
 import { call, stream } from "./api.ts";
 
 /** Reads up to `limit` key names in `[from, end)`. */
@@ -80,7 +80,12 @@ async function* readPrefix(
       abort,
     );
     for (const { key, value = "", lease = "0", mod_revision } of kvs) {
-      yield { key: decodeKey(key), value, lease: BigInt(lease), modRevision: int(mod_revision) };
+      yield {
+        key: decodeKey(key),
+        value,
+        lease: BigInt(lease),
+        modRevision: toNumber(mod_revision),
+      };
     }
     if (kvs.length < REVERT_PAGE_KEYS) return;
     from = `${decodeKey(kvs.at(-1)!.key)}\0`;
@@ -112,7 +117,7 @@ export async function openRevertStore(
   const { header } = await call<RangeResponse>("kv/range", { key: btoa(prefix || "\0") }, abort);
   return {
     readTarget: () => readPrefix(prefix, targetRevision, abort),
-    readBase: () => readPrefix(prefix, int(header.revision), abort),
+    readBase: () => readPrefix(prefix, toNumber(header.revision), abort),
     leaseExists: async (id) =>
       (await call<{ TTL?: Int64 }>("lease/timetolive", { ID: String(id) }, abort)).TTL !== "-1",
     write: async (writes) => {
@@ -157,13 +162,13 @@ export async function* replayDeletions(
   let endRevision: number | undefined;
   let compactRevision = 0;
   for await (const { result = {} } of stream<{ result?: WatchResponse }>("watch", body, options)) {
-    compactRevision = int(result.compact_revision);
+    compactRevision = toNumber(result.compact_revision);
     if (compactRevision > startRevision) break;
     if (result.cancel_reason !== undefined) throw new Error(result.cancel_reason);
-    endRevision ??= int(result.header?.revision);
+    endRevision ??= toNumber(result.header?.revision);
     for (const { kv } of result.events ?? []) {
-      if (int(kv.mod_revision) > endRevision) return;
-      yield { key: decodeKey(kv.key), revision: int(kv.mod_revision) };
+      if (toNumber(kv.mod_revision) > endRevision) return;
+      yield { key: decodeKey(kv.key), revision: toNumber(kv.mod_revision) };
     }
   }
   if (compactRevision > startRevision) yield* replayDeletions(target, abort, compactRevision);

@@ -8,9 +8,9 @@ import {
   decodeBytes,
   decodeKey,
   hexId,
-  int,
   type KeyValue,
   type RangeResponse,
+  toNumber,
 } from "../messages.ts";
 import { decodeText } from "../value-text.ts";
 import { call } from "./api.ts";
@@ -34,13 +34,13 @@ export function LockQueue({ prefix }: { readonly prefix: string }) {
   // ID.
   const isLock = kvs.every(({ key, lease = "0" }) => isLockKey(decodeKey(key), lease));
   if (holder === undefined || !isLock) return null;
-  const omitted = int(count) - kvs.length;
+  const omitted = toNumber(count) - kvs.length;
   return (
     <div class="lock-queue">
       <p>
         Held by <Contender kv={holder} />
       </p>
-      <p>{waiters.length === 0 ? "No waiters." : `${formatCount(int(count) - 1)} waiting:`}</p>
+      <p>{waiters.length === 0 ? "No waiters." : `${formatCount(toNumber(count) - 1)} waiting:`}</p>
       <ol>
         {waiters.map((kv) => (
           <li key={kv.key}>
@@ -58,7 +58,7 @@ function Contender({ kv }: { readonly kv: KeyValue }) {
   useEffect(() => {
     const controller = new AbortController();
     call<{ TTL?: string }>("lease/timetolive", { ID: kv.lease }, controller.signal)
-      .then(({ TTL }) => setTtl(int(TTL)))
+      .then(({ TTL }) => setTtl(toNumber(TTL)))
       // The TTL is unavailable without a leader.
       .catch(() => {});
     return () => controller.abort();

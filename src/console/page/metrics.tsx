@@ -7,9 +7,9 @@ import { capitalize, formatDate } from "../format.ts";
 import {
   type Certificate,
   type HealthReport,
-  int,
   memberName,
   type Resource,
+  toNumber,
 } from "../messages.ts";
 import { now } from "./api.ts";
 import { ALL_CHARTS, ChartGrid, type TimeWindow, useTimeSeries } from "./charts.tsx";
@@ -95,9 +95,9 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     title: "Usage",
     render: ({ used, limit, unit, severity }) => (
       <>
-        {usageText({ used: int(used), limit: int(limit), unit })}
-        {int(limit) > 0 && (
-          <Meter fraction={int(used) / int(limit)} severity={severityOf(severity)} />
+        {usageText({ used: toNumber(used), limit: toNumber(limit), unit })}
+        {toNumber(limit) > 0 && (
+          <Meter fraction={toNumber(used) / toNumber(limit)} severity={severityOf(severity)} />
         )}
       </>
     ),
@@ -106,7 +106,7 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     title: "Time until full",
     class: "number optional",
     render: ({ exhausted_in_ms, severity }) => {
-      const ms = int(exhausted_in_ms);
+      const ms = toNumber(exhausted_in_ms);
       if (ms < 0) return "–";
       return <Deadline text={ms === 0 ? "exhausted" : spanText(ms)} severity={severity} />;
     },
@@ -128,7 +128,7 @@ const CERTIFICATE_COLUMNS: readonly Column<OnMember<Certificate>>[] = [
   {
     title: "Expires",
     render: ({ expires_unix_ms, severity }) => (
-      <Deadline text={expiryText(int(expires_unix_ms))} severity={severity} />
+      <Deadline text={expiryText(toNumber(expires_unix_ms))} severity={severity} />
     ),
   },
 ];

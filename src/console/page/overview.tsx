@@ -8,10 +8,10 @@ import { alignSeries, recentSamples } from "../cluster-stats.ts";
 import { capitalize, formatCount, formatLatency, formatRounded } from "../format.ts";
 import {
   type HealthReport,
-  int,
   type MemberHealth,
   memberName,
   type Problem,
+  toNumber,
 } from "../messages.ts";
 import { ChartGrid, MAIN_CHARTS, type MemberSeries, useTimeSeries } from "./charts.tsx";
 import {
@@ -128,7 +128,11 @@ function ResourceTile(props: {
   const [fullest] = reachableMembers(props.health)
     .flatMap(({ report }) => report?.resources ?? [])
     .filter(({ kind }) => kind === props.kind)
-    .map((resource) => ({ ...resource, used: int(resource.used), limit: int(resource.limit) }))
+    .map((resource) => ({
+      ...resource,
+      used: toNumber(resource.used),
+      limit: toNumber(resource.limit),
+    }))
     .sort((a, b) => b.used / (b.limit || Infinity) - a.used / (a.limit || Infinity));
   if (fullest === undefined || fullest.limit === 0) {
     return (
@@ -139,7 +143,7 @@ function ResourceTile(props: {
   }
   const { used, limit } = fullest;
   const severity = severityOf(fullest.severity);
-  const exhaustedInMs = int(fullest.exhausted_in_ms);
+  const exhaustedInMs = toNumber(fullest.exhausted_in_ms);
   return (
     <Tile label={props.label} value={percentOf(used, limit)} severity={severity}>
       {humanSize(used)} of {humanSize(limit)}
@@ -186,7 +190,9 @@ function LatencyTile({ series }: { readonly series: MemberSeries }) {
 function BackupTile({ health }: { readonly health: HealthReport }) {
   const backups = reachableMembers(health).flatMap((member) => {
     const backup = member.report?.backup;
-    return backup ? [{ ...backup, member: memberName(member), ageMs: int(backup.age_ms) }] : [];
+    return backup
+      ? [{ ...backup, member: memberName(member), ageMs: toNumber(backup.age_ms) }]
+      : [];
   });
   const [latest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
   const severity = backups.some(({ failing }) => failing) ? "warning" : "healthy";
@@ -199,7 +205,7 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
   }
   return (
     <Tile label="Last backup" value={`${spanText(latest.ageMs)} ago`} severity={severity}>
-      Revision {int(latest.revision)} on {latest.member}
+      Revision {toNumber(latest.revision)} on {latest.member}
     </Tile>
   );
 }
@@ -230,12 +236,12 @@ const MEMBER_COLUMNS: readonly Column<MemberHealth>[] = [
   {
     title: "DB size",
     class: "number",
-    render: ({ report }) => (report ? <Size bytes={int(report.db_size)} /> : "–"),
+    render: ({ report }) => (report ? <Size bytes={toNumber(report.db_size)} /> : "–"),
   },
   {
     title: "Raft lag",
     class: "number optional",
-    render: ({ raft_lag }) => (int(raft_lag) < 0 ? "–" : formatCount(int(raft_lag))),
+    render: ({ raft_lag }) => (toNumber(raft_lag) < 0 ? "–" : formatCount(toNumber(raft_lag))),
   },
   { title: "Revision", class: "number optional", render: ({ revision }) => revision ?? "–" },
   {
@@ -248,7 +254,9 @@ const MEMBER_COLUMNS: readonly Column<MemberHealth>[] = [
 ];
 
 function Members({ health: { members = [] } }: { readonly health: HealthReport }) {
-  const indexes = members.map((member) => int(member.compared_index)).filter((index) => index > 0);
+  const indexes = members
+    .map((member) => toNumber(member.compared_index))
+    .filter((index) => index > 0);
   const aside =
     indexes.length < 2 ? undefined : `Checksums compared at Raft index ${Math.max(...indexes)}`;
   return (
@@ -263,13 +271,13 @@ function Warnings({ health: { problems = [], members = [] } }: { readonly health
   return (
     <Card title="Needs attention">
       {problems.map((problem) => (
-        <Warning key={problem.summary} problem={problem} names={members.map(memberName)} />
+        <Warning key={problem.summary} problem={problem} memberNames={members.map(memberName)} />
       ))}
     </Card>
   );
 }
 
-function Warning(props: { readonly problem: Problem; readonly names: readonly string[] }) {
+function Warning(props: { readonly problem: Problem; readonly memberNames: readonly string[] }) {
   const { severity, summary, details = [], checks = [], fixes = [], runbook } = props.problem;
   const commands: (readonly [label: string, command: string])[] = [
     ...checks.map((command) => ["Check", command] as const),
@@ -279,7 +287,8 @@ function Warning(props: { readonly problem: Problem; readonly names: readonly st
   return (
     <article class="problem">
       <h3>
-        <Badge severity={severityOf(severity)}>{severity}</Badge> {capitalize(summary, props.names)}
+        <Badge severity={severityOf(severity)}>{severity}</Badge>{" "}
+        {capitalize(summary, props.memberNames)}
       </h3>
       <p>{details.join(" ")}</p>
       {commands.map(([label, command]) => (

@@ -16,7 +16,7 @@ import {
   writeCount,
 } from "../../client/revert.ts";
 import { formatCount } from "../format.ts";
-import { type Int64, int } from "../messages.ts";
+import { type Int64, toNumber } from "../messages.ts";
 import { formatKey } from "../value-text.ts";
 import { call } from "./api.ts";
 import { Choice, ConfirmButton, ErrorMessage } from "./components.tsx";
@@ -63,12 +63,12 @@ async function findRevision(settings: Settings): Promise<Pick<Preview, "revision
   if (settings.kind === "revision") return { revision: Number(settings.revision), precision: "" };
   const request = { unix_ms: new Date(settings.time).getTime() };
   const response = await call<RevisionAtResponse>("admin/revision-at", request);
-  const revision = int(response.revision);
+  const revision = toNumber(response.revision);
   const precision = precisionText({
     revision,
-    unixMs: int(response.unix_ms),
-    sampleUnixMs: int(response.sample_unix_ms),
-    nextRevision: int(response.next_revision),
+    unixMs: toNumber(response.unix_ms),
+    sampleUnixMs: toNumber(response.sample_unix_ms),
+    nextRevision: toNumber(response.next_revision),
   });
   return { revision, precision };
 }

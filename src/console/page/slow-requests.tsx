@@ -9,7 +9,7 @@ import {
   type CostlyRequest,
   decodeKey,
   type HealthReport,
-  int,
+  toNumber,
 } from "../messages.ts";
 import { formatRange } from "../value-text.ts";
 import { now } from "./api.ts";
@@ -41,11 +41,11 @@ const COLUMNS: readonly Column<Row>[] = [
   },
   { title: "Client", render: ({ client }) => <ClientName client={client} /> },
   { title: "Member", class: "optional", render: ({ member }) => member },
-  numberColumn("Count", (row) => int(row.count)),
-  numberColumn("Max time", (row) => int(row.max_duration_us), { format: formatLatency }),
-  numberColumn("Max keys", (row) => int(row.max_keys)),
-  numberColumn("Max size", (row) => int(row.max_bytes), { format: humanSize }),
-  numberColumn("Last seen", (row) => int(row.last_unix_ms), {
+  numberColumn("Count", (row) => toNumber(row.count)),
+  numberColumn("Max time", (row) => toNumber(row.max_duration_us), { format: formatLatency }),
+  numberColumn("Max keys", (row) => toNumber(row.max_keys)),
+  numberColumn("Max size", (row) => toNumber(row.max_bytes), { format: humanSize }),
+  numberColumn("Last seen", (row) => toNumber(row.last_unix_ms), {
     format: (unixMs) => formatTimestamp(unixMs, now.peek()),
   }),
 ];
@@ -80,10 +80,10 @@ export function SlowRequestsPage({ health }: { readonly health: HealthReport }) 
                 )}
               </div>
               <p class="note">
-                Lists requests that took longer than {int(limits?.slow_threshold_ms)} ms, and reads
-                that returned more than {formatCount(int(limits?.expensive_keys))} keys or{" "}
-                {humanSize(int(limits?.expensive_bytes))}. Repeated requests are grouped, and each
-                member keeps its 100 most recent groups.
+                Lists requests that took longer than {toNumber(limits?.slow_threshold_ms)} ms, and
+                reads that returned more than {formatCount(toNumber(limits?.expensive_keys))} keys
+                or {humanSize(toNumber(limits?.expensive_bytes))}. Repeated requests are grouped,
+                and each member keeps its 100 most recent groups.
               </p>
             </>
           );

@@ -5,7 +5,7 @@ import { spanText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { usageText } from "../../wire/health-report.ts";
 import { capitalize, formatCount } from "../format.ts";
-import { decodeKey, type Int64, int } from "../messages.ts";
+import { decodeKey, type Int64, toNumber } from "../messages.ts";
 import { formatKey } from "../value-text.ts";
 import {
   Breadcrumbs,
@@ -98,18 +98,18 @@ export function StoragePage({ subpath }: { readonly subpath: string }) {
         {({ findings, prefixes = [], uptime_ms, largest = [], most_written = [] }) => (
           <>
             {findings !== undefined && <Findings findings={findings} />}
-            <Prefixes rows={prefixes} uptimeMs={int(uptime_ms)} />
+            <Prefixes rows={prefixes} uptimeMs={toNumber(uptime_ms)} />
             <PrefixQuotas />
             <div class="columns">
               <TopKeys
                 title="Largest keys"
                 keys={largest}
-                column={numberColumn("Size", (row) => int(row.bytes), { format: humanSize })}
+                column={numberColumn("Size", (row) => toNumber(row.bytes), { format: humanSize })}
               />
               <TopKeys
                 title="Most frequently written keys"
-                keys={most_written.filter(({ version }) => int(version) > 1)}
-                column={numberColumn("Version", (row) => int(row.version))}
+                keys={most_written.filter(({ version }) => toNumber(version) > 1)}
+                column={numberColumn("Version", (row) => toNumber(row.version))}
               />
             </div>
           </>
@@ -120,9 +120,9 @@ export function StoragePage({ subpath }: { readonly subpath: string }) {
 }
 
 function DatabaseFile({ forecast }: { readonly forecast: ForecastResponse }) {
-  const [live, history] = [int(forecast.live_bytes), int(forecast.history_bytes)];
-  const [inUse, fileSize] = [int(forecast.db_size_in_use), int(forecast.db_size)];
-  const quota = int(forecast.db_size_quota);
+  const [live, history] = [toNumber(forecast.live_bytes), toNumber(forecast.history_bytes)];
+  const [inUse, fileSize] = [toNumber(forecast.db_size_in_use), toNumber(forecast.db_size)];
+  const quota = toNumber(forecast.db_size_quota);
   const segments = [
     { label: "Live data", bytes: live, color: "--series-1" },
     { label: "History", bytes: history, color: "--series-2" },
@@ -157,13 +157,13 @@ function DatabaseFile({ forecast }: { readonly forecast: ForecastResponse }) {
 }
 
 function growthText(forecast: ForecastResponse): string {
-  if (int(forecast.window_ms) < MIN_FORECAST_WINDOW_MS) {
+  if (toNumber(forecast.window_ms) < MIN_FORECAST_WINDOW_MS) {
     return "The growth rate is available 10 minutes after startup.";
   }
-  const bytesPerHour = int(forecast.in_use_bytes_per_hour);
+  const bytesPerHour = toNumber(forecast.in_use_bytes_per_hour);
   if (bytesPerHour <= 0) return "The database is not growing.";
   const growth = `Growing by ${humanSize(bytesPerHour)} per hour.`;
-  const exhaustedInMs = int(forecast.exhausted_in_ms);
+  const exhaustedInMs = toNumber(forecast.exhausted_in_ms);
   if (exhaustedInMs < 0) return growth;
   return `${growth} Without compaction, the quota would be full in ${spanText(exhaustedInMs)}.`;
 }
@@ -186,30 +186,37 @@ function Findings({ findings }: { readonly findings: readonly Finding[] }) {
   );
 }
 
-const totalBytes = (row: PrefixUsage): number => int(row.live_bytes) + int(row.history_bytes);
+const totalBytes = (row: PrefixUsage): number =>
+  toNumber(row.live_bytes) + toNumber(row.history_bytes);
 
 /** Returns the usage of the keys under `parent` that are not in any of `children`. */
 function remainder(parent: PrefixUsage, children: readonly PrefixUsage[]): PrefixUsage {
   return Object.fromEntries(
     COUNTERS.map((name) => [
       name,
-      String(children.reduce((rest, child) => rest - int(child[name]), int(parent[name]))),
+      String(
+        children.reduce((rest, child) => rest - toNumber(child[name]), toNumber(parent[name])),
+      ),
     ]),
   );
 }
 
 const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
   numberColumn("Size", totalBytes, { format: humanSize }),
-  numberColumn("History", (row) => int(row.history_bytes), { format: humanSize }),
-  numberColumn("Keys", (row) => int(row.keys)),
-  numberColumn("Key growth", (row) => int(row.creates) - int(row.deletes), {
+  numberColumn("History", (row) => toNumber(row.history_bytes), { format: humanSize }),
+  numberColumn("Keys", (row) => toNumber(row.keys)),
+  numberColumn("Key growth", (row) => toNumber(row.creates) - toNumber(row.deletes), {
     format: (count) => `${count > 0 ? "+" : ""}${formatCount(count)}`,
     isOptional: true,
   }),
-  numberColumn("Writes", (row) => int(row.creates) + int(row.updates) + int(row.deletes), {
-    isOptional: true,
-  }),
-  numberColumn("Data written", (row) => int(row.written_bytes), {
+  numberColumn(
+    "Writes",
+    (row) => toNumber(row.creates) + toNumber(row.updates) + toNumber(row.deletes),
+    {
+      isOptional: true,
+    },
+  ),
+  numberColumn("Data written", (row) => toNumber(row.written_bytes), {
     format: humanSize,
     isOptional: true,
   }),
@@ -264,7 +271,7 @@ function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptim
 }
 
 function QuotaCell(props: { readonly used: Int64; readonly limit: Int64; readonly unit: string }) {
-  const [used, limit] = [int(props.used), Math.max(0, int(props.limit))];
+  const [used, limit] = [toNumber(props.used), Math.max(0, toNumber(props.limit))];
   return (
     <>
       {usageText({ used, limit, unit: props.unit })}

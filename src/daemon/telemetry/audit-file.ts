@@ -31,7 +31,7 @@ export class AuditFile implements AuditSink {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #maxQueueCharacters: number;
-  readonly #flushAtExit = (): void => this.#flush();
+  readonly #flushAtExit = (): void => this.#flushSync();
   #descriptor: number;
   #lastRotationCheckMs: number;
   #lines: string[] = [];
@@ -73,7 +73,7 @@ export class AuditFile implements AuditSink {
   /** Writes the remaining lines. */
   close(): void {
     process.off("exit", this.#flushAtExit);
-    this.#flush();
+    this.#flushSync();
     this.#isClosed = true;
     if (!this.#isWriting) close(this.#descriptor, () => {});
   }
@@ -91,11 +91,11 @@ export class AuditFile implements AuditSink {
     if (this.#lines.length === 0) return;
     this.#followRotation();
     this.#isWriting = true;
-    const count = this.#lines.length;
-    this.#write(this.#take(), 0, count);
+    const lineCount = this.#lines.length;
+    this.#write(this.#takeBatch(), 0, lineCount);
   }
 
-  #take(): Uint8Array {
+  #takeBatch(): Uint8Array {
     if (this.#unreportedDrops > 0) {
       const time = isoTime(this.#clock.wallMs());
       this.#lines.push(`{"time":"${time}","dropped":${this.#unreportedDrops}}\n`);
@@ -107,32 +107,32 @@ export class AuditFile implements AuditSink {
     return bytes;
   }
 
-  #write(bytes: Uint8Array, from: number, count: number): void {
+  #write(bytes: Uint8Array, from: number, lineCount: number): void {
     write(this.#descriptor, bytes, from, (error, sizeBytes) => {
       const to = from + (sizeBytes ?? 0);
       if (error === null && to < bytes.length) {
-        this.#write(bytes, to, count);
+        this.#write(bytes, to, lineCount);
         return;
       }
       this.#isWriting = false;
-      this.#finishWrite(error, count);
+      this.#finishWrite(error, lineCount);
       if (this.#isClosed) close(this.#descriptor, () => {});
       else if (this.#lines.length > 0) this.#schedule();
     });
   }
 
-  #finishWrite(error: Error | null, count: number): void {
-    if (error === null) this.written.add(count);
-    else this.#drop(count);
+  #finishWrite(error: Error | null, lineCount: number): void {
+    if (error === null) this.written.add(lineCount);
+    else this.#drop(lineCount);
     if (error !== null && !this.#isFailing) {
       this.#log.warn("failed to write the audit log", { path: this.#path, error });
     }
     this.#isFailing = error !== null;
   }
 
-  #drop(count: number): void {
-    this.dropped.add(count);
-    this.#unreportedDrops += count;
+  #drop(lineCount: number): void {
+    this.dropped.add(lineCount);
+    this.#unreportedDrops += lineCount;
   }
 
   #followRotation(): void {
@@ -152,10 +152,10 @@ export class AuditFile implements AuditSink {
   }
 
   /** Writes the queued lines synchronously. An in-flight write still completes before exit. */
-  #flush(): void {
+  #flushSync(): void {
     try {
       if (this.#lines.length > 0 || this.#unreportedDrops > 0)
-        writeSync(this.#descriptor, this.#take());
+        writeSync(this.#descriptor, this.#takeBatch());
     } catch {
       // The process is exiting, so the failure cannot be reported.
     }

@@ -301,7 +301,7 @@ export class GatewayRequest {
     while (at < bytes.length && !this.#ignoresInput && this.#result === undefined) {
       try {
         at = this.#reader.push(bytes, at, bytes.length);
-        if (this.#reader.isDone) this.#onParsed(this.#reader.take());
+        if (this.#reader.isDone) this.#onParsed(this.#reader.takeMessage());
       } catch (error) {
         if (!(error instanceof JsonError)) throw error;
         this.#onParseError(error);
@@ -313,7 +313,7 @@ export class GatewayRequest {
   /** Some values, such as a number, are complete only at the end of the input. */
   #readEnd(): void {
     try {
-      if (this.#reader.finish()) this.#onParsed(this.#reader.take());
+      if (this.#reader.finish()) this.#onParsed(this.#reader.takeMessage());
     } catch (error) {
       if (!(error instanceof JsonError)) throw error;
       this.#onParseError(error);

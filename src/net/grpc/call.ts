@@ -84,7 +84,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#authority = authority;
     this.#isGzip = isGzip;
     context.metrics.started[route.index]!++;
-    if (context.metrics.handlingSeconds !== null) this.#beganMs = stream.owner.nowMs();
+    if (context.metrics.handlingSeconds !== null) this.#beganMs = stream.connection.nowMs();
   }
 
   /** Invokes the handler of a bidirectional stream before the first message arrives. */
@@ -100,11 +100,11 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   get remoteAddress(): string {
-    return this.#stream.owner.remoteAddress;
+    return this.#stream.connection.remoteAddress;
   }
 
   get origin(): ClientInfo {
-    return this.#stream.owner.origin;
+    return this.#stream.connection.origin;
   }
 
   get isCanceled(): boolean {
@@ -204,7 +204,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   fail(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    this.#abort(error);
+    this.#sendErrorStatus(error);
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
@@ -318,11 +318,11 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   #cancel(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
-    this.#abort(error);
+    this.#sendErrorStatus(error);
     this.#handler?.onCancel();
   }
 
-  #abort(error: RpcError): void {
+  #sendErrorStatus(error: RpcError): void {
     this.#countCall(error.code);
     const stream = this.#stream;
     const status: HeaderFields = [
@@ -345,7 +345,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     metrics.handled[index * CODE_COUNT + code]!++;
     const histograms = metrics.handlingSeconds;
     if (histograms !== null)
-      histograms[index]!.observe((this.#stream.owner.nowMs() - this.#beganMs) / 1000);
+      histograms[index]!.observe((this.#stream.connection.nowMs() - this.#beganMs) / 1000);
   }
 }
 
@@ -377,7 +377,7 @@ const GROWTH_FACTOR = 4;
 const MIN_BUFFER_BYTES = 1024;
 
 class MessageReader implements PartialMessage {
-  wantedBytes = 0;
+  totalBytes = 0;
   receivedBytes = 0;
   readonly #stream: Http2Stream;
   readonly #sink: MessageSink;
@@ -406,7 +406,7 @@ class MessageReader implements PartialMessage {
       else at = this.#readBody(bytes, at, end);
     }
     if (this.#isClosed) return;
-    const missingBytes = this.wantedBytes - this.receivedBytes;
+    const missingBytes = this.totalBytes - this.receivedBytes;
     // Between messages, restore the full window. Within a message, grant only what it needs.
     if (this.#prefixBytes < MESSAGE_PREFIX_BYTES) this.#stream.topUpWindow();
     else if (this.#isAdmitted) this.#stream.ensureWindow(missingBytes);
@@ -415,13 +415,13 @@ class MessageReader implements PartialMessage {
   /** Releases the buffer when the stream closes. */
   drop(): void {
     this.#isClosed = true;
-    this.#stream.owner.requestMemory.end(this);
+    this.#stream.connection.requestMemory.end(this);
     this.#setBody(EMPTY);
   }
 
   onAdmitted(): void {
     this.#isAdmitted = true;
-    this.#stream.ensureWindow(this.wantedBytes - this.receivedBytes);
+    this.#stream.ensureWindow(this.totalBytes - this.receivedBytes);
   }
 
   onStalled(): void {
@@ -444,11 +444,11 @@ class MessageReader implements PartialMessage {
       return this.#fail(messageTooLarge(length, this.#maxMessageBytes), end);
     }
     if (at + length > end) {
-      this.wantedBytes = length;
+      this.totalBytes = length;
       this.receivedBytes = 0;
       this.#isAdmitted = false;
-      const { owner } = this.#stream;
-      owner.requestMemory.begin(this, owner.nowMs());
+      const { connection } = this.#stream;
+      connection.requestMemory.begin(this, connection.nowMs());
       return at;
     }
     this.#prefixBytes = 0;
@@ -457,19 +457,19 @@ class MessageReader implements PartialMessage {
   }
 
   #readBody(bytes: Uint8Array, start: number, end: number): number {
-    const count = Math.min(end - start, this.wantedBytes - this.receivedBytes);
+    const count = Math.min(end - start, this.totalBytes - this.receivedBytes);
     const receivedBytes = this.receivedBytes + count;
     if (receivedBytes > this.#body.length) {
       const capacityBytes = Math.max(receivedBytes * GROWTH_FACTOR, MIN_BUFFER_BYTES);
-      const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.wantedBytes));
+      const body = Buffer.allocUnsafeSlow(Math.min(capacityBytes, this.totalBytes));
       body.set(this.#body.subarray(0, this.receivedBytes));
       this.#setBody(body);
     }
     this.#body.set(bytes.subarray(start, start + count), this.receivedBytes);
     this.receivedBytes = receivedBytes;
-    if (receivedBytes === this.wantedBytes) {
+    if (receivedBytes === this.totalBytes) {
       const body = this.#body;
-      this.#stream.owner.requestMemory.end(this);
+      this.#stream.connection.requestMemory.end(this);
       this.#setBody(EMPTY);
       this.#prefixBytes = 0;
       this.#sink.onMessage(this.#prefix[0] === 1, body, 0, body.length);

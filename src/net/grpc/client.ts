@@ -50,7 +50,10 @@ export interface ChannelOptions extends CallLimits {
 export type ChannelState = "idle" | "connecting" | "ready" | "failed" | "closed";
 
 /** The local and remote addresses of a connection. */
-export type Peer = Pick<Socket, "localAddress" | "localPort" | "remoteAddress" | "remotePort">;
+export type SocketAddresses = Pick<
+  Socket,
+  "localAddress" | "localPort" | "remoteAddress" | "remotePort"
+>;
 
 /** What a client needs from a connection. Implemented by `Channel` and by test fakes. */
 export interface Connection {
@@ -58,7 +61,7 @@ export interface Connection {
   /** Why the last attempt failed, or "". */
   readonly lastError: string;
   /** The connection's addresses, or undefined unless the state is "ready". */
-  readonly peer: Peer | undefined;
+  readonly peer: SocketAddresses | undefined;
   /**
    * A counter that increases while bulk data is being transferred in either direction; see
    * `ClientSession.progress`.
@@ -134,7 +137,7 @@ export class Channel implements Connection {
     return this.#lastError;
   }
 
-  get peer(): Peer | undefined {
+  get peer(): SocketAddresses | undefined {
     return this.#state === "ready" ? this.#socket : undefined;
   }
 
@@ -154,7 +157,7 @@ export class Channel implements Connection {
 
   connect(): void {
     if (this.#state !== "idle") return;
-    this.#attempt();
+    this.#tryConnect();
   }
 
   /** @throws RpcError | Unprocessed */
@@ -219,14 +222,14 @@ export class Channel implements Connection {
     for (const listener of this.#listeners) listener();
   }
 
-  #attempt(): void {
+  #tryConnect(): void {
     this.#setState("connecting");
     const { address } = this.#options;
     if (address.kind === "bad") this.#onFailure(undefined, address.reason);
     else this.#dial(address);
   }
 
-  #dial(address: ReachableAddress): void {
+  #dial(address: ValidAddress): void {
     let socket: Socket;
     try {
       socket = this.#openSocket(address);
@@ -243,7 +246,7 @@ export class Channel implements Connection {
         onReady: () => this.#onReady(session),
         // Calls that the server has accepted may finish; new ones use a new connection.
         onGoaway: () => this.#onFailure(session, "the server is going away", /* isGraceful */ true),
-        onExhausted: () => this.#replace(session),
+        onNoMoreStreams: () => this.#replace(session),
         onProtocolError: (reason) =>
           this.#onFailure(
             session,
@@ -266,7 +269,7 @@ export class Channel implements Connection {
     this.#session = undefined;
     this.#draining.add(session);
     session.drain();
-    this.#attempt();
+    this.#tryConnect();
   }
 
   #onReady(session: ClientSession): void {
@@ -277,7 +280,7 @@ export class Channel implements Connection {
     this.#setState("ready");
   }
 
-  #watchErrors(session: ClientSession, socket: Socket, address: ReachableAddress): void {
+  #watchErrors(session: ClientSession, socket: Socket, address: ValidAddress): void {
     // Translate errors after the handshake too, because a TLS 1.3 server verifies the client
     // certificate only after the client considers the handshake complete.
     let errorPrefix = "";
@@ -298,7 +301,7 @@ export class Channel implements Connection {
   }
 
   /** @throws Error when certificates cannot be used */
-  #openSocket(address: ReachableAddress): Socket {
+  #openSocket(address: ValidAddress): Socket {
     if (this.#dialer !== undefined) return configureSocket(this.#dialer.connect(address));
     const target = address.kind === "tcp" ? tcpOptions(address.host, address.port) : address;
     return configureSocket(connectSocket(target));
@@ -317,7 +320,7 @@ export class Channel implements Connection {
     const wasReady = this.#state === "ready";
     this.#setState("failed");
     // Reconnect immediately if the connection was working. Back off only on repeated failures.
-    this.#backoffTimer = setTimeout(() => this.#attempt(), wasReady ? 0 : this.#backoffMs);
+    this.#backoffTimer = setTimeout(() => this.#tryConnect(), wasReady ? 0 : this.#backoffMs);
     if (!this.#keepsProcessAlive) this.#backoffTimer.unref();
     this.#backoffMs = Math.min(MAX_RECONNECT_MS, this.#backoffMs * RECONNECT_FACTOR);
   }
@@ -365,7 +368,7 @@ export type Address =
   /** An invalid address. Every attempt fails with `reason`. */
   | { readonly kind: "bad"; readonly reason: string };
 
-type ReachableAddress = Exclude<Address, { kind: "bad" }>;
+type ValidAddress = Exclude<Address, { kind: "bad" }>;
 
 /**
  * Translates a socket error into Go's wording. `isConnecting` is true until the connection is
@@ -373,7 +376,7 @@ type ReachableAddress = Exclude<Address, { kind: "bad" }>;
  */
 export function dialErrorText(
   error: Error,
-  address: ReachableAddress,
+  address: ValidAddress,
   isConnecting: boolean,
   tlsErrorText: (error: Error) => string | undefined = () => undefined,
 ): string {

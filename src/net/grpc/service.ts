@@ -94,8 +94,8 @@ export class GrpcService {
     if (encoding === Encoding.Unknown) {
       return respondWithError(stream, 200, unknownEncoding(head.grpcEncoding!.value));
     }
-    if (timeoutMs > 0) stream.owner.setDeadline(stream, stream.owner.nowMs() + timeoutMs);
-    const { origin } = stream.owner;
+    if (timeoutMs > 0) stream.connection.setDeadline(stream, stream.connection.nowMs() + timeoutMs);
+    const { origin } = stream.connection;
     if (origin.agent === "" && head.userAgent !== null)
       origin.agent = truncatedUserAgent(head.userAgent);
     const metadata = head.metadataCount === 0 ? noMetadata : metadataOf(head);

@@ -76,15 +76,15 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   get isSecure(): boolean {
-    return this.#stream.owner.isSecure;
+    return this.#stream.connection.isSecure;
   }
 
   get origin(): ClientInfo {
-    return this.#stream.owner.origin;
+    return this.#stream.connection.origin;
   }
 
   get network(): string {
-    return this.#stream.owner.account.network;
+    return this.#stream.connection.account.network;
   }
 
   get queuedBytes(): number {

@@ -9,7 +9,7 @@ import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
 import { RequestMemory } from "./request-memory.ts";
 import type { Http2Sender } from "./sender.ts";
-import { Http2Stream, type StreamOwner, StreamTable } from "./stream.ts";
+import { Http2Stream, type StreamConnection, StreamTable } from "./stream.ts";
 
 export interface StreamsConnection {
   readonly remoteAddress: string;
@@ -19,7 +19,7 @@ export interface StreamsConnection {
   onIdle(): void;
 }
 
-export class OpenStreams implements StreamOwner {
+export class OpenStreams implements StreamConnection {
   readonly table: StreamTable<Http2Stream> = new StreamTable();
   readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory = new RequestMemory();

@@ -169,9 +169,9 @@ export class Http2Receiver {
       if (dataEnd < dataStart) throw protocolError("padding larger than the frame");
     }
     const isEnd = (flags & Flag.EndStream) !== 0;
-    if (stream.announcedBytes >= 0) {
-      stream.announcedBytes -= dataEnd - dataStart;
-      if (stream.announcedBytes < 0 || (isEnd && stream.announcedBytes > 0)) {
+    if (stream.remainingBodyBytes >= 0) {
+      stream.remainingBodyBytes -= dataEnd - dataStart;
+      if (stream.remainingBodyBytes < 0 || (isEnd && stream.remainingBodyBytes > 0)) {
         this.#failStream(streamId, ErrorCode.ProtocolError);
         return;
       }
@@ -287,7 +287,7 @@ export class Http2Receiver {
       }
     }
     const stream = this.#streams.open(streamId, head.memoryBytes);
-    stream.announcedBytes = announcedBytes;
+    stream.remainingBodyBytes = announcedBytes;
     if (head.isEnd) this.#streams.endRemote(stream);
     const sink = this.#context.open(stream, head);
     stream.sink = sink;
@@ -304,7 +304,7 @@ export class Http2Receiver {
       this.#failStream(stream.id, ErrorCode.ProtocolError);
       return;
     }
-    if (stream.announcedBytes > 0) {
+    if (stream.remainingBodyBytes > 0) {
       this.#failStream(stream.id, ErrorCode.ProtocolError);
       return;
     }

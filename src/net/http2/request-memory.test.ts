@@ -4,13 +4,13 @@ import { MAX_LARGE_REQUEST_BYTES, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "
 import { type PartialMessage, RequestMemory } from "./request-memory.ts";
 
 class Message implements PartialMessage {
-  readonly wantedBytes: number;
+  readonly totalBytes: number;
   receivedBytes = 0;
   isAdmitted = false;
   isStalled = false;
 
-  constructor(wantedBytes: number) {
-    this.wantedBytes = wantedBytes;
+  constructor(totalBytes: number) {
+    this.totalBytes = totalBytes;
   }
 
   onAdmitted(): void {

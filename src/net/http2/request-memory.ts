@@ -9,7 +9,7 @@ import { MAX_LARGE_REQUEST_BYTES, REQUEST_STALL_MS, STREAM_WINDOW_BYTES } from "
 
 export interface PartialMessage {
   /** Size of the whole message. */
-  readonly wantedBytes: number;
+  readonly totalBytes: number;
   /** Bytes received so far. */
   readonly receivedBytes: number;
   /** Called when the client may send the whole message. */
@@ -45,7 +45,7 @@ export class RequestMemory {
   /** Called when a message is complete or aborted. */
   end(message: PartialMessage): void {
     if (!this.#partial.delete(message) || !isLarge(message)) return;
-    if (!this.#waiting.delete(message)) this.#admittedBytes -= message.wantedBytes;
+    if (!this.#waiting.delete(message)) this.#admittedBytes -= message.totalBytes;
     this.#admit();
   }
 
@@ -66,7 +66,7 @@ export class RequestMemory {
 
   #admit(): void {
     for (const message of this.#waiting) {
-      const bytes = this.#admittedBytes + message.wantedBytes;
+      const bytes = this.#admittedBytes + message.totalBytes;
       if (this.#admittedBytes > 0 && bytes > MAX_LARGE_REQUEST_BYTES) return;
       this.#admittedBytes = bytes;
       this.#waiting.delete(message);
@@ -75,6 +75,6 @@ export class RequestMemory {
   }
 }
 
-function isLarge({ wantedBytes }: PartialMessage): boolean {
-  return wantedBytes > STREAM_WINDOW_BYTES;
+function isLarge({ totalBytes }: PartialMessage): boolean {
+  return totalBytes > STREAM_WINDOW_BYTES;
 }

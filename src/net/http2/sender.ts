@@ -91,7 +91,7 @@ export class Http2Sender {
     this.#reservedFor = stream;
     this.#reservedBytes = payloadBytes;
     const frames = this.#frames;
-    const fits = !stream.isQueued && frames.fits(stream, payloadBytes);
+    const fits = !stream.hasQueuedData && frames.fits(stream, payloadBytes);
     if (fits && payloadBytes <= DEFAULT_MAX_FRAME_BYTES) {
       this.#path = "direct";
       const at = frames.reserveData(stream, payloadBytes);
@@ -183,7 +183,7 @@ export class Http2Sender {
    * reset.
    */
   end(stream: Http2Stream, ending: Ending): void {
-    if (stream.isQueued) {
+    if (stream.hasQueuedData) {
       stream.ending = ending;
     } else if (this.#frames.isCorked) {
       stream.ending = ending;
@@ -238,7 +238,7 @@ export class Http2Sender {
 
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
     if (!this.#frames.addStreamWindow(stream, bytes)) return false;
-    if (stream.isQueued || stream.unsentResponse !== null) {
+    if (stream.hasQueuedData || stream.unsentResponse !== null) {
       this.#queue.enqueue(stream);
       this.#queue.pump();
     }

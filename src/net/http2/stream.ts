@@ -26,7 +26,7 @@ export interface StreamSink {
 }
 
 /** What a stream needs from its connection's receiving half. */
-export interface StreamOwner {
+export interface StreamConnection {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;
@@ -59,7 +59,7 @@ export const discardSink: StreamSink = { onData() {}, onEnd() {}, onDeadline() {
 export class Http2Stream implements TableEntry {
   readonly id: number;
   nextInSlot: TableEntry | null = null;
-  readonly owner: StreamOwner;
+  readonly connection: StreamConnection;
   readonly sender: Http2Sender;
   sink: StreamSink = discardSink;
 
@@ -80,7 +80,7 @@ export class Http2Stream implements TableEntry {
    * The number of body bytes still expected according to the "content-length" header, or -1 if the
    * request has no such header. Written by the Http2Receiver.
    */
-  announcedBytes = -1;
+  remainingBodyBytes = -1;
 
   /** Memory charged for this stream's partial request and unsent responses. */
   heldBytes = 0;
@@ -97,9 +97,9 @@ export class Http2Stream implements TableEntry {
   /** Written by the ChunkSender. */
   unsentResponse: UnsentResponse | null = null;
 
-  constructor(id: number, owner: StreamOwner, sender: Http2Sender) {
+  constructor(id: number, connection: StreamConnection, sender: Http2Sender) {
     this.id = id;
-    this.owner = owner;
+    this.connection = connection;
     this.sender = sender;
   }
 
@@ -109,7 +109,7 @@ export class Http2Stream implements TableEntry {
   }
 
   /** Reports whether the stream has data blocked by flow control or by the socket. */
-  get isQueued(): boolean {
+  get hasQueuedData(): boolean {
     return this.backlog !== null && this.backlog.first !== null;
   }
 
@@ -123,7 +123,7 @@ export class Http2Stream implements TableEntry {
    */
   charge(bytes: number): void {
     this.heldBytes += bytes;
-    this.owner.account.charge(bytes);
+    this.connection.account.charge(bytes);
   }
 
   /**
@@ -133,13 +133,14 @@ export class Http2Stream implements TableEntry {
   topUpWindow(): void {
     const missing = DEFAULT_WINDOW_BYTES - this.receiveWindowBytes;
     if (missing * 2 < DEFAULT_WINDOW_BYTES || this.remoteEnded || this.isClosed) return;
-    this.owner.extendWindow(this, missing);
+    this.connection.extendWindow(this, missing);
   }
 
   /** Lets the peer send at least `bytes` more. */
   ensureWindow(bytes: number): void {
     const missing = bytes - this.receiveWindowBytes;
-    if (missing > 0 && !this.remoteEnded && !this.isClosed) this.owner.extendWindow(this, missing);
+    if (missing > 0 && !this.remoteEnded && !this.isClosed)
+      this.connection.extendWindow(this, missing);
   }
 
   /** Runs `task` asynchronously once at most `belowBytes` of the stream's data are queued. */
@@ -148,7 +149,7 @@ export class Http2Stream implements TableEntry {
   }
 
   reset(code: ErrorCode): void {
-    if (!this.isClosed) this.owner.resetStream(this, code);
+    if (!this.isClosed) this.connection.resetStream(this, code);
   }
 }
 

@@ -58,19 +58,19 @@ class CallerUsage {
 export class Permit {
   readonly sizeBytes: number;
   /** The usage counters that this request is charged to. Undefined until the permit is granted. */
-  callers: readonly CallerUsage[] | undefined;
+  usages: readonly CallerUsage[] | undefined;
 
   constructor(sizeBytes: number) {
     this.sizeBytes = sizeBytes;
   }
 
   get isGranted(): boolean {
-    return this.callers !== undefined;
+    return this.usages !== undefined;
   }
 
   /** Call once, when the request ends. */
   release(): void {
-    for (const usage of this.callers ?? []) usage.end(this.sizeBytes);
+    for (const usage of this.usages ?? []) usage.end(this.sizeBytes);
   }
 }
 
@@ -96,19 +96,19 @@ export class CallerLimiter {
   /** Grants the permit and returns true if the connection and user are within their limits. */
   acquire(call: Caller, permit: Permit): boolean {
     const nowMs = this.#deps.clock.monotonicMs();
-    const callers = this.#usagesFor(call, nowMs);
-    if (!callers.every((usage) => usage.canAdmit(permit.sizeBytes, nowMs))) {
+    const usages = this.#usagesFor(call, nowMs);
+    if (!usages.every((usage) => usage.canAdmit(permit.sizeBytes, nowMs))) {
       this.rejected.add();
       return false;
     }
-    for (const usage of callers) usage.begin(permit.sizeBytes);
-    permit.callers = callers;
+    for (const usage of usages) usage.begin(permit.sizeBytes);
+    permit.usages = usages;
     return true;
   }
 
   #usagesFor(call: Caller, nowMs: number): CallerUsage[] {
     const { connectionLimits, userLimits } = this.#deps.options;
-    const callers: CallerUsage[] = [];
+    const usages: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
       const { connection } = call.origin;
       let usage = this.#connections.get(connection);
@@ -116,14 +116,14 @@ export class CallerLimiter {
         usage = new CallerUsage(connectionLimits, nowMs);
         this.#connections.set(connection, usage);
       }
-      callers.push(usage);
+      usages.push(usage);
     }
-    if (!isLimited(userLimits)) return callers;
+    if (!isLimited(userLimits)) return usages;
     const authInfo = this.#deps.auth.identify(call);
     if (!(authInfo instanceof RpcError) && authInfo.username !== "") {
-      callers.push(this.#usageForUser(authInfo.username, userLimits, nowMs));
+      usages.push(this.#usageForUser(authInfo.username, userLimits, nowMs));
     }
-    return callers;
+    return usages;
   }
 
   #usageForUser(name: string, limits: CallerLimits, nowMs: number): CallerUsage {

@@ -83,10 +83,10 @@ test("with memory exhausted, updates are rejected if history keeps growing", () 
   assert.equal(fixture.admission.maxHistoryRecords, Number.POSITIVE_INFINITY);
   fixture.measure({ usedBytes: 59_000 });
   assert.equal(fixture.admission.maxHistoryRecords, 100);
-  assert.ok(!fixture.admission.awaitsCompaction);
+  assert.ok(!fixture.admission.needsCompaction);
   for (let n = 0; n < 200; n++) fixture.applied.put("old", "1");
   fixture.admission.update();
-  assert.ok(fixture.admission.awaitsCompaction);
+  assert.ok(fixture.admission.needsCompaction);
   assert.ok(!fixture.rejectsPut("old"));
   fixture.applied.put("old", "1");
   fixture.admission.update();

@@ -140,8 +140,8 @@ export class MemoryAdmission {
   /** The number of old revisions at the last tick on which memory was exhausted. */
   #historyRecords = 0;
   readonly #deps: MemoryAdmissionDeps;
-  readonly #put = new PutView();
-  readonly #deletion = new DeleteView();
+  readonly #putView = new PutView();
+  readonly #deleteView = new DeleteView();
   #isWarned = false;
   /** Free memory at the last measurement. */
   #freeBytes = Number.POSITIVE_INFINITY;
@@ -204,8 +204,8 @@ export class MemoryAdmission {
     this.#measuredIndexBytes = indexBytes;
     let usage = this.measure()!;
     const usableBytes = usableBytesOf(usage.limitBytes);
-    const isSmall = RESERVED_BYTES > HYSTERESIS * usableBytes;
-    if (this.#mayChangePressure(usage) && (isSmall || this.#hasEvicted)) {
+    const isSmallLimit = RESERVED_BYTES > HYSTERESIS * usableBytes;
+    if (this.#mayChangePressure(usage) && (isSmallLimit || this.#hasEvicted)) {
       // Measure right after the GC, because writes can recreate as much garbage within 100 ms.
       memory.collectGarbage();
       usage = this.measure()!;
@@ -272,7 +272,7 @@ export class MemoryAdmission {
   }
 
   /** True if puts will soon be rejected unless compaction is prioritized. */
-  get awaitsCompaction(): boolean {
+  get needsCompaction(): boolean {
     return this.isExhausted && this.#historyRecords > this.maxHistoryRecords;
   }
 
@@ -319,7 +319,7 @@ export class MemoryAdmission {
   /** Estimates the temporary memory that a deletion needs. */
   #deletionBytes(bytes: Uint8Array, start: number, end: number): number {
     const { index } = this.#deps.mvcc;
-    const deletion = this.#deletion;
+    const deletion = this.#deleteView;
     readDelete(bytes, start, end, deletion);
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = deletion;
     if (rangeEndStart === rangeEndEnd) return 0;
@@ -334,7 +334,7 @@ export class MemoryAdmission {
   }
 
   #checkPut(bytes: Uint8Array, start: number, end: number): RpcError | null {
-    const put = this.#put;
+    const put = this.#putView;
     readPut(bytes, start, end, put);
     if (this.#deps.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryExhausted;
     return this.#historyRecords >= this.#rejectAtRecords ? historyTooLong : null;
@@ -358,8 +358,8 @@ function usableBytesOf(limitBytes: number): number {
 // Startup diagnostics. An OOM kill leaves no message, so memory usage is logged in advance.
 
 /** Logs the memory that the key index uses. */
-export function logMemory(process: ProcessMemory, mvcc: Mvcc, log: Logger): void {
-  const { usedBytes, limitBytes } = process.read();
+export function logMemory(memory: ProcessMemory, mvcc: Mvcc, log: Logger): void {
+  const { usedBytes, limitBytes } = memory.read();
   log.info("key index memory usage", {
     keys: mvcc.index.keyCount,
     size: humanSize(mvcc.memoryBytes),

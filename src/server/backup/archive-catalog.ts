@@ -129,7 +129,9 @@ export function recoverableRanges({ backups, segments }: Timeline): RecoverableR
     if (first.base !== undefined && first.index <= (ranges.at(-1)?.toIndex ?? -1)) continue;
     const last = segmentsToReplay(segments, first.index).at(-1);
     const toIndex = last?.toIndex ?? first.index;
-    const included = segments.filter((one) => one.toIndex >= first.index && one.toIndex <= toIndex);
+    const included = segments.filter(
+      (segment) => segment.toIndex >= first.index && segment.toIndex <= toIndex,
+    );
     ranges.push({
       first,
       toIndex,
@@ -182,17 +184,17 @@ export function selectTimeline(
     throw new Error(`found no backups of timeline ${id} at this location`);
   }
   if (timelines.some(({ clusterId }) => clusterId !== timelines[0]!.clusterId)) {
-    throw ambiguity("this location has backups of several clusters", timelines);
+    throw ambiguityError("this location has backups of several clusters", timelines);
   }
-  const matching = timelines.filter((timeline) => spans(timeline, target));
+  const matching = timelines.filter((timeline) => spansTarget(timeline, target));
   const candidates = matching.length > 0 ? matching : timelines;
   if (candidates.length === 1) return candidates[0]!;
   const problem =
     matching.length > 0 ? "several timelines match" : "no timeline covers this time or revision";
-  throw ambiguity(problem, candidates);
+  throw ambiguityError(problem, candidates);
 }
 
-function ambiguity(problem: string, candidates: readonly Timeline[]): Error {
+function ambiguityError(problem: string, candidates: readonly Timeline[]): Error {
   const ids = candidates.map((timeline) => timeline.id).join(", ");
   return new Error(`${problem}; run "etcdutl backup list" and set --timeline to one of ${ids}`);
 }
@@ -221,7 +223,7 @@ export function forkProblem({ id, segments }: Timeline): string | undefined {
  * count as part of the timeline, so that a missing file cannot redirect a restore to another
  * timeline.
  */
-function spans({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
+function spansTarget({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
   if (target === undefined) return true;
   const [wanted, values] =
     "revision" in target

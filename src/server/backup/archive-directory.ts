@@ -29,9 +29,9 @@ export function findLastSegment(
         done(names);
         return;
       }
-      const own = names.filter((name) => name.startsWith(`${timeline}-`));
-      for (const name of own) last = parseSegmentName(name) ?? last;
-      if (own.length === PAGE_SIZE) readPage(own.at(-1)!);
+      const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
+      for (const name of timelineNames) last = parseSegmentName(name) ?? last;
+      if (timelineNames.length === PAGE_SIZE) readPage(timelineNames.at(-1)!);
       else done(last);
     });
   };

@@ -329,7 +329,7 @@ function* loadDatabase(
     const { state, readBytes } = yield* loadState(restoreDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
-    backend.estimateSizeInUse(state.mvcc.space.recordBytes);
+    backend.setSizeInUseEstimate(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (deps.memory !== undefined) logMemory(deps.memory, state.mvcc, log);
     return { backend, state, readBytes };

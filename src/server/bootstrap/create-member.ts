@@ -358,7 +358,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     backend,
     checkpointer,
     sleepMs: options.compactionSleepMs,
-    hasWaitingWrites: () => proposals.hasWritesAwaitingSpace || memory.awaitsCompaction,
+    hasWaitingWrites: () => proposals.hasWritesAwaitingSpace || memory.needsCompaction,
   });
   const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
     ...env,
@@ -538,8 +538,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
         events.leaderChanged(lead, raft.term);
         peers.leaderChanged();
         reads.leaderChanged();
-        proposals.leaderKnown();
-        if (!status.isQuarantined) publisher.leaderKnown();
+        proposals.onLeaderKnown();
+        if (!status.isQuarantined) publisher.onLeaderKnown();
       },
       entryApplied: () => {
         consistency.onApplied();

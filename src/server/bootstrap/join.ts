@@ -155,12 +155,12 @@ async function matchMembers(
     let reason = "";
     let found = members.find((member) => keyOf(member.peerUrls) === keyOf(peerUrls));
     for (const member of found === undefined ? unpaired : []) {
-      const isSame = await sameUrls(peerUrls, member.peerUrls);
-      if (isSame === true) {
+      const comparison = await sameUrls(peerUrls, member.peerUrls);
+      if (comparison === true) {
         found = member;
         break;
       }
-      if (typeof isSame === "string") reason = isSame;
+      if (typeof comparison === "string") reason = comparison;
     }
     if (found !== undefined) ids.set(found.name, id);
     else {

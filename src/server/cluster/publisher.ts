@@ -46,9 +46,9 @@ const FIRST_RESEND_ELECTION_TIMEOUTS = 1 / 2;
 
 export class Publisher {
   readonly #deps: PublisherDeps;
-  #state: "waiting" | "publishing" | "published" = "waiting";
+  #phase: "waiting" | "publishing" | "published" = "waiting";
   readonly #monitor: VersionMonitor;
-  #retry: Timer | undefined;
+  #retryTimer: Timer | undefined;
   /** Number of proposals so far. Only a failure of the latest one is reported. */
   #attempt = 0;
   #isStopped = false;
@@ -59,8 +59,8 @@ export class Publisher {
   }
 
   /** Called when a leader is known. */
-  leaderKnown(): void {
-    if (this.#state === "waiting") this.#publish();
+  onLeaderKnown(): void {
+    if (this.#phase === "waiting") this.#publish();
   }
 
   /**
@@ -68,7 +68,7 @@ export class Publisher {
    * and client URLs.
    */
   onSnapshotInstalled(): void {
-    if (this.#state !== "publishing") return;
+    if (this.#phase !== "publishing") return;
     if (this.#isPublishedInState()) this.#markPublished();
     else this.#publish();
   }
@@ -88,13 +88,13 @@ export class Publisher {
 
   stop(): void {
     this.#isStopped = true;
-    this.#retry?.cancel();
+    this.#retryTimer?.cancel();
     this.#monitor.stop();
   }
 
   #publish(resendMs = this.#deps.options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS): void {
     const { options, memberId, proposals, log } = this.#deps;
-    this.#state = "publishing";
+    this.#phase = "publishing";
     const attempt = ++this.#attempt;
     this.#publishLater(resendMs, 2 * resendMs);
     const body = encodeClusterMemberAttrSetRequest({
@@ -102,8 +102,8 @@ export class Publisher {
       memberAttributes: { name: options.name, clientUrls: options.clientUrls },
     });
     const failed = ({ message }: RpcError): void => {
-      if (this.#isStopped || this.#state === "published" || attempt !== this.#attempt) return;
-      const fields = { ...this.#fields(), error: message };
+      if (this.#isStopped || this.#phase === "published" || attempt !== this.#attempt) return;
+      const fields = { ...this.#logFields(), error: message };
       log.warn("failed to publish local member to cluster through raft", fields);
       // Back off, because proposals fail immediately during a leadership transfer and while this
       // member installs a snapshot.
@@ -114,16 +114,16 @@ export class Publisher {
   }
 
   #markPublished(): void {
-    if (this.#state === "published") return;
-    this.#state = "published";
-    this.#retry?.cancel();
+    if (this.#phase === "published") return;
+    this.#phase = "published";
+    this.#retryTimer?.cancel();
     const { clusterId, log } = this.#deps;
-    const fields = { ...this.#fields(), "cluster-id": idText(clusterId) };
+    const fields = { ...this.#logFields(), "cluster-id": idText(clusterId) };
     log.info("published local member to cluster through raft", fields);
     this.#deps.onPublished();
   }
 
-  #fields(): Fields {
+  #logFields(): Fields {
     const { options, memberId } = this.#deps;
     return {
       "local-member-id": idText(memberId),
@@ -139,7 +139,7 @@ export class Publisher {
   }
 
   #publishLater(delayMs: number, resendMs?: number): void {
-    this.#retry?.cancel();
-    this.#retry = this.#deps.clock.after(delayMs, () => this.#publish(resendMs));
+    this.#retryTimer?.cancel();
+    this.#retryTimer = this.#deps.clock.after(delayMs, () => this.#publish(resendMs));
   }
 }

@@ -63,7 +63,7 @@ export class VersionMonitor {
     this.#isBusy = true;
     this.#queryVersions((versions) => {
       this.#isBusy = false;
-      const newVersion = this.#decide(this.#lowestVersion(versions));
+      const newVersion = this.#chooseVersion(this.#lowestVersion(versions));
       if (newVersion !== undefined && this.#deps.isLeader()) this.#setVersion(newVersion);
     });
   }
@@ -93,10 +93,10 @@ export class VersionMonitor {
     for (const timer of this.#timers) timer.cancel();
   }
 
-  #repeat(at: number, intervalMs: number, task: () => void): void {
-    this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
+  #repeat(timerIndex: number, intervalMs: number, task: () => void): void {
+    this.#timers[timerIndex] = this.#deps.clock.after(intervalMs, () => {
       task();
-      this.#repeat(at, intervalMs, task);
+      this.#repeat(timerIndex, intervalMs, task);
     });
   }
 
@@ -136,7 +136,7 @@ export class VersionMonitor {
   }
 
   /** Returns the new cluster version, or undefined if it should not change. */
-  #decide(lowest: string | undefined): string | undefined {
+  #chooseVersion(lowest: string | undefined): string | undefined {
     const { clusterVersion, downgrade } = this.#deps.state.members;
     if (clusterVersion === undefined) return lowest ?? MIN_CLUSTER_VERSION;
     if (lowest === undefined) return undefined;
@@ -160,12 +160,12 @@ export class VersionMonitor {
   #setVersion(newVersion: string): void {
     const { state, log } = this.#deps;
     const { clusterVersion } = state.members;
-    const version = minorOf(newVersion);
+    const version = majorMinor(newVersion);
     if (clusterVersion === undefined) {
       log.info("setting up initial cluster version using v3 API", { "cluster-version": version });
     } else {
       log.info("updating cluster version using v3 API", {
-        from: minorOf(clusterVersion),
+        from: majorMinor(clusterVersion),
         to: version,
       });
     }
@@ -222,7 +222,7 @@ export class VersionMonitor {
 }
 
 /** Returns "3.7" for "3.7.0". */
-export function minorOf(version: string): string {
+export function majorMinor(version: string): string {
   return version.split(".").slice(0, 2).join(".");
 }
 

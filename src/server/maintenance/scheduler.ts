@@ -59,7 +59,7 @@ export class MaintenanceScheduler {
   readonly #readers = new RecentReaders();
   readonly #writeRate = new WriteRate(/* windowMs */ 2000);
   readonly #lastMinuteWrites = new WriteRate(/* windowMs */ 60_000);
-  readonly #window: HistoryWindow;
+  readonly #historyWindow: HistoryWindow;
   readonly #pressureBytes: number;
   #timer: Timer | undefined;
   /** The next check under pressure. */
@@ -70,7 +70,7 @@ export class MaintenanceScheduler {
     const { state, options, raft } = deps;
     this.#deps = deps;
     this.#pressureBytes = LOW_WATERMARK * state.quota.quotaBytes;
-    this.#window = new HistoryWindow(state.quota.quotaBytes);
+    this.#historyWindow = new HistoryWindow(state.quota.quotaBytes);
     const unreachableSinceMs = new Map<bigint, number>();
     this.auto = new AutoMaintenance({
       ...deps,
@@ -121,11 +121,11 @@ export class MaintenanceScheduler {
     const { clock, state, backend } = this.#deps;
     const nowMs = clock.monotonicMs();
     const { writtenBytes } = backend;
-    this.#window.record({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
+    this.#historyWindow.record({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
     this.#deps.onPeriodicCheck();
     this.#check();
-    const isFull = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
-    const delayMs = isFull ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS;
+    const isNoSpace = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
+    const delayMs = isNoSpace ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS;
     this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
   }
 
@@ -133,9 +133,9 @@ export class MaintenanceScheduler {
   handleRetentionRequest(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
     const watched = this.#deps.watch.oldestUnsentRevision();
-    const window = this.#window.revision(nowMs) ?? Number.POSITIVE_INFINITY;
+    const window = this.#historyWindow.revision(nowMs) ?? Number.POSITIVE_INFINITY;
     return retentionResponse({
-      revision: Math.min(watched, window, this.#oldestRead(nowMs)),
+      revision: Math.min(watched, window, this.#oldestReadRevision(nowMs)),
       watched,
     });
   }
@@ -149,22 +149,22 @@ export class MaintenanceScheduler {
     if (revision >= state.mvcc.compactRevision) this.#readers.record(revision, clock.monotonicMs());
   }
 
-  #oldestRead(nowMs: number): number {
+  #oldestReadRevision(nowMs: number): number {
     return this.#readers.oldest(nowMs, this.#deps.state.mvcc.compactRevision);
   }
 
   #policyInputs(tracked: TrackedInputs): PolicyInputs {
     const { state, backend, quotaAdmission, watch, raft, memberId } = this.#deps;
     const { mvcc, alarms } = state;
-    const now = this.#deps.usage.currentSizes();
-    this.#lastMinuteWrites.record(backend.writtenBytes, now.atMs);
+    const sizes = this.#deps.usage.currentSizes();
+    this.#lastMinuteWrites.record(backend.writtenBytes, sizes.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
     const historyRecords = mvcc.space.total(Column.HistoryRecords);
     return {
-      ...now,
+      ...sizes,
       ...tracked,
       inUseBytes: quotaAdmission.usedBytes,
-      writtenBytesPerMs: this.#writeRate.record(backend.writtenBytes, now.atMs),
+      writtenBytesPerMs: this.#writeRate.record(backend.writtenBytes, sizes.atMs),
       lastMinuteBytes: this.#lastMinuteWrites.writtenBytes,
       quotaBytes: state.quota.quotaBytes,
       recordCount: mvcc.space.total(Column.Keys) + historyRecords,
@@ -172,9 +172,9 @@ export class MaintenanceScheduler {
       maxHistoryRecords: this.#deps.memory.maxHistoryRecords,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
-      windowRevision: this.#window.revision(now.atMs) ?? 0,
+      windowRevision: this.#historyWindow.revision(sizes.atMs) ?? 0,
       watchedRevision: watch.oldestUnsentRevision(),
-      readRevision: this.#oldestRead(now.atMs),
+      readRevision: this.#oldestReadRevision(sizes.atMs),
       largestPrefixes: () => largestPrefixesText(mvcc.space),
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,

@@ -19,7 +19,7 @@ import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { confChangeOf } from "../conf-change.ts";
-import { fieldName, type ServerMetrics } from "../server-metrics.ts";
+import { requestTypeName, type ServerMetrics } from "../server-metrics.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { Proposals } from "./proposals.ts";
 import type { Reads } from "./reads.ts";
@@ -102,7 +102,7 @@ export class Applier {
     const partial = this.#partial;
     assert(partial !== undefined, "the apply queue continues an entry, but none is partly applied");
     const { entry, outcome, beganMs } = partial;
-    stallMeter.label(`apply ${fieldName(outcome.field)}`);
+    stallMeter.label(`apply ${requestTypeName(outcome.field)}`);
     try {
       if (!applySlice(this.#deps.state, outcome)) return false;
     } catch (error) {
@@ -181,7 +181,7 @@ export class Applier {
     if (outcome.skipped !== null) {
       log.warn("skipped an entry that no member can apply", {
         index: entry.index,
-        kind: fieldName(outcome.field),
+        kind: requestTypeName(outcome.field),
         error: outcome.skipped,
       });
     }
@@ -191,7 +191,7 @@ export class Applier {
         took: `${tookMs.toFixed(3)}ms`,
         request:
           `header:<ID:${outcome.idLow48} > ` +
-          `${fieldName(outcome.field)}:<${entry.data.length} bytes>`,
+          `${requestTypeName(outcome.field)}:<${entry.data.length} bytes>`,
         error: outcome.error.message,
       });
     }
@@ -201,7 +201,7 @@ export class Applier {
       took: `${tookMs.toFixed(3)}ms`,
       "expected-duration": `${warningApplyMs}ms`,
       prefix: "",
-      request: `${fieldName(outcome.field)}:<${entry.data.length} bytes>`,
+      request: `${requestTypeName(outcome.field)}:<${entry.data.length} bytes>`,
     });
   }
 

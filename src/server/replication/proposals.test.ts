@@ -98,18 +98,18 @@ test("a proposal lost in a leader change fails soon after the new leader's first
     proposals.expire();
     clock.pass(1);
   };
-  proposals.leaderKnown();
+  proposals.onLeaderKnown();
   proposals.firstCommitInTerm(1);
   put("lost");
   // The same leader is found again.
-  proposals.leaderKnown();
+  proposals.onLeaderKnown();
   pass(2000);
   assert.deepEqual(failed, []);
   result = "unavailable";
   put("held");
   result = "ok";
   raft.term = 2;
-  proposals.leaderKnown();
+  proposals.onLeaderKnown();
   put("new");
   proposals.firstCommitInTerm(1);
   pass(1000);

@@ -332,7 +332,7 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /** Called when a leader is known. Proposes the held requests whose clients are still waiting. */
-  leaderKnown(): void {
+  onLeaderKnown(): void {
     if (this.#raft.term !== this.#term) {
       this.#term = this.#raft.term;
       const unproposedIds = new Set(
@@ -395,7 +395,7 @@ export class Proposals implements Proposer, ProposalLoad {
   expire(): void {
     // Retry the held requests, because no Ready reports a new leader if a leadership transfer
     // fails, or if the leader is lost and found again between two Readys.
-    if (this.#awaitingLeader.length > 0 && this.#raft.lead !== 0n) this.leaderKnown();
+    if (this.#awaitingLeader.length > 0 && this.#raft.lead !== 0n) this.onLeaderKnown();
     const cutoffMs = this.#clock.monotonicMs() - this.#timeoutMs;
     const failures: Failure[] = [];
     for (let low = this.#waiters.oldest(); low !== undefined; low = this.#waiters.oldest()) {

@@ -45,9 +45,9 @@ const RANGE_KEYS_PER_STEP = 256;
 export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
 // Parsed views of encoded messages, reused to avoid an allocation per operation.
-const put = new PutView();
+const putView = new PutView();
 const rangeView = new RangeView();
-const deletion = new DeleteView();
+const deleteView = new DeleteView();
 const oldKeyValue = new KeyValueView();
 
 export interface TxnOptions {
@@ -73,10 +73,10 @@ export class TxnJob implements Job {
   readonly #plan: TxnPlan;
   #phase: "plan" | "check" | "execute" = "plan";
   /** The index of the next operation of the plan. */
-  #at = 0;
+  #opIndex = 0;
   /** The range in progress, if it takes several steps. */
-  #range: RangeJob | null = null;
-  #delete: DeleteJob | null = null;
+  #rangeJob: RangeJob | null = null;
+  #deleteJob: DeleteJob | null = null;
   /** The total size of the results of the range operations that have finished. */
   #readBytes = 0;
 
@@ -116,13 +116,13 @@ export class TxnJob implements Job {
 
   /** The memory held by the range results so far. */
   get heldBytes(): number {
-    return this.#readBytes + (this.#range?.heldBytes ?? 0);
+    return this.#readBytes + (this.#rangeJob?.heldBytes ?? 0);
   }
 
   /** Ends the job early. Only allowed for read-only transactions. */
   close(): void {
     assert(this.#options.isReadOnly, "a write transaction was closed before it finished");
-    this.#range?.close();
+    this.#rangeJob?.close();
   }
 
   /**
@@ -131,9 +131,9 @@ export class TxnJob implements Job {
    */
   #check(): RpcError | null | undefined {
     const { fields } = this.#plan;
-    const end = Math.min(fields.length, this.#at + this.#mvcc.sliceKeys);
-    for (; this.#at < end; this.#at++) {
-      const error = this.#checkOp(this.#at);
+    const end = Math.min(fields.length, this.#opIndex + this.#mvcc.sliceKeys);
+    for (; this.#opIndex < end; this.#opIndex++) {
+      const error = this.#checkOp(this.#opIndex);
       if (error !== null) return error;
     }
     return end < fields.length ? undefined : null;
@@ -152,11 +152,11 @@ export class TxnJob implements Job {
         return revision < mvcc.compactRevision ? Errors.Compacted : null;
       }
       case OpField.Put:
-        readPut(this.#bytes, starts[at]!, ends[at]!, put);
-        return checkPut(mvcc, this.#leaseExists, this.#bytes, put);
+        readPut(this.#bytes, starts[at]!, ends[at]!, putView);
+        return checkPut(mvcc, this.#leaseExists, this.#bytes, putView);
       case OpField.DeleteRange:
         // Parse it now, so that malformed bytes throw before anything is changed.
-        readDelete(this.#bytes, starts[at]!, ends[at]!, deletion);
+        readDelete(this.#bytes, starts[at]!, ends[at]!, deleteView);
         return null;
       default:
         return null;
@@ -165,7 +165,7 @@ export class TxnJob implements Job {
 
   #begin(): void {
     this.#phase = "execute";
-    this.#at = 0;
+    this.#opIndex = 0;
     this.result = new TxnResult(this.#plan.succeeded);
     if (!this.#options.isReadOnly) this.#mvcc.begin();
   }
@@ -175,11 +175,11 @@ export class TxnJob implements Job {
     const { fields } = this.#plan;
     const result = this.result as TxnResult;
     if (!this.#continueOp()) return false;
-    const end = Math.min(fields.length, this.#at + mvcc.writeSliceKeys);
-    while (this.#at < end) {
-      const op = new OpResult(fields[this.#at]!);
+    const end = Math.min(fields.length, this.#opIndex + mvcc.writeSliceKeys);
+    while (this.#opIndex < end) {
+      const op = new OpResult(fields[this.#opIndex]!);
       result.ops.push(op);
-      const isDone = this.#executeOp(op, this.#at++);
+      const isDone = this.#executeOp(op, this.#opIndex++);
       if (!isDone) return false;
     }
     if (end < fields.length) return false;
@@ -192,20 +192,20 @@ export class TxnJob implements Job {
   /** Continues the operation in progress. Returns true when it is done. */
   #continueOp(): boolean {
     const op = (this.result as TxnResult).ops.at(-1);
-    if (this.#range !== null) {
-      const isRead = this.#range.step();
+    if (this.#rangeJob !== null) {
+      const isRead = this.#rangeJob.step();
       if (this.heldBytes > MAX_TXN_READ_BYTES) {
         (this.result as TxnResult).isTooLarge = true;
-        if (!isRead) this.#range.close();
+        if (!isRead) this.#rangeJob.close();
       } else if (!isRead) return false;
       this.#readBytes = this.heldBytes;
-      this.#range = null;
-    } else if (this.#delete !== null) {
-      const isDone = this.#delete.step();
-      op!.deleted = this.#delete.deleted;
+      this.#rangeJob = null;
+    } else if (this.#deleteJob !== null) {
+      const isDone = this.#deleteJob.step();
+      op!.deleted = this.#deleteJob.deleted;
       op!.revision = this.#mvcc.readRevision;
       if (!isDone) return false;
-      this.#delete = null;
+      this.#deleteJob = null;
     }
     return true;
   }
@@ -221,23 +221,23 @@ export class TxnJob implements Job {
     switch (op.field) {
       case OpField.Range:
         if ((this.result as TxnResult).isTooLarge) return true;
-        return !isAwaited || this.#read(op, starts[at]!, ends[at]!);
+        return !isAwaited || this.#executeRange(op, starts[at]!, ends[at]!);
       case OpField.Put:
-        readPut(bytes, starts[at]!, ends[at]!, put);
-        if (put.prevKv && isAwaited) op.previous = new KeyValueList();
-        if (isPreviousUncached(mvcc, bytes, put, isAwaited)) return this.#retryInNextStep();
-        executePut(mvcc, bytes, put, op.previous);
+        readPut(bytes, starts[at]!, ends[at]!, putView);
+        if (putView.prevKv && isAwaited) op.previous = new KeyValueList();
+        if (isPreviousUncached(mvcc, bytes, putView, isAwaited)) return this.#retryInNextStep();
+        executePut(mvcc, bytes, putView, op.previous);
         op.revision = mvcc.readRevision;
         return true;
       case OpField.DeleteRange:
-        readDelete(bytes, starts[at]!, ends[at]!, deletion);
-        if (deletion.prevKv && isAwaited) op.previous = new KeyValueList();
-        if (deletion.rangeEndStart !== deletion.rangeEndEnd) {
-          this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
+        readDelete(bytes, starts[at]!, ends[at]!, deleteView);
+        if (deleteView.prevKv && isAwaited) op.previous = new KeyValueList();
+        if (deleteView.rangeEndStart !== deleteView.rangeEndEnd) {
+          this.#deleteJob = new DeleteJob(mvcc, bytes, deleteView, op.previous);
           return this.#continueOp();
         }
-        if (isPreviousUncached(mvcc, bytes, deletion, isAwaited)) return this.#retryInNextStep();
-        op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
+        if (isPreviousUncached(mvcc, bytes, deleteView, isAwaited)) return this.#retryInNextStep();
+        op.deleted = deleteKey(mvcc, bytes, deleteView, op.previous);
         op.revision = mvcc.readRevision;
         return true;
       case OpField.Txn:
@@ -258,11 +258,11 @@ export class TxnJob implements Job {
    */
   #retryInNextStep(): false {
     (this.result as TxnResult).ops.pop();
-    this.#at--;
+    this.#opIndex--;
     return false;
   }
 
-  #read(op: OpResult, start: number, end: number): boolean {
+  #executeRange(op: OpResult, start: number, end: number): boolean {
     const mvcc = this.#mvcc;
     readRange(this.#bytes, start, end, rangeView);
     const newestRevision = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
@@ -279,7 +279,7 @@ export class TxnJob implements Job {
         return true;
     }
     const reader = openRange(mvcc, this.#bytes, rangeView, op.range, newestRevision);
-    this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS_PER_STEP, mvcc.sliceKeys));
+    this.#rangeJob = new RangeJob(reader, op.range, Math.min(RANGE_KEYS_PER_STEP, mvcc.sliceKeys));
     return this.#continueOp();
   }
 }

@@ -18,16 +18,16 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   // Reject non-ASCII characters, because Node would decode their low byte as if it were ASCII.
   if (Buffer.byteLength(text) !== text.length) return undefined;
   const hasLineBreaks = text.includes("\n") || text.includes("\r");
-  let count = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
+  let digitCount = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
   // Go expects padding if and only if the input length, including line breaks, is a multiple of 4.
   if (text.length % 4 === 0) {
-    if (count % 4 !== 0) return undefined;
-    count -= countPadding(text);
+    if (digitCount % 4 !== 0) return undefined;
+    digitCount -= countPadding(text);
   }
-  if (count % 4 === 1) return undefined;
+  if (digitCount % 4 === 1) return undefined;
   const bytes = Buffer.from(text, "base64");
   // Node silently skips invalid characters, so a result that is too short means invalid input.
-  return bytes.length === Math.floor((count * 3) / 4) ? bytes : undefined;
+  return bytes.length === Math.floor((digitCount * 3) / 4) ? bytes : undefined;
 }
 
 function countLineBreaks(text: string): number {

@@ -64,10 +64,10 @@ function read(descriptor: MessageDescriptor, packets: readonly Uint8Array[]): Ui
   const reader = new JsonMessageReader(descriptor);
   for (const packet of packets) {
     reader.push(packet, 0, packet.length);
-    if (reader.isDone) return Uint8Array.from(reader.take());
+    if (reader.isDone) return Uint8Array.from(reader.takeMessage());
   }
   assert.ok(reader.finish(), "the input contains no JSON value");
-  return Uint8Array.from(reader.take());
+  return Uint8Array.from(reader.takeMessage());
 }
 
 const RANGE = RangeRequest_DESCRIPTOR;

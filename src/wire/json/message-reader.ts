@@ -66,8 +66,8 @@ export class JsonMessageReader implements JsonEvents {
   readonly #output = new NestedOutput();
   readonly #frames: Frame[] = [];
   /** The number of open brackets inside the value of an unknown field, which is being skipped. */
-  #skipping = 0;
-  /** The first field error, deferred until `take`. Syntax errors are thrown immediately. */
+  #skipDepth = 0;
+  /** The first field error, deferred until `takeMessage`. Syntax errors are thrown immediately. */
   #error: JsonError | undefined;
   /** The last field name as written in the input, and its position. */
   #name = "";
@@ -77,7 +77,7 @@ export class JsonMessageReader implements JsonEvents {
     this.#root = descriptor;
   }
 
-  /** True when a top-level JSON value is complete, so that `take` can be called. */
+  /** True when a top-level JSON value is complete, so that `takeMessage` can be called. */
   get isDone(): boolean {
     return this.#scanner.isDone;
   }
@@ -115,12 +115,12 @@ export class JsonMessageReader implements JsonEvents {
    *
    * @throws JsonError if the value does not match the message type
    */
-  take(): Uint8Array {
+  takeMessage(): Uint8Array {
     const error = this.#error;
     this.#scanner.reset();
     this.#error = undefined;
     this.#frames.length = 0;
-    this.#skipping = 0;
+    this.#skipDepth = 0;
     if (error === undefined) return this.#output.finish();
     this.#output.clear();
     throw error;
@@ -130,11 +130,11 @@ export class JsonMessageReader implements JsonEvents {
 
   onKey(token: Token): void {
     if (this.#error !== undefined) return;
-    if (this.#skipping > 0) {
-      this.#skip(token);
+    if (this.#skipDepth > 0) {
+      this.#validateSkipped(token);
       return;
     }
-    const name = this.#string(token);
+    const name = this.#decodeString(token);
     if (name === undefined) return;
     const frame = this.#frames.at(-1)!;
     const field = fieldsOf(frame.descriptor).get(name);
@@ -150,16 +150,16 @@ export class JsonMessageReader implements JsonEvents {
     if (this.#error !== undefined) return;
     const frame = this.#frames.at(-1);
     const field = frame?.field;
-    if (this.#skipping > 0 || (frame !== undefined && field === undefined)) {
-      this.#skip(token);
+    if (this.#skipDepth > 0 || (frame !== undefined && field === undefined)) {
+      this.#validateSkipped(token);
       return;
     }
     const isString = token.bytes[token.start] === QUOTE;
-    const text = isString ? this.#string(token) : undefined;
+    const text = isString ? this.#decodeString(token) : undefined;
     if (this.#error !== undefined) return;
     if (frame === undefined || field === undefined) this.#failToken(token, rawText(token));
     else if (frame.isInList) this.#onElement(token, field, text);
-    else if (token.bytes[token.start] === NULL && !isString) return;
+    else if (token.bytes[token.start] === NULL_FIRST_BYTE && !isString) return;
     else if (this.#claimOneof(frame, field)) {
       if (field.repeated) this.#failToken(token, rawText(token));
       else this.#onElement(token, field, text);
@@ -177,8 +177,8 @@ export class JsonMessageReader implements JsonEvents {
       return;
     }
     const { field } = frame;
-    if (this.#skipping > 0 || field === undefined) {
-      this.#skipping++;
+    if (this.#skipDepth > 0 || field === undefined) {
+      this.#skipDepth++;
       return;
     }
     if (!frame.isInList) {
@@ -192,7 +192,7 @@ export class JsonMessageReader implements JsonEvents {
     if (field.type !== "message") this.#failValue(at, field, bracket);
     else if (!isObject) this.#failToken(at, bracket);
     else if (this.#frames.length > MAX_DEPTH) {
-      this.#error = new JsonError(`${PROTO}exceeded max recursion depth`);
+      this.#error = new JsonError(`${ERROR_PREFIX}exceeded max recursion depth`);
     } else {
       this.#writeTag(field, /* wireType: length-delimited */ 2);
       this.#enter(field.message!(), this.#output.begin());
@@ -201,8 +201,8 @@ export class JsonMessageReader implements JsonEvents {
 
   onClose(): void {
     if (this.#error !== undefined) return;
-    if (this.#skipping > 0) {
-      this.#skipping--;
+    if (this.#skipDepth > 0) {
+      this.#skipDepth--;
       return;
     }
     const frame = this.#frames.at(-1)!;
@@ -281,7 +281,7 @@ export class JsonMessageReader implements JsonEvents {
   }
 
   /** Returns the decoded string; if it is malformed, records the error and returns undefined. */
-  #string(token: Token): string | undefined {
+  #decodeString(token: Token): string | undefined {
     const found = decodeString(token);
     if (typeof found === "string") return found;
     this.#failString(token, found);
@@ -289,7 +289,7 @@ export class JsonMessageReader implements JsonEvents {
   }
 
   /** Validates a token whose value is ignored. */
-  #skip(token: Token): void {
+  #validateSkipped(token: Token): void {
     if (!token.hasHighByte && !token.hasUnicodeEscape) return;
     const error = validateString(token);
     if (error !== undefined) this.#failString(token, error);
@@ -305,7 +305,7 @@ export class JsonMessageReader implements JsonEvents {
 
   #failString(at: Position, { text, hasPosition }: StringError): void {
     if (hasPosition) this.#fail(at, text, "syntax error ");
-    else this.#error ??= new JsonError(`${PROTO}${text}`);
+    else this.#error ??= new JsonError(`${ERROR_PREFIX}${text}`);
   }
 
   #failToken(at: Position, shown: string): void {
@@ -317,14 +317,14 @@ export class JsonMessageReader implements JsonEvents {
   }
 
   #fail({ line, column }: Position, message: string, kind = ""): void {
-    this.#error ??= new JsonError(`${PROTO}${kind}(line ${line}:${column}): ${message}`);
+    this.#error ??= new JsonError(`${ERROR_PREFIX}${kind}(line ${line}:${column}): ${message}`);
   }
 }
 
 const QUOTE = 34;
 /** The first letter of `null`. */
-const NULL = 0x6e;
-const PROTO = "proto:\u00a0";
+const NULL_FIRST_BYTE = 0x6e;
+const ERROR_PREFIX = "proto:\u00a0";
 
 const nameTables = new WeakMap<MessageDescriptor, ReadonlyMap<string, FieldDescriptor>>();
 
@@ -433,12 +433,16 @@ function parseInteger(text: string, min: bigint, max: bigint): bigint | undefine
   if (whole === "" && fraction === "") return 0n;
   const exponent = Number(exponentText);
   // Check the length before converting, because the input may have millions of digits.
-  const count = whole.length + exponent;
-  if (count > MAX_INTEGER_DIGITS || count < 0 || fraction.length > Math.max(exponent, 0)) {
+  const digitCount = whole.length + exponent;
+  if (
+    digitCount > MAX_INTEGER_DIGITS ||
+    digitCount < 0 ||
+    fraction.length > Math.max(exponent, 0)
+  ) {
     return undefined;
   }
-  if (exponent < 0 && trimTrailingZeros(whole).length > count) return undefined;
-  const digits = exponent < 0 ? whole.slice(0, count) : whole + fraction.padEnd(exponent, "0");
+  if (exponent < 0 && trimTrailingZeros(whole).length > digitCount) return undefined;
+  const digits = exponent < 0 ? whole.slice(0, digitCount) : whole + fraction.padEnd(exponent, "0");
   const value = sign === "-" ? -BigInt(digits) : BigInt(digits);
   return value < min || value > max ? undefined : value;
 }
@@ -530,7 +534,7 @@ class NestedOutput {
   /** Returns the whole output, valid until the next use. */
   finish(): Uint8Array {
     const size = this.length + this.#extraBytes;
-    const whole = this.#prefixOffsets.length === 0 ? this.bytes : this.#withLengths(size);
+    const whole = this.#prefixOffsets.length === 0 ? this.bytes : this.#insertPrefixes(size);
     this.clear();
     return whole.subarray(0, size);
   }
@@ -542,7 +546,7 @@ class NestedOutput {
     if (this.bytes.length > MAX_RETAINED_BYTES) this.bytes = Buffer.allocUnsafeSlow(INITIAL_BYTES);
   }
 
-  #withLengths(size: number): Uint8Array {
+  #insertPrefixes(size: number): Uint8Array {
     const whole = Buffer.allocUnsafeSlow(size);
     let from = 0;
     let at = 0;

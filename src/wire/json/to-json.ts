@@ -52,7 +52,7 @@ function printedField(descriptor: MessageDescriptor, tag: number): PrintedField 
 function messageText(descriptor: MessageDescriptor, r: Reader, style: JsonStyle): string {
   const separator = separatorOf(style);
   let text = "{";
-  let list: PrintedField | undefined;
+  let openList: PrintedField | undefined;
   while (r.at < r.end) {
     const tag = r.tag();
     const printed = printedField(descriptor, tag);
@@ -62,31 +62,31 @@ function messageText(descriptor: MessageDescriptor, r: Reader, style: JsonStyle)
     }
     const value = valueText(printed.field, tag & 7, r, style);
     if (value === printed.zero) continue;
-    if (list === printed) {
+    if (openList === printed) {
       text += separator + value;
       continue;
     }
-    if (list !== undefined) text += "]";
+    if (openList !== undefined) text += "]";
     if (text.length > 1) text += separator;
-    list = printed.field.repeated ? printed : undefined;
+    openList = printed.field.repeated ? printed : undefined;
     text += printed.label + value;
   }
-  return list === undefined ? `${text}}` : `${text}]}`;
+  return openList === undefined ? `${text}}` : `${text}]}`;
 }
 
 /** Returns a value as JSON. A packed list yields its comma-separated elements. */
 function valueText(field: FieldDescriptor, wireType: number, r: Reader, style: JsonStyle): string {
   if (field.type === "message") {
-    const outer = r.enter();
+    const outerEnd = r.enter();
     const text = messageText(field.message!(), r, style);
-    r.leave(outer);
+    r.leave(outerEnd);
     return text;
   }
   if (wireType !== 2 || isLengthDelimited(field)) return scalarText(field, r, style);
-  const outer = r.enter();
+  const outerEnd = r.enter();
   const values: string[] = [];
   while (r.at < r.end) values.push(scalarText(field, r, style));
-  r.leave(outer);
+  r.leave(outerEnd);
   return values.join(separatorOf(style));
 }
 
@@ -94,10 +94,10 @@ function scalarText(field: FieldDescriptor, r: Reader, style: JsonStyle): string
   switch (field.type) {
     case "int64":
       r.varint();
-      return r.high === 0 ? `"${r.low >>> 0}"` : `"${BigInt.asIntN(64, wordsOf(r))}"`;
+      return r.high === 0 ? `"${r.low >>> 0}"` : `"${BigInt.asIntN(64, lastVarint(r))}"`;
     case "uint64":
       r.varint();
-      return r.high === 0 ? `"${r.low >>> 0}"` : `"${wordsOf(r)}"`;
+      return r.high === 0 ? `"${r.low >>> 0}"` : `"${lastVarint(r)}"`;
     case "int32":
       return String(r.int32());
     case "uint32":
@@ -121,7 +121,7 @@ function scalarText(field: FieldDescriptor, r: Reader, style: JsonStyle): string
 }
 
 /** Returns the varint that the reader read last, as an unsigned 64-bit integer. */
-function wordsOf({ low, high }: Reader): bigint {
+function lastVarint({ low, high }: Reader): bigint {
   return (BigInt(high >>> 0) << 32n) | BigInt(low >>> 0);
 }
 
@@ -195,7 +195,7 @@ interface Frame {
   readonly end: number;
   isEmpty: boolean;
   /** The repeated field whose JSON list is open. */
-  list: PrintedField | undefined;
+  openList: PrintedField | undefined;
 }
 
 export class JsonMessagePrinter {
@@ -249,11 +249,11 @@ export class JsonMessagePrinter {
     const frame = this.#frames.at(-1)!;
     const remainingBytes = frame.end - this.#offset - r.at;
     if (remainingBytes === 0) {
-      this.#text += frame.list === undefined ? "}" : "]}";
+      this.#text += frame.openList === undefined ? "}" : "]}";
       this.#frames.pop();
       return;
     }
-    if (!this.#has(r, r.at, Math.min(remainingBytes, MAX_FIELD_HEADER_BYTES))) return;
+    if (!this.#requireInput(r, r.at, Math.min(remainingBytes, MAX_FIELD_HEADER_BYTES))) return;
     const start = r.at;
     const tag = r.tag();
     const printed = printedField(frame.descriptor, tag);
@@ -268,7 +268,7 @@ export class JsonMessagePrinter {
       this.#enter(printed.field.message!(), this.#offset + r.at + length);
       return;
     }
-    if (!this.#has(r, start, r.at - start + length)) return;
+    if (!this.#requireInput(r, start, r.at - start + length)) return;
     r.at = valueAt;
     if (printed === undefined) r.skip(tag);
     else {
@@ -278,20 +278,20 @@ export class JsonMessagePrinter {
   }
 
   #enter(descriptor: MessageDescriptor, end: number): void {
-    this.#frames.push({ descriptor, end, isEmpty: true, list: undefined });
+    this.#frames.push({ descriptor, end, isEmpty: true, openList: undefined });
     this.#text += "{";
   }
 
   /** Prints a value, preceded by the comma, name or bracket that it needs. */
   #print(frame: Frame, printed: PrintedField, value: string): void {
-    if (frame.list === printed) {
+    if (frame.openList === printed) {
       this.#text += this.#separator + value;
       return;
     }
-    if (frame.list !== undefined) this.#text += "]";
+    if (frame.openList !== undefined) this.#text += "]";
     if (!frame.isEmpty) this.#text += this.#separator;
     frame.isEmpty = false;
-    frame.list = printed.field.repeated ? printed : undefined;
+    frame.openList = printed.field.repeated ? printed : undefined;
     this.#text += printed.label + value;
   }
 
@@ -299,7 +299,7 @@ export class JsonMessagePrinter {
    * Reports whether `sizeBytes` of input are buffered after `from`. If not, rewinds the reader to
    * `from` and sets `#neededBytes`.
    */
-  #has(r: Reader, from: number, sizeBytes: number): boolean {
+  #requireInput(r: Reader, from: number, sizeBytes: number): boolean {
     if (r.end - from >= sizeBytes) return true;
     r.at = from;
     this.#neededBytes = sizeBytes;

@@ -9,7 +9,7 @@ import { Scope } from "../../../src/client/store/scope.ts";
 import { Store } from "../../../src/client/store/store.ts";
 import type { Clock, Timer } from "../../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
-import type { ChannelState, Connection, Peer } from "../../../src/net/grpc/client.ts";
+import type { ChannelState, Connection, SocketAddresses } from "../../../src/net/grpc/client.ts";
 import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
 import {
   CONTEXT_CANCELED,
@@ -389,7 +389,7 @@ export class FakeConnection implements Connection {
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
   lastError = "";
-  peer: Peer | undefined;
+  peer: SocketAddresses | undefined;
   progress = 0;
   /** If false, the connection stays down until `become("ready")`. */
   readonly isUp: boolean;

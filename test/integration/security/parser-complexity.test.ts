@@ -46,7 +46,7 @@ function readJson(descriptor: MessageDescriptor, json: string): void {
     for (let at = 0; at < bytes.length && !reader.isDone; at += PACKET_BYTES) {
       reader.push(bytes, at, Math.min(at + PACKET_BYTES, bytes.length));
     }
-    if (reader.isDone || reader.finish()) reader.take();
+    if (reader.isDone || reader.finish()) reader.takeMessage();
   } catch (error) {
     assert.ok(error instanceof JsonError, String(error));
   }

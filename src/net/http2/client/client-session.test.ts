@@ -35,7 +35,7 @@ async function join(handle: Handler, options: SessionOptions = {}): Promise<Clie
     session = new ClientSession(socket, common, {
       onReady: resolve,
       onGoaway() {},
-      onExhausted() {},
+      onNoMoreStreams() {},
       onProtocolError,
     });
   });
@@ -190,7 +190,7 @@ test("a server that only supports HTTP/1.1 is reported with Go's text", async ()
     new ClientSession(socket, common, {
       onReady() {},
       onGoaway() {},
-      onExhausted() {},
+      onNoMoreStreams() {},
       onProtocolError: resolve,
     });
   });

@@ -67,7 +67,7 @@ interface SessionListener {
   /** The server accepts no new streams on this connection. Open streams may finish. */
   onGoaway(): void;
   /** New streams need a new connection, although the server is healthy. Open streams continue. */
-  onExhausted(): void;
+  onNoMoreStreams(): void;
   /** The server violated the protocol. */
   onProtocolError(reason: string): void;
 }
@@ -356,7 +356,7 @@ export class ClientSession {
     const isExhausted =
       this.#nextId > MAX_STREAM_ID ||
       this.#streams.size + this.#canceledCount >= MAX_CANCELABLE_STREAMS;
-    if (isExhausted) this.#listener.onExhausted();
+    if (isExhausted) this.#listener.onNoMoreStreams();
   }
 
   #beginWaitingStreams(): void {
@@ -381,7 +381,7 @@ export class ClientSession {
       this.#exhaustionTimer = undefined;
       const isQueued = this.#waiting.size > 0;
       if (this.#headerBlockCount === before && (wasRefused || isQueued)) {
-        this.#listener.onExhausted();
+        this.#listener.onNoMoreStreams();
       } else if (isQueued) this.#watchForExhaustion(/* wasRefused */ false);
     }, EXHAUSTION_TIMEOUT_MS).unref();
   }
