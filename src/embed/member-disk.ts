@@ -73,7 +73,7 @@ class MemberFile implements File {
   readonly #file: File;
   readonly #onClosed: () => void;
   #inFlight = 0;
-  /** Set by `release`, and called when no I/O is in flight. */
+  /** Defined if and only if `release` has been called. Called when no I/O is in flight. */
   #onIdle: (() => void) | undefined;
 
   constructor(file: File, onClosed: () => void) {

@@ -74,8 +74,8 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   const isTemporary = options.dataDir === undefined && options.memory !== true;
   const tempDir =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
-  // In-memory members need only a unique path, so remove the empty directory. It is created again
-  // if they auto-generate certificates, which is all that they write to disk.
+  // In-memory members need only a unique path, so remove the empty directory. They create it again
+  // if they auto-generate certificates, the only files that they write to disk.
   if (tempDir !== undefined && !isTemporary) rmdirSync(tempDir);
   const dataDir = options.dataDir ?? tempDir!;
   const ports = new PortReservations();

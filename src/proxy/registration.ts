@@ -58,6 +58,7 @@ export class Registration {
 
   async #put(lease: bigint): Promise<void> {
     const { prefix, address } = this.#options;
+    // Op 0 is `endpoints.Add` in etcd's naming package.
     const value = { Op: 0, Addr: address, Metadata: JSON.stringify({ name: hostname() }) };
     await new Kv(this.#upstream).put({
       key: Buffer.from(`${prefix}/${address}`),

@@ -315,6 +315,8 @@ export function payloadBytes(entries: readonly Entry[]): number {
 /** Returns the entry's encoded protobuf size, which is what the batch size limits count. */
 export function sizeOfEntryBytes(entry: Entry): number {
   const length = entry.data.length;
+  // Each field has a one-byte tag. The type and the data are omitted if zero or empty, and the
+  // constant 2 in the sum is for the tags of the term and the index.
   const typeBytes = entry.type === 0 ? 0 : 2;
   const dataBytes = length === 0 ? 0 : 1 + varintBytes(length) + length;
   return 2 + typeBytes + varintBytes(entry.term) + varintBytes(entry.index) + dataBytes;

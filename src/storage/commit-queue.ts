@@ -34,7 +34,9 @@ const READERS_RETRY_MS = 5;
 const DEFERRAL_MIN_REVISION = 100;
 
 interface Replacement {
+  /** The new database. */
   readonly from: Store;
+  /** Reports whether the old database has no readers left. */
   readonly isUnused: () => boolean;
   readonly done: () => void;
 }
@@ -52,8 +54,9 @@ export class CommitQueue {
   #timer: Timer | undefined;
   /** True while the commit of a small batch is being deferred. */
   #isDeferred = false;
-  /** Callbacks waiting for the committing batch and for the open batch to become durable. */
+  /** Callbacks waiting for the batch being committed to become durable. */
   #committingCallbacks: (() => void)[] = [];
+  /** Callbacks waiting for the open batch to become durable. */
   #openBatchCallbacks: (() => void)[] = [];
   readonly #atNextCut: (() => void)[] = [];
   /**
@@ -515,6 +518,7 @@ export class CommitJob {
   }
 
   #fill(): void {
+    // `tx.work` is a running total of nodes, so subtract the work of the earlier steps.
     let cost = -this.tx.work * COST_NODE;
     const { prefetcher } = this.#options.store;
     do {
@@ -687,11 +691,12 @@ function* appendRecords(
   let untilFlush = FLUSH_RECORDS;
   for (let i = 0; i < records.count; i++) {
     const keySize = records.keySizeAt(i);
-    if (keySize === 0) continue;
+    if (keySize === 0) continue; // The record was deleted.
     const start = records.startAt(i);
     const length = records.endAt(i) - start;
     const bytes = records.bytesAt(i);
     tree.append(bytes, start, keySize, length - keySize);
+    // The checksum is 0 if the writer did not supply one.
     const checksum = records.checksumAt(i);
     if (checksum !== 0) sums.records = (sums.records + checksum) | 0;
     else addEntry(sums, 1, Bucket.key, bytes, start, keySize, length - keySize);

@@ -41,7 +41,7 @@ export function findRecord(
     if (main >= records.firstMain) {
       const index = records.find(main, sub);
       const keySize = index < 0 ? 0 : records.keySizeAt(index);
-      if (keySize === 0) return false;
+      if (keySize === 0) return false; // The record is absent or was deleted.
       found.bytes = records.bytesAt(index);
       found.keyStart = records.startAt(index);
       found.start = found.keyStart + keySize;
@@ -88,6 +88,7 @@ export function scanRecords(
     for (let r = records.lowerBound(fromMain, fromSub); r < records.count; r++) {
       const keySize = records.keySizeAt(r);
       const [main, sub] = [records.mainAt(r), records.subAt(r)];
+      // A key size of 0 marks a record that was deleted from its own batch.
       if (keySize === 0 || isDeleted(main, sub, i + 1)) continue;
       const start = records.startAt(r) + keySize;
       const tombstone = keySize === TOMBSTONE_BYTES;

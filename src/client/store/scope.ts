@@ -95,9 +95,9 @@ export interface Entry<Value = string> {
 export const DEFAULT_TIMEOUT_MS = 10_000;
 
 /**
- * The maximum delay before a read is retried on a lagging member. Members lag behind each other by
- * a few milliseconds under load. A read at a revision that one member reported fails with
- * `FutureRev` on a member that has not applied it yet, so such reads are retried.
+ * The maximum delay before a read is retried after `FutureRev`. Members lag behind each other by a
+ * few milliseconds under load, so a revision that one member reported may still be in the future
+ * for another member.
  */
 const LAG_BACKOFF_MS = 100;
 const MAX_LAG_ATTEMPTS = 10;

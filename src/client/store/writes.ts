@@ -69,9 +69,7 @@ const REVOKE_TIMEOUT_MS = 2_000;
 /** Maximum backoff after a conflict. */
 const CONFLICT_BACKOFF_MS = 20;
 
-/**
- * Returns the condition `mod_revision(key) == revision`. For 0, the key must not exist.
- */
+/** Returns the condition `mod_revision(key) == revision`. Revision 0 means that `key` is absent. */
 function unchangedSince(key: Uint8Array, revision: number): CompareInit {
   const { MOD } = CompareTarget;
   return { target: MOD, result: CompareResult.EQUAL, key, modRevision: revision };

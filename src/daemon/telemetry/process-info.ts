@@ -44,7 +44,8 @@ export const processMemory: ProcessMemory = {
   },
   collectGarbage: () => {
     garbageCollector()();
-    // Dead buffers are freed on background threads. A second, minor collection waits for them.
+    // Unreachable buffers are freed on background threads. A second, minor collection waits for
+    // those threads.
     collectYoungGeneration();
     trimMemory();
   },
@@ -108,6 +109,7 @@ export function processMetrics(): Metric[] {
   ];
 }
 
+/** Returns a collector that counts its own calls as scrapes, excluding the scrape in progress. */
 function scrapes(): () => Sample[] {
   let count = 0;
   return () => {

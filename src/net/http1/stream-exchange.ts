@@ -155,6 +155,7 @@ class StreamExchange implements HttpExchange, StreamSink {
    */
   #watchStream(): void {
     const { belowBytes } = this.#drain;
+    // `belowBytes` is -1 if no callback is waiting.
     if (this.#isClosed || belowBytes < 0) return;
     this.#stream.whenDrained(belowBytes, () => {
       this.#drain.check();

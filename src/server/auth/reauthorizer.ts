@@ -1,7 +1,7 @@
 // Re-authorizes long-running calls: watches, election observers and lock waiters. etcd authorizes
-// such a call only when it starts. Quorate also fails it when its user is deleted or loses a
-// permission, or when authentication is enabled and the call has no user. Clients then retry,
-// logging in again if they can, and those without permission are rejected at that point.
+// such a call only when it starts. Quorate also fails a running call when the call's user is
+// deleted or loses a permission, or when authentication is enabled and the call has no user.
+// Clients then retry, logging in again if they can, and the retry is rejected if not permitted.
 
 import type { Clock } from "../../io/io.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
@@ -30,7 +30,7 @@ export interface AuthorizedCall {
   fail(error: RpcError): void;
 }
 
-/** The number of ranges to check per event-loop iteration. They take a few milliseconds. */
+/** The number of ranges to check per event-loop iteration. A slice takes a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
 const permissionsChanged = new RpcError(

@@ -1,5 +1,5 @@
-// The wire format of POST /quorate/leases, which renews many leases in one round trip. etcd's POST
-// /leases takes one lease per request, and etcd responds to POST /quorate/leases with 404.
+// The wire format of `POST /quorate/leases`, which renews many leases in one round trip. An etcd
+// member responds to this path with 404. It supports only `POST /leases`, which renews one lease.
 //
 //   request    lease IDs
 //   response   for each ID: its TTL in seconds, 0 if the lease does not exist, or RETRY_TTL

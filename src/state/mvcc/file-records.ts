@@ -1,4 +1,5 @@
-// Read-only access to the records of a database file. Writes throw or are ignored.
+// Read-only access to the records of a database file. Writes throw or are ignored, so there are no
+// uncommitted batches, and every read passes an empty list of batches to overlay.ts.
 
 import { InvariantError } from "../../base/assert.ts";
 import type { ScanMemory } from "../../storage/bolt/scan.ts";
@@ -79,8 +80,8 @@ export class FileRecords implements RecordStore {
   }
 
   /**
-   * Ignores the write. The only caller would write the scheduled compact revision, which the file
-   * already contains.
+   * Ignores the write. In a read-only store, `put` is called only to write the scheduled compact
+   * revision, which the file already contains.
    */
   put(): void {}
 

@@ -231,9 +231,10 @@ function* rebuildFreelist(
   const scan = new ReachabilityScan(source, meta);
   let ids: number[] = [meta.root];
   while (ids.length > 0) ids = yield* scan.visit(ids);
+  // Pages 0 and 1 are the meta pages.
   for (let first = 2; first < meta.pageCount; first += STEP_PAGES) {
     freelist.addInitial(scan.unusedSpans(first, Math.min(first + STEP_PAGES, meta.pageCount)));
-    yield { start: first, count: 0 };
+    yield { start: first, count: 0 }; // Ends the step, with nothing to prefetch.
   }
 }
 
@@ -277,7 +278,7 @@ class ReachabilityScan {
   /** Returns the unmarked pages in [from, to). */
   unusedSpans(from: number, to: number): Span[] {
     const spans: Span[] = [];
-    let start = 0;
+    let start = 0; // The first page of the current span, or 0 outside a span.
     for (let page = from; page <= to; page++) {
       const isFree = page < to && !this.#used.has(page);
       if (isFree && start === 0) start = page;
@@ -317,6 +318,7 @@ class ReachabilityScan {
     let element = at + PAGE_HEADER_BYTES;
     for (let i = 0; i < header.count; i++, element += ELEMENT_BYTES) {
       if (!isLeaf) {
+        // A branch element has its child's page ID at offset 8. A leaf element starts with flags.
         next.push(readUint64(view, element + 8));
       } else if ((view.getUint32(element, true) & BUCKET_ELEMENT) !== 0) {
         this.#visitBucket(id, i, next);
@@ -336,8 +338,10 @@ class ReachabilityScan {
   #visitBucket(id: number, index: number, next: number[]): void {
     const element = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
     const view = viewOf(this.#readAt(id, element, ELEMENT_BYTES));
+    // A leaf element has the key's relative position at offset 4 and the key's size at offset 8.
     const value = element + view.getUint32(4, true) + view.getUint32(8, true);
     const root = readUint64(viewOf(this.#readAt(id, value, BUCKET_HEADER_BYTES)), 0);
+    // An inline bucket has root 0, because it has no pages of its own.
     if (root !== 0) next.push(root);
   }
 

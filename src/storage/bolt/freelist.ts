@@ -261,6 +261,7 @@ export function readFreelist(source: PageSource, meta: Meta): Span[] {
   source.read(bytes, meta.freelist * meta.pageSize);
   const view = viewOf(bytes);
   const hasOverflowCount = header.count === COUNT_OVERFLOW;
+  // The 8-byte elements follow the 16-byte page header.
   const count = hasOverflowCount ? readUint64(view, 16) : header.count;
   const start = hasOverflowCount ? 24 : 16;
   if (count < 0 || start + count * 8 > lengthBytes) throw problem(`${count} ids do not fit`);
