@@ -51,7 +51,7 @@ export function quote(value: string | Uint8Array): string {
       text += `\\x${bytes[at]!.toString(16).padStart(2, "0")}`;
       at++;
     } else {
-      text += quoteRune(decodeRune(bytes, at, length), 34);
+      text += quoteRune(decodeRune(bytes, at, length), /* double quote */ 34);
       at += length;
     }
   }
@@ -60,7 +60,7 @@ export function quote(value: string | Uint8Array): string {
 
 /** Puts one character in single quotes, as Go's `%q` does for a rune: `'v'`. */
 export function quoteCharacter(character: string): string {
-  return `'${quoteRune(character.codePointAt(0) ?? 0xfffd, 39)}'`;
+  return `'${quoteRune(character.codePointAt(0) ?? 0xfffd, /* single quote */ 39)}'`;
 }
 
 /** Decodes a double-quoted or back-quoted Go string. Returns undefined if it is malformed. */

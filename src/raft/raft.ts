@@ -130,9 +130,9 @@ export class Raft {
   readIndex(context: Uint8Array): void {
     const core = this.#core;
     if (core.role === "leader") {
-      requestRead(core, 0n, context);
+      requestRead(core, /* from */ 0n, context);
     } else if (core.role === "follower") {
-      const message = messageTo(0n, MessageType.MsgReadIndex);
+      const message = messageTo(/* set by forward() */ 0n, MessageType.MsgReadIndex);
       message.entries = [contextEntry(context)];
       forward(core, message);
     }
@@ -143,7 +143,8 @@ export class Raft {
     if (core.role === "leader") {
       transferLeadership(core, to);
     } else if (core.role === "follower") {
-      const message = messageTo(0n, MessageType.MsgTransferLeader);
+      const message = messageTo(/* set by forward() */ 0n, MessageType.MsgTransferLeader);
+      // In this message type, `from` identifies the transferee.
       message.from = to;
       forward(core, message);
     }
@@ -273,7 +274,7 @@ export class Raft {
    * applied all entries returned so far. Pass 0 as `durableIndex` to receive no committed entries.
    */
   earlyReady(durableIndex: number): EarlyReady | undefined {
-    assert(this.#outstanding !== undefined, "early effects taken without an outstanding Ready");
+    assert(this.#outstanding !== undefined, "EarlyReady taken without an outstanding Ready");
     return takeEarlyReady(this.#core, this.#outstanding, durableIndex);
   }
 
@@ -464,7 +465,7 @@ function restore(options: RaftOptions): Core {
   const { term, vote } = hardState;
   const core = new Core(options, log, tracker, { term, vote, commit: log.commit });
   core.isLearner = tracker.self?.isLearner ?? false;
-  becomeFollower(core, term, 0n);
+  becomeFollower(core, term, /* lead */ 0n);
   return core;
 }
 
@@ -477,7 +478,7 @@ function bootstrap(core: Core, peers: readonly Peer[]): void {
     core.term,
   );
   assert(peers.length > 0, "cannot bootstrap a cluster without members");
-  becomeFollower(core, 1, 0n);
+  becomeFollower(core, /* term */ 1, /* lead */ 0n);
   for (const { id, context } of [...peers].sort((a, b) => ascending(a.id, b.id))) {
     const type = ConfChangeType.ConfChangeAddNode;
     // The change has no ID because no request is waiting for it.

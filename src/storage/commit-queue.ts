@@ -99,7 +99,7 @@ export class CommitQueue {
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
     const { missingBuckets, appliedIndex, term, lastMain, checkpointId } = readStoreSummary(store);
-    this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
+    this.checksums = new RunningChecksums(store.db.view, /* hasNoRecords */ lastMain === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
@@ -530,7 +530,7 @@ export class CommitJob {
       cost += value;
     } while (cost + this.tx.work * COST_NODE < STEP_COST && !prefetcher.hasMissed);
     this.#enqueue(this.tx.takeRuns());
-    prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), true);
+    prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), /* isUrgent */ true);
   }
 
   #spillLeaves(): void {
@@ -654,7 +654,7 @@ function* fillFromBatch(
   const delta: Checksums = { records: 0, metadata: 0 };
   const subtract = (bucket: string, old: Inode | undefined): number => {
     if (old === undefined) return 0;
-    addEntry(delta, -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
+    addEntry(delta, /* sign */ -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
     return old.valueSize * COST_BYTE;
   };
   for (const name of buckets) tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
@@ -665,7 +665,7 @@ function* fillFromBatch(
       if (deleted) subtract(name, tree.delete(bytes, 0, keySize));
       else {
         subtract(name, tree.put(bytes, 0, keySize, valueSize));
-        addEntry(delta, 1, name, bytes, 0, keySize, valueSize);
+        addEntry(delta, /* sign */ 1, name, bytes, 0, keySize, valueSize);
       }
       yield COST_CHANGE + bytes.length * COST_BYTE;
     }
@@ -699,7 +699,7 @@ function* appendRecords(
     // The checksum is 0 if the writer did not supply one.
     const checksum = records.checksumAt(i);
     if (checksum !== 0) sums.records = (sums.records + checksum) | 0;
-    else addEntry(sums, 1, Bucket.key, bytes, start, keySize, length - keySize);
+    else addEntry(sums, /* sign */ 1, Bucket.key, bytes, start, keySize, length - keySize);
     cost += COST_APPEND + length * COST_BYTE;
     if (--untilFlush > 0 && cost < FLUSH_COST) continue;
     untilFlush = FLUSH_RECORDS;

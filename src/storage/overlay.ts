@@ -78,7 +78,7 @@ export function scanRecords(
   const from = revisionBytes(fromMain, fromSub);
   const visitEntry: VisitEntry = (bytes, keyStart, keySize, valueSize) => {
     const { main, sub } = readRevision(bytes, keyStart);
-    if (isDeleted(main, sub, 0)) return true;
+    if (isDeleted(main, sub, /* firstBatch */ 0)) return true;
     const start = keyStart + keySize;
     return visit(main, sub, keySize === TOMBSTONE_BYTES, bytes, start, start + valueSize);
   };

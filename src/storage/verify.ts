@@ -49,7 +49,7 @@ export function* verifySteps(
       }
       // Without checksums, the best we can do is to make sure that the entry can be loaded.
       if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
-      addEntry(sums, 1, bucket, bytes, keyStart, keySize, valueSize);
+      addEntry(sums, /* sign */ 1, bucket, bytes, keyStart, keySize, valueSize);
     };
     const problems = yield* checkStateSteps(source, view.meta, { ...options, visit });
     if (stored !== undefined && problems.length === 0) {

@@ -123,7 +123,10 @@ async function checkHealth(session: CtlSession, endpoint: string): Promise<Endpo
   const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);
   try {
     const config = await session.config();
-    const engine = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
+    const engine = await session.openClient(
+      { ...config, endpoints: [endpoint] },
+      /* name */ "client",
+    );
     try {
       await new Kv(engine).range({ key: bytes("health") }, session.callOptions);
     } catch (error) {
